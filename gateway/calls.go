@@ -77,7 +77,7 @@ func (b backend) lockCall(
 	if grant, ok := msg.(*lockv1.AcquireResponse); ok && grant.Granted {
 		grant.LeaseUntilUnixMs = arrived.UnixMilli() + int64(grant.LeaseForMs)
 		if in.GeneratedID {
-			resp.Undo = func() { b.g.loop.post(core.Input{Kind: core.CallUndelivered, Request: req}) }
+			resp.Undo = func() { b.g.loop.post(core.Input{Kind: core.CallUndelivered, Caller: in.Caller, Request: req}) }
 		}
 	}
 	return resp, nil

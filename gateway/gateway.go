@@ -20,6 +20,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/httpjson"
 	"github.com/mortise-lock/mortise/gateway/internal/grpcapi"
 	"github.com/mortise-lock/mortise/gateway/sessiontoken"
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
@@ -68,6 +69,8 @@ type Config struct {
 	// AddressShare is the percentage of Limits.Streams and Limits.Calls that one client IP address may use.
 	// The default is 50.
 	AddressShare int
+	// FastBackend, if set, stores fast locks instead of the shards' leaders. All gateways must use the same store.
+	FastBackend fast.Backend
 }
 
 // Validate returns all configuration errors, joined.
@@ -146,6 +149,8 @@ func New(cfg Config) (*Gateway, error) {
 		Random: secureRandom(),
 		Limits: cfg.Limits,
 		Region: cfg.Region,
+
+		ExternalFast: cfg.FastBackend != nil,
 	})
 	g.loop, g.grants = newLoop(g), newGrantStats()
 	g.maps.changed = make(chan struct{})
@@ -349,6 +354,9 @@ func (g *Gateway) dispatch(out *core.Output, now core.Time) {
 	}
 	for i := range out.Results {
 		g.calls.deliver(&out.Results[i])
+	}
+	for _, call := range out.Fast {
+		g.runFast(call)
 	}
 	for _, n := range out.Logs {
 		if n.Audit {

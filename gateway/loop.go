@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
@@ -30,6 +31,8 @@ type loop struct {
 	bytes    int // total size of the inputs in inbox that exceed smallInputBytes
 	closed   bool
 	wake     chan struct{}
+
+	fastOps atomic.Int64 // approximate number of fast operations in inbox; see shedFast
 }
 
 func newLoop(g *Gateway) *loop {
@@ -84,6 +87,7 @@ func (l *loop) run(stop <-chan struct{}) {
 	for {
 		l.mu.Lock()
 		batch, l.inbox, l.bytes = l.inbox, batch[:0], 0
+		l.fastOps.Store(0)
 		l.mu.Unlock()
 		if len(batch) > 0 {
 			l.hasSpace.Broadcast()

@@ -21,11 +21,13 @@ type metrics struct {
 	events      [numEvents]prometheus.Counter
 }
 
-var opNames = [...]string{"unknown", "open", "resume", "renew", "acquire", "cancel", "release", "close", "inventory"}
+var opNames = [...]string{
+	"unknown", "open", "resume", "renew", "acquire", "cancel", "release", "close", "inventory", "fast",
+}
 
 var eventNames = [...]string{
 	"unknown", "opened", "resumed", "renewed", "granted", "waiting", "ended", "cancelled", "released", "lost",
-	"registration_ended", "inventory", "closed", "go_away", "failed",
+	"registration_ended", "inventory", "closed", "go_away", "failed", "fast",
 }
 
 const (
@@ -115,6 +117,8 @@ func (m *metrics) received(ops []*lockv1.SessionOp) {
 			i = 7
 		case *lockv1.SessionOp_Inventory:
 			i = 8
+		case *lockv1.SessionOp_Fast:
+			i = 9
 		}
 		m.ops[i].Inc()
 	}
@@ -152,6 +156,8 @@ func (m *metrics) sent(events []*lockv1.SessionEvent) {
 			i = 13
 		case *lockv1.SessionEvent_Failed:
 			i = 14
+		case *lockv1.SessionEvent_Fast:
+			i = 15
 		}
 		m.events[i].Inc()
 	}

@@ -273,7 +273,7 @@ func unavailableError(ctx context.Context, last error) error {
 // Holder describes one hold of a lock.
 type Holder struct {
 	ClientName string // the holder's Config.ClientName
-	Token      Token
+	Token      Token  // gateways do not reveal the token of a fast lock, and report 0
 	Mode       Mode
 	Permits    int // permits held, for a counted lock
 	// HeldFor is the age of the hold on the server's clock, with millisecond resolution.
@@ -299,10 +299,24 @@ type LockInfo struct {
 
 // Describe returns the state of a lock; a name that is not in use is reported as free. The read is
 // linearizable. Transient failures are retried until ctx ends, and the error then wraps [ErrUnavailable].
-func (c *Client) Describe(ctx context.Context, name string) (LockInfo, error) {
+//
+// With WithTier(Fast) it reads the fast lock of that name instead. That read is not linearizable, and reports neither
+// waiters nor the shard.
+func (c *Client) Describe(ctx context.Context, name string, opts ...TierOption) (LockInfo, error) {
 	full, err := fullName(c.ns, name)
-	if err != nil {
+	var set acquireSettings
+	for _, o := range opts {
+		o.applyAcquire(&set)
+	}
+	if err := errors.Join(err, set.checkTier(Exclusive)); err != nil {
 		return LockInfo{}, err
+	}
+	if set.tier == Fast {
+		s, err := c.session()
+		if err != nil {
+			return LockInfo{}, err
+		}
+		return s.fast.describe(ctx, full)
 	}
 	var r *lockv1.DescribeResponse
 	err = c.unary(ctx, func(ctx context.Context, api lockv1.LockServiceClient) (err error) {

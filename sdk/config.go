@@ -16,6 +16,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
@@ -66,6 +67,9 @@ type Config struct {
 	DriftPPM int
 	// Retry configures the backoff after transient rejections.
 	Retry RetryPolicy
+	// FastBackend, if set, stores this client's [Fast] locks directly, bypassing the gateways. All users of a lock name
+	// must use the same store. The client does not close it. Default: the backend of the gateways.
+	FastBackend fast.Backend
 	// Logger receives stream failures (Debug), grants and releases (Info), late renewals and lost locks
 	// (Warn), and rejected sessions (Error). Default: no logging.
 	Logger *slog.Logger

@@ -19,6 +19,16 @@
 //   - Read-write lock: [Client.RLock] or [Client.TryRLock] for readers, and Lock for writers.
 //   - Semaphore: [Client.Acquire] or [Client.TryAcquire].
 //
+// # Fast locks
+//
+// A lock that only avoids duplicate work, such as a cache rebuild, can skip consensus:
+//
+//	grant, err := client.TryLock(ctx, "cache/home", mortise.WithTier(mortise.Fast))
+//
+// A [Fast] lock is exclusive, has its own TTL ([WithLockTTL]) and is not fenced. A failover or a migration drops it,
+// and another client can acquire it before the holder's next renewal reports the loss. Lock waits by polling, so
+// waiters are not ordered. A strict acquire never falls back to the fast tier.
+//
 // # Fencing
 //
 // A process can pause at any instruction, for example in a stopped container. If the pause outlasts its

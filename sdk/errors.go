@@ -87,7 +87,8 @@ const (
 	LostMaxHold = LostReason(core.LostMaxHold)
 	// LostClosed means that the session or client was closed.
 	LostClosed = LostReason(core.LostClosed)
-	// LostExpired means that the server expired the lease or no longer has the hold.
+	// LostExpired means that the server expired the lease or no longer has the hold. A [Fast] lock is also
+	// dropped in a failover or a migration.
 	LostExpired = LostReason(core.LostExpired)
 	// LostForced means that an admin force-released the lock.
 	LostForced = LostReason(core.LostForced)

@@ -48,6 +48,7 @@ type Grant struct {
 	name      string
 	mode      Mode
 	onSuspect func(Suspect)
+	fast      *fastHold // nil in the strict tier
 
 	// Written under Session.mu before the acquire returns.
 	call      *acquireCall // nil once the acquire has a result
@@ -101,12 +102,27 @@ func (g *Grant) Name() string { return g.name }
 func (g *Grant) Mode() Mode { return g.mode }
 
 // Token returns the fencing token, which is constant for the life of the grant. Pass it to the protected
-// resource with every write.
+// resource with every write. Unless the grant is [Grant.Fenced], the token is a random value that only identifies it.
 func (g *Grant) Token() Token { return g.token }
 
+// Tier returns the tier in which the lock was acquired.
+func (g *Grant) Tier() Tier {
+	if g.fast != nil {
+		return Fast
+	}
+	return Strict
+}
+
+// Fenced reports whether the token exceeds all earlier tokens of the lock. It is false in the [Fast] tier.
+func (g *Grant) Fenced() bool { return g.fast == nil }
+
 // Sequencer encodes the grant for other services as "m1.<mode>.<token>.<URL-escaped name>", like a Chubby
-// sequencer. It is not signed, and the receiver must still check the token. See [ParseSequencer].
+// sequencer. It is not signed, and the receiver must still check the token. See [ParseSequencer]. A grant
+// that is not fenced has no sequencer and returns "".
 func (g *Grant) Sequencer() string {
+	if !g.Fenced() {
+		return ""
+	}
 	return "m1." + g.mode.String() + "." + strconv.FormatInt(int64(g.token), 10) + "." + url.PathEscape(g.name)
 }
 
@@ -184,6 +200,10 @@ func (g *Grant) checkDeadline() {
 	}
 	if err := g.lose(core.Loss{Reason: loss}); err != nil {
 		g.logLost(err)
+		if g.fast != nil {
+			g.fast.abandon()
+			return
+		}
 		g.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.MarkLost(now, g.id, loss, out) })
 	}
 }
@@ -212,7 +232,7 @@ func (g *Grant) logLost(err *LostError) {
 // Check verifies with a linearizable read that the server still has the hold, and returns [ErrNotHeld] if
 // not. It retries transient failures until ctx ends, returning [ErrUnavailable], or until the grant ends,
 // returning [Grant.Err]. The lock can be lost right after a successful check, so Check does not replace
-// fencing.
+// fencing. In the [Fast] tier the read is not linearizable.
 func (g *Grant) Check(ctx context.Context) error {
 	if err := g.Err(); err != nil {
 		return err
@@ -220,19 +240,25 @@ func (g *Grant) Check(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(g.Context(), cancel)()
-	var current bool
-	err := g.s.c.unary(ctx, func(ctx context.Context, api lockv1.LockServiceClient) error {
-		r, err := api.CheckToken(ctx, &lockv1.CheckTokenRequest{Name: g.name, Token: uint64(g.token)})
-		current = r.GetCurrent()
-		return err
-	})
-	switch {
+	switch current, err := g.isCurrent(ctx); {
 	case err != nil:
 		return cmp.Or(g.Err(), err)
 	case !current:
 		return fmt.Errorf("%w: token %d of %q is not current", ErrNotHeld, g.token, g.name)
 	}
 	return g.Err()
+}
+
+func (g *Grant) isCurrent(ctx context.Context) (current bool, err error) {
+	if g.fast != nil {
+		return g.fast.isCurrent(ctx)
+	}
+	err = g.s.c.unary(ctx, func(ctx context.Context, api lockv1.LockServiceClient) error {
+		r, err := api.CheckToken(ctx, &lockv1.CheckTokenRequest{Name: g.name, Token: uint64(g.token)})
+		current = r.GetCurrent()
+		return err
+	})
+	return current, err
 }
 
 // ackGrace is the minimum time that Release and Close allow for an acknowledgement. They are
@@ -264,8 +290,12 @@ func awaitAck(ctx context.Context, acked <-chan struct{}, lease time.Duration) e
 // with a cancelled context.
 //
 // It returns [ErrNotHeld] if the lock had already been lost, and [ErrUnknown] if the wait timed out. In the
-// latter case the release is retried in the background until the session ends.
+// latter case the release is retried in the background until the session ends. The release of a [Fast] lock is
+// tried for two seconds, and the lock otherwise expires.
 func (g *Grant) Release(ctx context.Context) error {
+	if g.fast != nil {
+		return g.fast.release(ctx)
+	}
 	e := g.endState()
 	e.releaseOnce.Do(func() {
 		e.releaseDone = make(chan struct{})

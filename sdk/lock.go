@@ -199,7 +199,7 @@ func (s *Session) acquire(ctx context.Context, ns, name string, w acquireKind, o
 		}
 		req.Permits, req.Limit = uint32(w.permits.Take), uint32(w.permits.Of)
 	}
-	if err := errors.Join(set.errs...); err != nil {
+	if err := errors.Join(append(set.errs, set.checkTier(w.mode))...); err != nil {
 		return nil, err
 	}
 	if err := ctx.Err(); err != nil {
@@ -215,6 +215,9 @@ func (s *Session) acquire(ctx context.Context, ns, name string, w acquireKind, o
 			// Pass the deadline to the server, so that the wait ends even if the client's cancel is lost.
 			req.Wait = min(req.Wait, max(time.Until(d), time.Millisecond))
 		}
+	}
+	if set.tier == Fast {
+		return s.fast.acquire(ctx, full, w.wait, &set)
 	}
 	call := &acquireCall{startedAt: s.clock(), ready: make(chan struct{})}
 	if set.onQueued != nil {

@@ -12,6 +12,8 @@ import (
 type AcquireOption interface{ applyAcquire(*acquireSettings) }
 
 type acquireSettings struct {
+	tier      Tier
+	lockTTL   time.Duration
 	lockDelay time.Duration
 	maxHold   time.Duration
 	onQueued  func(Queued)
@@ -62,7 +64,8 @@ type Queued struct {
 
 // WithOnQueued calls fn when the acquire joins the lock's queue, and possibly again after a reconnect or
 // migration. It does not track every change of position. fn runs on the acquiring goroutine, so the acquire
-// cannot return before fn does. A nil fn is ignored.
+// cannot return before fn does. A nil fn is ignored. [Fast] locks have no queue: fn is called once, with position 0,
+// when the acquire first finds the lock busy.
 func WithOnQueued(fn func(Queued)) AcquireOption {
 	return acquireOption(func(s *acquireSettings) { s.onQueued = fn })
 }

@@ -49,6 +49,8 @@ type Session struct {
 	c     *Client
 	ns    string
 	clock func() time.Duration
+	ttl   time.Duration // as requested
+	fast  *fastTier
 
 	mu        sync.Mutex
 	core      *core.Session
@@ -56,7 +58,7 @@ type Session struct {
 	grants    map[core.ID]*Grant // pending, held or being released
 	leases    map[core.Registration]*sharedLease
 	streams   map[core.StreamID]*stream
-	logs      []func() // log calls deferred until mu is released
+	logs      []func() // log calls and other work deferred until mu is released
 	timer     *time.Timer
 	timerAt   time.Duration
 	streamErr error // the most recent stream failure, for error messages
@@ -68,8 +70,9 @@ type Session struct {
 }
 
 func newSession(c *Client, ns string, ttl time.Duration) *Session {
-	s := &Session{c: c, ns: ns, clock: c.cfg.clock, grants: map[core.ID]*Grant{},
+	s := &Session{c: c, ns: ns, ttl: ttl, clock: c.cfg.clock, grants: map[core.ID]*Grant{},
 		leases: map[core.Registration]*sharedLease{}, streams: map[core.StreamID]*stream{}, done: make(chan struct{})}
+	s.fast = newFastTier(s)
 	s.core = core.New(core.Config{Client: c.cfg.ClientName, TTL: ttl, DriftPPM: c.cfg.DriftPPM,
 		Endpoints: len(c.cfg.Endpoints), RetryBase: c.cfg.Retry.Base, RetryMax: c.cfg.Retry.Max,
 		Rand: c.cfg.rand}, s.clock())
@@ -121,6 +124,7 @@ func (s *Session) execute(now core.Time) {
 	if st := s.streams[out.Stream]; st != nil {
 		st.push(out.Ops)
 	}
+	s.fast.stream.wakeSenders()
 	for _, d := range out.Dial {
 		s.dial(d)
 	}
@@ -176,6 +180,7 @@ func (s *Session) markEnded(f *lockv1.Failure) {
 	if s.timer != nil {
 		s.timer.Stop()
 	}
+	s.logs = append(s.logs, func() { s.fast.stop(s.err, core.LostSession) })
 	close(s.done)
 }
 
@@ -254,12 +259,14 @@ func (s *Session) Err() error {
 }
 
 // Close ends the session and releases its locks. Its grants end immediately with [LostClosed], and pending
-// acquires fail with [ErrSessionEnded]. It is idempotent.
+// acquires fail with [ErrSessionEnded]. It is idempotent. [Fast] locks are released first, which can delay the rest by
+// up to two seconds.
 //
 // Close waits for the server's response until ctx or the session's lease ends, but allows at least two
 // seconds, so it works with a cancelled context. Without a response it returns [ErrUnknown]. Locks that could
 // not be released expire with their leases. The session's stream goroutines have exited when Close returns.
 func (s *Session) Close(ctx context.Context) error {
+	s.fast.close()
 	var lease time.Duration
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		lease = c.TTL()

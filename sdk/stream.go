@@ -28,7 +28,8 @@ type stream struct {
 	wake   chan bool // capacity 1; true if more operations are likely to follow
 
 	// Guarded by Session.mu.
-	pending []*lockv1.SessionOp
+	pending   []*lockv1.SessionOp
+	fastCalls map[uint64]*fastCall // in flight, by ID
 
 	echo atomic.Uint64 // highest server_time_ms received; written only by the receiver
 }
@@ -36,7 +37,8 @@ type stream struct {
 // dial starts a stream in the background. It requires Session.mu.
 func (s *Session) dial(d core.Dial) {
 	ctx, cancel := context.WithCancel(context.Background())
-	st := &stream{s: s, id: d.Stream, ctx: ctx, cancel: cancel, wake: make(chan bool, 1)}
+	st := &stream{s: s, id: d.Stream, ctx: ctx, cancel: cancel, wake: make(chan bool, 1),
+		fastCalls: map[uint64]*fastCall{}}
 	s.streams[d.Stream] = st
 	s.wg.Go(func() { st.run(d) })
 }
@@ -62,6 +64,7 @@ func (st *stream) run(d core.Dial) {
 		st.s.streamErr = fmt.Errorf("%s: %w", st.s.c.cfg.Endpoints[d.Endpoint], err)
 		c.Broken(now, st.id, f, out)
 		delete(st.s.streams, st.id)
+		st.failFast()
 	})
 	st.s.c.log.Debug("stream ended", "endpoint", st.s.c.cfg.Endpoints[d.Endpoint], "reason", err)
 }
@@ -97,7 +100,10 @@ func (st *stream) receive(d core.Dial) (err error) {
 			return err
 		}
 		st.echo.Store(max(st.echo.Load(), f.ServerTimeMs))
-		st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Frame(now, st.id, f, out) })
+		st.s.step(func(c *core.Session, now core.Time, out *core.Output) {
+			st.completeFast(f)
+			c.Frame(now, st.id, f, out)
+		})
 	}
 }
 

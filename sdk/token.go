@@ -7,7 +7,8 @@ import (
 )
 
 // Token is a fencing token. Each grant's token is greater than all earlier tokens of the same lock name,
-// though not consecutive. Tokens range from 1 to 2^53-1, so a float64 represents them exactly.
+// though not consecutive. Tokens range from 1 to 2^53-1, so a float64 represents them exactly. The tokens of
+// [Fast] grants are random and must not be used for fencing.
 type Token int64
 
 // Value implements [driver.Valuer]. It returns an int64, suitable for a BIGINT column.

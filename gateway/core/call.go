@@ -46,8 +46,15 @@ type call struct {
 }
 
 // CallLimit returns the part of a limit on concurrent calls that applies to a request. The last tenth is reserved for
-// calls that renew or free locks, so that waiting acquires cannot starve them.
+// calls that renew or free locks, so that waiting acquires cannot starve them. The fast tier ranks below all
+// strict calls, and its acquires lowest.
 func CallLimit(request any, limit int) int {
+	if isFastCall(request) {
+		if _, ok := request.(*lockv1.AcquireRequest); ok {
+			return max(limit/2, 1)
+		}
+		return max(limit*7/10, 1)
+	}
 	switch request.(type) {
 	case *lockv1.KeepAliveRequest, *lockv1.ReleaseRequest, *lockv1.CancelRequest, *lockv1.CloseSessionRequest,
 		*lockv1.ForceReleaseRequest, *lockv1.RevokeSessionRequest:

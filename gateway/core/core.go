@@ -18,6 +18,7 @@ type Core struct {
 	streams streamTable
 	calls   callTable
 	unary   unaryTable
+	fast    fastTable
 }
 
 // env is the context that all parts of a Core share, including the time and the output of the current step.
@@ -51,6 +52,7 @@ func New(cfg Config) *Core {
 			env: e, sessions: map[shard.SessionID]*unarySession{}, acquires: map[acquireKey]*acquireCall{},
 		},
 	}
+	c.fast, c.streams.fast = fastTable{env: e, external: map[uint64]*fastOp{}}, &c.fast
 	c.streams.heartbeats.timer.Fire = c.streams.heartbeats.fire
 	e.shed = func(name string) *lockv1.Failure { return e.routes.Shed(name, len(c.streams.heartbeats.streams)) }
 	return c
@@ -87,7 +89,13 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 			cl.disconnect()
 		}
 	case CallUndelivered:
-		c.unary.cancelUndelivered(in.Request.(*lockv1.AcquireRequest))
+		if r := in.Request.(*lockv1.AcquireRequest); isFastCall(r) {
+			c.fast.releaseUndelivered(r, in.Caller)
+		} else {
+			c.unary.cancelUndelivered(r)
+		}
+	case FastDone:
+		c.fast.externalDone(in.Fast)
 	case NodeUp:
 		c.routes.NodeUp(in.Node)
 	case NodeDown:
@@ -117,6 +125,9 @@ func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
 	}
 	if limit := CallLimit(in.Request, c.cfg.Limits.Calls); load > limit {
 		return LimitReached("calls", limit)
+	}
+	if isFastCall(in.Request) {
+		return c.fast.startCall(cl, in)
 	}
 	switch r := in.Request.(type) {
 	case *lockv1.OpenSessionRequest:
@@ -196,6 +207,8 @@ type Stats struct {
 	Streams, Calls, UnarySessions int
 	// Outstanding counts incomplete requests to shards. InFlight counts requests sent to nodes and not yet completed.
 	InFlight, Outstanding int
+	// FastOps counts incomplete operations of the fast tier.
+	FastOps int
 	// Locates counts running searches for a session's registrations.
 	Locates int
 	// Unrouted counts the work that waits for a newer placement map.
@@ -208,7 +221,7 @@ type Stats struct {
 // Stats returns the current table sizes.
 func (c *Core) Stats() Stats {
 	s := Stats{Streams: len(c.streams.byID), Calls: len(c.calls.byID), UnarySessions: len(c.unary.sessions),
-		Unrouted: len(c.routes.Unrouted), Timers: c.timers.Len()}
+		Unrouted: len(c.routes.Unrouted), Timers: c.timers.Len(), FastOps: c.fast.ops}
 	s.InFlight, s.Outstanding, s.Locates, s.Nodes = c.routes.Stats()
 	return s
 }

@@ -12,6 +12,7 @@
 //   - call*.go: the lifetime of unary calls, and the calls that need no session state in this gateway: reads, listings,
 //     forced releases, and closing or revoking a session.
 //   - unary*.go: unary sessions (docs/design/unary-sessions.md).
+//   - fast*.go: the fast tier, which uses no session state (docs/design/fast-tier.md).
 //
 // # Migrations
 //

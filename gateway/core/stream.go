@@ -26,6 +26,7 @@ type streamTable struct {
 	bySession  map[shard.SessionID]*stream
 	ops        int // incomplete operations of all streams
 	heartbeats heartbeats
+	fast       *fastTable
 }
 
 // stream is one client's session stream.
@@ -46,7 +47,8 @@ type stream struct {
 
 	heartbeat heartbeat
 	acquires  map[uint64]*streamOp // incomplete, by seq
-	ops       int                  // incomplete operations of all kinds
+	ops       int                  // incomplete strict operations of all kinds
+	fastOps   int                  // incomplete
 }
 
 func (t *streamTable) open(id StreamID) {
@@ -99,7 +101,7 @@ func (st *stream) checkDrained() {
 
 // endIfDrained ends a half-closed stream with OK unless an operation, heartbeat, registration or close is incomplete.
 func (st *stream) endIfDrained() {
-	if st.ops == 0 && st.closer == nil && !st.heartbeat.queued &&
+	if st.ops+st.fastOps == 0 && st.closer == nil && !st.heartbeat.queued &&
 		!slices.ContainsFunc(st.sess.regs, func(g *registration) bool { return g.state != regLive }) {
 		st.end(nil)
 	}
@@ -263,6 +265,8 @@ func (st *stream) handleOp(msg *lockv1.SessionOp) *lockv1.Failure {
 		r := o.Release
 		st.accept(&streamOp{op: op{kind: opRelease, token: r.Token}, seq: r.Seq}, r.Name,
 			cmp.Or(checkSeq(r.Seq), checkName(r.Name), checkToken(r.Token)))
+	case *lockv1.SessionOp_Fast:
+		st.table.fast.serveStream(st, o.Fast)
 	case *lockv1.SessionOp_Close:
 		st.close(o.Close.GetAllListed())
 	case *lockv1.SessionOp_Inventory:

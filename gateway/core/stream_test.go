@@ -479,7 +479,6 @@ func TestRejectionsNameTheField(t *testing.T) {
 		{&lockv1.AcquireOp{Name: "x"}, codes.InvalidArgument, "seq"},
 		{&lockv1.AcquireOp{Seq: 1}, codes.InvalidArgument, "name"},
 		{&lockv1.AcquireOp{Seq: 2, Name: "x", Mode: 9}, codes.InvalidArgument, "mode"},
-		{&lockv1.AcquireOp{Seq: 3, Name: "x", Tier: lockv1.Tier_TIER_FAST}, codes.FailedPrecondition, "tier"},
 		{&lockv1.AcquireOp{Seq: 4, Name: "x", WaitMs: u(MaxWaitMS + 1)}, codes.InvalidArgument, "wait_ms"},
 		{
 			&lockv1.AcquireOp{Seq: 5, Name: "x", LockDelayMs: u(MaxLockDelayMS + 1)}, codes.InvalidArgument,

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -40,7 +41,7 @@ const (
 	// (Call).
 	CallDisconnected
 	// CallUndelivered reports that the response to an acquire with a gateway-generated request ID could not be written
-	// (Request: the AcquireRequest, including that ID).
+	// (Request: the AcquireRequest, including that ID; Caller).
 	CallUndelivered
 	// NodeUp reports that a stream to a node was opened (Node).
 	NodeUp
@@ -54,6 +55,8 @@ const (
 	Tick
 	// Shutdown sends GoAway to all streams, and makes the Core reject new streams and unary acquires.
 	Shutdown
+	// FastDone delivers the result of a FastCall (Fast).
+	FastDone
 )
 
 // Input is one event for Core.Step. Kind determines which other fields are used.
@@ -74,6 +77,8 @@ type Input struct {
 	RTT    time.Duration
 	Map    *placementv1.Map
 	Router Router
+	// Fast has the FastCall's ID in its Id field.
+	Fast *lockv1.FastEvent
 }
 
 // Router maps lock names to shards according to one placement map.
@@ -90,6 +95,14 @@ type Output struct {
 	Streams []StreamSend
 	Results []CallResult
 	Logs    []LogRecord
+	Fast    []FastCall
+}
+
+// FastCall is an operation for the external backend of the fast tier. The caller must report its result or its failure
+// with a FastDone input, within FastTimeout.
+type FastCall struct {
+	ID uint64
+	Op fast.Op
 }
 
 // StreamSend is one frame to a client. If End is set, the stream is then closed with status Failure, or OK if that is
@@ -123,8 +136,9 @@ func (o *Output) Reset() {
 	clear(o.Streams)
 	clear(o.Results)
 	clear(o.Logs)
+	clear(o.Fast)
 	*o = Output{Output: route.Output{Nodes: o.Nodes[:0], DropNodes: o.DropNodes[:0]},
-		Streams: o.Streams[:0], Results: o.Results[:0], Logs: o.Logs[:0]}
+		Streams: o.Streams[:0], Results: o.Results[:0], Logs: o.Logs[:0], Fast: o.Fast[:0]}
 }
 
 // TokenSigner signs and verifies session tokens.
@@ -159,6 +173,8 @@ type Config struct {
 	Limits Limits
 	// Region is the gateway's region. If it has no shards, all shards count as local.
 	Region string
+	// ExternalFast passes fast operations to Output.Fast instead of the shards' leaders.
+	ExternalFast bool
 }
 
 // Limits bound the state that clients can make a gateway keep. A zero field selects its default.

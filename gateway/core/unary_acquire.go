@@ -44,6 +44,9 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 	if f := cmp.Or(badSession, badParams, badID); f != nil {
 		return f
 	}
+	if r.TtlMs != nil {
+		return invalid("ttl_ms", "is for the fast tier only; a strict lock uses its session's TTL")
+	}
 	s, f := t.session(id)
 	if f != nil {
 		return f

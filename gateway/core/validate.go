@@ -109,7 +109,6 @@ func (p acquireParams) matches(q acquireParams) bool {
 type acquireFields interface {
 	GetName() string
 	GetMode() lockv1.Mode
-	GetTier() lockv1.Tier
 	GetWaitMs() uint64
 	GetLockDelayMs() uint64
 }
@@ -127,14 +126,6 @@ func checkAcquire(m acquireFields, permits, limit *uint32) (acquireParams, *lock
 	case lockv1.Mode_MODE_EXCLUSIVE, lockv1.Mode_MODE_SHARED, lockv1.Mode_MODE_COUNTED:
 	default:
 		return p, invalid("mode", fmt.Sprintf("must be exclusive (1), shared (2) or counted (3) (is %d)", p.mode))
-	}
-	switch m.GetTier() {
-	case lockv1.Tier_TIER_UNSPECIFIED, lockv1.Tier_TIER_STRICT:
-	case lockv1.Tier_TIER_FAST:
-		return p, fail(codes.FailedPrecondition, reason.FastTierOff, "tier", "must be strict",
-			"this version has no fast tier; omit tier or set it to strict")
-	default:
-		return p, invalid("tier", fmt.Sprintf("must be strict (1) or fast (2) (is %d)", m.GetTier()))
 	}
 	if p.mode == lockv1.Mode_MODE_COUNTED {
 		if limit == nil || *limit == 0 || *limit > MaxPermits {

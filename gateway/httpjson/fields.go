@@ -2,6 +2,7 @@ package httpjson
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
@@ -84,6 +86,7 @@ type bounds struct {
 
 var (
 	ttlBounds      = bounds{uint64(core.MinTTL / time.Millisecond), uint64(core.MaxTTL / time.Millisecond), ""}
+	fastTTLBounds  = bounds{uint64(fast.MinTTL.Milliseconds()), uint64(fast.MaxTTL.Milliseconds()), ""}
 	tokenBounds    = bounds{1, core.MaxToken, ""}
 	permitsBounds  = bounds{1, core.MaxPermits, ""}
 	waitBounds     = bounds{0, maxWaitMS, " over HTTP"}
@@ -203,7 +206,7 @@ func tier(p *lockv1.Tier) field {
 		case "fast":
 			*p = lockv1.Tier_TIER_FAST
 		default:
-			return fmt.Sprintf(`must be "strict" or "fast" (is %s)`, clip(string(v.raw)))
+			return fmt.Sprintf(`must be "strict" or "fast" (is %s)`, clip(cmp.Or(string(v.raw), s)))
 		}
 		return ""
 	}

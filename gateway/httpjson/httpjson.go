@@ -3,8 +3,8 @@
 //
 // Describe and List are GET requests with query parameters; the other calls are POST requests with a JSON
 // object. Field names are snake_case, integers are JSON numbers, and unknown fields are rejected. Responses
-// contain every field, except that "holds" and "queued" appear only if the request opted in. Errors have the
-// standard HTTP status for their gRPC code and this body:
+// contain every field, except that "holds", "queued" and "fenced" appear only if the request opted in. Errors have
+// the standard HTTP status for their gRPC code and this body:
 //
 //	{"error":{"code":"FAILED_PRECONDITION","message":"…","field":"token",
 //		"reason":"TOKEN_NOT_CURRENT","retry_after_ms":0}}
@@ -85,6 +85,7 @@ var endpoints = []endpoint{
 	newEndpoint(http.MethodPost, lockv1.LockService_CloseSession_FullMethodName, closeSessionIn,
 		empty[lockv1.CloseSessionRequest, lockv1.CloseSessionResponse]),
 	newEndpoint(http.MethodPost, lockv1.LockService_Acquire_FullMethodName, acquireIn, acquireOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_Extend_FullMethodName, extendIn, extendOut),
 	newEndpoint(http.MethodPost, lockv1.LockService_Release_FullMethodName, releaseIn,
 		empty[lockv1.ReleaseRequest, lockv1.ReleaseResponse]),
 	newEndpoint(http.MethodPost, lockv1.LockService_Cancel_FullMethodName, cancelIn,

@@ -81,6 +81,7 @@ func acquireIn(q *lockv1.AcquireRequest) fields {
 		"lock_delay_ms": optU64(&q.LockDelayMs, delayBounds),
 		"request_id":    text(&q.RequestId),
 		"poll":          boolean(&q.Poll),
+		"ttl_ms":        optU64(&q.TtlMs, fastTTLBounds),
 	}
 }
 
@@ -96,19 +97,34 @@ func acquireOut(q *lockv1.AcquireRequest, a *lockv1.AcquireResponse) any {
 			Queued  *bool  `json:"queued,omitempty"`
 		}{false, first(a.Holders).GetClient(), queued}
 	}
+	var fenced *bool
+	if q.Tier == lockv1.Tier_TIER_FAST {
+		fenced = &a.Fenced
+	}
 	return struct {
 		Granted      bool   `json:"granted"`
 		Token        uint64 `json:"token"`
 		LeaseUntilMS int64  `json:"lease_until_ms"`
 		LeaseForMS   uint64 `json:"lease_for_ms"`
 		Queued       *bool  `json:"queued,omitempty"`
-	}{true, a.Token, a.LeaseUntilUnixMs, a.LeaseForMs, queued}
+		Fenced       *bool  `json:"fenced,omitempty"`
+	}{true, a.Token, a.LeaseUntilUnixMs, a.LeaseForMs, queued, fenced}
+}
+
+func extendIn(q *lockv1.ExtendRequest) fields {
+	return fields{"name": text(&q.Name), "token": u64(&q.Token, tokenBounds), "ttl_ms": optU64(&q.TtlMs, fastTTLBounds)}
+}
+
+func extendOut(_ *lockv1.ExtendRequest, a *lockv1.ExtendResponse) any {
+	return struct {
+		LeaseForMS uint64 `json:"lease_for_ms"`
+	}{a.LeaseForMs}
 }
 
 func releaseIn(q *lockv1.ReleaseRequest) fields {
 	return fields{
 		"name": text(&q.Name), "token": u64(&q.Token, tokenBounds), "session_id": text(&q.SessionId),
-		"request_id": text(&q.RequestId),
+		"request_id": text(&q.RequestId), "tier": tier(&q.Tier),
 	}
 }
 
@@ -117,7 +133,7 @@ func cancelIn(q *lockv1.CancelRequest) fields {
 }
 
 func checkTokenIn(q *lockv1.CheckTokenRequest) fields {
-	return fields{"name": text(&q.Name), "token": u64(&q.Token, tokenBounds)}
+	return fields{"name": text(&q.Name), "token": u64(&q.Token, tokenBounds), "tier": tier(&q.Tier)}
 }
 
 func checkTokenOut(_ *lockv1.CheckTokenRequest, a *lockv1.CheckTokenResponse) any {
@@ -126,7 +142,9 @@ func checkTokenOut(_ *lockv1.CheckTokenRequest, a *lockv1.CheckTokenResponse) an
 	}{a.Current}
 }
 
-func describeIn(q *lockv1.DescribeRequest) fields { return fields{"name": text(&q.Name)} }
+func describeIn(q *lockv1.DescribeRequest) fields {
+	return fields{"name": text(&q.Name), "tier": tier(&q.Tier)}
+}
 
 type holderJSON struct {
 	Holder    string `json:"holder"`

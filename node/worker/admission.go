@@ -24,6 +24,7 @@ const (
 	priorityLease   priority = iota // frees a lock, or a lease depends on it
 	priorityNew                     // acquires and point reads
 	priorityListing                 // scans
+	priorityFast                    // the fast tier
 	priorities
 )
 
@@ -53,6 +54,8 @@ func classify(q *nodev1.Request) (priority, orderKey) {
 		return priorityNew, orderKey{}
 	case *nodev1.Request_List, *nodev1.Request_ListRegistrations:
 		return priorityListing, orderKey{}
+	case *nodev1.Request_Fast:
+		return priorityFast, orderKey{}
 	}
 	return priorityLease, orderKey{}
 }
@@ -130,6 +133,8 @@ func (w *Worker) admit(requests []Request) {
 	for _, q := range requests {
 		if p := q.Req.GetProbe(); p.GetRenew() && p.Name == "" {
 			w.request(&arrival{q, w.now}) // a renewal skips the queue, or its lease could expire there
+		} else if w.fastBacklogFull(q.Req) {
+			w.shedFast(q.Stream, q.Req)
 		} else {
 			w.admission.push(arrival{q, w.now})
 		}

@@ -72,6 +72,8 @@ type Limits struct {
 	Campaigns int
 	// SpanNames is the approximate number of locks in one span of a migration. Default: 5,000.
 	SpanNames int
+	// FastBytes bounds the memory of the fast locks of all shards. Default: 256 MiB, or about a million locks.
+	FastBytes int
 }
 
 // SnapshotPolicy controls snapshots and log compaction.
@@ -110,6 +112,7 @@ func (c *Config) setDefaults() {
 	orDefault(&c.Limits.Transfers, 8)
 	orDefault(&c.Limits.Campaigns, 64)
 	orDefault(&c.Limits.SpanNames, 5000)
+	orDefault(&c.Limits.FastBytes, 256<<20)
 	orDefault(&c.Snapshots.Entries, 100_000)
 	orDefault(&c.Snapshots.Bytes, 8<<20)
 	orDefault(&c.Snapshots.KeepEntries, 4096)

@@ -17,6 +17,7 @@
 //	      lessor           renewals, expiries, lease checkpoints
 //	      reader, lister   linearizable reads
 //	      migrationSource  outbound migrations
+//	      fastServer       the fast tier's locks
 //	      nameLimiter, hotLockThrottle, loadStats
 //
 // # Steps
@@ -107,6 +108,8 @@
 //	    raises a deadline only if it makes the registration non-empty, and no
 //	    LeaseCheckpoint or Freeze in flight records that deadline.
 //	W21 Commands of one registration and name are proposed in order of arrival.
+//	W22 A fast operation proposes nothing, and reads only the ownership of its name from
+//	    the state machine. No strict request reads the table of fast locks.
 //
 // # Time
 //

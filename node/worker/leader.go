@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mortise-lock/mortise/node/fastlock"
 	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
@@ -28,6 +29,7 @@ type leader struct {
 	reads     reader
 	lists     lister
 	source    migrationSource
+	fast      fastServer
 	throttle  hotLockThrottle
 	limiter   nameLimiter
 	stats     loadStats
@@ -66,6 +68,7 @@ func (r *replica) becomeLeader(entries []*raftpb.Entry) {
 		reads:     reader{owners: o},
 		lists:     lister{owners: o},
 		source:    migrationSource{owners: o},
+		fast:      fastServer{owners: o, table: fastlock.NewTable(&r.w.fastBudget)},
 	}
 	r.w.counters.LeaderChanges++
 	if r.group.Term != r.plannedTerm {
@@ -87,6 +90,7 @@ func (r *replica) stepDown() {
 	r.transfer.steppedDown(l.proposer.queue)
 	r.rejectQueued(l.proposer.internal)
 	l.source.span.closeExport()
+	l.fast.table.Clear()
 }
 
 // maybeBecomeReady starts serving if the applied entry e is the first of the term.
@@ -139,6 +143,7 @@ func (l *leader) tick() {
 	if l.w.ticks%uint64(l.w.cfg.HeartbeatTick) == 0 && l.reads.queue.Flush() {
 		l.r.Wake()
 	}
+	l.fast.tick()
 	l.checkDisk()
 	if l.ready {
 		l.raft.MaybeLeaveJoint(l.r.sm.Applied())
@@ -199,7 +204,9 @@ func (l *leader) complete(o *op, res *shard.Result, proposed Time) {
 	case shard.KindLeaseCheckpoint:
 	case shard.KindFreeze, shard.KindPurge, shard.KindUnfreeze, shard.KindAssign:
 		l.source.applied(o, res, proposed)
+		l.fast.applied(o.kind)
 	case shard.KindBeginMigration, shard.KindImport, shard.KindRejectSpan:
+		l.fast.applied(o.kind)
 		l.w.out.MigrationStepsDone = append(l.w.out.MigrationStepsDone, MigrationStepDone{ID: o.id, Result: *res})
 	default:
 		l.responder.respond(o, res, proposed)

@@ -134,6 +134,8 @@ func (rd *reader) serve(it *readItem) {
 			resp.Result = &nodev1.Response_CheckToken{CheckToken: &lockv1.CheckTokenResponse{
 				Current: r.m.CheckToken(op.CheckToken.Name, shard.Token(op.CheckToken.Token))}}
 		}
+	case *nodev1.Request_Fast:
+		rd.l.fast.serve(op.Fast, resp)
 	case *nodev1.Request_Probe:
 		rd.l.leases.serveProbe(op.Probe, it.reg, resp)
 	case *nodev1.Request_List:

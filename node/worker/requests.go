@@ -42,6 +42,10 @@ func (w *Worker) request(q *arrival) {
 		w.reject(q.Stream, req.GetId(), f, &nodev1.LeaderHint{Shard: req.GetShard()})
 		return
 	}
+	if req.GetFast() != nil {
+		r.admitFast(q.Stream, req, w.now-q.at)
+		return
+	}
 	if req.GetProbe() != nil {
 		r.admitProbe(q.Stream, req)
 		return

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/mortise-lock/mortise/node/fastlock"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -38,6 +39,9 @@ type Worker struct {
 	renewals  renewalTable
 	closed    closedStreams
 	downUntil map[NodeID]uint64 // tick until which a node counts as down
+
+	// fastBudget is shared by the fast lock tables of all leaders.
+	fastBudget fastlock.Budget
 
 	mapGeneration   uint64 // of the last Placement
 	destroyed       []destroyedReplica
@@ -73,6 +77,7 @@ func New(cfg Config) (*Worker, error) {
 		closed:    closedStreams{set: make(map[StreamID]bool)},
 		downUntil: make(map[NodeID]uint64),
 	}
+	w.fastBudget.MaxBytes = cfg.Limits.FastBytes
 	for i := range cfg.Replicas {
 		r, err := newReplica(w, &cfg.Replicas[i])
 		if err != nil {

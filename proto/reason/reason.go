@@ -20,8 +20,6 @@ const (
 	RequestIDReused = "REQUEST_ID_REUSED"
 	// SeqReused means that the sequence number already identifies an acquire with different parameters.
 	SeqReused = "SEQ_REUSED"
-	// FastTierOff means that the request selects the best-effort fast tier, which is not implemented.
-	FastTierOff = "FAST_TIER_OFF"
 	// StrictOnly means that the request selects the fast tier for a name that matches a strict-only pattern.
 	StrictOnly = "STRICT_ONLY"
 	// Unimplemented means that the server does not support the operation.
@@ -90,6 +88,8 @@ const (
 	NoQuorum = "NO_QUORUM"
 	// Frozen means that the lock is in a span that is being migrated.
 	Frozen = "FROZEN"
+	// FastBackend means that the external store of a fast lock, such as a Redis primary, failed or did not respond.
+	FastBackend = "FAST_BACKEND"
 	// OutcomeUnknown means that the request may or may not have been applied.
 	OutcomeUnknown = "OUTCOME_UNKNOWN"
 	// ShuttingDown means that the gateway is shutting down; use another one.

@@ -71,8 +71,26 @@ func (s *Session) Live() bool { return s.conn.cur != nil && s.conn.cur.establish
 func (s *Session) Len() int { return len(s.bySeq) }
 
 // Margin returns the allowance for clock drift and scheduling delay that is subtracted from every lease.
-func (s *Session) Margin() time.Duration {
-	return s.cfg.TTL*time.Duration(s.cfg.DriftPPM)/1_000_000 + max(minSchedulingMargin, s.cfg.TTL/200)
+func (s *Session) Margin() time.Duration { return Margin(s.cfg.TTL, s.cfg.DriftPPM) }
+
+// Margin is like [Session.Margin] for a lease with its own TTL.
+func Margin(ttl time.Duration, driftPPM int) time.Duration {
+	return ttl*time.Duration(driftPPM)/1_000_000 + max(minSchedulingMargin, ttl/200)
+}
+
+// ReadyStream returns the stream on which the caller may send fast operations, or 0 if there is none. The Session
+// ignores their responses.
+func (s *Session) ReadyStream() StreamID {
+	if s.closed || s.closing || !s.conn.ready() {
+		return 0
+	}
+	return s.conn.cur.id
+}
+
+// Connect ends an idle session's reconnect delay, because the caller waits for [Session.ReadyStream].
+func (s *Session) Connect(now Time, out *Output) {
+	s.conn.dialNow()
+	s.Tick(now, out)
 }
 
 // Tick fires expired timers. It must be called at the time given in Output.Wake.

@@ -14,7 +14,8 @@
 //
 // Only exclusive locks can be fenced, because concurrent holders of a shared or counted lock have different
 // tokens. Tokens of different locks are not comparable, so a resource must always be protected by the same
-// lock name.
+// lock name. Locks of the fast tier cannot be fenced: [Table.Tx] rejects their grants, and their tokens must not be
+// passed to [Table.Check] or [Where].
 //
 // The package uses database/sql and imports no driver. Create the table with [Table.DDL] in a schema
 // migration.

@@ -132,9 +132,12 @@ func (t Table) Check(ctx context.Context, tx *sql.Tx, resource string, tok morti
 // imply a stale holder.
 var ErrNotExclusive = errors.New("fence: fencing requires an exclusive lock")
 
+// ErrUnfenced is returned by [Table.Tx] for a grant of the fast tier, whose token is random.
+var ErrUnfenced = errors.New("fence: fencing requires a lock of the strict tier")
+
 // Tx begins a transaction, calls [Table.Check] with the grant's name and token, runs fn and commits. It rolls back and
 // returns the cause if the check or fn fails, or if the grant ends before the commit starts. A grant that is not
-// exclusive yields [ErrNotExclusive].
+// exclusive yields [ErrNotExclusive], and one that is not fenced yields [ErrUnfenced].
 //
 // A paused holder must not block the next one on the fence row. On PostgreSQL, Tx
 // therefore limits each statement, and each gap between statements, to the lease that
@@ -144,6 +147,9 @@ var ErrNotExclusive = errors.New("fence: fencing requires an exclusive lock")
 func (t Table) Tx(ctx context.Context, db *sql.DB, g *mortise.Grant, fn func(*sql.Tx) error) error {
 	if g == nil {
 		return errors.New("fence: the grant must not be nil")
+	}
+	if !g.Fenced() {
+		return fmt.Errorf("%w; %s is held in the %s tier", ErrUnfenced, g.Name(), g.Tier())
 	}
 	if g.Mode() != mortise.Exclusive {
 		return fmt.Errorf("%w; %s is held in %s mode", ErrNotExclusive, g.Name(), g.Mode())

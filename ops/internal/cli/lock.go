@@ -48,6 +48,7 @@ type lockRequest struct {
 	shared    bool
 	permits   mortise.Permits // zero unless the lock is counted
 	lockDelay time.Duration
+	fastTTL   time.Duration // 0 in the strict tier
 	queued    func(mortise.Queued)
 }
 
@@ -79,6 +80,9 @@ func (s sdkSource) acquire(ctx context.Context, r lockRequest) (heldLock, error)
 	var opts []mortise.AcquireOption
 	if r.lockDelay > 0 {
 		opts = append(opts, mortise.WithLockDelay(r.lockDelay))
+	}
+	if r.fastTTL > 0 {
+		opts = append(opts, mortise.WithTier(mortise.Fast), mortise.WithLockTTL(r.fastTTL))
 	}
 	if r.queued != nil {
 		opts = append(opts, mortise.WithOnQueued(r.queued))
@@ -125,6 +129,7 @@ type acquireFlags struct {
 	ttl       time.Duration
 	owner     string
 	verbose   bool
+	tier      tierFlag
 }
 
 func (f *acquireFlags) add(c *cobra.Command) {
@@ -136,9 +141,11 @@ func (f *acquireFlags) add(c *cobra.Command) {
 	fl.StringVar(&f.permits, "permits", "", "acquire permits of a counted lock (semaphore): 2/10 takes two of ten")
 	fl.DurationVar(&f.lockDelay, "lock-delay", 0,
 		"keep the lock unavailable for this long if the session expires, such as 5s")
-	fl.DurationVar(&f.ttl, "ttl", 10*time.Second, "session TTL: how long the lock outlives the last renewal, 1s to 10m")
+	fl.DurationVar(&f.ttl, "ttl", 10*time.Second,
+		"how long the lock outlives the last renewal, 1s to 10m; 8s with --tier fast")
 	fl.StringVar(&f.owner, "owner", "", "client name shown in listings (default: host and process)")
 	fl.BoolVar(&f.verbose, "verbose", false, "print the queue position to standard error")
+	f.tier.add(c)
 }
 
 // acquireTimeout returns the timeout of the acquire, or 0 for none.
@@ -170,6 +177,14 @@ func (f *acquireFlags) request(cmd *cobra.Command, name string) (lockRequest, er
 		return r, usagef(hint("-E 75"), "-E must be 1 to 255, got %d", f.busyCode)
 	case f.shared && f.permits != "":
 		return r, usagef(hint("--shared"), "--shared and --permits are mutually exclusive")
+	case f.tier.Tier == mortise.Fast && (f.shared || f.permits != "" || f.lockDelay > 0):
+		return r, usagef(hint("--tier fast"), "--shared, --permits and --lock-delay require the strict tier")
+	}
+	if f.tier.Tier == mortise.Fast {
+		if !cmd.Flags().Changed("ttl") {
+			f.ttl = mortise.DefaultLockTTL
+		}
+		r.fastTTL = f.ttl
 	}
 	if f.permits != "" {
 		take, of, ok := strings.Cut(f.permits, "/")
@@ -291,7 +306,7 @@ func (a *app) releaseAndClose(src lockSource, held heldLock, ttl time.Duration) 
 // sdkError converts an SDK error to an *Error. healthErr, from warnIfUnavailable, replaces a bare timeout as the
 // reported cause.
 func (a *app) sdkError(err error, f *acquireFlags, name string, healthErr error) error {
-	e := &Error{Kind: Failed, Err: errors.New(sdkText(err)), Next: "mortise lock show " + name}
+	e := &Error{Kind: Failed, Err: errors.New(sdkText(err)), Next: f.tier.showCommand(name)}
 	var held *mortise.HeldError
 	switch {
 	case errors.As(err, &held), errors.Is(err, mortise.ErrHeld):

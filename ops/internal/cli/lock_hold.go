@@ -25,7 +25,7 @@ If standard input is /dev/null, as for a background job in a script, only a sign
 releases the lock. Exits with 80 if the lock is lost.
 
 The grant is printed as one JSON line with the keys name, token (the fencing token),
-mode, sequencer, lease_for_ms and pid.
+fenced (false with --tier fast), mode, sequencer, lease_for_ms and pid.
 ` + exitCodesHelp(69, 75, 77, 80),
 		Args: exactArgs(1, "one name"),
 	}
@@ -45,6 +45,7 @@ mode, sequencer, lease_for_ms and pid.
 type grantLine struct {
 	Name       string `json:"name"`
 	Token      int64  `json:"token"`
+	Fenced     bool   `json:"fenced"`
 	Mode       string `json:"mode"`
 	Sequencer  string `json:"sequencer"`
 	LeaseForMS int64  `json:"lease_for_ms"`
@@ -57,8 +58,8 @@ func (a *app) lockHold(ctx context.Context, f *acquireFlags, r lockRequest) erro
 		return err
 	}
 	defer a.releaseAndClose(src, held, f.ttl)
-	if err := a.printJSON(grantLine{r.name, int64(held.Token()), held.Mode().String(), held.Sequencer(),
-		time.Until(held.Deadline()).Milliseconds(), os.Getpid()}, ""); err != nil {
+	if err := a.printJSON(grantLine{r.name, int64(held.Token()), r.fastTTL == 0, held.Mode().String(),
+		held.Sequencer(), time.Until(held.Deadline()).Milliseconds(), os.Getpid()}, ""); err != nil {
 		return &Error{Kind: Failed, Err: err}
 	}
 	input := make(chan struct{})
@@ -86,7 +87,7 @@ func (a *app) lockHold(ctx context.Context, f *acquireFlags, r lockRequest) erro
 		if err := held.Err(); err != nil {
 			return &Error{
 				Kind: LockLost, Err: fmt.Errorf("lock %s was lost: %s", r.name, lostText(err)),
-				Next: "mortise lock show " + r.name,
+				Next: f.tier.showCommand(r.name),
 			}
 		}
 		if done {

@@ -43,7 +43,7 @@ with audit=true.
 		case reason == "":
 			return usagef(again, "--reason is required for the audit log")
 		}
-		r, err := a.describe(cmd.Context(), name)
+		r, err := a.describe(cmd.Context(), name, tierFlag{})
 		if err != nil {
 			return err
 		}

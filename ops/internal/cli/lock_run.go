@@ -28,7 +28,8 @@ func newLockRun(a *app) *cobra.Command {
 		Long: example(`
 			mortise lock run invoice/7 -- ./pay.sh
 			mortise lock run --try nightly -- ./backup.sh
-			mortise lock run --permits 2/10 gpu -- ./train`) +
+			mortise lock run --permits 2/10 gpu -- ./train
+			mortise lock run --tier fast --try cache/home -- ./rebuild.sh`) +
 			`Acquires the lock, runs the command without a shell, and releases the lock. As under
 flock(1), the command shares the caller's process group, terminal and open files.
 The exit code is the command's, or 128 + n if signal n killed it. The command's
@@ -37,6 +38,7 @@ environment includes:
   MORTISE_LOCK           the lock name
   MORTISE_TOKEN          the fencing token; pass it to the protected store
   MORTISE_SEQUENCER      the name, mode and token as one string
+  MORTISE_FENCED         true, or false with --tier fast
   MORTISE_DEADLINE_FILE  a file whose modification time is the lease deadline
 
 If the lease cannot be renewed, the command and its descendants are stopped before
@@ -44,6 +46,10 @@ the lock can be granted again: TERM at the deadline minus --grace, and KILL at t
 deadline. The exit code is then 80. They are also stopped in time if mortise is
 killed or suspended. Processes of other users (sudo) cannot be signalled; macOS may
 miss a daemon.
+
+With --tier fast the lock is best effort: after a failover, a second command can
+start before this one is stopped. The token is then random and the sequencer empty,
+and waiters are not ordered. Use it only to avoid duplicate work.
 
 INT, TERM, HUP, QUIT, USR1, USR2 and WINCH are forwarded; HUP and INT stay ignored
 if the caller ignores them (nohup, & in a script). After one of the first four, or
@@ -135,7 +141,8 @@ func (a *app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv 
 	cmd.Env = append(slices.DeleteFunc(slices.Clone(a.Environ), func(kv string) bool {
 		return strings.HasPrefix(kv, deadlineVariable)
 	}),
-		"MORTISE_LOCK="+r.name, fmt.Sprintf("MORTISE_TOKEN=%d", held.Token()), "MORTISE_SEQUENCER="+held.Sequencer())
+		"MORTISE_LOCK="+r.name, fmt.Sprintf("MORTISE_TOKEN=%d", held.Token()), "MORTISE_SEQUENCER="+held.Sequencer(),
+		fmt.Sprintf("MORTISE_FENCED=%t", r.fastTTL == 0))
 	if deadlines != "" {
 		cmd.Env = append(cmd.Env, deadlineVariable+deadlines)
 	}
@@ -157,7 +164,7 @@ func (a *app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv 
 		}
 		return &Error{
 			Kind: LockLost, Err: fmt.Errorf("lock %s was lost and the command stopped: %s", r.name, lostText(cause)),
-			Next: "mortise lock show " + r.name,
+			Next: f.tier.showCommand(r.name),
 		}
 	}
 }

@@ -79,8 +79,12 @@ func (r lockRow) cells() [][]string {
 	}
 	var out [][]string
 	for _, h := range r.Holders {
+		token := "-" // not revealed in the fast tier
+		if h.Token != 0 {
+			token = fmt.Sprint(h.Token)
+		}
 		out = append(out, []string{
-			r.Name, h.Mode, formatPermits(h.Permits, r.Limit), h.Client, fmt.Sprint(h.Token), formatMillis(h.HeldForMS),
+			r.Name, h.Mode, formatPermits(h.Permits, r.Limit), orDash(h.Client), token, formatMillis(h.HeldForMS),
 			fmt.Sprint(r.Waiters),
 		})
 	}
@@ -125,8 +129,8 @@ func newLockLs(a *app) *cobra.Command {
 		Use:   "ls [PREFIX]",
 		Short: "List the locks in use",
 		Long: example("mortise lock ls invoice/ -o json") +
-			`Lists locks that have a holder, a waiter or a lock-delay, sorted by name. With
-PREFIX, lists only names that start with it.
+			`Lists strict locks that have a holder, a waiter or a lock-delay, sorted by name.
+With PREFIX, lists only names that start with it.
 ` +
 			partialListHelp + exitCodesHelp(69),
 		Aliases: []string{"list"},
@@ -178,10 +182,10 @@ PREFIX, lists only names that start with it.
 	return c
 }
 
-func (a *app) describe(ctx context.Context, name string) (lockRow, error) {
+func (a *app) describe(ctx context.Context, name string, tier tierFlag) (lockRow, error) {
 	d, err := call(ctx, a, "lock show "+name,
 		func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.DescribeResponse, error) {
-			return lockClient(cc).Describe(ctx, &lockv1.DescribeRequest{Name: name})
+			return lockClient(cc).Describe(ctx, &lockv1.DescribeRequest{Name: name, Tier: tier.proto()})
 		})
 	if err != nil {
 		return lockRow{}, err
@@ -198,12 +202,16 @@ func newLockShow(a *app) *cobra.Command {
 		Long: example("mortise lock show invoice/7") +
 			`Shows the holders and waiters of a lock, using a linearizable read. The session IDs
 can be passed to 'mortise session revoke'. Exits with 66 if the lock is free.
+
+With --tier fast, shows the fast lock of that name. That read is not linearizable.
 ` + exitCodesHelp(66, 69),
 		Args: exactArgs(1, "one name"),
 	}
+	var tier tierFlag
+	tier.add(c)
 	a.complete(a.outputFlags(c), a.lockNames)
 	c.RunE = func(cmd *cobra.Command, args []string) error {
-		r, err := a.describe(cmd.Context(), args[0])
+		r, err := a.describe(cmd.Context(), args[0], tier)
 		if err != nil {
 			return err
 		}
@@ -241,6 +249,8 @@ change, with a timestamp in "at".
 		Args: exactArgs(1, "one name"),
 	}
 	a.complete(a.outputFlags(c), a.lockNames)
+	var tier tierFlag
+	tier.add(c)
 	c.Flags().DurationVar(&interval, "interval", 500*time.Millisecond, "polling interval, at least 100ms")
 	c.RunE = func(cmd *cobra.Command, args []string) error {
 		if interval < 100*time.Millisecond {
@@ -249,7 +259,7 @@ change, with a timestamp in "at".
 		}
 		last := ""
 		for {
-			r, err := a.describe(cmd.Context(), args[0])
+			r, err := a.describe(cmd.Context(), args[0], tier)
 			if e, ok := errors.AsType[*Error](err); ok && e.Kind == Interrupted {
 				return nil
 			}

@@ -22,6 +22,7 @@ var pure = []string{
 	"ops/test/placementsim",
 	"placement/sketch",
 	"node/worker",
+	"node/fastlock",
 	"node/lease",
 	"node/raftgroup",
 	"node/eventloop",

@@ -69,6 +69,8 @@ type Dispatcher struct {
 	lastID   uint64
 	lastSeq  uint64
 
+	fastInFlight int // fast operations in inFlight
+
 	rerouteTimer timer.Timer
 	locates      []*Locate
 }

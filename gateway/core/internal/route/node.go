@@ -39,6 +39,7 @@ type Node struct {
 	frameIndex   int  // index in Output.Nodes; stale after the Output is reset
 	healthTimer  timer.Timer
 	congestion   congestion
+	fast         fastLoad
 }
 
 // connectedNode returns the node if its stream is open, or nil.
@@ -167,6 +168,7 @@ func (n *Node) send(r *Request) {
 	d.lastID++
 	r.id, r.node, r.sentAt, r.Waiting, r.delayed = d.lastID, n, d.timers.Now, false, false
 	d.inFlight[r.id] = r
+	n.countFast(r, 1)
 	msg := &nodev1.Request{Id: r.id, MapGeneration: d.generation, Op: r.Msg.Op}
 	if s != nil {
 		msg.Shard, r.term = uint32(s.ID), s.Term
@@ -192,6 +194,8 @@ func (n *Node) HandleResponse(resp *nodev1.Response) {
 	command, isCommand := r.Owner.(Command)
 	if (isCommand || r.Msg.GetRegister() != nil) && !r.Waiting {
 		n.observe(r, resp, d.timers.Now)
+	} else if r.Msg.GetFast() != nil {
+		n.fast.latency = d.timers.Now - r.sentAt
 	}
 	switch {
 	case f != nil && r.shouldRetry(f):

@@ -71,7 +71,7 @@ func (s *Shard) Congested() bool {
 }
 
 // Busy reports whether this gateway has enough requests in flight to cause queueing.
-func (d *Dispatcher) Busy() bool { return len(d.inFlight)-d.waiting >= MinInFlight }
+func (d *Dispatcher) Busy() bool { return len(d.inFlight)-d.waiting-d.fastInFlight >= MinInFlight }
 
 // Shed returns the rejection of a new acquire if the leader of the name's shard is overloaded, or nil. heartbeats is
 // the number of unacknowledged heartbeats, which cause queueing as requests do.

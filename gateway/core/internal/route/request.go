@@ -115,6 +115,7 @@ func (r *Request) park() {
 	if r.Waiting {
 		r.node.d.waiting--
 	}
+	r.node.countFast(r, -1)
 	delete(r.node.d.inFlight, r.id)
 	r.node = nil
 }

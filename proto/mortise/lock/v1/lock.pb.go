@@ -91,7 +91,9 @@ const (
 	Tier_TIER_UNSPECIFIED Tier = 0
 	// Replicated by Raft, with mutual exclusion and increasing fencing tokens.
 	Tier_TIER_STRICT Tier = 1
-	// Best effort: a lock may have two holders after a failover, and fencing tokens are unique but not ordered.
+	// Best effort and exclusive only: a lock may have two holders after a failover, and its token is a random value that
+	// must not be used for fencing. A fast lock has its own TTL, belongs to no session, and is independent of the strict
+	// lock with the same name.
 	Tier_TIER_FAST Tier = 2
 )
 
@@ -134,6 +136,66 @@ func (x Tier) Number() protoreflect.EnumNumber {
 // Deprecated: Use Tier.Descriptor instead.
 func (Tier) EnumDescriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{1}
+}
+
+// FastVerb selects the operation of a FastOp. The comments define FastEvent.ok.
+type FastVerb int32
+
+const (
+	FastVerb_FAST_VERB_UNSPECIFIED FastVerb = 0
+	// Takes the lock if it is free or already has the token. ok: it is held for ttl_ms from the sending of the op.
+	FastVerb_FAST_VERB_ACQUIRE FastVerb = 1
+	// Like ACQUIRE, but never takes a free lock.
+	FastVerb_FAST_VERB_EXTEND FastVerb = 2
+	// Frees the lock if it has the token. ok: this op freed it.
+	FastVerb_FAST_VERB_RELEASE FastVerb = 3
+	// ok: the lock is held.
+	FastVerb_FAST_VERB_DESCRIBE FastVerb = 4
+)
+
+// Enum value maps for FastVerb.
+var (
+	FastVerb_name = map[int32]string{
+		0: "FAST_VERB_UNSPECIFIED",
+		1: "FAST_VERB_ACQUIRE",
+		2: "FAST_VERB_EXTEND",
+		3: "FAST_VERB_RELEASE",
+		4: "FAST_VERB_DESCRIBE",
+	}
+	FastVerb_value = map[string]int32{
+		"FAST_VERB_UNSPECIFIED": 0,
+		"FAST_VERB_ACQUIRE":     1,
+		"FAST_VERB_EXTEND":      2,
+		"FAST_VERB_RELEASE":     3,
+		"FAST_VERB_DESCRIBE":    4,
+	}
+)
+
+func (x FastVerb) Enum() *FastVerb {
+	p := new(FastVerb)
+	*p = x
+	return p
+}
+
+func (x FastVerb) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (FastVerb) Descriptor() protoreflect.EnumDescriptor {
+	return file_mortise_lock_v1_lock_proto_enumTypes[2].Descriptor()
+}
+
+func (FastVerb) Type() protoreflect.EnumType {
+	return &file_mortise_lock_v1_lock_proto_enumTypes[2]
+}
+
+func (x FastVerb) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use FastVerb.Descriptor instead.
+func (FastVerb) EnumDescriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{2}
 }
 
 // LostReason is the cause for which a hold or registration ended.
@@ -188,11 +250,11 @@ func (x LostReason) String() string {
 }
 
 func (LostReason) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_lock_v1_lock_proto_enumTypes[2].Descriptor()
+	return file_mortise_lock_v1_lock_proto_enumTypes[3].Descriptor()
 }
 
 func (LostReason) Type() protoreflect.EnumType {
-	return &file_mortise_lock_v1_lock_proto_enumTypes[2]
+	return &file_mortise_lock_v1_lock_proto_enumTypes[3]
 }
 
 func (x LostReason) Number() protoreflect.EnumNumber {
@@ -201,7 +263,7 @@ func (x LostReason) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LostReason.Descriptor instead.
 func (LostReason) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{2}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{3}
 }
 
 // EndReason is the cause for which an acquire ended.
@@ -256,11 +318,11 @@ func (x EndReason) String() string {
 }
 
 func (EndReason) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_lock_v1_lock_proto_enumTypes[3].Descriptor()
+	return file_mortise_lock_v1_lock_proto_enumTypes[4].Descriptor()
 }
 
 func (EndReason) Type() protoreflect.EnumType {
-	return &file_mortise_lock_v1_lock_proto_enumTypes[3]
+	return &file_mortise_lock_v1_lock_proto_enumTypes[4]
 }
 
 func (x EndReason) Number() protoreflect.EnumNumber {
@@ -269,7 +331,7 @@ func (x EndReason) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use EndReason.Descriptor instead.
 func (EndReason) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{3}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{4}
 }
 
 type HoldState int32
@@ -311,11 +373,11 @@ func (x HoldState) String() string {
 }
 
 func (HoldState) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_lock_v1_lock_proto_enumTypes[4].Descriptor()
+	return file_mortise_lock_v1_lock_proto_enumTypes[5].Descriptor()
 }
 
 func (HoldState) Type() protoreflect.EnumType {
-	return &file_mortise_lock_v1_lock_proto_enumTypes[4]
+	return &file_mortise_lock_v1_lock_proto_enumTypes[5]
 }
 
 func (x HoldState) Number() protoreflect.EnumNumber {
@@ -324,7 +386,7 @@ func (x HoldState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use HoldState.Descriptor instead.
 func (HoldState) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{4}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{5}
 }
 
 // Failure is an error inside a stream frame. Unary calls return the same information as a gRPC status with
@@ -685,6 +747,7 @@ type SessionOp struct {
 	//	*SessionOp_Release
 	//	*SessionOp_Close
 	//	*SessionOp_Inventory
+	//	*SessionOp_Fast
 	Op            isSessionOp_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -799,6 +862,15 @@ func (x *SessionOp) GetInventory() *InventoryOp {
 	return nil
 }
 
+func (x *SessionOp) GetFast() *FastOp {
+	if x != nil {
+		if x, ok := x.Op.(*SessionOp_Fast); ok {
+			return x.Fast
+		}
+	}
+	return nil
+}
+
 type isSessionOp_Op interface {
 	isSessionOp_Op()
 }
@@ -835,6 +907,10 @@ type SessionOp_Inventory struct {
 	Inventory *InventoryOp `protobuf:"bytes,8,opt,name=inventory,proto3,oneof"`
 }
 
+type SessionOp_Fast struct {
+	Fast *FastOp `protobuf:"bytes,9,opt,name=fast,proto3,oneof"`
+}
+
 func (*SessionOp_Open) isSessionOp_Op() {}
 
 func (*SessionOp_Resume) isSessionOp_Op() {}
@@ -850,6 +926,8 @@ func (*SessionOp_Release) isSessionOp_Op() {}
 func (*SessionOp_Close) isSessionOp_Op() {}
 
 func (*SessionOp_Inventory) isSessionOp_Op() {}
+
+func (*SessionOp_Fast) isSessionOp_Op() {}
 
 // OpenOp opens a session. It must be the first operation of the stream.
 type OpenOp struct {
@@ -1101,7 +1179,7 @@ func (x *KnownEpoch) GetChecksum() uint64 {
 	return 0
 }
 
-// AcquireOp requests a lock. It is idempotent: resending the same seq returns the acquire's current state.
+// AcquireOp requests a strict lock. It is idempotent: resending the same seq returns the acquire's current state.
 type AcquireOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The acquire's sequence number within the session. It starts at 1 and is never reused.
@@ -1116,7 +1194,6 @@ type AcquireOp struct {
 	WaitMs *uint64 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
 	// How long the lock stays unavailable if this hold expires. At most 60,000.
 	LockDelayMs *uint64 `protobuf:"varint,7,opt,name=lock_delay_ms,json=lockDelayMs,proto3,oneof" json:"lock_delay_ms,omitempty"`
-	Tier        Tier    `protobuf:"varint,8,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
 	// This seq was sent before, so it may already hold or wait. An overloaded
 	// gateway forwards it instead of rejecting it.
 	Resent        bool `protobuf:"varint,15,opt,name=resent,proto3" json:"resent,omitempty"`
@@ -1201,13 +1278,6 @@ func (x *AcquireOp) GetLockDelayMs() uint64 {
 		return *x.LockDelayMs
 	}
 	return 0
-}
-
-func (x *AcquireOp) GetTier() Tier {
-	if x != nil {
-		return x.Tier
-	}
-	return Tier_TIER_UNSPECIFIED
 }
 
 func (x *AcquireOp) GetResent() bool {
@@ -1331,7 +1401,89 @@ func (x *ReleaseOp) GetToken() uint64 {
 	return 0
 }
 
-// CloseOp ends the session and releases its holds.
+// FastOp is an idempotent operation on a lock of TIER_FAST. It never queues, and yields exactly one FastEvent unless
+// the stream ends. Operations in flight may be reordered. The session only supplies the holder's client name.
+type FastOp struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Chosen by the client, and returned in the FastEvent.
+	Id   uint64   `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Verb FastVerb `protobuf:"varint,2,opt,name=verb,proto3,enum=mortise.lock.v1.FastVerb" json:"verb,omitempty"`
+	// As in AcquireOp.
+	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// Identifies the hold: 1 to 2^53-1, chosen at random by the client for each acquire. Optional for DESCRIBE.
+	Token uint64 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
+	// For ACQUIRE and EXTEND: 100 to 600,000; unset or 0: 8,000.
+	TtlMs         uint64 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FastOp) Reset() {
+	*x = FastOp{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FastOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FastOp) ProtoMessage() {}
+
+func (x *FastOp) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FastOp.ProtoReflect.Descriptor instead.
+func (*FastOp) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *FastOp) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *FastOp) GetVerb() FastVerb {
+	if x != nil {
+		return x.Verb
+	}
+	return FastVerb_FAST_VERB_UNSPECIFIED
+}
+
+func (x *FastOp) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *FastOp) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *FastOp) GetTtlMs() uint64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
+// CloseOp ends the session and releases its strict holds.
 type CloseOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Every hold and wait is in a registration that a RenewOp on this stream
@@ -1344,7 +1496,7 @@ type CloseOp struct {
 
 func (x *CloseOp) Reset() {
 	*x = CloseOp{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1356,7 +1508,7 @@ func (x *CloseOp) String() string {
 func (*CloseOp) ProtoMessage() {}
 
 func (x *CloseOp) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1369,7 +1521,7 @@ func (x *CloseOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseOp.ProtoReflect.Descriptor instead.
 func (*CloseOp) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{12}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CloseOp) GetAllListed() bool {
@@ -1394,7 +1546,7 @@ type InventoryOp struct {
 
 func (x *InventoryOp) Reset() {
 	*x = InventoryOp{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1406,7 +1558,7 @@ func (x *InventoryOp) String() string {
 func (*InventoryOp) ProtoMessage() {}
 
 func (x *InventoryOp) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1419,7 +1571,7 @@ func (x *InventoryOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InventoryOp.ProtoReflect.Descriptor instead.
 func (*InventoryOp) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{13}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *InventoryOp) GetShards() []uint32 {
@@ -1448,7 +1600,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1460,7 +1612,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1473,7 +1625,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{14}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SessionResponse) GetServerTimeMs() uint64 {
@@ -1509,6 +1661,7 @@ type SessionEvent struct {
 	//	*SessionEvent_Closed
 	//	*SessionEvent_GoAway
 	//	*SessionEvent_Failed
+	//	*SessionEvent_Fast
 	Event         isSessionEvent_Event `protobuf_oneof:"event"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1516,7 +1669,7 @@ type SessionEvent struct {
 
 func (x *SessionEvent) Reset() {
 	*x = SessionEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1528,7 +1681,7 @@ func (x *SessionEvent) String() string {
 func (*SessionEvent) ProtoMessage() {}
 
 func (x *SessionEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1541,7 +1694,7 @@ func (x *SessionEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionEvent.ProtoReflect.Descriptor instead.
 func (*SessionEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{15}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SessionEvent) GetEvent() isSessionEvent_Event {
@@ -1677,6 +1830,15 @@ func (x *SessionEvent) GetFailed() *FailedEvent {
 	return nil
 }
 
+func (x *SessionEvent) GetFast() *FastEvent {
+	if x != nil {
+		if x, ok := x.Event.(*SessionEvent_Fast); ok {
+			return x.Fast
+		}
+	}
+	return nil
+}
+
 type isSessionEvent_Event interface {
 	isSessionEvent_Event()
 }
@@ -1737,6 +1899,10 @@ type SessionEvent_Failed struct {
 	Failed *FailedEvent `protobuf:"bytes,14,opt,name=failed,proto3,oneof"`
 }
 
+type SessionEvent_Fast struct {
+	Fast *FastEvent `protobuf:"bytes,15,opt,name=fast,proto3,oneof"`
+}
+
 func (*SessionEvent_Opened) isSessionEvent_Event() {}
 
 func (*SessionEvent_Resumed) isSessionEvent_Event() {}
@@ -1765,6 +1931,81 @@ func (*SessionEvent_GoAway) isSessionEvent_Event() {}
 
 func (*SessionEvent_Failed) isSessionEvent_Event() {}
 
+func (*SessionEvent_Fast) isSessionEvent_Event() {}
+
+// FastEvent is the response to FastOp.
+type FastEvent struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// See FastVerb.
+	Ok bool `protobuf:"varint,2,opt,name=ok,proto3" json:"ok,omitempty"`
+	// The current hold, after a DESCRIBE with ok or an ACQUIRE without. Fields that the backend does not store are unset.
+	// The token suffices to release the lock, so it is 0 unless it equals FastOp.token.
+	Holder *Holder `protobuf:"bytes,3,opt,name=holder,proto3" json:"holder,omitempty"`
+	// If set, the other results are unset. With UNAVAILABLE the operation may have been applied.
+	Failure       *Failure `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FastEvent) Reset() {
+	*x = FastEvent{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FastEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FastEvent) ProtoMessage() {}
+
+func (x *FastEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FastEvent.ProtoReflect.Descriptor instead.
+func (*FastEvent) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *FastEvent) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *FastEvent) GetOk() bool {
+	if x != nil {
+		return x.Ok
+	}
+	return false
+}
+
+func (x *FastEvent) GetHolder() *Holder {
+	if x != nil {
+		return x.Holder
+	}
+	return nil
+}
+
+func (x *FastEvent) GetFailure() *Failure {
+	if x != nil {
+		return x.Failure
+	}
+	return nil
+}
+
 // OpenedEvent is the response to OpenOp.
 type OpenedEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1777,7 +2018,7 @@ type OpenedEvent struct {
 
 func (x *OpenedEvent) Reset() {
 	*x = OpenedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1789,7 +2030,7 @@ func (x *OpenedEvent) String() string {
 func (*OpenedEvent) ProtoMessage() {}
 
 func (x *OpenedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1802,7 +2043,7 @@ func (x *OpenedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenedEvent.ProtoReflect.Descriptor instead.
 func (*OpenedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{16}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *OpenedEvent) GetSessionId() string {
@@ -1830,7 +2071,7 @@ type ResumedEvent struct {
 
 func (x *ResumedEvent) Reset() {
 	*x = ResumedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1842,7 +2083,7 @@ func (x *ResumedEvent) String() string {
 func (*ResumedEvent) ProtoMessage() {}
 
 func (x *ResumedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1855,7 +2096,7 @@ func (x *ResumedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumedEvent.ProtoReflect.Descriptor instead.
 func (*ResumedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{17}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ResumedEvent) GetTtlMs() uint64 {
@@ -1879,7 +2120,7 @@ type RenewedEvent struct {
 
 func (x *RenewedEvent) Reset() {
 	*x = RenewedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1891,7 +2132,7 @@ func (x *RenewedEvent) String() string {
 func (*RenewedEvent) ProtoMessage() {}
 
 func (x *RenewedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1904,7 +2145,7 @@ func (x *RenewedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewedEvent.ProtoReflect.Descriptor instead.
 func (*RenewedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{18}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RenewedEvent) GetNumber() uint64 {
@@ -1951,7 +2192,7 @@ type RenewAck struct {
 
 func (x *RenewAck) Reset() {
 	*x = RenewAck{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1963,7 +2204,7 @@ func (x *RenewAck) String() string {
 func (*RenewAck) ProtoMessage() {}
 
 func (x *RenewAck) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1976,7 +2217,7 @@ func (x *RenewAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewAck.ProtoReflect.Descriptor instead.
 func (*RenewAck) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{19}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RenewAck) GetShard() uint32 {
@@ -2035,7 +2276,7 @@ type EpochEvent struct {
 
 func (x *EpochEvent) Reset() {
 	*x = EpochEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2047,7 +2288,7 @@ func (x *EpochEvent) String() string {
 func (*EpochEvent) ProtoMessage() {}
 
 func (x *EpochEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2060,7 +2301,7 @@ func (x *EpochEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpochEvent.ProtoReflect.Descriptor instead.
 func (*EpochEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{20}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *EpochEvent) GetEpoch() uint64 {
@@ -2112,7 +2353,7 @@ type LostHold struct {
 
 func (x *LostHold) Reset() {
 	*x = LostHold{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2124,7 +2365,7 @@ func (x *LostHold) String() string {
 func (*LostHold) ProtoMessage() {}
 
 func (x *LostHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2137,7 +2378,7 @@ func (x *LostHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostHold.ProtoReflect.Descriptor instead.
 func (*LostHold) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{21}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *LostHold) GetName() string {
@@ -2200,7 +2441,7 @@ type GrantedEvent struct {
 
 func (x *GrantedEvent) Reset() {
 	*x = GrantedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2212,7 +2453,7 @@ func (x *GrantedEvent) String() string {
 func (*GrantedEvent) ProtoMessage() {}
 
 func (x *GrantedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2225,7 +2466,7 @@ func (x *GrantedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantedEvent.ProtoReflect.Descriptor instead.
 func (*GrantedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{22}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GrantedEvent) GetSeq() uint64 {
@@ -2285,7 +2526,7 @@ type WaitingEvent struct {
 
 func (x *WaitingEvent) Reset() {
 	*x = WaitingEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2297,7 +2538,7 @@ func (x *WaitingEvent) String() string {
 func (*WaitingEvent) ProtoMessage() {}
 
 func (x *WaitingEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2310,7 +2551,7 @@ func (x *WaitingEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitingEvent.ProtoReflect.Descriptor instead.
 func (*WaitingEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{23}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *WaitingEvent) GetSeq() uint64 {
@@ -2363,7 +2604,7 @@ type EndedEvent struct {
 
 func (x *EndedEvent) Reset() {
 	*x = EndedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2375,7 +2616,7 @@ func (x *EndedEvent) String() string {
 func (*EndedEvent) ProtoMessage() {}
 
 func (x *EndedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2388,7 +2629,7 @@ func (x *EndedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndedEvent.ProtoReflect.Descriptor instead.
 func (*EndedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{24}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *EndedEvent) GetSeq() uint64 {
@@ -2430,7 +2671,7 @@ type CancelledEvent struct {
 
 func (x *CancelledEvent) Reset() {
 	*x = CancelledEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2442,7 +2683,7 @@ func (x *CancelledEvent) String() string {
 func (*CancelledEvent) ProtoMessage() {}
 
 func (x *CancelledEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2455,7 +2696,7 @@ func (x *CancelledEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelledEvent.ProtoReflect.Descriptor instead.
 func (*CancelledEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{25}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CancelledEvent) GetSeq() uint64 {
@@ -2484,7 +2725,7 @@ type ReleasedEvent struct {
 
 func (x *ReleasedEvent) Reset() {
 	*x = ReleasedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2496,7 +2737,7 @@ func (x *ReleasedEvent) String() string {
 func (*ReleasedEvent) ProtoMessage() {}
 
 func (x *ReleasedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2509,7 +2750,7 @@ func (x *ReleasedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleasedEvent.ProtoReflect.Descriptor instead.
 func (*ReleasedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{26}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReleasedEvent) GetSeq() uint64 {
@@ -2540,7 +2781,7 @@ type LostEvent struct {
 
 func (x *LostEvent) Reset() {
 	*x = LostEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2552,7 +2793,7 @@ func (x *LostEvent) String() string {
 func (*LostEvent) ProtoMessage() {}
 
 func (x *LostEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2565,7 +2806,7 @@ func (x *LostEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostEvent.ProtoReflect.Descriptor instead.
 func (*LostEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{27}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LostEvent) GetShard() uint32 {
@@ -2615,7 +2856,7 @@ type RegistrationEndedEvent struct {
 
 func (x *RegistrationEndedEvent) Reset() {
 	*x = RegistrationEndedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2627,7 +2868,7 @@ func (x *RegistrationEndedEvent) String() string {
 func (*RegistrationEndedEvent) ProtoMessage() {}
 
 func (x *RegistrationEndedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2640,7 +2881,7 @@ func (x *RegistrationEndedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistrationEndedEvent.ProtoReflect.Descriptor instead.
 func (*RegistrationEndedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{28}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RegistrationEndedEvent) GetShard() uint32 {
@@ -2715,7 +2956,7 @@ type InventoryEvent struct {
 
 func (x *InventoryEvent) Reset() {
 	*x = InventoryEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2727,7 +2968,7 @@ func (x *InventoryEvent) String() string {
 func (*InventoryEvent) ProtoMessage() {}
 
 func (x *InventoryEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2740,7 +2981,7 @@ func (x *InventoryEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InventoryEvent.ProtoReflect.Descriptor instead.
 func (*InventoryEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{29}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *InventoryEvent) GetShard() uint32 {
@@ -2820,7 +3061,7 @@ type InventoryDelta struct {
 
 func (x *InventoryDelta) Reset() {
 	*x = InventoryDelta{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2832,7 +3073,7 @@ func (x *InventoryDelta) String() string {
 func (*InventoryDelta) ProtoMessage() {}
 
 func (x *InventoryDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2845,7 +3086,7 @@ func (x *InventoryDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InventoryDelta.ProtoReflect.Descriptor instead.
 func (*InventoryDelta) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *InventoryDelta) GetScope() []uint64 {
@@ -2874,7 +3115,7 @@ type InventoryHold struct {
 
 func (x *InventoryHold) Reset() {
 	*x = InventoryHold{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2886,7 +3127,7 @@ func (x *InventoryHold) String() string {
 func (*InventoryHold) ProtoMessage() {}
 
 func (x *InventoryHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2899,7 +3140,7 @@ func (x *InventoryHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InventoryHold.ProtoReflect.Descriptor instead.
 func (*InventoryHold) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *InventoryHold) GetSeq() uint64 {
@@ -2934,7 +3175,7 @@ type InventoryWait struct {
 
 func (x *InventoryWait) Reset() {
 	*x = InventoryWait{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2946,7 +3187,7 @@ func (x *InventoryWait) String() string {
 func (*InventoryWait) ProtoMessage() {}
 
 func (x *InventoryWait) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2959,7 +3200,7 @@ func (x *InventoryWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InventoryWait.ProtoReflect.Descriptor instead.
 func (*InventoryWait) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *InventoryWait) GetSeq() uint64 {
@@ -2986,7 +3227,7 @@ type ClosedEvent struct {
 
 func (x *ClosedEvent) Reset() {
 	*x = ClosedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2998,7 +3239,7 @@ func (x *ClosedEvent) String() string {
 func (*ClosedEvent) ProtoMessage() {}
 
 func (x *ClosedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +3252,7 @@ func (x *ClosedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClosedEvent.ProtoReflect.Descriptor instead.
 func (*ClosedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ClosedEvent) GetFailure() *Failure {
@@ -3030,7 +3271,7 @@ type GoAwayEvent struct {
 
 func (x *GoAwayEvent) Reset() {
 	*x = GoAwayEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3042,7 +3283,7 @@ func (x *GoAwayEvent) String() string {
 func (*GoAwayEvent) ProtoMessage() {}
 
 func (x *GoAwayEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3055,7 +3296,7 @@ func (x *GoAwayEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoAwayEvent.ProtoReflect.Descriptor instead.
 func (*GoAwayEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
 }
 
 // FailedEvent reports a fatal stream error, such as an invalid session token. It is the last event of the
@@ -3069,7 +3310,7 @@ type FailedEvent struct {
 
 func (x *FailedEvent) Reset() {
 	*x = FailedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3081,7 +3322,7 @@ func (x *FailedEvent) String() string {
 func (*FailedEvent) ProtoMessage() {}
 
 func (x *FailedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3094,7 +3335,7 @@ func (x *FailedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedEvent.ProtoReflect.Descriptor instead.
 func (*FailedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *FailedEvent) GetFailure() *Failure {
@@ -3116,7 +3357,7 @@ type OpenSessionRequest struct {
 
 func (x *OpenSessionRequest) Reset() {
 	*x = OpenSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3128,7 +3369,7 @@ func (x *OpenSessionRequest) String() string {
 func (*OpenSessionRequest) ProtoMessage() {}
 
 func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3141,7 +3382,7 @@ func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *OpenSessionRequest) GetClient() string {
@@ -3169,7 +3410,7 @@ type OpenSessionResponse struct {
 
 func (x *OpenSessionResponse) Reset() {
 	*x = OpenSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3181,7 +3422,7 @@ func (x *OpenSessionResponse) String() string {
 func (*OpenSessionResponse) ProtoMessage() {}
 
 func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3194,7 +3435,7 @@ func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionResponse.ProtoReflect.Descriptor instead.
 func (*OpenSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *OpenSessionResponse) GetSessionId() string {
@@ -3222,7 +3463,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3234,7 +3475,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3247,7 +3488,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *KeepAliveRequest) GetSessionId() string {
@@ -3275,7 +3516,7 @@ type HoldRef struct {
 
 func (x *HoldRef) Reset() {
 	*x = HoldRef{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3287,7 +3528,7 @@ func (x *HoldRef) String() string {
 func (*HoldRef) ProtoMessage() {}
 
 func (x *HoldRef) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3300,7 +3541,7 @@ func (x *HoldRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRef.ProtoReflect.Descriptor instead.
 func (*HoldRef) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *HoldRef) GetName() string {
@@ -3329,7 +3570,7 @@ type HoldStatus struct {
 
 func (x *HoldStatus) Reset() {
 	*x = HoldStatus{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3341,7 +3582,7 @@ func (x *HoldStatus) String() string {
 func (*HoldStatus) ProtoMessage() {}
 
 func (x *HoldStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3354,7 +3595,7 @@ func (x *HoldStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldStatus.ProtoReflect.Descriptor instead.
 func (*HoldStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *HoldStatus) GetName() string {
@@ -3408,7 +3649,7 @@ type KeepAliveResponse struct {
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3420,7 +3661,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3433,7 +3674,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *KeepAliveResponse) GetRenewed() bool {
@@ -3480,7 +3721,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3492,7 +3733,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3505,7 +3746,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CloseSessionRequest) GetSessionId() string {
@@ -3523,7 +3764,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3535,7 +3776,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3548,7 +3789,7 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
 }
 
 // AcquireRequest requests a lock for a unary session. Fields without a comment are as in AcquireOp.
@@ -3562,7 +3803,9 @@ type AcquireRequest struct {
 	// Over HTTP at most 30,000; over gRPC at most 86,400,000.
 	WaitMs      *uint64 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
 	LockDelayMs *uint64 `protobuf:"varint,7,opt,name=lock_delay_ms,json=lockDelayMs,proto3,oneof" json:"lock_delay_ms,omitempty"`
-	Tier        Tier    `protobuf:"varint,8,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
+	// With TIER_FAST the mode must be exclusive, lock_delay_ms and poll are not allowed, and waiters are not ordered.
+	// session_id is then optional and only names the holder. A retry with the same request_id gets the same token.
+	Tier Tier `protobuf:"varint,8,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
 	// An optional idempotency key: 32 hexadecimal digits, not all zero, unique within the session. A retry
 	// returns the original result while the hold or wait lasts and for four minutes afterwards. It must have
 	// the same name, mode, permits, limit, wait_ms and lock_delay_ms.
@@ -3573,14 +3816,16 @@ type AcquireRequest struct {
 	// Stay in the queue when wait_ms has passed, and respond with `queued`. Repeat the request to keep the position or
 	// collect the grant; only wait_ms may differ. Requires request_id. The wait, or an uncollected grant, ends one TTL
 	// after the last request's wait_ms has passed. A wait lasts at most a day.
-	Poll          bool `protobuf:"varint,10,opt,name=poll,proto3" json:"poll,omitempty"`
+	Poll bool `protobuf:"varint,10,opt,name=poll,proto3" json:"poll,omitempty"`
+	// For TIER_FAST only: the lock's TTL, 100 to 600,000; unset: 8,000. See Extend.
+	TtlMs         *uint64 `protobuf:"varint,11,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AcquireRequest) Reset() {
 	*x = AcquireRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3592,7 +3837,7 @@ func (x *AcquireRequest) String() string {
 func (*AcquireRequest) ProtoMessage() {}
 
 func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3605,7 +3850,7 @@ func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireRequest.ProtoReflect.Descriptor instead.
 func (*AcquireRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *AcquireRequest) GetSessionId() string {
@@ -3678,6 +3923,13 @@ func (x *AcquireRequest) GetPoll() bool {
 	return false
 }
 
+func (x *AcquireRequest) GetTtlMs() uint64 {
+	if x != nil && x.TtlMs != nil {
+		return *x.TtlMs
+	}
+	return 0
+}
+
 type AcquireResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Granted bool                   `protobuf:"varint,1,opt,name=granted,proto3" json:"granted,omitempty"`
@@ -3698,7 +3950,7 @@ type AcquireResponse struct {
 
 func (x *AcquireResponse) Reset() {
 	*x = AcquireResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3710,7 +3962,7 @@ func (x *AcquireResponse) String() string {
 func (*AcquireResponse) ProtoMessage() {}
 
 func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3723,7 +3975,7 @@ func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResponse.ProtoReflect.Descriptor instead.
 func (*AcquireResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *AcquireResponse) GetGranted() bool {
@@ -3775,6 +4027,112 @@ func (x *AcquireResponse) GetQueued() bool {
 	return false
 }
 
+type ExtendRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Token uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	// As in AcquireRequest.
+	TtlMs         *uint64 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExtendRequest) Reset() {
+	*x = ExtendRequest{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExtendRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExtendRequest) ProtoMessage() {}
+
+func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExtendRequest.ProtoReflect.Descriptor instead.
+func (*ExtendRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *ExtendRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ExtendRequest) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *ExtendRequest) GetTtlMs() uint64 {
+	if x != nil && x.TtlMs != nil {
+		return *x.TtlMs
+	}
+	return 0
+}
+
+type ExtendResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The lease, measured from the time the request was sent.
+	LeaseForMs    uint64 `protobuf:"varint,1,opt,name=lease_for_ms,json=leaseForMs,proto3" json:"lease_for_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExtendResponse) Reset() {
+	*x = ExtendResponse{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExtendResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExtendResponse) ProtoMessage() {}
+
+func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExtendResponse.ProtoReflect.Descriptor instead.
+func (*ExtendResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *ExtendResponse) GetLeaseForMs() uint64 {
+	if x != nil {
+		return x.LeaseForMs
+	}
+	return 0
+}
+
 type ReleaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -3782,14 +4140,16 @@ type ReleaseRequest struct {
 	// Optional: the session that owns the hold. It makes the release idempotent for four minutes.
 	SessionId string `protobuf:"bytes,3,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	// Optional: the acquire's request_id. Requires session_id.
-	RequestId     string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	RequestId string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	// The tier of the hold. TIER_FAST ignores session_id and request_id.
+	Tier          Tier `protobuf:"varint,5,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3801,7 +4161,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3814,7 +4174,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ReleaseRequest) GetName() string {
@@ -3845,6 +4205,13 @@ func (x *ReleaseRequest) GetRequestId() string {
 	return ""
 }
 
+func (x *ReleaseRequest) GetTier() Tier {
+	if x != nil {
+		return x.Tier
+	}
+	return Tier_TIER_UNSPECIFIED
+}
+
 type ReleaseResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -3853,7 +4220,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3865,7 +4232,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3878,7 +4245,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
 }
 
 type CancelRequest struct {
@@ -3892,7 +4259,7 @@ type CancelRequest struct {
 
 func (x *CancelRequest) Reset() {
 	*x = CancelRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3904,7 +4271,7 @@ func (x *CancelRequest) String() string {
 func (*CancelRequest) ProtoMessage() {}
 
 func (x *CancelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3917,7 +4284,7 @@ func (x *CancelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRequest.ProtoReflect.Descriptor instead.
 func (*CancelRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CancelRequest) GetSessionId() string {
@@ -3949,7 +4316,7 @@ type CancelResponse struct {
 
 func (x *CancelResponse) Reset() {
 	*x = CancelResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3961,7 +4328,7 @@ func (x *CancelResponse) String() string {
 func (*CancelResponse) ProtoMessage() {}
 
 func (x *CancelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3974,19 +4341,20 @@ func (x *CancelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelResponse.ProtoReflect.Descriptor instead.
 func (*CancelResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
 }
 
 type DescribeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Tier          Tier                   `protobuf:"varint,2,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3998,7 +4366,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4011,7 +4379,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -4019,6 +4387,13 @@ func (x *DescribeRequest) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *DescribeRequest) GetTier() Tier {
+	if x != nil {
+		return x.Tier
+	}
+	return Tier_TIER_UNSPECIFIED
 }
 
 type DescribeResponse struct {
@@ -4041,7 +4416,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4053,7 +4428,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4066,7 +4441,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DescribeResponse) GetName() string {
@@ -4140,7 +4515,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4152,7 +4527,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4165,7 +4540,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Waiter) GetClient() string {
@@ -4216,7 +4591,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4228,7 +4603,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4241,7 +4616,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -4281,7 +4656,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4293,7 +4668,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4306,7 +4681,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListResponse) GetLocks() []*DescribeResponse {
@@ -4334,13 +4709,14 @@ type CheckTokenRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Token         uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	Tier          Tier                   `protobuf:"varint,3,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CheckTokenRequest) Reset() {
 	*x = CheckTokenRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4352,7 +4728,7 @@ func (x *CheckTokenRequest) String() string {
 func (*CheckTokenRequest) ProtoMessage() {}
 
 func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4365,7 +4741,7 @@ func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenRequest.ProtoReflect.Descriptor instead.
 func (*CheckTokenRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CheckTokenRequest) GetName() string {
@@ -4382,6 +4758,13 @@ func (x *CheckTokenRequest) GetToken() uint64 {
 	return 0
 }
 
+func (x *CheckTokenRequest) GetTier() Tier {
+	if x != nil {
+		return x.Tier
+	}
+	return Tier_TIER_UNSPECIFIED
+}
+
 type CheckTokenResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Current       bool                   `protobuf:"varint,1,opt,name=current,proto3" json:"current,omitempty"`
@@ -4391,7 +4774,7 @@ type CheckTokenResponse struct {
 
 func (x *CheckTokenResponse) Reset() {
 	*x = CheckTokenResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4403,7 +4786,7 @@ func (x *CheckTokenResponse) String() string {
 func (*CheckTokenResponse) ProtoMessage() {}
 
 func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4416,7 +4799,7 @@ func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenResponse.ProtoReflect.Descriptor instead.
 func (*CheckTokenResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CheckTokenResponse) GetCurrent() bool {
@@ -4434,7 +4817,7 @@ type ListStrictOnlyRequest struct {
 
 func (x *ListStrictOnlyRequest) Reset() {
 	*x = ListStrictOnlyRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4446,7 +4829,7 @@ func (x *ListStrictOnlyRequest) String() string {
 func (*ListStrictOnlyRequest) ProtoMessage() {}
 
 func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4459,7 +4842,7 @@ func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyRequest.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
 }
 
 type ListStrictOnlyResponse struct {
@@ -4474,7 +4857,7 @@ type ListStrictOnlyResponse struct {
 
 func (x *ListStrictOnlyResponse) Reset() {
 	*x = ListStrictOnlyResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4486,7 +4869,7 @@ func (x *ListStrictOnlyResponse) String() string {
 func (*ListStrictOnlyResponse) ProtoMessage() {}
 
 func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4499,7 +4882,7 @@ func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyResponse.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListStrictOnlyResponse) GetPatterns() []string {
@@ -4531,7 +4914,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4543,7 +4926,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4556,7 +4939,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ForceReleaseRequest) GetName() string {
@@ -4592,7 +4975,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4604,7 +4987,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4617,7 +5000,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ForceReleaseResponse) GetReleased() []*Holder {
@@ -4646,7 +5029,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4658,7 +5041,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4671,7 +5054,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -4702,7 +5085,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4714,7 +5097,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4727,7 +5110,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -4767,7 +5150,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4779,7 +5162,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4792,7 +5175,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -4849,7 +5232,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4861,7 +5244,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4874,7 +5257,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{64}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -4909,7 +5292,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4921,7 +5304,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4934,7 +5317,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{65}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -5011,7 +5394,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x0eSessionRequest\x12\x17\n" +
 	"\aecho_ms\x18\x01 \x01(\x04R\x06echoMs\x120\n" +
 	"\x14first_incomplete_seq\x18\x02 \x01(\x04R\x12firstIncompleteSeq\x12,\n" +
-	"\x03ops\x18\x03 \x03(\v2\x1a.mortise.lock.v1.SessionOpR\x03ops\"\xbc\x03\n" +
+	"\x03ops\x18\x03 \x03(\v2\x1a.mortise.lock.v1.SessionOpR\x03ops\"\xeb\x03\n" +
 	"\tSessionOp\x12-\n" +
 	"\x04open\x18\x01 \x01(\v2\x17.mortise.lock.v1.OpenOpH\x00R\x04open\x123\n" +
 	"\x06resume\x18\x02 \x01(\v2\x19.mortise.lock.v1.ResumeOpH\x00R\x06resume\x120\n" +
@@ -5020,7 +5403,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x06cancel\x18\x05 \x01(\v2\x19.mortise.lock.v1.CancelOpH\x00R\x06cancel\x126\n" +
 	"\arelease\x18\x06 \x01(\v2\x1a.mortise.lock.v1.ReleaseOpH\x00R\arelease\x120\n" +
 	"\x05close\x18\a \x01(\v2\x18.mortise.lock.v1.CloseOpH\x00R\x05close\x12<\n" +
-	"\tinventory\x18\b \x01(\v2\x1c.mortise.lock.v1.InventoryOpH\x00R\tinventoryB\x04\n" +
+	"\tinventory\x18\b \x01(\v2\x1c.mortise.lock.v1.InventoryOpH\x00R\tinventory\x12-\n" +
+	"\x04fast\x18\t \x01(\v2\x17.mortise.lock.v1.FastOpH\x00R\x04fastB\x04\n" +
 	"\x02op\"G\n" +
 	"\x06OpenOp\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x12\x1a\n" +
@@ -5040,7 +5424,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x1a\n" +
-	"\bchecksum\x18\x04 \x01(\x04R\bchecksum\"\xd4\x02\n" +
+	"\bchecksum\x18\x04 \x01(\x04R\bchecksum\"\xaf\x02\n" +
 	"\tAcquireOp\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12)\n" +
@@ -5048,22 +5432,27 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\apermits\x18\x04 \x01(\rH\x00R\apermits\x88\x01\x01\x12\x19\n" +
 	"\x05limit\x18\x05 \x01(\rH\x01R\x05limit\x88\x01\x01\x12\x1c\n" +
 	"\await_ms\x18\x06 \x01(\x04H\x02R\x06waitMs\x88\x01\x01\x12'\n" +
-	"\rlock_delay_ms\x18\a \x01(\x04H\x03R\vlockDelayMs\x88\x01\x01\x12)\n" +
-	"\x04tier\x18\b \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tier\x12\x16\n" +
+	"\rlock_delay_ms\x18\a \x01(\x04H\x03R\vlockDelayMs\x88\x01\x01\x12\x16\n" +
 	"\x06resent\x18\x0f \x01(\bR\x06resentB\n" +
 	"\n" +
 	"\b_permitsB\b\n" +
 	"\x06_limitB\n" +
 	"\n" +
 	"\b_wait_msB\x10\n" +
-	"\x0e_lock_delay_ms\"0\n" +
+	"\x0e_lock_delay_msJ\x04\b\b\x10\t\"0\n" +
 	"\bCancelOp\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"G\n" +
 	"\tReleaseOp\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x03 \x01(\x04R\x05token\"(\n" +
+	"\x05token\x18\x03 \x01(\x04R\x05token\"\x88\x01\n" +
+	"\x06FastOp\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12-\n" +
+	"\x04verb\x18\x02 \x01(\x0e2\x19.mortise.lock.v1.FastVerbR\x04verb\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x14\n" +
+	"\x05token\x18\x04 \x01(\x04R\x05token\x12\x15\n" +
+	"\x06ttl_ms\x18\x05 \x01(\x04R\x05ttlMs\"(\n" +
 	"\aCloseOp\x12\x1d\n" +
 	"\n" +
 	"all_listed\x18\x01 \x01(\bR\tallListed\"X\n" +
@@ -5072,7 +5461,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05since\x18\x02 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05since\"n\n" +
 	"\x0fSessionResponse\x12$\n" +
 	"\x0eserver_time_ms\x18\x01 \x01(\x04R\fserverTimeMs\x125\n" +
-	"\x06events\x18\x02 \x03(\v2\x1d.mortise.lock.v1.SessionEventR\x06events\"\xe5\x06\n" +
+	"\x06events\x18\x02 \x03(\v2\x1d.mortise.lock.v1.SessionEventR\x06events\"\x97\a\n" +
 	"\fSessionEvent\x126\n" +
 	"\x06opened\x18\x01 \x01(\v2\x1c.mortise.lock.v1.OpenedEventH\x00R\x06opened\x129\n" +
 	"\aresumed\x18\x02 \x01(\v2\x1d.mortise.lock.v1.ResumedEventH\x00R\aresumed\x129\n" +
@@ -5088,8 +5477,14 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\tinventory\x18\v \x01(\v2\x1f.mortise.lock.v1.InventoryEventH\x00R\tinventory\x126\n" +
 	"\x06closed\x18\f \x01(\v2\x1c.mortise.lock.v1.ClosedEventH\x00R\x06closed\x127\n" +
 	"\ago_away\x18\r \x01(\v2\x1c.mortise.lock.v1.GoAwayEventH\x00R\x06goAway\x126\n" +
-	"\x06failed\x18\x0e \x01(\v2\x1c.mortise.lock.v1.FailedEventH\x00R\x06failedB\a\n" +
-	"\x05event\"C\n" +
+	"\x06failed\x18\x0e \x01(\v2\x1c.mortise.lock.v1.FailedEventH\x00R\x06failed\x120\n" +
+	"\x04fast\x18\x0f \x01(\v2\x1a.mortise.lock.v1.FastEventH\x00R\x04fastB\a\n" +
+	"\x05event\"\x90\x01\n" +
+	"\tFastEvent\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x0e\n" +
+	"\x02ok\x18\x02 \x01(\bR\x02ok\x12/\n" +
+	"\x06holder\x18\x03 \x01(\v2\x17.mortise.lock.v1.HolderR\x06holder\x122\n" +
+	"\afailure\x18\x04 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"C\n" +
 	"\vOpenedEvent\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x15\n" +
@@ -5211,7 +5606,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x13CloseSessionRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\"\x16\n" +
-	"\x14CloseSessionResponse\"\x81\x03\n" +
+	"\x14CloseSessionResponse\"\xa8\x03\n" +
 	"\x0eAcquireRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
@@ -5225,13 +5620,15 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\t \x01(\tR\trequestId\x12\x12\n" +
 	"\x04poll\x18\n" +
-	" \x01(\bR\x04pollB\n" +
+	" \x01(\bR\x04poll\x12\x1a\n" +
+	"\x06ttl_ms\x18\v \x01(\x04H\x04R\x05ttlMs\x88\x01\x01B\n" +
 	"\n" +
 	"\b_permitsB\b\n" +
 	"\x06_limitB\n" +
 	"\n" +
 	"\b_wait_msB\x10\n" +
-	"\x0e_lock_delay_ms\"\xf5\x01\n" +
+	"\x0e_lock_delay_msB\t\n" +
+	"\a_ttl_ms\"\xf5\x01\n" +
 	"\x0fAcquireResponse\x12\x18\n" +
 	"\agranted\x18\x01 \x01(\bR\agranted\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12 \n" +
@@ -5240,14 +5637,23 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x13lease_until_unix_ms\x18\x04 \x01(\x03R\x10leaseUntilUnixMs\x121\n" +
 	"\aholders\x18\x05 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x16\n" +
 	"\x06fenced\x18\x06 \x01(\bR\x06fenced\x12\x16\n" +
-	"\x06queued\x18\a \x01(\bR\x06queued\"x\n" +
+	"\x06queued\x18\a \x01(\bR\x06queued\"`\n" +
+	"\rExtendRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x1a\n" +
+	"\x06ttl_ms\x18\x03 \x01(\x04H\x00R\x05ttlMs\x88\x01\x01B\t\n" +
+	"\a_ttl_ms\"2\n" +
+	"\x0eExtendResponse\x12 \n" +
+	"\flease_for_ms\x18\x01 \x01(\x04R\n" +
+	"leaseForMs\"\xa3\x01\n" +
 	"\x0eReleaseRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x03 \x01(\tR\tsessionId\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x04 \x01(\tR\trequestId\"\x11\n" +
+	"request_id\x18\x04 \x01(\tR\trequestId\x12)\n" +
+	"\x04tier\x18\x05 \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tier\"\x11\n" +
 	"\x0fReleaseResponse\"a\n" +
 	"\rCancelRequest\x12\x1d\n" +
 	"\n" +
@@ -5255,9 +5661,10 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x03 \x01(\tR\trequestId\"\x10\n" +
-	"\x0eCancelResponse\"%\n" +
+	"\x0eCancelResponse\"P\n" +
 	"\x0fDescribeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x98\x02\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
+	"\x04tier\x18\x02 \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tier\"\x98\x02\n" +
 	"\x10DescribeResponse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x18\n" +
@@ -5285,10 +5692,11 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\fListResponse\x127\n" +
 	"\x05locks\x18\x01 \x03(\v2!.mortise.lock.v1.DescribeResponseR\x05locks\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12-\n" +
-	"\x12unreachable_shards\x18\x03 \x03(\rR\x11unreachableShards\"=\n" +
+	"\x12unreachable_shards\x18\x03 \x03(\rR\x11unreachableShards\"h\n" +
 	"\x11CheckTokenRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\".\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\x12)\n" +
+	"\x04tier\x18\x03 \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tier\".\n" +
 	"\x12CheckTokenResponse\x12\x18\n" +
 	"\acurrent\x18\x01 \x01(\bR\acurrent\"\x17\n" +
 	"\x15ListStrictOnlyRequest\"N\n" +
@@ -5337,7 +5745,13 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x04Tier\x12\x14\n" +
 	"\x10TIER_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vTIER_STRICT\x10\x01\x12\r\n" +
-	"\tTIER_FAST\x10\x02*\xc4\x01\n" +
+	"\tTIER_FAST\x10\x02*\x81\x01\n" +
+	"\bFastVerb\x12\x19\n" +
+	"\x15FAST_VERB_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11FAST_VERB_ACQUIRE\x10\x01\x12\x14\n" +
+	"\x10FAST_VERB_EXTEND\x10\x02\x12\x15\n" +
+	"\x11FAST_VERB_RELEASE\x10\x03\x12\x16\n" +
+	"\x12FAST_VERB_DESCRIBE\x10\x04*\xc4\x01\n" +
 	"\n" +
 	"LostReason\x12\x1b\n" +
 	"\x17LOST_REASON_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -5359,13 +5773,15 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x16HOLD_STATE_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fHOLD_STATE_HELD\x10\x01\x12\x13\n" +
 	"\x0fHOLD_STATE_LOST\x10\x02\x12\x16\n" +
-	"\x12HOLD_STATE_UNKNOWN\x10\x032\xbb\t\n" +
+	"\x12HOLD_STATE_UNKNOWN\x10\x032\x86\n" +
+	"\n" +
 	"\vLockService\x12P\n" +
 	"\aSession\x12\x1f.mortise.lock.v1.SessionRequest\x1a .mortise.lock.v1.SessionResponse(\x010\x01\x12X\n" +
 	"\vOpenSession\x12#.mortise.lock.v1.OpenSessionRequest\x1a$.mortise.lock.v1.OpenSessionResponse\x12R\n" +
 	"\tKeepAlive\x12!.mortise.lock.v1.KeepAliveRequest\x1a\".mortise.lock.v1.KeepAliveResponse\x12[\n" +
 	"\fCloseSession\x12$.mortise.lock.v1.CloseSessionRequest\x1a%.mortise.lock.v1.CloseSessionResponse\x12L\n" +
-	"\aAcquire\x12\x1f.mortise.lock.v1.AcquireRequest\x1a .mortise.lock.v1.AcquireResponse\x12L\n" +
+	"\aAcquire\x12\x1f.mortise.lock.v1.AcquireRequest\x1a .mortise.lock.v1.AcquireResponse\x12I\n" +
+	"\x06Extend\x12\x1e.mortise.lock.v1.ExtendRequest\x1a\x1f.mortise.lock.v1.ExtendResponse\x12L\n" +
 	"\aRelease\x12\x1f.mortise.lock.v1.ReleaseRequest\x1a .mortise.lock.v1.ReleaseResponse\x12I\n" +
 	"\x06Cancel\x12\x1e.mortise.lock.v1.CancelRequest\x1a\x1f.mortise.lock.v1.CancelResponse\x12O\n" +
 	"\bDescribe\x12 .mortise.lock.v1.DescribeRequest\x1a!.mortise.lock.v1.DescribeResponse\x12C\n" +
@@ -5389,178 +5805,192 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 	return file_mortise_lock_v1_lock_proto_rawDescData
 }
 
-var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
+var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
-	(LostReason)(0),                // 2: mortise.lock.v1.LostReason
-	(EndReason)(0),                 // 3: mortise.lock.v1.EndReason
-	(HoldState)(0),                 // 4: mortise.lock.v1.HoldState
-	(*Failure)(nil),                // 5: mortise.lock.v1.Failure
-	(*ErrorDetail)(nil),            // 6: mortise.lock.v1.ErrorDetail
-	(*Holder)(nil),                 // 7: mortise.lock.v1.Holder
-	(*SessionRequest)(nil),         // 8: mortise.lock.v1.SessionRequest
-	(*SessionOp)(nil),              // 9: mortise.lock.v1.SessionOp
-	(*OpenOp)(nil),                 // 10: mortise.lock.v1.OpenOp
-	(*ResumeOp)(nil),               // 11: mortise.lock.v1.ResumeOp
-	(*RenewOp)(nil),                // 12: mortise.lock.v1.RenewOp
-	(*KnownEpoch)(nil),             // 13: mortise.lock.v1.KnownEpoch
-	(*AcquireOp)(nil),              // 14: mortise.lock.v1.AcquireOp
-	(*CancelOp)(nil),               // 15: mortise.lock.v1.CancelOp
-	(*ReleaseOp)(nil),              // 16: mortise.lock.v1.ReleaseOp
-	(*CloseOp)(nil),                // 17: mortise.lock.v1.CloseOp
-	(*InventoryOp)(nil),            // 18: mortise.lock.v1.InventoryOp
-	(*SessionResponse)(nil),        // 19: mortise.lock.v1.SessionResponse
-	(*SessionEvent)(nil),           // 20: mortise.lock.v1.SessionEvent
-	(*OpenedEvent)(nil),            // 21: mortise.lock.v1.OpenedEvent
-	(*ResumedEvent)(nil),           // 22: mortise.lock.v1.ResumedEvent
-	(*RenewedEvent)(nil),           // 23: mortise.lock.v1.RenewedEvent
-	(*RenewAck)(nil),               // 24: mortise.lock.v1.RenewAck
-	(*EpochEvent)(nil),             // 25: mortise.lock.v1.EpochEvent
-	(*LostHold)(nil),               // 26: mortise.lock.v1.LostHold
-	(*GrantedEvent)(nil),           // 27: mortise.lock.v1.GrantedEvent
-	(*WaitingEvent)(nil),           // 28: mortise.lock.v1.WaitingEvent
-	(*EndedEvent)(nil),             // 29: mortise.lock.v1.EndedEvent
-	(*CancelledEvent)(nil),         // 30: mortise.lock.v1.CancelledEvent
-	(*ReleasedEvent)(nil),          // 31: mortise.lock.v1.ReleasedEvent
-	(*LostEvent)(nil),              // 32: mortise.lock.v1.LostEvent
-	(*RegistrationEndedEvent)(nil), // 33: mortise.lock.v1.RegistrationEndedEvent
-	(*InventoryEvent)(nil),         // 34: mortise.lock.v1.InventoryEvent
-	(*InventoryDelta)(nil),         // 35: mortise.lock.v1.InventoryDelta
-	(*InventoryHold)(nil),          // 36: mortise.lock.v1.InventoryHold
-	(*InventoryWait)(nil),          // 37: mortise.lock.v1.InventoryWait
-	(*ClosedEvent)(nil),            // 38: mortise.lock.v1.ClosedEvent
-	(*GoAwayEvent)(nil),            // 39: mortise.lock.v1.GoAwayEvent
-	(*FailedEvent)(nil),            // 40: mortise.lock.v1.FailedEvent
-	(*OpenSessionRequest)(nil),     // 41: mortise.lock.v1.OpenSessionRequest
-	(*OpenSessionResponse)(nil),    // 42: mortise.lock.v1.OpenSessionResponse
-	(*KeepAliveRequest)(nil),       // 43: mortise.lock.v1.KeepAliveRequest
-	(*HoldRef)(nil),                // 44: mortise.lock.v1.HoldRef
-	(*HoldStatus)(nil),             // 45: mortise.lock.v1.HoldStatus
-	(*KeepAliveResponse)(nil),      // 46: mortise.lock.v1.KeepAliveResponse
-	(*CloseSessionRequest)(nil),    // 47: mortise.lock.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil),   // 48: mortise.lock.v1.CloseSessionResponse
-	(*AcquireRequest)(nil),         // 49: mortise.lock.v1.AcquireRequest
-	(*AcquireResponse)(nil),        // 50: mortise.lock.v1.AcquireResponse
-	(*ReleaseRequest)(nil),         // 51: mortise.lock.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),        // 52: mortise.lock.v1.ReleaseResponse
-	(*CancelRequest)(nil),          // 53: mortise.lock.v1.CancelRequest
-	(*CancelResponse)(nil),         // 54: mortise.lock.v1.CancelResponse
-	(*DescribeRequest)(nil),        // 55: mortise.lock.v1.DescribeRequest
-	(*DescribeResponse)(nil),       // 56: mortise.lock.v1.DescribeResponse
-	(*Waiter)(nil),                 // 57: mortise.lock.v1.Waiter
-	(*ListRequest)(nil),            // 58: mortise.lock.v1.ListRequest
-	(*ListResponse)(nil),           // 59: mortise.lock.v1.ListResponse
-	(*CheckTokenRequest)(nil),      // 60: mortise.lock.v1.CheckTokenRequest
-	(*CheckTokenResponse)(nil),     // 61: mortise.lock.v1.CheckTokenResponse
-	(*ListStrictOnlyRequest)(nil),  // 62: mortise.lock.v1.ListStrictOnlyRequest
-	(*ListStrictOnlyResponse)(nil), // 63: mortise.lock.v1.ListStrictOnlyResponse
-	(*ForceReleaseRequest)(nil),    // 64: mortise.lock.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),   // 65: mortise.lock.v1.ForceReleaseResponse
-	(*ListSessionsRequest)(nil),    // 66: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 67: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 68: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 69: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 70: mortise.lock.v1.RevokeSessionResponse
+	(FastVerb)(0),                  // 2: mortise.lock.v1.FastVerb
+	(LostReason)(0),                // 3: mortise.lock.v1.LostReason
+	(EndReason)(0),                 // 4: mortise.lock.v1.EndReason
+	(HoldState)(0),                 // 5: mortise.lock.v1.HoldState
+	(*Failure)(nil),                // 6: mortise.lock.v1.Failure
+	(*ErrorDetail)(nil),            // 7: mortise.lock.v1.ErrorDetail
+	(*Holder)(nil),                 // 8: mortise.lock.v1.Holder
+	(*SessionRequest)(nil),         // 9: mortise.lock.v1.SessionRequest
+	(*SessionOp)(nil),              // 10: mortise.lock.v1.SessionOp
+	(*OpenOp)(nil),                 // 11: mortise.lock.v1.OpenOp
+	(*ResumeOp)(nil),               // 12: mortise.lock.v1.ResumeOp
+	(*RenewOp)(nil),                // 13: mortise.lock.v1.RenewOp
+	(*KnownEpoch)(nil),             // 14: mortise.lock.v1.KnownEpoch
+	(*AcquireOp)(nil),              // 15: mortise.lock.v1.AcquireOp
+	(*CancelOp)(nil),               // 16: mortise.lock.v1.CancelOp
+	(*ReleaseOp)(nil),              // 17: mortise.lock.v1.ReleaseOp
+	(*FastOp)(nil),                 // 18: mortise.lock.v1.FastOp
+	(*CloseOp)(nil),                // 19: mortise.lock.v1.CloseOp
+	(*InventoryOp)(nil),            // 20: mortise.lock.v1.InventoryOp
+	(*SessionResponse)(nil),        // 21: mortise.lock.v1.SessionResponse
+	(*SessionEvent)(nil),           // 22: mortise.lock.v1.SessionEvent
+	(*FastEvent)(nil),              // 23: mortise.lock.v1.FastEvent
+	(*OpenedEvent)(nil),            // 24: mortise.lock.v1.OpenedEvent
+	(*ResumedEvent)(nil),           // 25: mortise.lock.v1.ResumedEvent
+	(*RenewedEvent)(nil),           // 26: mortise.lock.v1.RenewedEvent
+	(*RenewAck)(nil),               // 27: mortise.lock.v1.RenewAck
+	(*EpochEvent)(nil),             // 28: mortise.lock.v1.EpochEvent
+	(*LostHold)(nil),               // 29: mortise.lock.v1.LostHold
+	(*GrantedEvent)(nil),           // 30: mortise.lock.v1.GrantedEvent
+	(*WaitingEvent)(nil),           // 31: mortise.lock.v1.WaitingEvent
+	(*EndedEvent)(nil),             // 32: mortise.lock.v1.EndedEvent
+	(*CancelledEvent)(nil),         // 33: mortise.lock.v1.CancelledEvent
+	(*ReleasedEvent)(nil),          // 34: mortise.lock.v1.ReleasedEvent
+	(*LostEvent)(nil),              // 35: mortise.lock.v1.LostEvent
+	(*RegistrationEndedEvent)(nil), // 36: mortise.lock.v1.RegistrationEndedEvent
+	(*InventoryEvent)(nil),         // 37: mortise.lock.v1.InventoryEvent
+	(*InventoryDelta)(nil),         // 38: mortise.lock.v1.InventoryDelta
+	(*InventoryHold)(nil),          // 39: mortise.lock.v1.InventoryHold
+	(*InventoryWait)(nil),          // 40: mortise.lock.v1.InventoryWait
+	(*ClosedEvent)(nil),            // 41: mortise.lock.v1.ClosedEvent
+	(*GoAwayEvent)(nil),            // 42: mortise.lock.v1.GoAwayEvent
+	(*FailedEvent)(nil),            // 43: mortise.lock.v1.FailedEvent
+	(*OpenSessionRequest)(nil),     // 44: mortise.lock.v1.OpenSessionRequest
+	(*OpenSessionResponse)(nil),    // 45: mortise.lock.v1.OpenSessionResponse
+	(*KeepAliveRequest)(nil),       // 46: mortise.lock.v1.KeepAliveRequest
+	(*HoldRef)(nil),                // 47: mortise.lock.v1.HoldRef
+	(*HoldStatus)(nil),             // 48: mortise.lock.v1.HoldStatus
+	(*KeepAliveResponse)(nil),      // 49: mortise.lock.v1.KeepAliveResponse
+	(*CloseSessionRequest)(nil),    // 50: mortise.lock.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil),   // 51: mortise.lock.v1.CloseSessionResponse
+	(*AcquireRequest)(nil),         // 52: mortise.lock.v1.AcquireRequest
+	(*AcquireResponse)(nil),        // 53: mortise.lock.v1.AcquireResponse
+	(*ExtendRequest)(nil),          // 54: mortise.lock.v1.ExtendRequest
+	(*ExtendResponse)(nil),         // 55: mortise.lock.v1.ExtendResponse
+	(*ReleaseRequest)(nil),         // 56: mortise.lock.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),        // 57: mortise.lock.v1.ReleaseResponse
+	(*CancelRequest)(nil),          // 58: mortise.lock.v1.CancelRequest
+	(*CancelResponse)(nil),         // 59: mortise.lock.v1.CancelResponse
+	(*DescribeRequest)(nil),        // 60: mortise.lock.v1.DescribeRequest
+	(*DescribeResponse)(nil),       // 61: mortise.lock.v1.DescribeResponse
+	(*Waiter)(nil),                 // 62: mortise.lock.v1.Waiter
+	(*ListRequest)(nil),            // 63: mortise.lock.v1.ListRequest
+	(*ListResponse)(nil),           // 64: mortise.lock.v1.ListResponse
+	(*CheckTokenRequest)(nil),      // 65: mortise.lock.v1.CheckTokenRequest
+	(*CheckTokenResponse)(nil),     // 66: mortise.lock.v1.CheckTokenResponse
+	(*ListStrictOnlyRequest)(nil),  // 67: mortise.lock.v1.ListStrictOnlyRequest
+	(*ListStrictOnlyResponse)(nil), // 68: mortise.lock.v1.ListStrictOnlyResponse
+	(*ForceReleaseRequest)(nil),    // 69: mortise.lock.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),   // 70: mortise.lock.v1.ForceReleaseResponse
+	(*ListSessionsRequest)(nil),    // 71: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 72: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 73: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 74: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 75: mortise.lock.v1.RevokeSessionResponse
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
-	6,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
-	7,  // 1: mortise.lock.v1.ErrorDetail.holders:type_name -> mortise.lock.v1.Holder
+	7,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
+	8,  // 1: mortise.lock.v1.ErrorDetail.holders:type_name -> mortise.lock.v1.Holder
 	0,  // 2: mortise.lock.v1.Holder.mode:type_name -> mortise.lock.v1.Mode
-	9,  // 3: mortise.lock.v1.SessionRequest.ops:type_name -> mortise.lock.v1.SessionOp
-	10, // 4: mortise.lock.v1.SessionOp.open:type_name -> mortise.lock.v1.OpenOp
-	11, // 5: mortise.lock.v1.SessionOp.resume:type_name -> mortise.lock.v1.ResumeOp
-	12, // 6: mortise.lock.v1.SessionOp.renew:type_name -> mortise.lock.v1.RenewOp
-	14, // 7: mortise.lock.v1.SessionOp.acquire:type_name -> mortise.lock.v1.AcquireOp
-	15, // 8: mortise.lock.v1.SessionOp.cancel:type_name -> mortise.lock.v1.CancelOp
-	16, // 9: mortise.lock.v1.SessionOp.release:type_name -> mortise.lock.v1.ReleaseOp
-	17, // 10: mortise.lock.v1.SessionOp.close:type_name -> mortise.lock.v1.CloseOp
-	18, // 11: mortise.lock.v1.SessionOp.inventory:type_name -> mortise.lock.v1.InventoryOp
-	13, // 12: mortise.lock.v1.RenewOp.known:type_name -> mortise.lock.v1.KnownEpoch
-	0,  // 13: mortise.lock.v1.AcquireOp.mode:type_name -> mortise.lock.v1.Mode
-	1,  // 14: mortise.lock.v1.AcquireOp.tier:type_name -> mortise.lock.v1.Tier
-	13, // 15: mortise.lock.v1.InventoryOp.since:type_name -> mortise.lock.v1.KnownEpoch
-	20, // 16: mortise.lock.v1.SessionResponse.events:type_name -> mortise.lock.v1.SessionEvent
-	21, // 17: mortise.lock.v1.SessionEvent.opened:type_name -> mortise.lock.v1.OpenedEvent
-	22, // 18: mortise.lock.v1.SessionEvent.resumed:type_name -> mortise.lock.v1.ResumedEvent
-	23, // 19: mortise.lock.v1.SessionEvent.renewed:type_name -> mortise.lock.v1.RenewedEvent
-	27, // 20: mortise.lock.v1.SessionEvent.granted:type_name -> mortise.lock.v1.GrantedEvent
-	28, // 21: mortise.lock.v1.SessionEvent.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	29, // 22: mortise.lock.v1.SessionEvent.ended:type_name -> mortise.lock.v1.EndedEvent
-	30, // 23: mortise.lock.v1.SessionEvent.cancelled:type_name -> mortise.lock.v1.CancelledEvent
-	31, // 24: mortise.lock.v1.SessionEvent.released:type_name -> mortise.lock.v1.ReleasedEvent
-	32, // 25: mortise.lock.v1.SessionEvent.lost:type_name -> mortise.lock.v1.LostEvent
-	33, // 26: mortise.lock.v1.SessionEvent.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	34, // 27: mortise.lock.v1.SessionEvent.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	38, // 28: mortise.lock.v1.SessionEvent.closed:type_name -> mortise.lock.v1.ClosedEvent
-	39, // 29: mortise.lock.v1.SessionEvent.go_away:type_name -> mortise.lock.v1.GoAwayEvent
-	40, // 30: mortise.lock.v1.SessionEvent.failed:type_name -> mortise.lock.v1.FailedEvent
-	24, // 31: mortise.lock.v1.RenewedEvent.acks:type_name -> mortise.lock.v1.RenewAck
-	25, // 32: mortise.lock.v1.RenewAck.events:type_name -> mortise.lock.v1.EpochEvent
-	26, // 33: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
-	2,  // 34: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
-	7,  // 35: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder
-	3,  // 36: mortise.lock.v1.EndedEvent.reason:type_name -> mortise.lock.v1.EndReason
-	7,  // 37: mortise.lock.v1.EndedEvent.holders:type_name -> mortise.lock.v1.Holder
-	5,  // 38: mortise.lock.v1.EndedEvent.failure:type_name -> mortise.lock.v1.Failure
-	5,  // 39: mortise.lock.v1.CancelledEvent.failure:type_name -> mortise.lock.v1.Failure
-	5,  // 40: mortise.lock.v1.ReleasedEvent.failure:type_name -> mortise.lock.v1.Failure
-	26, // 41: mortise.lock.v1.LostEvent.hold:type_name -> mortise.lock.v1.LostHold
-	2,  // 42: mortise.lock.v1.RegistrationEndedEvent.reason:type_name -> mortise.lock.v1.LostReason
-	36, // 43: mortise.lock.v1.InventoryEvent.holds:type_name -> mortise.lock.v1.InventoryHold
-	37, // 44: mortise.lock.v1.InventoryEvent.waits:type_name -> mortise.lock.v1.InventoryWait
-	35, // 45: mortise.lock.v1.InventoryEvent.delta:type_name -> mortise.lock.v1.InventoryDelta
-	5,  // 46: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
-	5,  // 47: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
-	44, // 48: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
-	4,  // 49: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
-	26, // 50: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
-	45, // 51: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
-	0,  // 52: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
-	1,  // 53: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
-	7,  // 54: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
-	7,  // 55: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
-	0,  // 56: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	57, // 57: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	0,  // 58: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	56, // 59: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	7,  // 60: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	68, // 61: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	26, // 62: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	8,  // 63: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
-	41, // 64: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	43, // 65: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	47, // 66: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	49, // 67: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	51, // 68: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	53, // 69: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	55, // 70: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	58, // 71: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	60, // 72: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	62, // 73: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	64, // 74: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	66, // 75: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	69, // 76: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	19, // 77: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	42, // 78: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	46, // 79: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	48, // 80: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	50, // 81: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	52, // 82: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	54, // 83: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	56, // 84: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	59, // 85: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	61, // 86: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	63, // 87: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	65, // 88: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	67, // 89: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	70, // 90: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	77, // [77:91] is the sub-list for method output_type
-	63, // [63:77] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	10, // 3: mortise.lock.v1.SessionRequest.ops:type_name -> mortise.lock.v1.SessionOp
+	11, // 4: mortise.lock.v1.SessionOp.open:type_name -> mortise.lock.v1.OpenOp
+	12, // 5: mortise.lock.v1.SessionOp.resume:type_name -> mortise.lock.v1.ResumeOp
+	13, // 6: mortise.lock.v1.SessionOp.renew:type_name -> mortise.lock.v1.RenewOp
+	15, // 7: mortise.lock.v1.SessionOp.acquire:type_name -> mortise.lock.v1.AcquireOp
+	16, // 8: mortise.lock.v1.SessionOp.cancel:type_name -> mortise.lock.v1.CancelOp
+	17, // 9: mortise.lock.v1.SessionOp.release:type_name -> mortise.lock.v1.ReleaseOp
+	19, // 10: mortise.lock.v1.SessionOp.close:type_name -> mortise.lock.v1.CloseOp
+	20, // 11: mortise.lock.v1.SessionOp.inventory:type_name -> mortise.lock.v1.InventoryOp
+	18, // 12: mortise.lock.v1.SessionOp.fast:type_name -> mortise.lock.v1.FastOp
+	14, // 13: mortise.lock.v1.RenewOp.known:type_name -> mortise.lock.v1.KnownEpoch
+	0,  // 14: mortise.lock.v1.AcquireOp.mode:type_name -> mortise.lock.v1.Mode
+	2,  // 15: mortise.lock.v1.FastOp.verb:type_name -> mortise.lock.v1.FastVerb
+	14, // 16: mortise.lock.v1.InventoryOp.since:type_name -> mortise.lock.v1.KnownEpoch
+	22, // 17: mortise.lock.v1.SessionResponse.events:type_name -> mortise.lock.v1.SessionEvent
+	24, // 18: mortise.lock.v1.SessionEvent.opened:type_name -> mortise.lock.v1.OpenedEvent
+	25, // 19: mortise.lock.v1.SessionEvent.resumed:type_name -> mortise.lock.v1.ResumedEvent
+	26, // 20: mortise.lock.v1.SessionEvent.renewed:type_name -> mortise.lock.v1.RenewedEvent
+	30, // 21: mortise.lock.v1.SessionEvent.granted:type_name -> mortise.lock.v1.GrantedEvent
+	31, // 22: mortise.lock.v1.SessionEvent.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	32, // 23: mortise.lock.v1.SessionEvent.ended:type_name -> mortise.lock.v1.EndedEvent
+	33, // 24: mortise.lock.v1.SessionEvent.cancelled:type_name -> mortise.lock.v1.CancelledEvent
+	34, // 25: mortise.lock.v1.SessionEvent.released:type_name -> mortise.lock.v1.ReleasedEvent
+	35, // 26: mortise.lock.v1.SessionEvent.lost:type_name -> mortise.lock.v1.LostEvent
+	36, // 27: mortise.lock.v1.SessionEvent.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	37, // 28: mortise.lock.v1.SessionEvent.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	41, // 29: mortise.lock.v1.SessionEvent.closed:type_name -> mortise.lock.v1.ClosedEvent
+	42, // 30: mortise.lock.v1.SessionEvent.go_away:type_name -> mortise.lock.v1.GoAwayEvent
+	43, // 31: mortise.lock.v1.SessionEvent.failed:type_name -> mortise.lock.v1.FailedEvent
+	23, // 32: mortise.lock.v1.SessionEvent.fast:type_name -> mortise.lock.v1.FastEvent
+	8,  // 33: mortise.lock.v1.FastEvent.holder:type_name -> mortise.lock.v1.Holder
+	6,  // 34: mortise.lock.v1.FastEvent.failure:type_name -> mortise.lock.v1.Failure
+	27, // 35: mortise.lock.v1.RenewedEvent.acks:type_name -> mortise.lock.v1.RenewAck
+	28, // 36: mortise.lock.v1.RenewAck.events:type_name -> mortise.lock.v1.EpochEvent
+	29, // 37: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
+	3,  // 38: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
+	8,  // 39: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder
+	4,  // 40: mortise.lock.v1.EndedEvent.reason:type_name -> mortise.lock.v1.EndReason
+	8,  // 41: mortise.lock.v1.EndedEvent.holders:type_name -> mortise.lock.v1.Holder
+	6,  // 42: mortise.lock.v1.EndedEvent.failure:type_name -> mortise.lock.v1.Failure
+	6,  // 43: mortise.lock.v1.CancelledEvent.failure:type_name -> mortise.lock.v1.Failure
+	6,  // 44: mortise.lock.v1.ReleasedEvent.failure:type_name -> mortise.lock.v1.Failure
+	29, // 45: mortise.lock.v1.LostEvent.hold:type_name -> mortise.lock.v1.LostHold
+	3,  // 46: mortise.lock.v1.RegistrationEndedEvent.reason:type_name -> mortise.lock.v1.LostReason
+	39, // 47: mortise.lock.v1.InventoryEvent.holds:type_name -> mortise.lock.v1.InventoryHold
+	40, // 48: mortise.lock.v1.InventoryEvent.waits:type_name -> mortise.lock.v1.InventoryWait
+	38, // 49: mortise.lock.v1.InventoryEvent.delta:type_name -> mortise.lock.v1.InventoryDelta
+	6,  // 50: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
+	6,  // 51: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
+	47, // 52: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
+	5,  // 53: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
+	29, // 54: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
+	48, // 55: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
+	0,  // 56: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
+	1,  // 57: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 58: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
+	1,  // 59: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
+	1,  // 60: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 61: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
+	0,  // 62: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
+	62, // 63: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	0,  // 64: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	61, // 65: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	1,  // 66: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 67: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	73, // 68: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	29, // 69: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	9,  // 70: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
+	44, // 71: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	46, // 72: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	50, // 73: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	52, // 74: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	54, // 75: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
+	56, // 76: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	58, // 77: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	60, // 78: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	63, // 79: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	65, // 80: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	67, // 81: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	69, // 82: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	71, // 83: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	74, // 84: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	21, // 85: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	45, // 86: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	49, // 87: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	51, // 88: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	53, // 89: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	55, // 90: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	57, // 91: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	59, // 92: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	61, // 93: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	64, // 94: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	66, // 95: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	68, // 96: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	70, // 97: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	72, // 98: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	75, // 99: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	85, // [85:100] is the sub-list for method output_type
+	70, // [70:85] is the sub-list for method input_type
+	70, // [70:70] is the sub-list for extension type_name
+	70, // [70:70] is the sub-list for extension extendee
+	0,  // [0:70] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
@@ -5577,10 +6007,11 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*SessionOp_Release)(nil),
 		(*SessionOp_Close)(nil),
 		(*SessionOp_Inventory)(nil),
+		(*SessionOp_Fast)(nil),
 	}
 	file_mortise_lock_v1_lock_proto_msgTypes[5].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[9].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[15].OneofWrappers = []any{
+	file_mortise_lock_v1_lock_proto_msgTypes[16].OneofWrappers = []any{
 		(*SessionEvent_Opened)(nil),
 		(*SessionEvent_Resumed)(nil),
 		(*SessionEvent_Renewed)(nil),
@@ -5595,22 +6026,24 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*SessionEvent_Closed)(nil),
 		(*SessionEvent_GoAway)(nil),
 		(*SessionEvent_Failed)(nil),
+		(*SessionEvent_Fast)(nil),
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[20].OneofWrappers = []any{
+	file_mortise_lock_v1_lock_proto_msgTypes[22].OneofWrappers = []any{
 		(*EpochEvent_Lost)(nil),
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[36].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[44].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[53].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[59].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[61].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[38].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[46].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[48].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[57].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[63].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[65].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
-			NumEnums:      5,
-			NumMessages:   66,
+			NumEnums:      6,
+			NumMessages:   70,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -29,6 +29,7 @@ const (
 	LockService_KeepAlive_FullMethodName      = "/mortise.lock.v1.LockService/KeepAlive"
 	LockService_CloseSession_FullMethodName   = "/mortise.lock.v1.LockService/CloseSession"
 	LockService_Acquire_FullMethodName        = "/mortise.lock.v1.LockService/Acquire"
+	LockService_Extend_FullMethodName         = "/mortise.lock.v1.LockService/Extend"
 	LockService_Release_FullMethodName        = "/mortise.lock.v1.LockService/Release"
 	LockService_Cancel_FullMethodName         = "/mortise.lock.v1.LockService/Cancel"
 	LockService_Describe_FullMethodName       = "/mortise.lock.v1.LockService/Describe"
@@ -68,6 +69,9 @@ type LockServiceClient interface {
 	// Acquire waits up to wait_ms for a lock. While it waits it renews the session, but only if the session holds
 	// no lock: a holder must keep calling KeepAlive.
 	Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*AcquireResponse, error)
+	// Extend restarts the TTL of a fast lock. It fails with TOKEN_NOT_CURRENT if the hold has ended. Strict holds are
+	// renewed by KeepAlive.
+	Extend(ctx context.Context, in *ExtendRequest, opts ...grpc.CallOption) (*ExtendResponse, error)
 	// Release ends the hold with the given fencing token. If session_id is set, the hold must belong to that
 	// session; otherwise the token alone is sufficient.
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
@@ -76,10 +80,10 @@ type LockServiceClient interface {
 	// applied. Otherwise it fails with SESSION_ENDED: an acquire in flight through another gateway may still be
 	// granted, and expires within one TTL unless the session is renewed.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
-	// Describe returns a lock's holders and waiters. It is linearizable.
+	// Describe returns a lock's holders and waiters. In the strict tier it is linearizable.
 	Describe(ctx context.Context, in *DescribeRequest, opts ...grpc.CallOption) (*DescribeResponse, error)
-	// List returns a page of the locks in use whose names have a prefix, sorted by name. It is linearizable per
-	// shard.
+	// List returns a page of the strict locks in use whose names have a prefix, sorted by name. It is linearizable
+	// per shard.
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (*ListResponse, error)
 	// CheckToken reports whether a fencing token belongs to a current hold.
 	CheckToken(ctx context.Context, in *CheckTokenRequest, opts ...grpc.CallOption) (*CheckTokenResponse, error)
@@ -153,6 +157,16 @@ func (c *lockServiceClient) Acquire(ctx context.Context, in *AcquireRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AcquireResponse)
 	err := c.cc.Invoke(ctx, LockService_Acquire_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockServiceClient) Extend(ctx context.Context, in *ExtendRequest, opts ...grpc.CallOption) (*ExtendResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ExtendResponse)
+	err := c.cc.Invoke(ctx, LockService_Extend_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -277,6 +291,9 @@ type LockServiceServer interface {
 	// Acquire waits up to wait_ms for a lock. While it waits it renews the session, but only if the session holds
 	// no lock: a holder must keep calling KeepAlive.
 	Acquire(context.Context, *AcquireRequest) (*AcquireResponse, error)
+	// Extend restarts the TTL of a fast lock. It fails with TOKEN_NOT_CURRENT if the hold has ended. Strict holds are
+	// renewed by KeepAlive.
+	Extend(context.Context, *ExtendRequest) (*ExtendResponse, error)
 	// Release ends the hold with the given fencing token. If session_id is set, the hold must belong to that
 	// session; otherwise the token alone is sufficient.
 	Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error)
@@ -285,10 +302,10 @@ type LockServiceServer interface {
 	// applied. Otherwise it fails with SESSION_ENDED: an acquire in flight through another gateway may still be
 	// granted, and expires within one TTL unless the session is renewed.
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
-	// Describe returns a lock's holders and waiters. It is linearizable.
+	// Describe returns a lock's holders and waiters. In the strict tier it is linearizable.
 	Describe(context.Context, *DescribeRequest) (*DescribeResponse, error)
-	// List returns a page of the locks in use whose names have a prefix, sorted by name. It is linearizable per
-	// shard.
+	// List returns a page of the strict locks in use whose names have a prefix, sorted by name. It is linearizable
+	// per shard.
 	List(context.Context, *ListRequest) (*ListResponse, error)
 	// CheckToken reports whether a fencing token belongs to a current hold.
 	CheckToken(context.Context, *CheckTokenRequest) (*CheckTokenResponse, error)
@@ -329,6 +346,9 @@ func (UnimplementedLockServiceServer) CloseSession(context.Context, *CloseSessio
 }
 func (UnimplementedLockServiceServer) Acquire(context.Context, *AcquireRequest) (*AcquireResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Acquire not implemented")
+}
+func (UnimplementedLockServiceServer) Extend(context.Context, *ExtendRequest) (*ExtendResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Extend not implemented")
 }
 func (UnimplementedLockServiceServer) Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Release not implemented")
@@ -453,6 +473,24 @@ func _LockService_Acquire_Handler(srv interface{}, ctx context.Context, dec func
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(LockServiceServer).Acquire(ctx, req.(*AcquireRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _LockService_Extend_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExtendRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).Extend(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: LockService_Extend_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).Extend(ctx, req.(*ExtendRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -641,6 +679,10 @@ var LockService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Acquire",
 			Handler:    _LockService_Acquire_Handler,
+		},
+		{
+			MethodName: "Extend",
+			Handler:    _LockService_Extend_Handler,
 		},
 		{
 			MethodName: "Release",

@@ -500,6 +500,7 @@ type Request struct {
 	//	*Request_ListRegistrations
 	//	*Request_Probe
 	//	*Request_UpdateLinks
+	//	*Request_Fast
 	Op            isRequest_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -696,6 +697,15 @@ func (x *Request) GetUpdateLinks() *UpdateLinks {
 	return nil
 }
 
+func (x *Request) GetFast() *Fast {
+	if x != nil {
+		if x, ok := x.Op.(*Request_Fast); ok {
+			return x.Fast
+		}
+	}
+	return nil
+}
+
 type isRequest_Op interface {
 	isRequest_Op()
 }
@@ -756,6 +766,10 @@ type Request_UpdateLinks struct {
 	UpdateLinks *UpdateLinks `protobuf:"bytes,21,opt,name=update_links,json=updateLinks,proto3,oneof"`
 }
 
+type Request_Fast struct {
+	Fast *Fast `protobuf:"bytes,22,opt,name=fast,proto3,oneof"`
+}
+
 func (*Request_Register) isRequest_Op() {}
 
 func (*Request_Acquire) isRequest_Op() {}
@@ -784,6 +798,87 @@ func (*Request_Probe) isRequest_Op() {}
 
 func (*Request_UpdateLinks) isRequest_Op() {}
 
+func (*Request_Fast) isRequest_Op() {}
+
+// Fast is an operation on the leader's table of fast locks. It writes nothing to the log. Fields are as in FastOp,
+// except that ttl_ms has no default.
+type Fast struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Verb  v1.FastVerb            `protobuf:"varint,1,opt,name=verb,proto3,enum=mortise.lock.v1.FastVerb" json:"verb,omitempty"`
+	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Token uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
+	TtlMs uint64                 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	// The holder's name, for an acquire.
+	Client        string `protobuf:"bytes,5,opt,name=client,proto3" json:"client,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Fast) Reset() {
+	*x = Fast{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Fast) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Fast) ProtoMessage() {}
+
+func (x *Fast) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Fast.ProtoReflect.Descriptor instead.
+func (*Fast) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Fast) GetVerb() v1.FastVerb {
+	if x != nil {
+		return x.Verb
+	}
+	return v1.FastVerb(0)
+}
+
+func (x *Fast) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Fast) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *Fast) GetTtlMs() uint64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
+func (x *Fast) GetClient() string {
+	if x != nil {
+		return x.Client
+	}
+	return ""
+}
+
 // SessionHeader identifies the registration and stream that issued a command.
 type SessionHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -800,7 +895,7 @@ type SessionHeader struct {
 
 func (x *SessionHeader) Reset() {
 	*x = SessionHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -812,7 +907,7 @@ func (x *SessionHeader) String() string {
 func (*SessionHeader) ProtoMessage() {}
 
 func (x *SessionHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -825,7 +920,7 @@ func (x *SessionHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionHeader.ProtoReflect.Descriptor instead.
 func (*SessionHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *SessionHeader) GetRegistration() uint64 {
@@ -868,7 +963,7 @@ type Register struct {
 
 func (x *Register) Reset() {
 	*x = Register{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[7]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -880,7 +975,7 @@ func (x *Register) String() string {
 func (*Register) ProtoMessage() {}
 
 func (x *Register) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[7]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -893,7 +988,7 @@ func (x *Register) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Register.ProtoReflect.Descriptor instead.
 func (*Register) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Register) GetSessionId() []byte {
@@ -959,7 +1054,7 @@ type Acquire struct {
 
 func (x *Acquire) Reset() {
 	*x = Acquire{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -971,7 +1066,7 @@ func (x *Acquire) String() string {
 func (*Acquire) ProtoMessage() {}
 
 func (x *Acquire) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -984,7 +1079,7 @@ func (x *Acquire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acquire.ProtoReflect.Descriptor instead.
 func (*Acquire) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Acquire) GetHeader() *SessionHeader {
@@ -1062,7 +1157,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1074,7 +1169,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1087,7 +1182,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Cancel) GetHeader() *SessionHeader {
@@ -1124,7 +1219,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1136,7 +1231,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1149,7 +1244,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Release) GetHeader() *SessionHeader {
@@ -1196,7 +1291,7 @@ type CloseRegistration struct {
 
 func (x *CloseRegistration) Reset() {
 	*x = CloseRegistration{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1208,7 +1303,7 @@ func (x *CloseRegistration) String() string {
 func (*CloseRegistration) ProtoMessage() {}
 
 func (x *CloseRegistration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1221,7 +1316,7 @@ func (x *CloseRegistration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseRegistration.ProtoReflect.Descriptor instead.
 func (*CloseRegistration) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CloseRegistration) GetRegistration() uint64 {
@@ -1273,7 +1368,7 @@ type ForceRelease struct {
 
 func (x *ForceRelease) Reset() {
 	*x = ForceRelease{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1285,7 +1380,7 @@ func (x *ForceRelease) String() string {
 func (*ForceRelease) ProtoMessage() {}
 
 func (x *ForceRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1298,7 +1393,7 @@ func (x *ForceRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceRelease.ProtoReflect.Descriptor instead.
 func (*ForceRelease) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ForceRelease) GetName() string {
@@ -1339,7 +1434,7 @@ type Describe struct {
 
 func (x *Describe) Reset() {
 	*x = Describe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1351,7 +1446,7 @@ func (x *Describe) String() string {
 func (*Describe) ProtoMessage() {}
 
 func (x *Describe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1364,7 +1459,7 @@ func (x *Describe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Describe.ProtoReflect.Descriptor instead.
 func (*Describe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Describe) GetName() string {
@@ -1387,7 +1482,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1399,7 +1494,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1412,7 +1507,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *List) GetPrefix() string {
@@ -1450,7 +1545,7 @@ type Inventory struct {
 
 func (x *Inventory) Reset() {
 	*x = Inventory{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1462,7 +1557,7 @@ func (x *Inventory) String() string {
 func (*Inventory) ProtoMessage() {}
 
 func (x *Inventory) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1475,7 +1570,7 @@ func (x *Inventory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inventory.ProtoReflect.Descriptor instead.
 func (*Inventory) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Inventory) GetRegistration() uint64 {
@@ -1510,7 +1605,7 @@ type Locate struct {
 
 func (x *Locate) Reset() {
 	*x = Locate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1522,7 +1617,7 @@ func (x *Locate) String() string {
 func (*Locate) ProtoMessage() {}
 
 func (x *Locate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1535,7 +1630,7 @@ func (x *Locate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Locate.ProtoReflect.Descriptor instead.
 func (*Locate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Locate) GetSessionId() []byte {
@@ -1556,7 +1651,7 @@ type CheckToken struct {
 
 func (x *CheckToken) Reset() {
 	*x = CheckToken{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1568,7 +1663,7 @@ func (x *CheckToken) String() string {
 func (*CheckToken) ProtoMessage() {}
 
 func (x *CheckToken) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1581,7 +1676,7 @@ func (x *CheckToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckToken.ProtoReflect.Descriptor instead.
 func (*CheckToken) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CheckToken) GetName() string {
@@ -1610,7 +1705,7 @@ type ListRegistrations struct {
 
 func (x *ListRegistrations) Reset() {
 	*x = ListRegistrations{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1622,7 +1717,7 @@ func (x *ListRegistrations) String() string {
 func (*ListRegistrations) ProtoMessage() {}
 
 func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1635,7 +1730,7 @@ func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrations.ProtoReflect.Descriptor instead.
 func (*ListRegistrations) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListRegistrations) GetMax() uint32 {
@@ -1682,6 +1777,7 @@ type Response struct {
 	//	*Response_Close
 	//	*Response_Probe
 	//	*Response_UpdateLinks
+	//	*Response_Fast
 	Result        isResponse_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1689,7 +1785,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1701,7 +1797,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1714,7 +1810,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Response) GetId() uint64 {
@@ -1869,6 +1965,15 @@ func (x *Response) GetUpdateLinks() *UpdateLinksResult {
 	return nil
 }
 
+func (x *Response) GetFast() *v1.FastEvent {
+	if x != nil {
+		if x, ok := x.Result.(*Response_Fast); ok {
+			return x.Fast
+		}
+	}
+	return nil
+}
+
 type isResponse_Result interface {
 	isResponse_Result()
 }
@@ -1925,6 +2030,11 @@ type Response_UpdateLinks struct {
 	UpdateLinks *UpdateLinksResult `protobuf:"bytes,21,opt,name=update_links,json=updateLinks,proto3,oneof"`
 }
 
+type Response_Fast struct {
+	// Only `ok` and `holder` are set.
+	Fast *v1.FastEvent `protobuf:"bytes,22,opt,name=fast,proto3,oneof"`
+}
+
 func (*Response_Register) isResponse_Result() {}
 
 func (*Response_Acquire) isResponse_Result() {}
@@ -1951,6 +2061,8 @@ func (*Response_Probe) isResponse_Result() {}
 
 func (*Response_UpdateLinks) isResponse_Result() {}
 
+func (*Response_Fast) isResponse_Result() {}
+
 // Done is the result of a successful Cancel or Release.
 type Done struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1960,7 +2072,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1972,7 +2084,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1985,7 +2097,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 type CloseResult struct {
@@ -2004,7 +2116,7 @@ type CloseResult struct {
 
 func (x *CloseResult) Reset() {
 	*x = CloseResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2016,7 +2128,7 @@ func (x *CloseResult) String() string {
 func (*CloseResult) ProtoMessage() {}
 
 func (x *CloseResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2029,7 +2141,7 @@ func (x *CloseResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseResult.ProtoReflect.Descriptor instead.
 func (*CloseResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CloseResult) GetHoldsReleased() uint64 {
@@ -2080,7 +2192,7 @@ type RegisterResult struct {
 
 func (x *RegisterResult) Reset() {
 	*x = RegisterResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2092,7 +2204,7 @@ func (x *RegisterResult) String() string {
 func (*RegisterResult) ProtoMessage() {}
 
 func (x *RegisterResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2105,7 +2217,7 @@ func (x *RegisterResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterResult.ProtoReflect.Descriptor instead.
 func (*RegisterResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RegisterResult) GetRegistration() uint64 {
@@ -2144,7 +2256,7 @@ type AcquireResult struct {
 
 func (x *AcquireResult) Reset() {
 	*x = AcquireResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2156,7 +2268,7 @@ func (x *AcquireResult) String() string {
 func (*AcquireResult) ProtoMessage() {}
 
 func (x *AcquireResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2169,7 +2281,7 @@ func (x *AcquireResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResult.ProtoReflect.Descriptor instead.
 func (*AcquireResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *AcquireResult) GetState() isAcquireResult_State {
@@ -2245,7 +2357,7 @@ type ListResult struct {
 
 func (x *ListResult) Reset() {
 	*x = ListResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2257,7 +2369,7 @@ func (x *ListResult) String() string {
 func (*ListResult) ProtoMessage() {}
 
 func (x *ListResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2270,7 +2382,7 @@ func (x *ListResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResult.ProtoReflect.Descriptor instead.
 func (*ListResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListResult) GetLocks() []*v1.DescribeResponse {
@@ -2310,7 +2422,7 @@ type LocateResult struct {
 
 func (x *LocateResult) Reset() {
 	*x = LocateResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2322,7 +2434,7 @@ func (x *LocateResult) String() string {
 func (*LocateResult) ProtoMessage() {}
 
 func (x *LocateResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2335,7 +2447,7 @@ func (x *LocateResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResult.ProtoReflect.Descriptor instead.
 func (*LocateResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LocateResult) GetLocated() []*Located {
@@ -2375,7 +2487,7 @@ type EndedRegistration struct {
 
 func (x *EndedRegistration) Reset() {
 	*x = EndedRegistration{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2387,7 +2499,7 @@ func (x *EndedRegistration) String() string {
 func (*EndedRegistration) ProtoMessage() {}
 
 func (x *EndedRegistration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2400,7 +2512,7 @@ func (x *EndedRegistration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndedRegistration.ProtoReflect.Descriptor instead.
 func (*EndedRegistration) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *EndedRegistration) GetRegistration() uint64 {
@@ -2465,7 +2577,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2477,7 +2589,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2490,7 +2602,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Probe) GetSessionId() []byte {
@@ -2556,7 +2668,7 @@ type ProbeResult struct {
 
 func (x *ProbeResult) Reset() {
 	*x = ProbeResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2568,7 +2680,7 @@ func (x *ProbeResult) String() string {
 func (*ProbeResult) ProtoMessage() {}
 
 func (x *ProbeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2581,7 +2693,7 @@ func (x *ProbeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResult.ProtoReflect.Descriptor instead.
 func (*ProbeResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ProbeResult) GetRegistration() uint64 {
@@ -2683,7 +2795,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2695,7 +2807,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2708,7 +2820,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Link) GetShard() uint32 {
@@ -2752,7 +2864,7 @@ type UpdateLinks struct {
 
 func (x *UpdateLinks) Reset() {
 	*x = UpdateLinks{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2764,7 +2876,7 @@ func (x *UpdateLinks) String() string {
 func (*UpdateLinks) ProtoMessage() {}
 
 func (x *UpdateLinks) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2777,7 +2889,7 @@ func (x *UpdateLinks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateLinks.ProtoReflect.Descriptor instead.
 func (*UpdateLinks) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *UpdateLinks) GetSessionId() []byte {
@@ -2813,7 +2925,7 @@ type LinkUpdate struct {
 
 func (x *LinkUpdate) Reset() {
 	*x = LinkUpdate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2825,7 +2937,7 @@ func (x *LinkUpdate) String() string {
 func (*LinkUpdate) ProtoMessage() {}
 
 func (x *LinkUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2838,7 +2950,7 @@ func (x *LinkUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkUpdate.ProtoReflect.Descriptor instead.
 func (*LinkUpdate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *LinkUpdate) GetShard() uint32 {
@@ -2872,7 +2984,7 @@ type UpdateLinksResult struct {
 
 func (x *UpdateLinksResult) Reset() {
 	*x = UpdateLinksResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2884,7 +2996,7 @@ func (x *UpdateLinksResult) String() string {
 func (*UpdateLinksResult) ProtoMessage() {}
 
 func (x *UpdateLinksResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2897,7 +3009,7 @@ func (x *UpdateLinksResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateLinksResult.ProtoReflect.Descriptor instead.
 func (*UpdateLinksResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *UpdateLinksResult) GetLeaseMs() uint64 {
@@ -2920,7 +3032,7 @@ type Located struct {
 
 func (x *Located) Reset() {
 	*x = Located{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2932,7 +3044,7 @@ func (x *Located) String() string {
 func (*Located) ProtoMessage() {}
 
 func (x *Located) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2945,7 +3057,7 @@ func (x *Located) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Located.ProtoReflect.Descriptor instead.
 func (*Located) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Located) GetShard() uint32 {
@@ -2988,7 +3100,7 @@ type ListRegistrationsResult struct {
 
 func (x *ListRegistrationsResult) Reset() {
 	*x = ListRegistrationsResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3000,7 +3112,7 @@ func (x *ListRegistrationsResult) String() string {
 func (*ListRegistrationsResult) ProtoMessage() {}
 
 func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3013,7 +3125,7 @@ func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrationsResult.ProtoReflect.Descriptor instead.
 func (*ListRegistrationsResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListRegistrationsResult) GetRegistrations() []*RegistrationInfo {
@@ -3044,7 +3156,7 @@ type RegistrationInfo struct {
 
 func (x *RegistrationInfo) Reset() {
 	*x = RegistrationInfo{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3056,7 +3168,7 @@ func (x *RegistrationInfo) String() string {
 func (*RegistrationInfo) ProtoMessage() {}
 
 func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3069,7 +3181,7 @@ func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistrationInfo.ProtoReflect.Descriptor instead.
 func (*RegistrationInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RegistrationInfo) GetSessionId() []byte {
@@ -3124,7 +3236,7 @@ type RenewBatch struct {
 
 func (x *RenewBatch) Reset() {
 	*x = RenewBatch{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3136,7 +3248,7 @@ func (x *RenewBatch) String() string {
 func (*RenewBatch) ProtoMessage() {}
 
 func (x *RenewBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3149,7 +3261,7 @@ func (x *RenewBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewBatch.ProtoReflect.Descriptor instead.
 func (*RenewBatch) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RenewBatch) GetRenewals() []*Renew {
@@ -3176,7 +3288,7 @@ type Renew struct {
 
 func (x *Renew) Reset() {
 	*x = Renew{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3188,7 +3300,7 @@ func (x *Renew) String() string {
 func (*Renew) ProtoMessage() {}
 
 func (x *Renew) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3201,7 +3313,7 @@ func (x *Renew) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renew.ProtoReflect.Descriptor instead.
 func (*Renew) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Renew) GetSessionId() []byte {
@@ -3258,7 +3370,7 @@ type Renewed struct {
 
 func (x *Renewed) Reset() {
 	*x = Renewed{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3270,7 +3382,7 @@ func (x *Renewed) String() string {
 func (*Renewed) ProtoMessage() {}
 
 func (x *Renewed) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3283,7 +3395,7 @@ func (x *Renewed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renewed.ProtoReflect.Descriptor instead.
 func (*Renewed) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Renewed) GetSessionId() []byte {
@@ -3351,7 +3463,7 @@ type Push struct {
 
 func (x *Push) Reset() {
 	*x = Push{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3363,7 +3475,7 @@ func (x *Push) String() string {
 func (*Push) ProtoMessage() {}
 
 func (x *Push) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3376,7 +3488,7 @@ func (x *Push) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Push.ProtoReflect.Descriptor instead.
 func (*Push) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Push) GetSessionId() []byte {
@@ -3456,7 +3568,7 @@ type Moved struct {
 
 func (x *Moved) Reset() {
 	*x = Moved{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3468,7 +3580,7 @@ func (x *Moved) String() string {
 func (*Moved) ProtoMessage() {}
 
 func (x *Moved) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3481,7 +3593,7 @@ func (x *Moved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moved.ProtoReflect.Descriptor instead.
 func (*Moved) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Moved) GetShard() uint32 {
@@ -3517,7 +3629,7 @@ type RaftRequest struct {
 
 func (x *RaftRequest) Reset() {
 	*x = RaftRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3529,7 +3641,7 @@ func (x *RaftRequest) String() string {
 func (*RaftRequest) ProtoMessage() {}
 
 func (x *RaftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3542,7 +3654,7 @@ func (x *RaftRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftRequest.ProtoReflect.Descriptor instead.
 func (*RaftRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RaftRequest) GetHello() *RaftHello {
@@ -3572,7 +3684,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3584,7 +3696,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3597,7 +3709,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -3637,7 +3749,7 @@ type RaftResponse struct {
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3649,7 +3761,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3662,7 +3774,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -3684,7 +3796,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3696,7 +3808,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3709,7 +3821,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -3748,7 +3860,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3760,7 +3872,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3773,7 +3885,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -3826,7 +3938,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3838,7 +3950,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3851,7 +3963,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
 }
 
 type BootstrapRequest struct {
@@ -3866,7 +3978,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3878,7 +3990,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3891,7 +4003,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *BootstrapRequest) GetMap() *v11.Map {
@@ -3923,7 +4035,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3935,7 +4047,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3948,7 +4060,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 type StatusRequest struct {
@@ -3960,7 +4072,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3972,7 +4084,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3985,7 +4097,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *StatusRequest) GetStateHashes() bool {
@@ -4006,7 +4118,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4018,7 +4130,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4031,7 +4143,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *StatusResponse) GetStatus() *v11.NodeStatus {
@@ -4056,7 +4168,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4068,7 +4180,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4081,7 +4193,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 type IdentifyResponse struct {
@@ -4098,7 +4210,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4110,7 +4222,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4123,7 +4235,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -4168,7 +4280,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4180,7 +4292,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4193,7 +4305,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReportRequest) GetClusterId() string {
@@ -4241,7 +4353,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4253,7 +4365,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4266,7 +4378,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReportResponse) GetGeneration() uint64 {
@@ -4295,7 +4407,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4307,7 +4419,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4320,7 +4432,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -4371,7 +4483,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4383,7 +4495,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4396,7 +4508,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -4471,7 +4583,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4483,7 +4595,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4496,7 +4608,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -4573,7 +4685,7 @@ type DriveMigrationRequest struct {
 
 func (x *DriveMigrationRequest) Reset() {
 	*x = DriveMigrationRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4585,7 +4697,7 @@ func (x *DriveMigrationRequest) String() string {
 func (*DriveMigrationRequest) ProtoMessage() {}
 
 func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4598,7 +4710,7 @@ func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
 func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DriveMigrationRequest) GetClusterId() string {
@@ -4634,7 +4746,7 @@ type DriveMigrationResponse struct {
 
 func (x *DriveMigrationResponse) Reset() {
 	*x = DriveMigrationResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4646,7 +4758,7 @@ func (x *DriveMigrationResponse) String() string {
 func (*DriveMigrationResponse) ProtoMessage() {}
 
 func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4659,7 +4771,7 @@ func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
 func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
@@ -4722,7 +4834,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4734,7 +4846,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4747,7 +4859,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -4782,7 +4894,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4794,7 +4906,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4807,7 +4919,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -4843,7 +4955,7 @@ type MigrationStepRequest struct {
 
 func (x *MigrationStepRequest) Reset() {
 	*x = MigrationStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4855,7 +4967,7 @@ func (x *MigrationStepRequest) String() string {
 func (*MigrationStepRequest) ProtoMessage() {}
 
 func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4868,7 +4980,7 @@ func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
 func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *MigrationStepRequest) GetClusterId() string {
@@ -4909,7 +5021,7 @@ type MigrationStepResponse struct {
 
 func (x *MigrationStepResponse) Reset() {
 	*x = MigrationStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4921,7 +5033,7 @@ func (x *MigrationStepResponse) String() string {
 func (*MigrationStepResponse) ProtoMessage() {}
 
 func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4934,7 +5046,7 @@ func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
 func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *MigrationStepResponse) GetStatus() uint32 {
@@ -4995,7 +5107,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5007,7 +5119,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5020,7 +5132,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -5061,7 +5173,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5073,7 +5185,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5086,7 +5198,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -5183,7 +5295,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5195,7 +5307,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5208,7 +5320,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -5240,7 +5352,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5252,7 +5364,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5265,7 +5377,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -5324,7 +5436,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5336,7 +5448,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5349,7 +5461,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -5446,7 +5558,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5458,7 +5570,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5471,7 +5583,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -5528,7 +5640,7 @@ type HotName struct {
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5540,7 +5652,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5553,7 +5665,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *HotName) GetName() string {
@@ -5597,7 +5709,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5609,7 +5721,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5622,7 +5734,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -5699,7 +5811,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5711,7 +5823,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5724,7 +5836,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -5755,7 +5867,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5767,7 +5879,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5780,7 +5892,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *InitPlan) GetMap() *v11.Map {
@@ -5841,7 +5953,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\xaf\a\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\xdc\a\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12%\n" +
@@ -5862,8 +5974,15 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"checkToken\x12S\n" +
 	"\x12list_registrations\x18\x10 \x01(\v2\".mortise.node.v1.ListRegistrationsH\x00R\x11listRegistrations\x12.\n" +
 	"\x05probe\x18\x14 \x01(\v2\x16.mortise.node.v1.ProbeH\x00R\x05probe\x12A\n" +
-	"\fupdate_links\x18\x15 \x01(\v2\x1c.mortise.node.v1.UpdateLinksH\x00R\vupdateLinksB\x04\n" +
-	"\x02op\"\x84\x01\n" +
+	"\fupdate_links\x18\x15 \x01(\v2\x1c.mortise.node.v1.UpdateLinksH\x00R\vupdateLinks\x12+\n" +
+	"\x04fast\x18\x16 \x01(\v2\x15.mortise.node.v1.FastH\x00R\x04fastB\x04\n" +
+	"\x02op\"\x8e\x01\n" +
+	"\x04Fast\x12-\n" +
+	"\x04verb\x18\x01 \x01(\x0e2\x19.mortise.lock.v1.FastVerbR\x04verb\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
+	"\x05token\x18\x03 \x01(\x04R\x05token\x12\x15\n" +
+	"\x06ttl_ms\x18\x04 \x01(\x04R\x05ttlMs\x12\x16\n" +
+	"\x06client\x18\x05 \x01(\tR\x06client\"\x84\x01\n" +
 	"\rSessionHeader\x12\"\n" +
 	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1d\n" +
 	"\n" +
@@ -5930,7 +6049,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\"J\n" +
 	"\x11ListRegistrations\x12\x10\n" +
 	"\x03max\x18\x01 \x01(\rR\x03max\x12#\n" +
-	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\"\xe4\a\n" +
+	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\"\x96\b\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x122\n" +
 	"\afailure\x18\x02 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\x123\n" +
@@ -5950,7 +6069,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x12list_registrations\x18\r \x01(\v2(.mortise.node.v1.ListRegistrationsResultH\x00R\x11listRegistrations\x124\n" +
 	"\x05close\x18\x0e \x01(\v2\x1c.mortise.node.v1.CloseResultH\x00R\x05close\x124\n" +
 	"\x05probe\x18\x14 \x01(\v2\x1c.mortise.node.v1.ProbeResultH\x00R\x05probe\x12G\n" +
-	"\fupdate_links\x18\x15 \x01(\v2\".mortise.node.v1.UpdateLinksResultH\x00R\vupdateLinksB\b\n" +
+	"\fupdate_links\x18\x15 \x01(\v2\".mortise.node.v1.UpdateLinksResultH\x00R\vupdateLinks\x120\n" +
+	"\x04fast\x18\x16 \x01(\v2\x1a.mortise.lock.v1.FastEventH\x00R\x04fastB\b\n" +
 	"\x06result\"\x06\n" +
 	"\x04Done\"\xc4\x01\n" +
 	"\vCloseResult\x12%\n" +
@@ -6304,7 +6424,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(LinkOp)(0),                       // 0: mortise.node.v1.LinkOp
 	(*ExchangeRequest)(nil),           // 1: mortise.node.v1.ExchangeRequest
@@ -6313,213 +6433,219 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*LeaderHint)(nil),                // 4: mortise.node.v1.LeaderHint
 	(*AcquireId)(nil),                 // 5: mortise.node.v1.AcquireId
 	(*Request)(nil),                   // 6: mortise.node.v1.Request
-	(*SessionHeader)(nil),             // 7: mortise.node.v1.SessionHeader
-	(*Register)(nil),                  // 8: mortise.node.v1.Register
-	(*Acquire)(nil),                   // 9: mortise.node.v1.Acquire
-	(*Cancel)(nil),                    // 10: mortise.node.v1.Cancel
-	(*Release)(nil),                   // 11: mortise.node.v1.Release
-	(*CloseRegistration)(nil),         // 12: mortise.node.v1.CloseRegistration
-	(*ForceRelease)(nil),              // 13: mortise.node.v1.ForceRelease
-	(*Describe)(nil),                  // 14: mortise.node.v1.Describe
-	(*List)(nil),                      // 15: mortise.node.v1.List
-	(*Inventory)(nil),                 // 16: mortise.node.v1.Inventory
-	(*Locate)(nil),                    // 17: mortise.node.v1.Locate
-	(*CheckToken)(nil),                // 18: mortise.node.v1.CheckToken
-	(*ListRegistrations)(nil),         // 19: mortise.node.v1.ListRegistrations
-	(*Response)(nil),                  // 20: mortise.node.v1.Response
-	(*Done)(nil),                      // 21: mortise.node.v1.Done
-	(*CloseResult)(nil),               // 22: mortise.node.v1.CloseResult
-	(*RegisterResult)(nil),            // 23: mortise.node.v1.RegisterResult
-	(*AcquireResult)(nil),             // 24: mortise.node.v1.AcquireResult
-	(*ListResult)(nil),                // 25: mortise.node.v1.ListResult
-	(*LocateResult)(nil),              // 26: mortise.node.v1.LocateResult
-	(*EndedRegistration)(nil),         // 27: mortise.node.v1.EndedRegistration
-	(*Probe)(nil),                     // 28: mortise.node.v1.Probe
-	(*ProbeResult)(nil),               // 29: mortise.node.v1.ProbeResult
-	(*Link)(nil),                      // 30: mortise.node.v1.Link
-	(*UpdateLinks)(nil),               // 31: mortise.node.v1.UpdateLinks
-	(*LinkUpdate)(nil),                // 32: mortise.node.v1.LinkUpdate
-	(*UpdateLinksResult)(nil),         // 33: mortise.node.v1.UpdateLinksResult
-	(*Located)(nil),                   // 34: mortise.node.v1.Located
-	(*ListRegistrationsResult)(nil),   // 35: mortise.node.v1.ListRegistrationsResult
-	(*RegistrationInfo)(nil),          // 36: mortise.node.v1.RegistrationInfo
-	(*RenewBatch)(nil),                // 37: mortise.node.v1.RenewBatch
-	(*Renew)(nil),                     // 38: mortise.node.v1.Renew
-	(*Renewed)(nil),                   // 39: mortise.node.v1.Renewed
-	(*Push)(nil),                      // 40: mortise.node.v1.Push
-	(*Moved)(nil),                     // 41: mortise.node.v1.Moved
-	(*RaftRequest)(nil),               // 42: mortise.node.v1.RaftRequest
-	(*RaftHello)(nil),                 // 43: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),              // 44: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),           // 45: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),            // 46: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),          // 47: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),          // 48: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),         // 49: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),             // 50: mortise.node.v1.StatusRequest
-	(*StatusResponse)(nil),            // 51: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),           // 52: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),          // 53: mortise.node.v1.IdentifyResponse
-	(*ReportRequest)(nil),             // 54: mortise.node.v1.ReportRequest
-	(*ReportResponse)(nil),            // 55: mortise.node.v1.ReportResponse
-	(*SetMembersRequest)(nil),         // 56: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),        // 57: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),              // 58: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),     // 59: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),    // 60: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),         // 61: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),        // 62: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),      // 63: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),     // 64: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),               // 65: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),              // 66: mortise.node.v1.LoadResponse
-	(*RegionRTT)(nil),                 // 67: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),              // 68: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),           // 69: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),               // 70: mortise.node.v1.CallerCount
-	(*HotName)(nil),                   // 71: mortise.node.v1.HotName
-	(*JoinRequest)(nil),               // 72: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),              // 73: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                  // 74: mortise.node.v1.InitPlan
-	(v1.Mode)(0),                      // 75: mortise.lock.v1.Mode
-	(v1.LostReason)(0),                // 76: mortise.lock.v1.LostReason
-	(*v1.Failure)(nil),                // 77: mortise.lock.v1.Failure
-	(*v1.DescribeResponse)(nil),       // 78: mortise.lock.v1.DescribeResponse
-	(*v1.InventoryEvent)(nil),         // 79: mortise.lock.v1.InventoryEvent
-	(*v1.CheckTokenResponse)(nil),     // 80: mortise.lock.v1.CheckTokenResponse
-	(*v1.ForceReleaseResponse)(nil),   // 81: mortise.lock.v1.ForceReleaseResponse
-	(*v1.LostHold)(nil),               // 82: mortise.lock.v1.LostHold
-	(*v1.GrantedEvent)(nil),           // 83: mortise.lock.v1.GrantedEvent
-	(*v1.WaitingEvent)(nil),           // 84: mortise.lock.v1.WaitingEvent
-	(*v1.EndedEvent)(nil),             // 85: mortise.lock.v1.EndedEvent
-	(*v11.Selector)(nil),              // 86: mortise.placement.v1.Selector
-	(*v1.KnownEpoch)(nil),             // 87: mortise.lock.v1.KnownEpoch
-	(*v1.EpochEvent)(nil),             // 88: mortise.lock.v1.EpochEvent
-	(*v1.RenewAck)(nil),               // 89: mortise.lock.v1.RenewAck
-	(*v1.LostEvent)(nil),              // 90: mortise.lock.v1.LostEvent
-	(*v1.RegistrationEndedEvent)(nil), // 91: mortise.lock.v1.RegistrationEndedEvent
-	(*v11.Map)(nil),                   // 92: mortise.placement.v1.Map
-	(*v11.NodeStatus)(nil),            // 93: mortise.placement.v1.NodeStatus
-	(*v11.Replica)(nil),               // 94: mortise.placement.v1.Replica
-	(*v11.Migration)(nil),             // 95: mortise.placement.v1.Migration
+	(*Fast)(nil),                      // 7: mortise.node.v1.Fast
+	(*SessionHeader)(nil),             // 8: mortise.node.v1.SessionHeader
+	(*Register)(nil),                  // 9: mortise.node.v1.Register
+	(*Acquire)(nil),                   // 10: mortise.node.v1.Acquire
+	(*Cancel)(nil),                    // 11: mortise.node.v1.Cancel
+	(*Release)(nil),                   // 12: mortise.node.v1.Release
+	(*CloseRegistration)(nil),         // 13: mortise.node.v1.CloseRegistration
+	(*ForceRelease)(nil),              // 14: mortise.node.v1.ForceRelease
+	(*Describe)(nil),                  // 15: mortise.node.v1.Describe
+	(*List)(nil),                      // 16: mortise.node.v1.List
+	(*Inventory)(nil),                 // 17: mortise.node.v1.Inventory
+	(*Locate)(nil),                    // 18: mortise.node.v1.Locate
+	(*CheckToken)(nil),                // 19: mortise.node.v1.CheckToken
+	(*ListRegistrations)(nil),         // 20: mortise.node.v1.ListRegistrations
+	(*Response)(nil),                  // 21: mortise.node.v1.Response
+	(*Done)(nil),                      // 22: mortise.node.v1.Done
+	(*CloseResult)(nil),               // 23: mortise.node.v1.CloseResult
+	(*RegisterResult)(nil),            // 24: mortise.node.v1.RegisterResult
+	(*AcquireResult)(nil),             // 25: mortise.node.v1.AcquireResult
+	(*ListResult)(nil),                // 26: mortise.node.v1.ListResult
+	(*LocateResult)(nil),              // 27: mortise.node.v1.LocateResult
+	(*EndedRegistration)(nil),         // 28: mortise.node.v1.EndedRegistration
+	(*Probe)(nil),                     // 29: mortise.node.v1.Probe
+	(*ProbeResult)(nil),               // 30: mortise.node.v1.ProbeResult
+	(*Link)(nil),                      // 31: mortise.node.v1.Link
+	(*UpdateLinks)(nil),               // 32: mortise.node.v1.UpdateLinks
+	(*LinkUpdate)(nil),                // 33: mortise.node.v1.LinkUpdate
+	(*UpdateLinksResult)(nil),         // 34: mortise.node.v1.UpdateLinksResult
+	(*Located)(nil),                   // 35: mortise.node.v1.Located
+	(*ListRegistrationsResult)(nil),   // 36: mortise.node.v1.ListRegistrationsResult
+	(*RegistrationInfo)(nil),          // 37: mortise.node.v1.RegistrationInfo
+	(*RenewBatch)(nil),                // 38: mortise.node.v1.RenewBatch
+	(*Renew)(nil),                     // 39: mortise.node.v1.Renew
+	(*Renewed)(nil),                   // 40: mortise.node.v1.Renewed
+	(*Push)(nil),                      // 41: mortise.node.v1.Push
+	(*Moved)(nil),                     // 42: mortise.node.v1.Moved
+	(*RaftRequest)(nil),               // 43: mortise.node.v1.RaftRequest
+	(*RaftHello)(nil),                 // 44: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),              // 45: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),           // 46: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),            // 47: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),          // 48: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),          // 49: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),         // 50: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),             // 51: mortise.node.v1.StatusRequest
+	(*StatusResponse)(nil),            // 52: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),           // 53: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),          // 54: mortise.node.v1.IdentifyResponse
+	(*ReportRequest)(nil),             // 55: mortise.node.v1.ReportRequest
+	(*ReportResponse)(nil),            // 56: mortise.node.v1.ReportResponse
+	(*SetMembersRequest)(nil),         // 57: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),        // 58: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),              // 59: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),     // 60: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),    // 61: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),         // 62: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),        // 63: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),      // 64: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),     // 65: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),               // 66: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),              // 67: mortise.node.v1.LoadResponse
+	(*RegionRTT)(nil),                 // 68: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),              // 69: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),           // 70: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),               // 71: mortise.node.v1.CallerCount
+	(*HotName)(nil),                   // 72: mortise.node.v1.HotName
+	(*JoinRequest)(nil),               // 73: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),              // 74: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                  // 75: mortise.node.v1.InitPlan
+	(v1.FastVerb)(0),                  // 76: mortise.lock.v1.FastVerb
+	(v1.Mode)(0),                      // 77: mortise.lock.v1.Mode
+	(v1.LostReason)(0),                // 78: mortise.lock.v1.LostReason
+	(*v1.Failure)(nil),                // 79: mortise.lock.v1.Failure
+	(*v1.DescribeResponse)(nil),       // 80: mortise.lock.v1.DescribeResponse
+	(*v1.InventoryEvent)(nil),         // 81: mortise.lock.v1.InventoryEvent
+	(*v1.CheckTokenResponse)(nil),     // 82: mortise.lock.v1.CheckTokenResponse
+	(*v1.ForceReleaseResponse)(nil),   // 83: mortise.lock.v1.ForceReleaseResponse
+	(*v1.FastEvent)(nil),              // 84: mortise.lock.v1.FastEvent
+	(*v1.LostHold)(nil),               // 85: mortise.lock.v1.LostHold
+	(*v1.GrantedEvent)(nil),           // 86: mortise.lock.v1.GrantedEvent
+	(*v1.WaitingEvent)(nil),           // 87: mortise.lock.v1.WaitingEvent
+	(*v1.EndedEvent)(nil),             // 88: mortise.lock.v1.EndedEvent
+	(*v11.Selector)(nil),              // 89: mortise.placement.v1.Selector
+	(*v1.KnownEpoch)(nil),             // 90: mortise.lock.v1.KnownEpoch
+	(*v1.EpochEvent)(nil),             // 91: mortise.lock.v1.EpochEvent
+	(*v1.RenewAck)(nil),               // 92: mortise.lock.v1.RenewAck
+	(*v1.LostEvent)(nil),              // 93: mortise.lock.v1.LostEvent
+	(*v1.RegistrationEndedEvent)(nil), // 94: mortise.lock.v1.RegistrationEndedEvent
+	(*v11.Map)(nil),                   // 95: mortise.placement.v1.Map
+	(*v11.NodeStatus)(nil),            // 96: mortise.placement.v1.NodeStatus
+	(*v11.Replica)(nil),               // 97: mortise.placement.v1.Replica
+	(*v11.Migration)(nil),             // 98: mortise.placement.v1.Migration
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
-	6,  // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
-	37, // 1: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	2,  // 2: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
-	20, // 3: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
-	39, // 4: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
-	40, // 5: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
-	4,  // 6: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	8,  // 7: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
-	9,  // 8: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
-	10, // 9: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
-	11, // 10: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
-	12, // 11: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
-	13, // 12: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
-	14, // 13: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
-	15, // 14: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
-	16, // 15: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
-	17, // 16: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
-	18, // 17: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
-	19, // 18: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	28, // 19: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
-	31, // 20: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
-	7,  // 21: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
-	5,  // 22: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	75, // 23: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	7,  // 24: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
-	5,  // 25: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	7,  // 26: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
-	5,  // 27: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	76, // 28: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	77, // 29: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	4,  // 30: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	23, // 31: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
-	24, // 32: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	21, // 33: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	78, // 34: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	25, // 35: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	79, // 36: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	26, // 37: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	80, // 38: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	81, // 39: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	35, // 40: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	22, // 41: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	29, // 42: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
-	33, // 43: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
-	82, // 44: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	83, // 45: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	84, // 46: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	85, // 47: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	78, // 48: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	86, // 49: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	34, // 50: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	4,  // 51: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	76, // 52: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	82, // 53: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
-	87, // 54: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
-	27, // 55: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	88, // 56: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
-	30, // 57: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
-	32, // 58: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
-	0,  // 59: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
-	36, // 60: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	38, // 61: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	87, // 62: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	89, // 63: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
-	4,  // 64: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	90, // 65: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	91, // 66: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	41, // 67: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	43, // 68: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	46, // 69: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	92, // 70: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	93, // 71: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	94, // 72: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	58, // 73: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	95, // 74: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	86, // 75: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	86, // 76: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	68, // 77: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	69, // 78: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	67, // 79: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	70, // 80: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	68, // 81: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	71, // 82: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	92, // 83: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	92, // 84: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	1,  // 85: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	42, // 86: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	45, // 87: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	48, // 88: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	50, // 89: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	52, // 90: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	54, // 91: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	56, // 92: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	59, // 93: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	61, // 94: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	63, // 95: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	65, // 96: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	72, // 97: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	3,  // 98: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	44, // 99: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	47, // 100: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	49, // 101: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	51, // 102: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	53, // 103: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	55, // 104: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	57, // 105: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	60, // 106: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	62, // 107: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	64, // 108: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	66, // 109: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	73, // 110: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	98, // [98:111] is the sub-list for method output_type
-	85, // [85:98] is the sub-list for method input_type
-	85, // [85:85] is the sub-list for extension type_name
-	85, // [85:85] is the sub-list for extension extendee
-	0,  // [0:85] is the sub-list for field type_name
+	6,   // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
+	38,  // 1: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
+	2,   // 2: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
+	21,  // 3: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
+	40,  // 4: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
+	41,  // 5: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
+	4,   // 6: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
+	9,   // 7: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
+	10,  // 8: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
+	11,  // 9: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
+	12,  // 10: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
+	13,  // 11: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
+	14,  // 12: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
+	15,  // 13: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
+	16,  // 14: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
+	17,  // 15: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
+	18,  // 16: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
+	19,  // 17: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
+	20,  // 18: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
+	29,  // 19: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
+	32,  // 20: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
+	7,   // 21: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
+	76,  // 22: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	8,   // 23: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
+	5,   // 24: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
+	77,  // 25: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	8,   // 26: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
+	5,   // 27: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
+	8,   // 28: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
+	5,   // 29: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
+	78,  // 30: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	79,  // 31: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	4,   // 32: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	24,  // 33: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
+	25,  // 34: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	22,  // 35: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	80,  // 36: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	26,  // 37: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	81,  // 38: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	27,  // 39: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	82,  // 40: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	83,  // 41: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	36,  // 42: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	23,  // 43: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	30,  // 44: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
+	34,  // 45: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
+	84,  // 46: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
+	85,  // 47: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	86,  // 48: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	87,  // 49: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	88,  // 50: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	80,  // 51: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	89,  // 52: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	35,  // 53: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	4,   // 54: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	78,  // 55: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	85,  // 56: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
+	90,  // 57: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
+	28,  // 58: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
+	91,  // 59: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
+	31,  // 60: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
+	33,  // 61: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
+	0,   // 62: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
+	37,  // 63: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	39,  // 64: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	90,  // 65: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	92,  // 66: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
+	4,   // 67: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	93,  // 68: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	94,  // 69: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	42,  // 70: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
+	44,  // 71: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	47,  // 72: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	95,  // 73: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	96,  // 74: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	97,  // 75: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	59,  // 76: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	98,  // 77: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	89,  // 78: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	89,  // 79: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	69,  // 80: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	70,  // 81: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	68,  // 82: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	71,  // 83: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	69,  // 84: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	72,  // 85: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	95,  // 86: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	95,  // 87: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	1,   // 88: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	43,  // 89: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	46,  // 90: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	49,  // 91: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	51,  // 92: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	53,  // 93: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	55,  // 94: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
+	57,  // 95: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	60,  // 96: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	62,  // 97: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	64,  // 98: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	66,  // 99: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	73,  // 100: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	3,   // 101: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	45,  // 102: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	48,  // 103: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	50,  // 104: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	52,  // 105: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	54,  // 106: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	56,  // 107: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
+	58,  // 108: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	61,  // 109: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	63,  // 110: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	65,  // 111: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	67,  // 112: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	74,  // 113: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	101, // [101:114] is the sub-list for method output_type
+	88,  // [88:101] is the sub-list for method input_type
+	88,  // [88:88] is the sub-list for extension type_name
+	88,  // [88:88] is the sub-list for extension extendee
+	0,   // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -6542,8 +6668,9 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Request_ListRegistrations)(nil),
 		(*Request_Probe)(nil),
 		(*Request_UpdateLinks)(nil),
+		(*Request_Fast)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[19].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[20].OneofWrappers = []any{
 		(*Response_Register)(nil),
 		(*Response_Acquire)(nil),
 		(*Response_Done)(nil),
@@ -6557,13 +6684,14 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Response_Close)(nil),
 		(*Response_Probe)(nil),
 		(*Response_UpdateLinks)(nil),
+		(*Response_Fast)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[23].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[24].OneofWrappers = []any{
 		(*AcquireResult_Granted)(nil),
 		(*AcquireResult_Waiting)(nil),
 		(*AcquireResult_Ended)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[39].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[40].OneofWrappers = []any{
 		(*Push_Lost)(nil),
 		(*Push_RegistrationEnded)(nil),
 		(*Push_Moved)(nil),
@@ -6574,7 +6702,7 @@ func file_mortise_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   74,
+			NumMessages:   75,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -1,0 +1,174 @@
+package core
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+)
+
+const (
+	// FastTimeout bounds one fast operation. It outlasts a typical election.
+	FastTimeout = 2 * time.Second
+	// maxFastOps bounds the incomplete fast operations of a gateway, and maxStreamFastOps those of a stream. The last
+	// third of each is reserved for extends and releases.
+	maxFastOps       = 12288
+	maxStreamFastOps = 3072
+)
+
+// fastTable runs the operations of the fast tier, for streams and unary calls alike. It passes each to the leader of
+// the lock's shard or, with Config.ExternalFast, to the caller of Step. See docs/design/fast-tier.md.
+type fastTable struct {
+	*env
+	ops      int                // incomplete
+	external map[uint64]*fastOp // by FastCall.ID
+	lastID   uint64
+}
+
+// fastOp is a fast operation in progress. It runs to completion even if its client has disconnected.
+type fastOp struct {
+	route.Request
+	table   *fastTable
+	msg     nodev1.Fast
+	timeout timer.Timer
+	done    func(*lockv1.FastEvent) // nil once called
+}
+
+// start executes op and calls done with the result, at once if the operation is rejected. done may modify the result.
+func (t *fastTable) start(op fast.Op, done func(*lockv1.FastEvent)) {
+	if f := t.admit(op); f != nil {
+		done(&lockv1.FastEvent{Failure: f})
+		return
+	}
+	t.ops++
+	o := &fastOp{table: t, done: done,
+		msg: nodev1.Fast{Verb: op.Verb, Name: op.Name, Token: op.Token, TtlMs: millis(op.TTL), Client: op.Client}}
+	if t.cfg.ExternalFast {
+		t.lastID++
+		t.external[t.lastID] = o
+		t.out.Fast = append(t.out.Fast, FastCall{ID: t.lastID, Op: op})
+		return
+	}
+	o.Name, o.Owner, o.Msg.Op, o.timeout.Fire = op.Name, o, &nodev1.Request_Fast{Fast: &o.msg}, o.onTimeout
+	t.timers.After(&o.timeout, FastTimeout)
+	o.Reroute()
+}
+
+// admit returns the rejection of op, or nil.
+func (t *fastTable) admit(op fast.Op) *lockv1.Failure {
+	if f := checkName(op.Name); f != nil {
+		return f
+	}
+	if op.Verb < fast.Acquire || op.Verb > fast.Describe {
+		return invalid("verb", fmt.Sprintf("must be acquire (1), extend (2), release (3) or describe (4) (is %d)",
+			op.Verb))
+	}
+	if op.Verb != fast.Describe {
+		if f := checkToken(op.Token); f != nil {
+			return f
+		}
+	}
+	if limit := fastLimit(op.Verb, maxFastOps); t.ops >= limit {
+		return LimitReached("fast_ops", limit)
+	}
+	if op.Verb == fast.Acquire && !t.cfg.ExternalFast {
+		return t.routes.ShedFast(op.Name)
+	}
+	return nil
+}
+
+// fastLimit returns the part of a limit on incomplete operations that applies to a verb.
+func fastLimit(verb fast.Verb, limit int) int {
+	if verb == fast.Extend || verb == fast.Release {
+		return limit
+	}
+	return limit * 2 / 3
+}
+
+// checkFastTTL returns the requested TTL of a fast lock, or the default if ms is nil.
+func checkFastTTL(ms *uint64) (time.Duration, *lockv1.Failure) {
+	if ms == nil {
+		return fast.DefaultTTL, nil
+	}
+	if *ms < millis(fast.MinTTL) || *ms > millis(fast.MaxTTL) {
+		return 0, invalid("ttl_ms", fmt.Sprintf("must be %d to %d (is %d); omit it for the default of %d",
+			millis(fast.MinTTL), millis(fast.MaxTTL), *ms, millis(fast.DefaultTTL)))
+	}
+	return fromMillis(*ms), nil
+}
+
+// externalDone completes the FastCall whose ID is result.Id.
+func (t *fastTable) externalDone(result *lockv1.FastEvent) {
+	if o := t.external[result.Id]; o != nil {
+		delete(t.external, result.Id)
+		o.complete(result)
+	}
+}
+
+func (o *fastOp) Reroute() {
+	if o.done == nil {
+		return // timed out while it waited for a map
+	}
+	if s := o.table.routes.Resolve(&o.Request); s != nil {
+		s.Start(&o.Request)
+	}
+}
+
+func (o *fastOp) OnResponse(resp *nodev1.Response) {
+	result := resp.GetFast()
+	if result == nil {
+		result = &lockv1.FastEvent{Failure: cmp.Or(resp.Failure, unexpectedAcquireResult())}
+	} else if o.msg.Verb == fast.Release && o.Ambiguous {
+		result.Ok = true // an earlier attempt may have freed the lock
+	}
+	o.complete(result)
+}
+
+func (o *fastOp) onTimeout() {
+	f := route.NoMap()
+	if o.Shard != nil {
+		f = o.Shard.TimeoutFailure(&o.Request)
+	}
+	o.Stop()
+	o.complete(&lockv1.FastEvent{Failure: f})
+}
+
+func (o *fastOp) complete(result *lockv1.FastEvent) {
+	done := o.done
+	o.done = nil
+	if h := result.Holder; h != nil && h.Token != o.msg.Token {
+		h.Token = 0 // the token alone releases the lock, so only its holder may know it
+	}
+	o.table.ops--
+	o.table.timers.Stop(&o.timeout)
+	done(result)
+}
+
+// serveStream executes a FastOp of a stream.
+func (t *fastTable) serveStream(st *stream, op *lockv1.FastOp) {
+	ttl, f := checkFastTTL(new(cmp.Or(op.GetTtlMs(), millis(fast.DefaultTTL))))
+	if limit := fastLimit(op.GetVerb(), maxStreamFastOps); f == nil && st.fastOps >= limit {
+		f = LimitReached("stream_fast_ops", limit)
+	}
+	id := op.GetId()
+	st.fastOps++
+	done := func(result *lockv1.FastEvent) {
+		st.fastOps--
+		if !st.dropped {
+			result.Id = id
+			st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Fast{Fast: result}})
+			st.checkDrained()
+		}
+	}
+	if f != nil {
+		done(&lockv1.FastEvent{Failure: f})
+		return
+	}
+	t.start(fast.Op{Verb: op.GetVerb(), Name: op.GetName(), Token: op.GetToken(), TTL: ttl, Client: st.sess.client},
+		done)
+}

@@ -1,0 +1,161 @@
+package core
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+)
+
+// minFastPoll is the first backoff of a unary acquire that waits for a fast lock.
+const minFastPoll = 10 * time.Millisecond
+
+type tiered interface{ GetTier() lockv1.Tier }
+
+// isFastCall reports whether a unary request is not for the strict tier. fastTable.startCall rejects an unknown tier.
+func isFastCall(request any) bool {
+	if r, ok := request.(tiered); ok {
+		return r.GetTier() != lockv1.Tier_TIER_UNSPECIFIED && r.GetTier() != lockv1.Tier_TIER_STRICT
+	}
+	_, ok := request.(*lockv1.ExtendRequest)
+	return ok
+}
+
+// startCall starts a call for which isFastCall is true. It returns a failure if the call is invalid.
+func (t *fastTable) startCall(cl *call, in *Input) *lockv1.Failure {
+	if r, ok := in.Request.(tiered); ok && r.GetTier() != lockv1.Tier_TIER_FAST {
+		return invalid("tier", fmt.Sprintf("must be strict (1) or fast (2) (is %d)", r.GetTier()))
+	}
+	cl.timer.Fire = func() {
+		cl.fail(fail(codes.DeadlineExceeded, reason.OutcomeUnknown, "", "",
+			"the call's deadline passed before the operation on the fast lock completed"))
+	}
+	switch r := in.Request.(type) {
+	case *lockv1.AcquireRequest:
+		op, f := t.acquireOp(r, cl.caller)
+		if f != nil {
+			return f
+		}
+		a := &fastAcquireCall{call: cl, table: t, op: op, generatedID: in.GeneratedID, backoff: minFastPoll,
+			waitUntil: min(cl.arrived+fromMillis(r.GetWaitMs()), cl.softDeadline)}
+		a.retry.Fire, cl.cleanup = a.attempt, func() { t.timers.Stop(&a.retry) }
+		a.attempt()
+	case *lockv1.ExtendRequest:
+		ttl, f := checkFastTTL(r.TtlMs)
+		if f != nil {
+			return f
+		}
+		t.start(fast.Op{Verb: fast.Extend, Name: r.Name, Token: r.Token, TTL: ttl}, func(e *lockv1.FastEvent) {
+			cl.respond(&lockv1.ExtendResponse{LeaseForMs: millis(ttl)}, failureUnlessHeld(e))
+		})
+	case *lockv1.ReleaseRequest:
+		t.start(fast.Op{Verb: fast.Release, Name: r.Name, Token: r.Token}, func(e *lockv1.FastEvent) {
+			cl.respond(&lockv1.ReleaseResponse{}, failureUnlessHeld(e))
+		})
+	case *lockv1.DescribeRequest:
+		t.start(fast.Op{Verb: fast.Describe, Name: r.Name}, func(e *lockv1.FastEvent) {
+			d := &lockv1.DescribeResponse{Name: r.Name}
+			if e.Holder != nil {
+				d.Mode, d.Holders = lockv1.Mode_MODE_EXCLUSIVE, []*lockv1.Holder{e.Holder}
+			}
+			cl.respond(d, e.Failure)
+		})
+	case *lockv1.CheckTokenRequest:
+		if f := checkToken(r.Token); f != nil {
+			return f
+		}
+		t.start(fast.Op{Verb: fast.Describe, Name: r.Name, Token: r.Token}, func(e *lockv1.FastEvent) {
+			cl.respond(&lockv1.CheckTokenResponse{Current: e.Holder.GetToken() == r.Token}, e.Failure)
+		})
+	}
+	return nil
+}
+
+// failureUnlessHeld returns the failure of an extend or a release, or nil if the token was current.
+func failureUnlessHeld(e *lockv1.FastEvent) *lockv1.Failure {
+	if e.Failure != nil || e.Ok {
+		return e.Failure
+	}
+	return fail(codes.FailedPrecondition, reason.TokenNotCurrent, "token", "must belong to a current fast hold",
+		"the token does not belong to a current hold in the fast tier; the lock expired, was released, or was "+
+			"dropped in a failover or migration")
+}
+
+// acquireOp validates a unary acquire. The token is a hash of the request's identity, so that a retry at any gateway
+// finds its own hold.
+func (t *fastTable) acquireOp(r *lockv1.AcquireRequest, caller string) (fast.Op, *lockv1.Failure) {
+	id, badSession := Identity{Client: caller}, (*lockv1.Failure)(nil)
+	if r.SessionId != "" {
+		id, badSession = t.verify(r.SessionId)
+	}
+	params, badParams := checkAcquire(r, r.Permits, r.Limit)
+	requestID, badID := checkRequestID(r.RequestId)
+	ttl, badTTL := checkFastTTL(r.TtlMs)
+	switch f := cmp.Or(badSession, badParams, badID, badTTL); {
+	case f != nil:
+		return fast.Op{}, f
+	case params.mode != lockv1.Mode_MODE_EXCLUSIVE:
+		return fast.Op{}, invalid("mode", "must be exclusive in the fast tier")
+	case params.delayMS != 0:
+		return fast.Op{}, invalid("lock_delay_ms", "is for the strict tier only")
+	case r.Poll:
+		return fast.Op{}, invalid("poll", "is for the strict tier only; fast locks have no queue")
+	}
+	sum := sha256.Sum256(slices.Concat(id.Session[:], requestID, []byte(id.Client)))
+	return fast.Op{Verb: fast.Acquire, Name: r.Name, Token: fast.NewToken(binary.BigEndian.Uint64(sum[:])), TTL: ttl,
+		Client: id.Client}, nil
+}
+
+// releaseUndelivered releases the lock that a unary acquire was granted.
+func (t *fastTable) releaseUndelivered(r *lockv1.AcquireRequest, caller string) {
+	if op, f := t.acquireOp(r, caller); f == nil {
+		t.abandon(op)
+	}
+}
+
+// abandon makes one attempt to release the hold that an acquire may have created. Otherwise the hold expires.
+func (t *fastTable) abandon(acquire fast.Op) {
+	t.start(fast.Op{Verb: fast.Release, Name: acquire.Name, Token: acquire.Token}, func(*lockv1.FastEvent) {})
+}
+
+// fastAcquireCall is a unary Acquire of a fast lock. It waits by retrying with backoff.
+type fastAcquireCall struct {
+	*call
+	table       *fastTable
+	op          fast.Op
+	generatedID bool // the caller cannot retry to learn of a grant
+	waitUntil   Time
+	backoff     Time
+	retry       timer.Timer
+}
+
+func (a *fastAcquireCall) attempt() {
+	sentAt := a.now()
+	a.table.start(a.op, func(e *lockv1.FastEvent) {
+		switch {
+		case e.Failure != nil || a.done:
+			a.fail(e.Failure)
+			if a.generatedID && (e.Ok || codes.Code(e.Failure.GetCode()) == codes.Unavailable) {
+				a.table.abandon(a.op)
+			}
+		case e.Ok:
+			a.respond(&lockv1.AcquireResponse{Granted: true, Token: a.op.Token,
+				LeaseForMs: millis(sentAt - a.arrived + a.op.TTL)}, nil)
+		case a.now() >= a.waitUntil:
+			a.respond(&lockv1.AcquireResponse{Holders: []*lockv1.Holder{e.Holder}}, nil)
+		default:
+			delay := a.backoff/2 + Time(a.cfg.Random()%uint64(a.backoff/2))
+			a.backoff = min(2*a.backoff, route.MaxBackoff)
+			a.timers.Set(&a.retry, min(a.now()+delay, a.waitUntil))
+		}
+	})
+}

@@ -1,0 +1,57 @@
+package route
+
+import (
+	"fmt"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+)
+
+const (
+	// fastTargetLatency is the latency, beyond network time, at which fast acquires are shed. It is well below
+	// TargetLatency, so that a queue of fast operations never makes the gateway shed strict acquires.
+	fastTargetLatency = TargetLatency / 4
+	// maxFastInFlight bounds the fast acquires in flight at one node, whose latency is unknown until it responds.
+	maxFastInFlight = 4096
+	// maxFastParked is the number of outstanding requests at which a shard without a leader takes no more fast
+	// acquires. They would use up limits that they share with the names of healthy shards.
+	maxFastParked = 256
+)
+
+// fastLoad is the fast tier's traffic to one node. It is not an input of the congestion detector.
+type fastLoad struct {
+	inFlight int
+	latency  Time // of the latest response
+}
+
+// countFast adds delta to the counts of fast operations in flight, if r is one.
+func (n *Node) countFast(r *Request, delta int) {
+	if r.Msg.GetFast() != nil {
+		n.fast.inFlight += delta
+		n.d.fastInFlight += delta
+	}
+}
+
+// ShedFast returns the rejection of a new fast acquire, or nil. Any congestion of strict traffic suffices for it.
+func (d *Dispatcher) ShedFast(name string) *lockv1.Failure {
+	if !d.HasMap() {
+		return nil
+	}
+	id, _ := d.router.Route(name)
+	s := d.shards[id]
+	if s == nil {
+		return nil
+	}
+	switch n := s.Leader(); {
+	case n == nil && s.requests.len >= maxFastParked:
+		return s.failure(codes.Unavailable, reason.NoLeader, RetryAfterMS,
+			fmt.Sprintf("shard %d has no reachable leader; retry later", id))
+	case n == nil:
+	case s.Congested(), n.fast.inFlight >= maxFastInFlight,
+		n.fast.inFlight >= MinInFlight && n.fast.latency > fastTargetLatency+2*n.minRTT:
+		return s.failure(codes.ResourceExhausted, reason.Overloaded, RetryAfterMS,
+			fmt.Sprintf("shard %d has no capacity for fast locks; retry later", id))
+	}
+	return nil
+}

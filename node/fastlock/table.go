@@ -1,0 +1,163 @@
+// Package fastlock is the embedded backend of the fast tier: a table of expiring, exclusive locks in the memory of a
+// shard's leader. It is deterministic and not safe for concurrent use. See docs/design/fast-tier.md.
+package fastlock
+
+import (
+	"container/heap"
+	"slices"
+	"time"
+)
+
+// Time is a reading of the node's monotonic clock.
+type Time = time.Duration
+
+// overheadBytes estimates the memory of a lock without its strings: the Lock, its map slot and its heap slot. It makes
+// a Budget bound the number of locks as well.
+const overheadBytes = 160
+
+// Budget bounds the memory of the tables that share it.
+type Budget struct {
+	// MaxBytes is the limit. Bytes and Locks are the current use, including expired locks that are not yet removed.
+	MaxBytes, Bytes, Locks int
+}
+
+// Lock is one hold. Callers must not modify it.
+type Lock struct {
+	Name, Client string
+	Token        uint64
+	GrantedAt    Time
+
+	expiresAt Time
+	pos       int // index in Table.byExpiry
+}
+
+func (l *Lock) size() int { return overheadBytes + len(l.Name) + len(l.Client) }
+
+// Table holds the fast locks of one shard. A lock is free from its expiry on, whether or not Expire has removed it.
+// The time passed to its methods must not decrease.
+type Table struct {
+	budget   *Budget
+	byName   map[string]*Lock
+	byExpiry expiryHeap
+}
+
+// NewTable returns an empty table that charges its locks to budget. Call Clear before dropping it.
+func NewTable(budget *Budget) Table { return Table{budget: budget} }
+
+// Get returns the current hold of a lock, or nil if it is free.
+func (t *Table) Get(now Time, name string) *Lock {
+	l := t.byName[name]
+	if l != nil && l.expiresAt <= now {
+		t.remove(l)
+		return nil
+	}
+	return l
+}
+
+// Acquire takes a free lock, or extends the hold if it has the token. It returns the lock's current hold, which has
+// another token if the lock is busy. It returns nil if the lock is free but the budget is exhausted.
+func (t *Table) Acquire(now Time, name string, token uint64, ttl time.Duration, client string) *Lock {
+	if l := t.Get(now, name); l != nil {
+		if l.Token == token {
+			t.extend(l, now+ttl)
+		}
+		return l
+	}
+	l := &Lock{Name: name, Client: client, Token: token, GrantedAt: now, expiresAt: now + ttl}
+	if t.budget.Bytes+l.size() > t.budget.MaxBytes {
+		return nil
+	}
+	if t.byName == nil {
+		t.byName = map[string]*Lock{}
+	}
+	t.byName[name] = l
+	heap.Push(&t.byExpiry, l)
+	t.budget.Bytes += l.size()
+	t.budget.Locks++
+	return l
+}
+
+// Extend makes a hold last at least until now+ttl. It returns false if the lock is not held with the token.
+func (t *Table) Extend(now Time, name string, token uint64, ttl time.Duration) bool {
+	l := t.Get(now, name)
+	if l == nil || l.Token != token {
+		return false
+	}
+	t.extend(l, now+ttl)
+	return true
+}
+
+// extend never shortens a hold, because a delayed operation must not revoke a lease that a later one confirmed.
+func (t *Table) extend(l *Lock, until Time) {
+	l.expiresAt = max(l.expiresAt, until)
+	heap.Fix(&t.byExpiry, l.pos)
+}
+
+// Release frees a lock. It returns false if the lock is not held with the token.
+func (t *Table) Release(now Time, name string, token uint64) bool {
+	l := t.Get(now, name)
+	if l == nil || l.Token != token {
+		return false
+	}
+	t.remove(l)
+	return true
+}
+
+// Expire removes up to limit expired locks, and frees the memory of an empty table.
+func (t *Table) Expire(now Time, limit int) {
+	for ; limit > 0 && len(t.byExpiry) > 0 && t.byExpiry[0].expiresAt <= now; limit-- {
+		t.remove(t.byExpiry[0])
+	}
+	if len(t.byExpiry) == 0 {
+		t.Clear()
+	}
+}
+
+// Retain removes the locks whose names keep rejects. It visits every lock.
+func (t *Table) Retain(keep func(name string) bool) {
+	for _, l := range slices.Clone(t.byExpiry) {
+		if !keep(l.Name) {
+			t.remove(l)
+		}
+	}
+}
+
+// Clear removes all locks.
+func (t *Table) Clear() {
+	for _, l := range t.byExpiry {
+		t.budget.Bytes -= l.size()
+	}
+	t.budget.Locks -= len(t.byExpiry)
+	t.byName, t.byExpiry = nil, nil
+}
+
+func (t *Table) remove(l *Lock) {
+	delete(t.byName, l.Name)
+	heap.Remove(&t.byExpiry, l.pos)
+	t.budget.Bytes -= l.size()
+	t.budget.Locks--
+}
+
+// expiryHeap implements heap.Interface.
+type expiryHeap []*Lock
+
+func (h expiryHeap) Len() int { return len(h) }
+
+func (h expiryHeap) Less(i, j int) bool { return h[i].expiresAt < h[j].expiresAt }
+
+func (h expiryHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].pos, h[j].pos = i, j
+}
+
+func (h *expiryHeap) Push(x any) {
+	x.(*Lock).pos = len(*h)
+	*h = append(*h, x.(*Lock))
+}
+
+func (h *expiryHeap) Pop() any {
+	last := len(*h) - 1
+	l := (*h)[last]
+	*h = slices.Delete(*h, last, last+1)
+	return l
+}

@@ -1,0 +1,214 @@
+package mortise
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/sdk/core"
+)
+
+const (
+	// minFastPoll and maxFastPoll bound the backoff between the attempts to take a busy fast lock.
+	minFastPoll = 10 * time.Millisecond
+	maxFastPoll = 250 * time.Millisecond
+	// maxBackgroundReleases bounds a session's concurrent releases that have no caller.
+	maxBackgroundReleases = 256
+)
+
+// fastTier holds a session's fast grants and runs their operations on a backend. See docs/design/fast-tier.md.
+type fastTier struct {
+	s *Session
+	// external is Config.FastBackend. If it is nil, operations use the stream.
+	external fast.Backend
+	stream   *streamBackend
+	// ctx ends, with the session's error as its cause, when the tier stops taking acquires.
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	// releases is a semaphore for background releases.
+	releases chan struct{}
+
+	mu    sync.Mutex
+	holds map[*fastHold]struct{} // being renewed
+}
+
+func newFastTier(s *Session) *fastTier {
+	t := &fastTier{s: s, external: s.c.cfg.FastBackend, stream: newStreamBackend(s),
+		releases: make(chan struct{}, maxBackgroundReleases), holds: map[*fastHold]struct{}{}}
+	t.ctx, t.cancel = context.WithCancelCause(context.Background())
+	return t
+}
+
+// do makes one attempt. Its errors wrap the package's sentinels.
+func (t *fastTier) do(ctx context.Context, op fast.Op) (fast.Result, error) {
+	if t.external == nil {
+		return t.stream.Do(ctx, op)
+	}
+	result, err := t.external.Do(ctx, op)
+	if err != nil {
+		err = failureError(fast.BackendFailure(err))
+	}
+	return result, err
+}
+
+// retryAfter returns the backoff after a failed attempt, and whether the failure is transient.
+func (t *fastTier) retryAfter(err error, try int) (time.Duration, bool) {
+	e, ok := errors.AsType[*serviceError](err)
+	if !ok {
+		return t.pollDelay(try), errors.Is(err, ErrUnavailable)
+	}
+	return t.s.c.retryAfter(&lockv1.Failure{Code: int32(e.code), Detail: e.detail}, try)
+}
+
+func (t *fastTier) pollDelay(try int) time.Duration {
+	d := min(minFastPoll<<min(try, 16), maxFastPoll) / 2
+	return d + time.Duration(t.s.c.cfg.rand()%uint64(d))
+}
+
+// sleep waits for d. It returns an error if ctx ends or the tier stops first.
+func (t *fastTier) sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case <-t.ctx.Done():
+		return context.Cause(t.ctx)
+	}
+}
+
+// retry repeats op until it has a result, fails permanently or ctx ends. A failure of an external backend is not
+// retried, so that the caller learns of it promptly. ambiguous reports that an attempt failed.
+func (t *fastTier) retry(ctx context.Context, op fast.Op) (result fast.Result, ambiguous bool, err error) {
+	for try := 0; ; try++ {
+		if result, err = t.do(ctx, op); err == nil {
+			return result, try > 0, nil
+		}
+		delay, transient := t.retryAfter(err, try)
+		if !transient || Reason(err) == reason.FastBackend {
+			return result, true, err
+		}
+		if cause := t.sleep(ctx, delay); cause != nil {
+			return result, true, fmt.Errorf("%w: %w", cause, err)
+		}
+	}
+}
+
+// acquire takes a fast lock. Unless wait is set, it retries only while the gateway or the shard is unreachable.
+func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acquireSettings) (*Grant, error) {
+	cfg := &t.s.c.cfg
+	op := fast.Op{Verb: fast.Acquire, Name: name, Token: fast.NewToken(cfg.rand()),
+		TTL: cmp.Or(set.lockTTL, DefaultLockTTL), Client: cfg.ClientName}
+	mayHold, queued := false, false
+	defer func() {
+		if mayHold {
+			t.releaseInBackground(name, op.Token)
+		}
+	}()
+	var last error // why the lock has not been granted yet
+	for try := 0; t.ctx.Err() == nil; try++ {
+		sentAt := t.s.clock()
+		result, err := t.do(ctx, op)
+		delay, again := t.pollDelay(try), wait
+		switch {
+		case err != nil:
+			unreachable := errors.Is(err, ErrUnavailable)
+			mayHold = mayHold || unreachable
+			if ctx.Err() != nil && last != nil {
+				return nil, fmt.Errorf("%w: %w", context.Cause(ctx), last)
+			} else if errors.Is(ctx.Err(), context.Canceled) {
+				return nil, context.Cause(ctx)
+			}
+			delay, again = t.retryAfter(err, try)
+			last, again = err, again && (wait || unreachable && Reason(err) != reason.FastBackend)
+		case !result.OK:
+			holder := holderFromProto(result.Holder)
+			last = &HeldError{Name: name, Holder: holder, SameClient: holder.ClientName == cfg.ClientName}
+			if wait && !queued && set.onQueued != nil {
+				queued = true
+				set.onQueued(Queued{Name: name, Holder: holder})
+			}
+		default:
+			if g := t.hold(op, sentAt, set); g != nil {
+				mayHold = false
+				return g, nil
+			}
+			mayHold, again = true, true
+			last = fmt.Errorf("%w: the grant of %q arrived after its TTL of %v", ErrUnavailable, name, op.TTL)
+		}
+		if !again && ctx.Err() == nil {
+			return nil, last
+		}
+		if cause := t.sleep(ctx, delay); cause != nil {
+			return nil, fmt.Errorf("%w: %w", cause, last)
+		}
+	}
+	return nil, context.Cause(t.ctx)
+}
+
+// describe reads a fast lock.
+func (t *fastTier) describe(ctx context.Context, name string) (LockInfo, error) {
+	result, _, err := t.retry(ctx, fast.Op{Verb: fast.Describe, Name: name})
+	if err != nil {
+		return LockInfo{}, err
+	}
+	info := LockInfo{Name: name}
+	if result.OK {
+		info.Mode, info.Holders = Exclusive, []Holder{holderFromProto(result.Holder)}
+	}
+	return info, nil
+}
+
+// releaseInBackground tries to free a lock that has no grant. If that fails or is skipped, the lock expires.
+func (t *fastTier) releaseInBackground(name string, token uint64) {
+	select {
+	case t.releases <- struct{}{}:
+	default:
+		return
+	}
+	go func() {
+		defer func() { <-t.releases }()
+		ctx, cancel := context.WithTimeout(context.Background(), ackGrace)
+		defer cancel()
+		_, _, _ = t.retry(ctx, fast.Op{Verb: fast.Release, Name: name, Token: token})
+	}()
+}
+
+// stop fails all acquires with cause, and ends all grants. It returns the grants that it ended.
+func (t *fastTier) stop(cause error, loss core.LostReason) []*fastHold {
+	t.mu.Lock()
+	t.cancel(cause)
+	holds := slices.Collect(maps.Keys(t.holds))
+	t.mu.Unlock()
+	for _, h := range holds {
+		h.stopRenewing()
+		if err := h.lose(core.Loss{Reason: loss}); err != nil {
+			h.logLost(err)
+		}
+	}
+	return holds
+}
+
+// close stops the tier and releases its locks. It takes at most ackGrace.
+func (t *fastTier) close() {
+	holds := t.stop(errSessionClosed, core.LostClosed)
+	ctx, cancel := context.WithTimeout(context.Background(), ackGrace)
+	defer cancel()
+	var wg sync.WaitGroup
+	for first := range min(len(holds), maxBackgroundReleases) {
+		wg.Go(func() {
+			for i := first; i < len(holds) && ctx.Err() == nil; i += maxBackgroundReleases {
+				_, _ = t.do(ctx, holds[i].op(fast.Release))
+			}
+		})
+	}
+	wg.Wait()
+}
