@@ -1,13 +1,13 @@
 package slab
 
-// Index finds slab records by a 32-bit hash, at about six bytes per record. It uses extendible hashing (Fagin
+// Index finds slab records by a 32-bit hash, at about nine bytes per record. It uses extendible hashing (Fagin
 // et al., 1979) over linearly probed segments, so an insert never rehashes the whole table. It is not safe
 // for concurrent use.
 type Index struct {
 	dir   []*segment // 1<<depth entries, indexed by the top bits of the hash
 	depth uint8
 	n     int
-	// hashOf returns a record's hash. Segments store only handles, so splits and removals recompute it.
+	// hashOf returns a record's hash. Segments store only half of it, so splits recompute it.
 	hashOf func(h uint32) uint32
 }
 
@@ -15,7 +15,17 @@ type segment struct {
 	depth uint8
 	n     int
 	slot  []uint32
+	// low holds the low half of each slot's hash. A nearly full segment has probe sequences of dozens of slots, and
+	// reading each slot's record instead would cost a cache miss.
+	low []uint16
 }
+
+func newSegment(depth uint8, slots int) *segment {
+	return &segment{depth: depth, slot: make([]uint32, slots), low: make([]uint16, slots)}
+}
+
+// home returns the first slot of the probe sequence for hash. It depends only on the low half.
+func (s *segment) home(hash uint32) uint32 { return uint32(uint16(hash)) & uint32(len(s.slot)-1) }
 
 const (
 	segmentSlots = 512
@@ -25,17 +35,17 @@ const (
 
 // NewIndex returns an empty index. hashOf must return the hash with which a handle was inserted.
 func NewIndex(hashOf func(h uint32) uint32) Index {
-	return Index{dir: []*segment{{slot: make([]uint32, segmentSlots)}}, hashOf: hashOf}
+	return Index{dir: []*segment{newSegment(0, segmentSlots)}, hashOf: hashOf}
 }
 
 func (x *Index) seg(hash uint32) *segment { return x.dir[hash>>(32-x.depth)] }
 
-// Find probes for hash and returns the first handle for which eq is true, or 0.
+// Find returns the first handle with the given hash for which eq is true, or 0. eq may also see other handles.
 func (x *Index) Find(hash uint32, eq func(h uint32) bool) uint32 {
 	s := x.seg(hash)
 	mask := uint32(len(s.slot) - 1)
-	for i := hash & mask; s.slot[i] != 0; i = (i + 1) & mask {
-		if eq(s.slot[i]) {
+	for i := s.home(hash); s.slot[i] != 0; i = (i + 1) & mask {
+		if s.low[i] == uint16(hash) && eq(s.slot[i]) {
 			return s.slot[i]
 		}
 	}
@@ -57,18 +67,18 @@ func (x *Index) Insert(hash, h uint32) {
 
 func (s *segment) put(hash, h uint32) {
 	mask := uint32(len(s.slot) - 1)
-	i := hash & mask
+	i := s.home(hash)
 	for s.slot[i] != 0 {
 		i = (i + 1) & mask
 	}
-	s.slot[i] = h
+	s.slot[i], s.low[i] = h, uint16(hash)
 	s.n++
 }
 
 func (x *Index) split(s *segment, hash uint32) {
 	old := s.slot
 	if s.depth >= maxDepth {
-		s.slot, s.n = make([]uint32, 2*len(old)), 0
+		*s = *newSegment(s.depth, 2*len(old))
 		for _, h := range old {
 			if h != 0 {
 				s.put(x.hashOf(h), h)
@@ -85,8 +95,7 @@ func (x *Index) split(s *segment, hash uint32) {
 		x.depth++
 	}
 	d := s.depth + 1
-	low := &segment{depth: d, slot: make([]uint32, segmentSlots)}
-	high := &segment{depth: d, slot: make([]uint32, segmentSlots)}
+	low, high := newSegment(d, segmentSlots), newSegment(d, segmentSlots)
 	for _, h := range old {
 		if h == 0 {
 			continue
@@ -113,7 +122,7 @@ func (x *Index) split(s *segment, hash uint32) {
 func (x *Index) Remove(hash, h uint32) {
 	s := x.seg(hash)
 	mask := uint32(len(s.slot) - 1)
-	i := hash & mask
+	i := s.home(hash)
 	for s.slot[i] != h {
 		if s.slot[i] == 0 {
 			panic("slab: removed handle is not in the index")
@@ -122,9 +131,9 @@ func (x *Index) Remove(hash, h uint32) {
 	}
 	// Backward-shift deletion: fill the gap with later entries whose probe sequence crosses it.
 	for j := (i + 1) & mask; s.slot[j] != 0; j = (j + 1) & mask {
-		want := x.hashOf(s.slot[j]) & mask
+		want := s.home(uint32(s.low[j]))
 		if (j-want)&mask >= (j-i)&mask {
-			s.slot[i] = s.slot[j]
+			s.slot[i], s.low[i] = s.slot[j], s.low[j]
 			i = j
 		}
 	}
@@ -137,4 +146,4 @@ func (x *Index) Remove(hash, h uint32) {
 func (x *Index) Len() int { return x.n }
 
 // Bytes estimates the memory in use.
-func (x *Index) Bytes() int { return x.n*6 + len(x.dir)*8 }
+func (x *Index) Bytes() int { return x.n*9 + len(x.dir)*8 }

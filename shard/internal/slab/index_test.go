@@ -1,0 +1,36 @@
+package slab
+
+import (
+	"math/rand/v2"
+	"testing"
+)
+
+// Lookups and removals must not read the records of other keys, at any load factor: each read is a cache miss.
+func TestIndexReadsFewRecords(t *testing.T) {
+	const n = 100_000
+	rng := rand.New(rand.NewPCG(1, 2))
+	hashes := make([]uint32, n+1)
+	reads := 0
+	x := NewIndex(func(h uint32) uint32 { reads++; return hashes[h] })
+	find := func(h uint32) uint32 {
+		return x.Find(hashes[h], func(other uint32) bool { reads++; return other == h })
+	}
+	for h := uint32(1); h <= n; h++ {
+		if hashes[h] = rng.Uint32(); find(h) != 0 {
+			t.Fatalf("found handle %d before its insertion", h)
+		}
+		x.Insert(hashes[h], h)
+	}
+	for h := uint32(1); h <= n; h++ {
+		if find(h) != h {
+			t.Fatalf("handle %d is missing", h)
+		}
+		if x.Remove(hashes[h], h); find(h) != 0 {
+			t.Fatalf("found handle %d after its removal", h)
+		}
+	}
+	// One read for the match, and at most two for the splits that move a record.
+	if x.Len() != 0 || reads > 3*n {
+		t.Errorf("%d handles left after %.1f reads per handle, want 0 after at most 3", x.Len(), float64(reads)/n)
+	}
+}
