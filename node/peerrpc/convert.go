@@ -79,6 +79,7 @@ func DriveMigrationInput(id uint64, m *placementv1.Migration) worker.DriveMigrat
 	return worker.DriveMigration{
 		ID: id, Shard: shard.ID(m.GetFromShard()), Migration: m.GetId(), To: shard.ID(m.GetToShard()),
 		Names: placement.DecodeSelectors(m.GetNames()), Stop: m.GetCancelReason() != "",
+		Remote: m.GetKind() == placementv1.MigrationKind_MIGRATION_KIND_HOME,
 	}
 }
 

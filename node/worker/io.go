@@ -149,6 +149,8 @@ type DriveMigration struct {
 	// are completed.
 	Migration uint64
 	To        shard.ID // the destination
+	// Remote is set if the destination is in another region.
+	Remote bool
 	// Names must be disjoint.
 	Names []shard.Selector
 	// Stop completes the migration without starting further spans.

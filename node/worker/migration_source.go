@@ -14,9 +14,9 @@ const (
 	// destinationLiveness is how long a destination is assumed to have a quorum, measured from the sending of
 	// a step that it committed (W15).
 	destinationLiveness = Time(time.Second)
-	// A destination whose RTT is at least remoteRTT gets spans of about remoteSpanNames locks, because a mostly idle
-	// TCP connection has a small congestion window. Each fast import doubles the number of spans that are frozen
-	// together, up to maxSpansPerFreeze; that many still fit in one Import chunk.
+	// A destination in another region whose RTT is at least remoteRTT gets spans of about remoteSpanNames locks,
+	// because a mostly idle TCP connection has a small congestion window. Each fast import doubles the number of spans
+	// that are frozen together, up to maxSpansPerFreeze; that many still fit in one Import chunk.
 	remoteSpanNames, maxSpansPerFreeze, remoteRTT = 50, 32, Time(10 * time.Millisecond)
 	// maxRTT caps the RTT estimate of a slow destination.
 	maxRTT = Time(time.Second)
@@ -75,6 +75,10 @@ func (j *migrationJob) is(id uint64) bool { return j.req != nil && j.req.Migrati
 // timeout returns d plus four RTTs to the destination.
 func (j *migrationJob) timeout(d Time) Time { return d + 4*j.rtt }
 
+// distant reports whether the destination gets small spans. Latency alone cannot decide that: it also rises under load,
+// and smaller spans would add load, since each costs a scan of the shard and a resync of its sessions.
+func (j *migrationJob) distant() bool { return j.rtt >= remoteRTT && j.req != nil && j.req.Remote }
+
 // nextSpan merges up to spansPerFreeze adjacent spans into the selector for the next Freeze.
 func (j *migrationJob) nextSpan() shard.Selector {
 	sel := j.spans[0]
@@ -92,7 +96,7 @@ func (j *migrationJob) nextSpan() shard.Selector {
 // one.
 func (j *migrationJob) adjustSpansPerFreeze(latency Time) {
 	switch {
-	case j.rtt < remoteRTT:
+	case !j.distant():
 	case latency < j.rtt*3/2:
 		j.spansPerFreeze = min(2*max(j.spansPerFreeze, 1), maxSpansPerFreeze)
 	case latency > 2*j.rtt:
@@ -112,7 +116,7 @@ func (j *migrationJob) split(m *shard.Machine, locksPerSpan int) {
 		j.splitter = shard.NewSplitter(j.unsplit[0])
 	}
 	if m.ScanSplitter(j.splitter, scanPerStep) {
-		if j.rtt >= remoteRTT {
+		if j.distant() {
 			locksPerSpan = min(locksPerSpan, remoteSpanNames)
 		}
 		j.spans = append(j.spans, j.splitter.Spans(locksPerSpan)...)

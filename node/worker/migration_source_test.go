@@ -94,9 +94,14 @@ func TestStaleSource(t *testing.T) {
 	s.checkOwnership()
 }
 
-// With a one-way delay of 150 ms, each span needs a single Import, none is retried or aborted, and spans
-// grow.
-func TestMigrationToRemoteShard(t *testing.T) {
+// With a one-way delay of 150 ms, each span needs a single Import, and none is retried or aborted. Spans start small
+// and grow if the delay is distance. If it is queueing in a busy region, they have their full size.
+func TestMigrationToSlowShard(t *testing.T) {
+	t.Run("remote", func(t *testing.T) { testMigrationToSlowShard(t, true, 4, 8) })
+	t.Run("local", func(t *testing.T) { testMigrationToSlowShard(t, false, 1, 1) })
+}
+
+func testMigrationToSlowShard(t *testing.T, remote bool, minSpans, maxSpans uint64) {
 	const away, names = 150 * milli, 3000
 	s := newSim(t, 43, 3, 2)
 	s.waitLeader(1)
@@ -114,6 +119,7 @@ func TestMigrationToRemoteShard(t *testing.T) {
 	s.run(50 * milli)
 	held = int(n.w.byShard[1].m.Stats().Holds)
 	m := s.migrate(7, 1, 2, s.owned(1)...)
+	m.q.Remote = remote
 	begun := s.now
 	m.finish(30 * second)
 	k, steps := n.w.Counters(), s.stepNet.sent
@@ -129,7 +135,7 @@ func TestMigrationToRemoteShard(t *testing.T) {
 		steps[shard.KindBeginMigration] > 3 {
 		t.Errorf("%d spans took these steps: %v", k.SpansMoved, steps)
 	}
-	if k.SpansMoved < 4 || k.SpansMoved > 8 {
+	if k.SpansMoved < minSpans || k.SpansMoved > maxSpans {
 		t.Errorf("%d spans", k.SpansMoved)
 	}
 	s.checkOwnership()
