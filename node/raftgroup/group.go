@@ -92,7 +92,7 @@ func New(cfg Config, host Host, state *logstore.ReplicaState, peers []Peer) (g *
 		Applied:                   state.Base.Index,
 		AsyncStorageWrites:        true,
 		MaxSizePerMsg:             1 << 20,
-		MaxCommittedSizePerReady:  1 << 20,
+		MaxCommittedSizePerReady:  64 << 10, // a follower that is catching up can yield only between Readys
 		MaxUncommittedEntriesSize: 64 << 20, // above the worker's admission limits
 		MaxInflightMsgs:           256,
 		MaxInflightBytes:          8 << 20,

@@ -78,7 +78,7 @@ type Limits struct {
 
 // SnapshotPolicy controls snapshots and log compaction.
 type SnapshotPolicy struct {
-	// Entries and Bytes are the log growth that triggers a snapshot, plus up to 20% of per-shard jitter.
+	// Entries and Bytes are the log growth that triggers a snapshot, plus up to 20% of per-replica jitter.
 	// Bytes is raised to the size of the last snapshot, up to 64 MiB. Default: 100,000 and 8 MiB.
 	Entries uint64
 	Bytes   int64

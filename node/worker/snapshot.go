@@ -61,7 +61,8 @@ type machineSnapshot interface {
 
 func (s snapshotWriter) WriteSnapshot(to io.Writer) (int64, error) { return s.WriteTo(to) }
 
-// due reports whether to take a snapshot now. Thresholds vary by up to 20% between shards, to spread the writes.
+// due reports whether to take a snapshot now. Thresholds vary by up to 20% between replicas, so that neither the
+// shards of a node nor a quorum of a shard write at the same time.
 func (s *snapshotter) due() bool {
 	if s.writing != "" || s.w.snapshotWrites >= s.w.cfg.Snapshots.Concurrent {
 		return false
@@ -75,7 +76,7 @@ func (s *snapshotter) due() bool {
 	if applied <= from || s.damaged {
 		return applied > from
 	}
-	jitter := uint64(s.r.shard) * 7 % 16
+	jitter := s.r.group.ID * 7 % 16
 	bytes := max(p.Bytes, min(s.fileBytes, maxSnapshotDistance))
 	return s.logBytes >= bytes+bytes/80*int64(jitter) || applied-from >= p.Entries+p.Entries*jitter/80
 }
