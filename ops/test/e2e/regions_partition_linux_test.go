@@ -4,17 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/wan"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
 // TestRegionsCutOff partitions two regions under load. Each must keep serving its own locks. Holds of remote
 // clients must expire after one TTL, and those clients must detect the loss first. Cross-region acquires must
-// complete once the partition heals.
+// complete once the partition heals. HTTP sessions with only local locks must be unaffected.
 func TestRegionsCutOff(t *testing.T) {
 	parallelUnlessLong(t)
 	w := startRegions(t, 3)
@@ -49,8 +51,17 @@ func TestRegionsCutOff(t *testing.T) {
 	}
 	before := p99(func() { pause(t.Context(), phase) })
 
+	earlier := startLocalHTTPSession(t, w.home, "eu/http/earlier")
+	if took := earlier.renew(); *long && took >= roundTrip {
+		t.Errorf("KeepAlive with only local locks took %v, which is a round trip to the other region", took)
+	}
+
 	w.setLink(wan.Link{Cut: true})
 	cut := time.Now()
+	// The gateways have not noticed the partition yet, so any wait for the other region would fail these calls.
+	later := startLocalHTTPSession(t, w.far, "us/http/later")
+	later.renew()
+	later.close()
 	var mu sync.Mutex
 	var free, back []time.Duration // grant times, measured from the partition and from its end
 	var healed time.Time
@@ -105,6 +116,8 @@ func TestRegionsCutOff(t *testing.T) {
 		}
 		wg.Wait()
 		pause(t.Context(), outage-time.Since(cut))
+		earlier.renew()
+		earlier.close()
 	})
 	mu.Lock()
 	w.setLink(wan.Link{Delay: roundTrip / 2})
@@ -132,5 +145,39 @@ func TestRegionsCutOff(t *testing.T) {
 		if *long && ratio > maxUnaffectedP99Ratio {
 			t.Errorf("p99 in %s rose by a factor of %.2f, want at most %.1f", s.region, ratio, maxUnaffectedP99Ratio)
 		}
+	}
+}
+
+// localHTTPSession is a unary session with one lock in its own region. Each kind of call uses another gateway.
+type localHTTPSession struct {
+	t        *testing.T
+	gateways []*cluster.Server
+	id, name string
+}
+
+func startLocalHTTPSession(t *testing.T, gateways []*cluster.Server, name string) *localHTTPSession {
+	t.Helper()
+	s := &localHTTPSession{t, gateways, openHTTP(t, gateways[0].HTTP, "local", 5*time.Minute), name}
+	grantHTTP(t, gateways[0].HTTP, object{"session_id": s.id, "name": name})
+	return s
+}
+
+// renew requires a successful KeepAlive and returns its latency.
+func (s *localHTTPSession) renew() time.Duration {
+	s.t.Helper()
+	start := time.Now()
+	if _, o := call(s.t, s.gateways[1].HTTP, "KeepAlive", object{"session_id": s.id}); o["renewed"] != true {
+		s.t.Errorf("KeepAlive for %s: %v", s.name, o)
+	}
+	return time.Since(start)
+}
+
+// close requires CloseSession to succeed and to free the lock.
+func (s *localHTTPSession) close() {
+	s.t.Helper()
+	addr := s.gateways[2].HTTP
+	code, o := call(s.t, addr, "CloseSession", object{"session_id": s.id})
+	if holder := describe(s.t, addr, s.name).text(s.t, "holder"); code != http.StatusOK || holder != "" {
+		s.t.Errorf("CloseSession: %d %v; the holder of %s is %q", code, o, s.name, holder)
 	}
 }
