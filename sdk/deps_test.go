@@ -12,6 +12,7 @@ func TestDependencies(t *testing.T) {
 		"github.com/mortise-lock/mortise/sdk":                "the SDK itself",
 		"github.com/mortise-lock/mortise/proto/mortise/lock": "the wire contract",
 		"github.com/mortise-lock/mortise/proto/reason":       "error reason codes",
+		"github.com/mortise-lock/mortise/proto/fast":         "the backend interface of the fast tier",
 		"github.com/mortise-lock/mortise/proto/rpc":          "dial options",
 		"github.com/mortise-lock/mortise/proto/bootclock":    "the lease clock",
 		"google.golang.org/grpc":                             "the transport",
