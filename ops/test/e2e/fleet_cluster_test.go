@@ -19,6 +19,7 @@ var (
 	fleetDurationFlag    = flag.Duration("duration", 0, "length of each fleet scenario's load; 0: its full length")
 	fleetScaleFlag       = flag.Float64("scale", 1, "factor for the clients, locks and rate of the fleet scenarios")
 	fleetProfilesFlag    = flag.String("profiles", "", "directory for profiles and node logs of the fleet scenarios")
+	fleetLocksFlag       = flag.Int("locks", 0, "long-lived locks of the fleet scenarios; 0: their full number")
 	fleetTTLFlag         = flag.Duration("ttl", bench.FleetConfig().TTL, "session TTL of the fleet scenarios")
 	fleetSustainableFlag = flag.Int("sustainable", 0, "pairs/s that TestFleetOverload triples; 0: search for the rate")
 )
@@ -73,7 +74,7 @@ func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluste
 
 // fill starts the clients, scaled by -scale, and acquires their long-lived locks.
 func (f *fleetCluster) fill(t *testing.T, cfg bench.Config) {
-	cfg.Clients, cfg.Locks = max(cfg.Processes, scaled(cfg.Clients)), scaled(cfg.Locks)
+	cfg.Clients, cfg.Locks = max(cfg.Processes, scaled(cfg.Clients)), scaled(cmp.Or(*fleetLocksFlag, cfg.Locks))
 	cfg.Endpoints, cfg.Progress, cfg.ProfileDir = f.Endpoints(), os.Stdout, f.profiles
 	cfg.TTL = *fleetTTLFlag
 	var commands []*exec.Cmd
