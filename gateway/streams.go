@@ -99,6 +99,7 @@ func (b backend) serveSession(caller api.Caller, stream lockv1.LockService_Sessi
 			}
 			g.metrics.received(f.Ops)
 			out.waitForSpace()
+			g.loop.shedFast(f, out)
 			in := core.Input{Kind: core.StreamFrame, Stream: id, Frame: f}
 			if len(f.Ops) <= core.MaxFrameOps { // the core rejects a larger frame as a whole
 				in.Rejections = api.Rejections(stream, f.Ops)

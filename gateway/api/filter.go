@@ -10,7 +10,7 @@ import (
 // OpFilter inspects one operation of a session stream, and returns nil to admit it or the failure with which to reject
 // it. It is called in stream order from one goroutine, and must not block or modify op.
 //
-// A rejected acquire, cancel or release fails individually. The rejection of any other operation ends the stream. See
+// A rejected acquire, cancel, release or fast operation fails individually. Any other rejection ends the stream. See
 // core.Input.Rejections for the treatment of resent operations.
 type OpFilter func(op *lockv1.SessionOp) *lockv1.Failure
 

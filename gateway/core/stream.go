@@ -26,6 +26,7 @@ type streamTable struct {
 	bySession  map[shard.SessionID]*stream
 	ops        int // incomplete operations of all streams
 	heartbeats heartbeats
+	fast       *fastTable
 }
 
 // stream is one client's session stream.
@@ -47,7 +48,8 @@ type stream struct {
 
 	heartbeat heartbeat
 	acquires  map[uint64]*streamOp // incomplete, by seq
-	ops       int                  // incomplete operations of all kinds
+	ops       int                  // incomplete strict operations of all kinds
+	fastOps   int                  // incomplete
 }
 
 func (t *streamTable) open(id StreamID, owner shard.Owner) {
@@ -100,7 +102,7 @@ func (st *stream) checkDrained() {
 
 // endIfDrained ends a half-closed stream with OK unless an operation, heartbeat, registration or close is incomplete.
 func (st *stream) endIfDrained() {
-	if st.ops == 0 && st.closer == nil && !st.heartbeat.queued &&
+	if st.ops+st.fastOps == 0 && st.closer == nil && !st.heartbeat.queued &&
 		!slices.ContainsFunc(st.sess.regs, func(g *registration) bool { return g.state != regLive }) {
 		st.end(nil)
 	}
@@ -253,7 +255,7 @@ func (st *stream) bind(id Identity, streamGen uint64) {
 }
 
 // handleOp executes an operation of an open session, unless the middleware has rejected it. A returned failure ends the
-// stream; an acquire, cancel or release is only rejected individually.
+// stream; an acquire, cancel, release or fast operation is only rejected individually.
 func (st *stream) handleOp(msg *lockv1.SessionOp, rejection *lockv1.Failure) *lockv1.Failure {
 	switch o := msg.GetOp().(type) {
 	case *lockv1.SessionOp_Acquire:
@@ -266,6 +268,8 @@ func (st *stream) handleOp(msg *lockv1.SessionOp, rejection *lockv1.Failure) *lo
 		r := o.Release
 		st.accept(&streamOp{op: op{kind: opRelease, token: r.Token}, seq: r.Seq}, r.Name,
 			cmp.Or(checkSeq(r.Seq), checkName(r.Name), checkToken(r.Token), rejection))
+	case *lockv1.SessionOp_Fast:
+		st.table.fast.serveStream(st, o.Fast, rejection)
 	default:
 		if rejection != nil {
 			return rejection
