@@ -7,13 +7,14 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
 // The caller disconnects while its grant is queued in the inbox, so the core sees the grant before the disconnect.
 // The test takes the place of the loop to force that order.
 func TestGrantRacingWithDisconnectIsCancelled(t *testing.T) {
-	g, err := New(Config{ClusterKey: []byte("0123456789abcdef"), Seeds: []string{"127.0.0.1:1"}})
+	g, err := New(Config{ClusterKeys: clusterkey.Fixed("0123456789abcdef"), Seeds: []string{"127.0.0.1:1"}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/httpjson"
 	"github.com/mortise-lock/mortise/gateway/internal/grpcapi"
 	"github.com/mortise-lock/mortise/gateway/sessiontoken"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/prometheus/client_golang/prometheus"
@@ -32,12 +33,8 @@ import (
 
 // Config configures a Gateway.
 type Config struct {
-	// ClusterKey signs session tokens. It must have at least 16 bytes and be the same at all gateways of a
-	// cluster.
-	ClusterKey []byte
-	// KeyCheck is the fingerprint of the cluster key, which is compared with that of each node. Empty
-	// disables the check.
-	KeyCheck string
+	// ClusterKeys sign session tokens. They are required, and must be compatible with those of the nodes.
+	ClusterKeys *clusterkey.Ring
 	// Seeds are internal addresses (host:port) of nodes from which to fetch the placement map. At least one
 	// is required unless MapPath contains a map.
 	Seeds []string
@@ -76,8 +73,8 @@ type Config struct {
 // Validate returns all configuration errors, joined.
 func (c *Config) Validate() error {
 	var errs []error
-	if len(c.ClusterKey) < 16 {
-		errs = append(errs, fmt.Errorf("cluster key must have at least 16 bytes (has %d)", len(c.ClusterKey)))
+	if c.ClusterKeys == nil {
+		errs = append(errs, errors.New("a cluster key is required"))
 	}
 	if len(c.Seeds) == 0 && c.MapPath == "" {
 		errs = append(errs, errors.New("seeds must name at least one node's internal address"))
@@ -96,6 +93,7 @@ type Gateway struct {
 	cfg     Config
 	log     *slog.Logger
 	metrics *metrics
+	tokens  *sessiontoken.Codec
 	core    *core.Core // owned by the loop
 	loop    *loop
 	grants  *grantStats // owned by the loop
@@ -141,11 +139,11 @@ func New(cfg Config) (*Gateway, error) {
 	cfg.Limits = cfg.Limits.WithDefaults()
 	g := &Gateway{
 		cfg: cfg, log: cfg.Logger, nodes: map[uint64]*nodeConn{}, nodeDone: map[uint64]chan struct{}{},
-		disconnected: make(chan struct{}),
+		disconnected: make(chan struct{}), tokens: sessiontoken.New(cfg.ClusterKeys),
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.core = core.New(core.Config{
-		Tokens: sessiontoken.New(cfg.ClusterKey),
+		Tokens: g.tokens,
 		Random: secureRandom(),
 		Limits: cfg.Limits,
 		Region: cfg.Region,

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -166,7 +167,7 @@ func startCluster(t testing.TB, clusterID string) (*Gateway, *fakeNode) {
 			}},
 		Pins: []*placementv1.Pin{{Prefix: "", Region: "eu"}}, NextNodeId: 2, NextShardId: 2, NextReplicaId: 3}
 	f.run(t, lis)
-	g, err := New(Config{ClusterKey: []byte("0123456789abcdef"), Seeds: []string{lis.Addr().String()},
+	g, err := New(Config{ClusterKeys: clusterkey.Fixed("0123456789abcdef"), Seeds: []string{lis.Addr().String()},
 		Listen: "127.0.0.1:0", HTTPListen: "127.0.0.1:0", MapPath: t.TempDir() + "/map"})
 	if err != nil {
 		t.Fatal(err)
@@ -292,7 +293,7 @@ func TestStreamAndHTTP(t *testing.T) {
 }
 
 func TestAllConfigErrorsAreReported(t *testing.T) {
-	_, err := New(Config{ClusterKey: []byte("short"), Seeds: []string{"nowhere"}})
+	_, err := New(Config{Seeds: []string{"nowhere"}})
 	if err == nil || !strings.Contains(err.Error(), "cluster key") || !strings.Contains(err.Error(), `seed "nowhere"`) {
 		t.Errorf("got %v, want errors for both the key and the seed", err)
 	}
@@ -356,7 +357,7 @@ func BenchmarkPairs(b *testing.B) {
 
 func TestReadyzBeforeInit(t *testing.T) {
 	g, err := New(Config{
-		ClusterKey: []byte("0123456789abcdef"), Seeds: []string{"127.0.0.1:1"}, Listen: "127.0.0.1:0",
+		ClusterKeys: clusterkey.Fixed("0123456789abcdef"), Seeds: []string{"127.0.0.1:1"}, Listen: "127.0.0.1:0",
 		HTTPListen: "127.0.0.1:0",
 	})
 	if err != nil {

@@ -27,7 +27,7 @@ var opNames = [...]string{
 
 var eventNames = [...]string{
 	"unknown", "opened", "resumed", "renewed", "granted", "waiting", "ended", "cancelled", "released", "lost",
-	"registration_ended", "inventory", "closed", "go_away", "failed", "fast",
+	"registration_ended", "inventory", "closed", "go_away", "failed", "fast", "session_token",
 }
 
 const (
@@ -59,6 +59,9 @@ func newMetrics(g *Gateway, reg *prometheus.Registry) *metrics {
 		m.events[i] = events.WithLabelValues(n)
 	}
 	reg.MustRegister(m.calls, m.seconds, m.slowReaders, m.batch, ops, events)
+	reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "mortise_gateway_retired_key_tokens_total",
+		Help: "Session tokens accepted under a retired cluster key."},
+		func() float64 { return float64(g.tokens.RetiredUses()) }))
 	gauge := func(name, help string, f func(*loopState) int) {
 		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "mortise_gateway_" + name, Help: help},
 			func() float64 { return float64(f(g.state.Load())) }))
@@ -156,6 +159,8 @@ func (m *metrics) sent(events []*lockv1.SessionEvent) {
 			i = 13
 		case *lockv1.SessionEvent_Failed:
 			i = 14
+		case *lockv1.SessionEvent_SessionToken:
+			i = 16
 		case *lockv1.SessionEvent_Fast:
 			i = 15
 		}

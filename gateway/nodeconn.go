@@ -27,9 +27,8 @@ type nodeConn struct {
 	// the old NodeDown must reach the core before the new NodeUp.
 	done, prevDone chan struct{}
 
-	// keyVote is 1 if the connected node has a different cluster key, -1 if it has the same, and 0 if
-	// unknown.
-	keyVote atomic.Int32
+	// keyCheck identifies the cluster keys of the connected node. It is nil if they are unknown.
+	keyCheck atomic.Pointer[string]
 
 	rtt atomic.Pointer[rttEstimator] // nil while disconnected
 
@@ -37,32 +36,33 @@ type nodeConn struct {
 	cancelStream context.CancelFunc // cancels the current stream
 }
 
-const wrongKeyText = "this gateway's cluster key differs from that of most nodes: correct its cluster_key_file " +
-	"and restart it"
+const wrongKeyText = "this gateway's cluster key differs from that of most nodes: correct its cluster_key_file"
 
-// hasWrongKey reports whether most connected nodes have a different cluster key than this gateway.
+// hasWrongKey reports whether the cluster keys of most connected nodes are incompatible with this gateway's.
 func (g *Gateway) hasWrongKey() bool {
 	g.nodeMu.Lock()
 	defer g.nodeMu.Unlock()
-	balance := int32(0)
+	balance := 0
 	for _, nc := range g.nodes {
-		balance += nc.keyVote.Load()
+		switch check := nc.keyCheck.Load(); {
+		case check == nil:
+		case g.cfg.ClusterKeys.Keys().Compatible(*check):
+			balance--
+		default:
+			balance++
+		}
 	}
 	return balance > 0
 }
 
-// checkKey compares the node's key fingerprint with this gateway's.
+// checkKey records the node's cluster keys, and logs a mismatch.
 func (nc *nodeConn) checkKey(check string) {
-	if check == "" || nc.g.cfg.KeyCheck == "" {
-		return
-	}
-	if check == nc.g.cfg.KeyCheck {
-		nc.keyVote.Store(-1)
-	} else {
-		nc.keyVote.Store(1)
+	nc.keyCheck.Store(&check)
+	if own := nc.g.cfg.ClusterKeys.Keys(); !own.Compatible(check) {
 		nc.g.log.Error("cluster key mismatch between this gateway and a node; their session tokens are incompatible: "+
-			"use the same cluster_key_file on all nodes and gateways, and restart the misconfigured process",
-			"node_id", nc.id, "address", nc.addr, "this_gateway_is_wrong", nc.g.hasWrongKey())
+			"use the same cluster_key_file on all nodes and gateways",
+			"node_id", nc.id, "address", nc.addr, "node_keys", check, "own_keys", own.Check(),
+			"this_gateway_is_wrong", nc.g.hasWrongKey())
 	}
 }
 
@@ -157,8 +157,7 @@ func (nc *nodeConn) exchange(ctx context.Context, client nodev1.NodeServiceClien
 		return false, causeOr(ctx, err)
 	}
 	nc.g.log.Info("node stream established", "node_id", nc.id, "address", nc.addr)
-	nc.checkKey(f.KeyCheck)
-	defer nc.keyVote.Store(0)
+	defer nc.keyCheck.Store(nil)
 	for nc.out.take() != nil { // discard frames queued for the previous stream
 	}
 	rtt := &rttEstimator{start: time.Now()}
@@ -192,6 +191,9 @@ func (nc *nodeConn) exchange(ctx context.Context, client nodev1.NodeServiceClien
 	}()
 	defer func() { cancel(nil); <-writer }()
 	for err == nil {
+		if f.KeyCheck != "" {
+			nc.checkKey(f.KeyCheck)
+		}
 		nc.g.loop.post(core.Input{Kind: core.NodeFrame, Node: nc.id, Response: f, RTT: rtt.onPong(f.Pong)})
 		f, err = stream.Recv()
 	}

@@ -405,6 +405,8 @@ func (plainSessions) Mint(id Identity) string {
 	return fmt.Sprintf("%x:%d:%d:%d:%s", id.Session[:], id.TTL, id.Home.Shard, id.Home.Registration, id.Client)
 }
 
+func (plainSessions) Replace(string) string { return "" }
+
 func (plainSessions) Verify(s string) (Identity, error) {
 	var id Identity
 	var b []byte

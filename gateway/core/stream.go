@@ -36,6 +36,7 @@ type stream struct {
 	id      StreamID
 	owner   shard.Owner   // of a session that the stream opens
 	sess    session       // zero until Open or Resume
+	token   string        // the latest session token sent to or received from the client
 	closer  *streamCloser // nil until Close
 	dropped bool
 
@@ -86,11 +87,22 @@ func (st *stream) ping() {
 			"no frame was received on this stream for 30 s; resume the session on a new stream"))
 		return
 	}
+	st.replaceToken()
 	if st.now()-st.lastSent >= route.PingInterval {
 		st.frame()
 	}
 	st.checkDrained()
 	st.timers.After(&st.pingTimer, route.PingInterval)
+}
+
+// replaceToken sends the client a new session token if the key of its current one is being rotated out.
+func (st *stream) replaceToken() {
+	if next := st.cfg.Tokens.Replace(st.token); next != "" {
+		st.token = next
+		st.emit(&lockv1.SessionEvent{
+			Event: &lockv1.SessionEvent_SessionToken{SessionToken: &lockv1.SessionTokenEvent{SessionId: next}},
+		})
+	}
 }
 
 // checkDrained schedules endIfDrained for later in this step if the stream is half-closed.
@@ -214,8 +226,9 @@ func (st *stream) handleFirstOp(first *lockv1.SessionOp, following []*lockv1.Ses
 		id, f := st.newIdentity(st.owner, o.Open.GetClient(), o.Open.TtlMs)
 		if f == nil {
 			st.bind(id, 1)
+			st.token = st.cfg.Tokens.Mint(id)
 			st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{
-				SessionId: st.cfg.Tokens.Mint(id), TtlMs: millis(id.TTL)}}})
+				SessionId: st.token, TtlMs: millis(id.TTL)}}})
 		}
 		return f
 	case *lockv1.SessionOp_Resume:
@@ -246,6 +259,8 @@ func (st *stream) resume(r *lockv1.ResumeOp, following []*lockv1.SessionOp) *loc
 	st.emit(&lockv1.SessionEvent{
 		Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{TtlMs: millis(id.TTL)}},
 	})
+	st.token = r.SessionId
+	st.replaceToken()
 	return nil
 }
 

@@ -152,6 +152,8 @@ type TokenSigner interface {
 	Mint(Identity) string
 	// Verify decodes a session token. It returns an error unless the token was minted with the cluster's key.
 	Verify(token string) (Identity, error)
+	// Replace returns the successor of a minted or verified token whose key is being rotated out, and otherwise "".
+	Replace(token string) string
 }
 
 // Identity is the content of a session token.

@@ -30,7 +30,13 @@ func (t *unaryTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.Fai
 		return f
 	}
 	w := s.newSweep(renewAlways, r.Holds...)
-	w.done = func() { cl.respond(keepAliveResponse(w)) }
+	w.done = func() {
+		resp, f := keepAliveResponse(w)
+		if f == nil {
+			resp.SessionId = t.cfg.Tokens.Replace(r.SessionId)
+		}
+		cl.respond(resp, f)
+	}
 	cl.cleanup, cl.timer.Fire = w.detach, w.done // at the call's deadline, respond with the partial result
 	w.start()
 	return nil

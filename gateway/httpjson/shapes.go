@@ -62,7 +62,8 @@ func keepAliveOut(_ *lockv1.KeepAliveRequest, a *lockv1.KeepAliveResponse) any {
 		Lost        []lostJSON `json:"lost"`
 		LostUnnamed uint64     `json:"lost_unnamed"`
 		Holds       []holdJSON `json:"holds,omitempty"`
-	}{a.Renewed, a.LeaseForMs, lostOut(a.Lost), a.LostUnnamed, holds}
+		SessionID   string     `json:"session_id,omitempty"`
+	}{a.Renewed, a.LeaseForMs, lostOut(a.Lost), a.LostUnnamed, holds, a.SessionId}
 }
 
 func closeSessionIn(q *lockv1.CloseSessionRequest) fields {

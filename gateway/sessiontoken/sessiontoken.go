@@ -21,9 +21,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -38,22 +40,24 @@ const (
 // Errors returned by Verify and Public. Each message completes the sentence "session_id is ...".
 var (
 	ErrMalformed = errors.New("malformed: it must be the unmodified token returned by OpenSession or a session stream")
-	ErrForeign   = errors.New("corrupted or from another cluster: its signature does not match this cluster's key")
+	ErrForeign   = errors.New("corrupted, from another cluster, or signed with a cluster key that was removed")
 	ErrVersion   = errors.New("in a newer format than this gateway supports")
 )
 
 // Codec issues and verifies the tokens of one cluster. It is safe for concurrent use.
-type Codec struct{ key []byte }
-
-// New derives a Codec from the cluster's key.
-func New(clusterKey []byte) *Codec {
-	h := hmac.New(sha256.New, clusterKey)
-	h.Write([]byte("mortise session key 1"))
-	return &Codec{key: h.Sum(nil)}
+type Codec struct {
+	ring    *clusterkey.Ring
+	retired atomic.Uint64
 }
 
-func (c *Codec) mac(payload []byte) []byte {
-	h := hmac.New(sha256.New, c.key)
+// New returns a Codec that signs with the ring's primary key and accepts all of its keys.
+func New(ring *clusterkey.Ring) *Codec { return &Codec{ring: ring} }
+
+// RetiredUses returns the number of tokens that Verify has accepted under a retired key.
+func (c *Codec) RetiredUses() uint64 { return c.retired.Load() }
+
+func mac(key clusterkey.Key, payload []byte) []byte {
+	h := hmac.New(sha256.New, key.Derive("mortise session key 1"))
 	h.Write([]byte("mortise session"))
 	h.Write(payload)
 	return h.Sum(nil)[:macSize]
@@ -72,8 +76,36 @@ func (c *Codec) Mint(id core.Identity) string {
 	b = binary.AppendUvarint(b, uint64(len(id.Cluster)))
 	b = append(b, id.Cluster...)
 	b = binary.AppendUvarint(b, 0)
-	b = append(b, c.mac(b)...)
-	return prefix + base64.RawURLEncoding.EncodeToString(b)
+	return c.sign(b)
+}
+
+func (c *Codec) sign(payload []byte) string {
+	return prefix + base64.RawURLEncoding.EncodeToString(append(payload, mac(c.ring.Keys().Primary(), payload)...))
+}
+
+// signer splits a decoded token, and returns the role of the key that signed it, or "" if there is no such key.
+func (c *Codec) signer(token []byte) (payload []byte, role clusterkey.Role) {
+	payload, sum := token[:len(token)-macSize], token[len(token)-macSize:]
+	for _, key := range c.ring.Keys() {
+		if hmac.Equal(sum, mac(key, payload)) {
+			return payload, key.Role
+		}
+	}
+	return payload, ""
+}
+
+// Replace returns a token for the same session under the primary key, or "" if the token's key is primary or staged.
+// It also replaces the token of a removed key, so the token must come from Mint or Replace, or have passed Verify.
+func (c *Codec) Replace(verified string) string {
+	b, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(verified, prefix))
+	if err != nil || len(b) < macSize {
+		return ""
+	}
+	payload, role := c.signer(b)
+	if role == clusterkey.Primary || role == clusterkey.Staged {
+		return ""
+	}
+	return c.sign(payload)
 }
 
 // Public extracts the public session ID, which suffices to revoke the session but not to use it. It does not
@@ -102,9 +134,12 @@ func (c *Codec) Verify(s string) (core.Identity, error) {
 		// Re-encoding rejects non-canonical input, since the decoder skips line breaks.
 		return id, ErrMalformed
 	}
-	b, mac := b[:len(b)-macSize], b[len(b)-macSize:]
-	if !hmac.Equal(mac, c.mac(b)) {
+	b, role := c.signer(b)
+	switch role {
+	case "":
 		return id, ErrForeign
+	case clusterkey.Retired:
+		c.retired.Add(1)
 	}
 	if b[0] != version {
 		return id, ErrVersion

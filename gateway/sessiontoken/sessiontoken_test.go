@@ -7,10 +7,11 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 )
 
 func TestRoundTripAndRejections(t *testing.T) {
-	c := New([]byte("k1"))
+	c := New(clusterkey.Fixed("k1"))
 	id := core.Identity{Session: [16]byte{1, 2, 15: 9}, TTL: 10 * time.Second, Client: "payouts-worker-17"}
 	id.Home = core.Home{Shard: 7, Registration: 1790000000000}
 	id.Cluster = "00112233445566778899aabbccddeeff"
@@ -19,7 +20,7 @@ func TestRoundTripAndRejections(t *testing.T) {
 	if err != nil || got != id {
 		t.Fatalf("Verify = %+v, %v", got, err)
 	}
-	if _, err := New([]byte("k2")).Verify(s); !errors.Is(err, ErrForeign) {
+	if _, err := New(clusterkey.Fixed("k2")).Verify(s); !errors.Is(err, ErrForeign) {
 		t.Errorf("Verify with another key = %v, want ErrForeign", err)
 	}
 	for i := range s {
@@ -52,7 +53,7 @@ func rejected(c *Codec, s string) bool {
 }
 
 func FuzzVerify(f *testing.F) {
-	c := New([]byte("k1"))
+	c := New(clusterkey.Fixed("k1"))
 	f.Add(c.Mint(core.Identity{Client: "a", TTL: time.Second}))
 	f.Add("s_AAAA")
 	f.Fuzz(func(t *testing.T, s string) {
@@ -64,7 +65,7 @@ func FuzzVerify(f *testing.F) {
 
 func TestPublic(t *testing.T) {
 	id := core.Identity{Session: [16]byte{1, 2, 3}, Client: "c", TTL: time.Minute}
-	s := New([]byte("key")).Mint(id)
+	s := New(clusterkey.Fixed("key")).Mint(id)
 	if got, err := Public(s); err != nil || got != id.Session {
 		t.Errorf("got %x, %v", got, err)
 	}
@@ -72,5 +73,29 @@ func TestPublic(t *testing.T) {
 		if _, err := Public(bad); err == nil {
 			t.Errorf("Public(%.20q) succeeded, want an error", bad)
 		}
+	}
+}
+
+func TestKeyRotation(t *testing.T) {
+	old, next := clusterkey.Generate(clusterkey.Primary), clusterkey.Generate(clusterkey.Staged)
+	added := clusterkey.Keys{old, next}
+	used, _ := added.Use(next.ID)
+	ring, id := clusterkey.NewRing(added), core.Identity{Client: "a", TTL: time.Second}
+	c, behind := New(ring), New(clusterkey.NewRing(added))
+	before := c.Mint(id)
+	if c.Replace(before) != "" {
+		t.Error("a token of the primary key was replaced")
+	}
+	ring.Set(used)
+	after := c.Replace(before)
+	if got, err := c.Verify(before); err != nil || got != id || after != c.Mint(id) || c.RetiredUses() != 1 {
+		t.Errorf("a token of the retired key: %v, %v, replaced by %q, counted %d", got, err, after, c.RetiredUses())
+	}
+	if _, err := behind.Verify(after); err != nil || behind.Replace(after) != "" {
+		t.Errorf("a gateway that is one step behind must accept and keep the new token: %v", err)
+	}
+	ring.Set(used[1:])
+	if _, err := c.Verify(before); !errors.Is(err, ErrForeign) || c.Replace(before) != after {
+		t.Errorf("a token of the removed key must be rejected, but replaced on an open stream: %v", err)
 	}
 }

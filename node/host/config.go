@@ -9,6 +9,7 @@ import (
 	"github.com/mortise-lock/mortise/node/driver"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	"github.com/prometheus/client_golang/prometheus"
 )
 
@@ -26,8 +27,8 @@ type Config struct {
 	// Unready, if set, reports on other parts of the process, such as the embedded gateway. It returns the reason why
 	// they are not ready, or "" if they are. It must be safe for concurrent use.
 	Unready func() string
-	// KeyCheck is a fingerprint of the cluster key. Gateways and joining nodes must have the same one.
-	KeyCheck string
+	// ClusterKeys are compared with those of gateways and joining nodes, to detect a mismatch.
+	ClusterKeys *clusterkey.Ring
 	// GatewayAddress and HTTPAddress are the advertised addresses of the embedded gateway, if there is one.
 	GatewayAddress, HTTPAddress string
 	// TokenFloor is the lower bound for the fencing tokens of a cluster initialized through this node. The default is
@@ -63,8 +64,8 @@ type GossipConfig struct {
 	Listen, Advertise string
 	// Join lists the gossip addresses of seed nodes.
 	Join []string
-	// Key encrypts gossip traffic.
-	Key []byte
+	// Keys encrypt gossip traffic.
+	Keys *clusterkey.Ring
 }
 
 func (cfg *Config) setDefaults() {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
@@ -98,7 +99,7 @@ func TestRejectedJoinSuggestsNoInit(t *testing.T) {
 	t.Parallel()
 	c := newTestClusterOf(t, 3, func(i int, cfg *Config) {
 		if i == 3 {
-			cfg.KeyCheck = "another key"
+			cfg.ClusterKeys = clusterkey.Fixed("another key")
 		}
 	})
 	c.init(1)

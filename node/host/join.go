@@ -114,7 +114,7 @@ func (b *bootstrapper) joinNonce() (uint64, error) {
 // join obtains a node ID from the cluster and starts the node.
 func (b *bootstrapper) join(cluster string, nonce uint64) error {
 	q := &nodev1.JoinRequest{
-		ClusterId: cluster, Nonce: nonce, KeyCheck: b.proc.cfg.KeyCheck,
+		ClusterId: cluster, Nonce: nonce, KeyCheck: b.proc.cfg.ClusterKeys.Keys().Check(),
 		Name: b.proc.cfg.Name, Region: b.proc.cfg.Region, Zone: b.proc.cfg.Zone,
 		Address: b.proc.address, GatewayAddress: b.proc.cfg.GatewayAddress, HttpAddress: b.proc.cfg.HTTPAddress,
 	}

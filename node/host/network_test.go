@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"google.golang.org/grpc"
@@ -268,7 +269,7 @@ func TestGossipPartition(t *testing.T) {
 	was := cl.change
 	cl.change = func(i int, cfg *Config) {
 		was(i, cfg)
-		cfg.Gossip.Key = []byte(fmt.Sprintf("a key of its own for node %06d", i))
+		cfg.Gossip.Keys = clusterkey.Fixed(fmt.Sprintf("a key of its own for node %06d", i))
 	}
 	for i := range cl.nodes {
 		cl.start(i)

@@ -127,7 +127,7 @@ func (n *Node) open() error {
 	}
 	n.peers.gossip, err = gossip.Start(gossip.Config{
 		Self: self, Listen: n.proc.cfg.Gossip.Listen, Advertise: n.proc.cfg.Gossip.Advertise,
-		Join: n.proc.cfg.Gossip.Join, Key: n.proc.cfg.Gossip.Key, Logger: n.proc.log,
+		Join: n.proc.cfg.Gossip.Join, Keys: n.proc.cfg.Gossip.Keys, Logger: n.proc.log,
 	})
 	if err != nil {
 		return err

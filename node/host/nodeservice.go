@@ -11,6 +11,7 @@ import (
 
 	"github.com/mortise-lock/mortise/node/exchange"
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -128,7 +129,7 @@ func (ns *nodeService) broadcastLeaders(hints []*nodev1.LeaderHint) {
 func (ns *nodeService) writeLoop(ctx context.Context, g nodev1.NodeService_ExchangeServer, s *stream) error {
 	ticker := time.NewTicker(exchange.HeartbeatInterval)
 	defer ticker.Stop()
-	keyCheck := ns.proc.cfg.KeyCheck // sent only in the first frame
+	var sentKeys clusterkey.Keys
 	for {
 		heartbeat := false
 		select {
@@ -144,7 +145,10 @@ func (ns *nodeService) writeLoop(ctx context.Context, g nodev1.NodeService_Excha
 		batch := s.outbox.Take(heartbeat)
 		s.mu.Unlock()
 		for f := batch.NextFrame(); f != nil; f = batch.NextFrame() {
-			f.NodeTimeMs, f.KeyCheck, keyCheck = ns.proc.uptimeMS(), keyCheck, ""
+			f.NodeTimeMs = ns.proc.uptimeMS()
+			if keys := ns.proc.cfg.ClusterKeys.Keys(); !slices.Equal(keys, sentKeys) {
+				f.KeyCheck, sentKeys = keys.Check(), keys
+			}
 			if err := g.Send(f); err != nil {
 				return err
 			}

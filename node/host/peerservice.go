@@ -68,7 +68,7 @@ func (s peerService) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.J
 	if _, err := s.authorize(q.ClusterId); err != nil {
 		return nil, err
 	}
-	if q.KeyCheck != s.n.proc.cfg.KeyCheck {
+	if !s.n.proc.cfg.ClusterKeys.Keys().Compatible(q.KeyCheck) {
 		return nil, status.Errorf(codes.PermissionDenied, "the cluster_key of node %s differs from the cluster's",
 			q.Name)
 	}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 	"time"
 )
 
@@ -17,6 +18,9 @@ const maxFileBytes = 1 << 20
 
 // ReadFile reads a file of at most 1 MiB.
 func ReadFile(path string) ([]byte, error) {
+	if strings.Contains(path, "-----BEGIN") { // the error of Open would repeat a private key
+		return nil, errors.New("expected the path of a file, got PEM text")
+	}
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err

@@ -40,6 +40,10 @@ func (s *Session) handleEvent(e *lockv1.SessionEvent, now Time, out *Output) {
 		s.handleEstablished(e.Opened.TtlMs, now)
 		s.conn.cur.ready = true
 		s.sendIncomplete(now, out)
+	case *lockv1.SessionEvent_SessionToken:
+		if s.id != "" && e.SessionToken.SessionId != "" {
+			s.id = e.SessionToken.SessionId
+		}
 	case *lockv1.SessionEvent_Resumed:
 		s.handleEstablished(e.Resumed.TtlMs, now)
 	case *lockv1.SessionEvent_Renewed:

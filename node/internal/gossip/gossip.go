@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 )
 
 // Member is the metadata that a node advertises. Its JSON encoding must fit in memberlist.MetaMaxSize (512
@@ -47,8 +48,8 @@ type Config struct {
 	// Join lists gossip addresses of other nodes. Addresses without a live member are retried indefinitely,
 	// as are members declared dead, so that partitions heal.
 	Join []string
-	// Key encrypts all gossip traffic. It has 16, 24 or 32 bytes; nil disables encryption.
-	Key    []byte
+	// Keys encrypt all gossip traffic; nil disables encryption.
+	Keys   *clusterkey.Ring
 	Logger *slog.Logger
 
 	transport memberlist.Transport // replaces UDP and TCP in tests
@@ -112,7 +113,7 @@ func Start(cfg Config) (*Gossip, error) {
 	if advertise != nil {
 		mc.AdvertiseAddr, mc.AdvertisePort = advertise.IP.String(), advertise.Port
 	}
-	mc.SecretKey = cfg.Key
+	mc.Keyring = newKeyring(cfg.Keys)
 	mc.Delegate, mc.Events, mc.Conflict = g, g, g
 	mc.LogOutput = &logWriter{log: cfg.Logger}
 	mc.Transport = cfg.transport
@@ -304,7 +305,7 @@ func (w *logWriter) logKeyMismatch(line string) {
 	if due {
 		_, from, _ := strings.Cut(line, "from=")
 		w.log.Error("cannot decrypt gossip from a node with a different cluster key: give all nodes and "+
-			"gateways the same cluster_key_file, and restart the misconfigured process", "from", from)
+			"gateways the same cluster_key_file", "from", from)
 	}
 }
 

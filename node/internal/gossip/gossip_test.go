@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"fmt"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	"strings"
 	"testing"
 	"time"
@@ -27,7 +28,7 @@ func start(t *testing.T, name string, join ...string) *Gossip {
 	t.Helper()
 	g, err := Start(Config{Self: Member{Name: name, Address: "127.0.0.1:1", Region: "eu", Zone: "a"},
 		Listen: "127.0.0.1:0",
-		Join:   join, Key: []byte("0123456789abcdef0123456789abcdef")})
+		Join:   join, Keys: clusterkey.Fixed("0123456789abcdef0123456789abcdef")})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,7 +2,9 @@ package gossip
 
 import (
 	"bytes"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -30,13 +32,13 @@ func (l *logBuffer) String() string {
 func TestKeyMismatch(t *testing.T) {
 	var out logBuffer
 	right, err := Start(Config{Self: Member{Name: "right", Address: "127.0.0.1:1", Region: "r"}, Listen: "127.0.0.1:0",
-		Key: bytes.Repeat([]byte{1}, 32), Logger: slog.New(slog.NewTextHandler(&out, nil))})
+		Keys: clusterkey.Fixed("right"), Logger: slog.New(slog.NewTextHandler(&out, nil))})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer right.Close()
 	wrong, err := Start(Config{Self: Member{Name: "wrong", Address: "127.0.0.1:2", Region: "r"}, Listen: "127.0.0.1:0",
-		Join: []string{right.Addr()}, Key: bytes.Repeat([]byte{2}, 32)})
+		Join: []string{right.Addr()}, Keys: clusterkey.Fixed("wrong")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -49,5 +51,32 @@ func TestKeyMismatch(t *testing.T) {
 	}
 	if len(right.Members()) != 1 || len(wrong.Members()) != 1 {
 		t.Error("nodes with different keys joined each other")
+	}
+}
+
+// While two running nodes go through a rotation, they can communicate exactly if they are at most one step apart.
+func TestKeyRotation(t *testing.T) {
+	old, next := clusterkey.Generate(clusterkey.Primary), clusterkey.Generate(clusterkey.Staged)
+	used, _ := clusterkey.Keys{old, next}.Use(next.ID)
+	steps := []clusterkey.Keys{{old}, {old, next}, used, used[1:]}
+	start := func(name string) (*Gossip, *clusterkey.Ring) {
+		ring := clusterkey.NewRing(steps[0])
+		g, err := Start(Config{Self: Member{Name: name}, Listen: "127.0.0.1:0", Keys: ring})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { g.Close() })
+		return g, ring
+	}
+	a, ringA := start("a")
+	b, ringB := start("b")
+	for i, keysA := range steps {
+		for j, keysB := range slices.Backward(steps) {
+			ringA.Set(keysA)
+			ringB.Set(keysB)
+			if _, err := a.list.Join([]string{b.Addr()}); (err == nil) != (max(i-j, j-i) <= 1) {
+				t.Errorf("steps %d and %d: %v", i, j, err)
+			}
+		}
 	}
 }

@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"crypto/rand"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"os"
@@ -15,6 +13,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -84,12 +83,8 @@ func (f *devFlags) loadOrCreate() (nodes []*devNode, err error) {
 		}
 		return nodes, f.matchExisting(nodes)
 	}
-	var random [32]byte
-	if _, err := rand.Read(random[:]); err != nil {
-		return nil, err
-	}
-	key := hex.EncodeToString(random[:])
-	if err := os.WriteFile(f.serverConfig().ClusterKeyFile, []byte(key+"\n"), 0o600); err != nil {
+	keys := clusterkey.Keys{clusterkey.Generate(clusterkey.Primary)}
+	if err := os.WriteFile(f.serverConfig().ClusterKeyFile, keys.Encode(), 0o600); err != nil {
 		return nil, err
 	}
 	at, err := loopback.Addrs(4 * f.totalNodes())

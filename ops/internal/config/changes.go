@@ -1,7 +1,6 @@
 package config
 
 import (
-	"bytes"
 	"fmt"
 	"reflect"
 )
@@ -34,15 +33,8 @@ func Changes(old, updated *Loaded) []Change {
 			Path: f.path, Reloadable: f.reloadable, field: f,
 			text: fmt.Sprintf("%s: %s -> %s", f.path, formatValue(before), formatValue(after)),
 		}
-		switch {
-		case f.path == "cluster_key":
-			// Never log the key.
-			c.text = f.path
-		case f.path == "cluster_key_file" && reflect.DeepEqual(before, after) && !bytes.Equal(old.Key, updated.Key) &&
-			after != "":
-			c.text = f.path + ": contents changed"
-			out = append(out, c)
-			continue
+		if f.path == "cluster_key" {
+			c.text = f.path // never log the key
 		}
 		if !reflect.DeepEqual(before, after) {
 			out = append(out, c)

@@ -35,13 +35,9 @@ func TestChangesOfEachSetting(t *testing.T) {
 }
 
 func TestChangesShowNoKey(t *testing.T) {
-	old, updated := &Loaded{Config: Default(), Key: []byte("one")}, &Loaded{Config: Default(), Key: []byte("two")}
+	old, updated := &Loaded{Config: Default()}, &Loaded{Config: Default()}
 	old.ClusterKey, updated.ClusterKey = "one", "two"
 	if got := fmt.Sprint(Changes(old, updated)); got != "[cluster_key]" {
-		t.Errorf("got %s", got)
-	}
-	old.ClusterKey, updated.ClusterKey, old.ClusterKeyFile, updated.ClusterKeyFile = "", "", "/k", "/k"
-	if got := fmt.Sprint(Changes(old, updated)); got != "[cluster_key_file: contents changed]" {
 		t.Errorf("got %s", got)
 	}
 }

@@ -129,21 +129,15 @@ func TestReferenceIsFresh(t *testing.T) {
 	}
 }
 
-func TestParseKey(t *testing.T) {
-	for text, ok := range map[string]bool{
-		strings.Repeat("0f", 32):                       true,
-		"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=": true,
-		"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA":  true,
-		strings.Repeat("0f", 31):                       false,
-		"":                                             false,
-		"secret":                                       false,
+// Errors do not repeat a secret that was put into the wrong place.
+func TestErrorsShowNoSecret(t *testing.T) {
+	key := strings.Repeat("0f", 32)
+	for _, set := range [][]string{
+		{"cluster_kye=" + key}, {"cluster_key=" + key + "0"}, {"cluster_key_file=" + key},
+		{"tls.ca_file=a", "tls.key_file=k", "tls.cert_file=-----BEGIN PRIVATE KEY-----\n" + key},
 	} {
-		k, err := ParseKey(text)
-		if (err == nil) != ok || (ok && len(k) != 32) {
-			t.Errorf("%q: %d bytes, %v", text, len(k), err)
-		}
-		if err != nil && text != "" && strings.Contains(err.Error(), text) {
-			t.Errorf("the error shows the key: %v", err)
+		if _, err := Load(Sources{Set: set}); err == nil || strings.Contains(err.Error(), key) {
+			t.Errorf("got %v, want an error without the secret", err)
 		}
 	}
 }

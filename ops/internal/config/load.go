@@ -2,9 +2,6 @@ package config
 
 import (
 	"cmp"
-	"crypto/hmac"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	"go.yaml.in/yaml/v3"
 )
 
@@ -34,17 +32,10 @@ type Sources struct {
 // Loaded is a validated configuration with the source of each value.
 type Loaded struct {
 	Config
-	// Key is the cluster's key, read and decoded.
-	Key []byte
+	// Keys are the cluster keys at the time of loading.
+	Keys clusterkey.Keys
 	// Origin maps each explicitly set key to its source: "file:line", an environment variable or a flag.
 	Origin map[string]string
-}
-
-// KeyCheck returns a fingerprint of the cluster key, for detecting mismatched keys without revealing them.
-func (l *Loaded) KeyCheck() string {
-	h := hmac.New(sha256.New, l.Key)
-	h.Write([]byte("mortise key check"))
-	return hex.EncodeToString(h.Sum(nil)[:8])
 }
 
 // Problem is one validation failure.
@@ -303,7 +294,8 @@ func (l *loader) flags(set []string) {
 			if !ok {
 				hint = "; use --set key=value"
 			}
-			l.problems = append(l.problems, Problem{"--set " + kv, "unknown setting " + path + hint, 0})
+			// Omit the value, which may be a secret.
+			l.problems = append(l.problems, Problem{"--set " + path, "unknown setting " + path + hint, 0})
 			continue
 		}
 		l.override(find(path), "--set "+path, value)

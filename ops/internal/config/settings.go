@@ -33,13 +33,13 @@ type Config struct {
 	// A file to write the process ID to at startup.
 	PIDFile string `yaml:"pid_file"`
 
-	// A file that contains the cluster key: 32 bytes as 64 hexadecimal digits (`openssl rand -hex 32`) or in
-	// base64. The key encrypts gossip and signs session tokens, and must be identical on all nodes and
-	// gateways. Either this or `cluster_key` is required.
+	// The file with the cluster key, which encrypts gossip and signs session tokens. Create it with
+	// `mortise key create`, or write 32 random bytes in hexadecimal or base64. It must be identical on all nodes and
+	// gateways, and is reloaded within a second of a change. Either this or `cluster_key` is required.
 	ClusterKeyFile string `yaml:"cluster_key_file"`
 
-	// The cluster key as a literal, intended for the environment variable. In a configuration file, prefer
-	// `cluster_key_file`.
+	// The cluster key as a literal, intended for the environment variable. Unlike `cluster_key_file`, it cannot be
+	// rotated without a restart.
 	ClusterKey string `yaml:"cluster_key"`
 
 	// The region of this process. A node stores only the locks of its own region. A gateway's region is taken

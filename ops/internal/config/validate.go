@@ -1,20 +1,17 @@
 package config
 
 import (
-	"encoding/base64"
-	"encoding/hex"
+	"errors"
 	"fmt"
-	"io"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
-)
 
-// keyBytes is the length of a cluster key.
-const keyBytes = 32
+	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/proto/pki"
+)
 
 // maxTokenFloor leaves headroom for fencing tokens to grow while staying below 2^53, where a float64 is
 // exact.
@@ -279,50 +276,36 @@ func (l *loader) resolvePath(path, v string) string {
 // loadKey loads the cluster key from cluster_key or cluster_key_file.
 func (l *loader) loadKey() {
 	c := &l.Config
+	var err error
 	switch {
 	case c.ClusterKey != "" && c.ClusterKeyFile != "":
 		l.errorAtSetting("cluster_key", "cluster_key and cluster_key_file are both set; keep one")
 	case c.ClusterKey != "":
-		k, err := ParseKey(c.ClusterKey)
-		if err != nil {
-			l.errorAtSetting("cluster_key", "cluster_key %v", err)
+		if l.Keys, err = clusterkey.Parse(c.ClusterKey); err != nil {
+			l.errorAtSetting("cluster_key", "cluster_key: %v", err)
 		}
-		l.Key = k
 	case c.ClusterKeyFile != "":
-		f, err := os.Open(c.ClusterKeyFile)
-		if err != nil {
+		if l.Keys, err = ReadKeyFile(c.ClusterKeyFile); err != nil {
 			l.errorAtSetting("cluster_key_file", "cannot read cluster_key_file: %v", err)
-			return
-		}
-		defer f.Close()
-		b, err := io.ReadAll(io.LimitReader(f, 1<<10))
-		if err != nil {
-			l.errorAtSetting("cluster_key_file", "cannot read cluster_key_file: %v", err)
-			return
-		}
-		if l.Key, err = ParseKey(strings.TrimSpace(string(b))); err != nil {
-			l.errorAtSetting("cluster_key_file", "the key in %s %v", c.ClusterKeyFile, err)
 		}
 	default:
-		l.errorAtSetting("cluster_key_file",
-			"cluster_key_file is required (or MORTISE_CLUSTER_KEY): a file with 32 bytes in hexadecimal, "+
-				"identical on every node; generate one with: openssl rand -hex 32")
+		l.errorAtSetting("cluster_key_file", "cluster_key_file is required (or MORTISE_CLUSTER_KEY), and must be "+
+			"identical on every node; create one with: mortise key create FILE")
 	}
 }
 
-// ParseKey reads a cluster key: 32 bytes as 64 hexadecimal digits or in base64.
-// The error never contains the key.
-func ParseKey(text string) ([]byte, error) {
-	if b, err := hex.DecodeString(text); err == nil && len(b) == keyBytes {
-		return b, nil
-	}
-	for _, enc := range []*base64.Encoding{
-		base64.StdEncoding, base64.URLEncoding, base64.RawStdEncoding, base64.RawURLEncoding,
-	} {
-		if b, err := enc.DecodeString(text); err == nil && len(b) == keyBytes {
-			return b, nil
+// ReadKeyFile reads and validates a cluster key file. Errors never contain a key.
+func ReadKeyFile(path string) (clusterkey.Keys, error) {
+	text, err := pki.ReadFile(path)
+	if err != nil {
+		if _, notKey := clusterkey.Parse(filepath.Base(path)); notKey == nil {
+			return nil, errors.New("expected the path of a file, got a key")
 		}
+		return nil, err
 	}
-	return nil, fmt.Errorf("must be %d bytes as %d hexadecimal digits or in base64, got %d characters",
-		keyBytes, 2*keyBytes, len(text))
+	keys, err := clusterkey.Parse(string(text))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return keys, nil
 }

@@ -33,9 +33,11 @@ var labels = map[string]string{
 	"method":        "the methods of the services in `proto/`, such as `Acquire`",
 	"code":          "the 17 codes of gRPC, such as `OK` and `Unavailable`",
 	"op":            "the kinds of operations on a session stream, 8 and `unknown`",
-	"event":         "the kinds of events on a session stream, 14 and `unknown`",
+	"event":         "the kinds of events on a session stream, 16 and `unknown`",
 	"file":          "`cert_file`, `ca_file` and `client_ca_file`",
 	"setting":       "`tls` and `cluster_key_file`",
+	"key_id":        "the IDs of the loaded cluster keys, 4 at most",
+	"key_role":      "`staged`, `primary` and `retired`",
 	"version":       "the one version of the process",
 }
 
@@ -44,6 +46,7 @@ var units = map[string]string{
 	"mortise_cluster_state":            "1 to 3",
 	"mortise_cluster_balancer_paused":  "0 or 1",
 	"mortise_reload_failed":            "0 or 1",
+	"mortise_key_info":                 "always 1",
 	"mortise_node_info":                "always 1",
 	"mortise_node_low_on_space":        "0 or 1",
 	"mortise_node_placement_is_leader": "0 or 1",

@@ -150,9 +150,10 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 	if err != nil {
 		return err
 	}
+	keys := s.openKeys(c)
 	g := gateway.Config{
 		TLS: certs.ClientListener(), NodeTLS: certs.PeerDialer(),
-		ClusterKey: c.Key, KeyCheck: c.KeyCheck(), Seeds: c.Gateway.Seeds, Region: c.Region,
+		ClusterKeys: keys, Seeds: c.Gateway.Seeds, Region: c.Region,
 		Listen: c.Gateway.GRPC, HTTPListen: c.Gateway.HTTP, Logger: s.log.With("part", "gateway"), Registry: reg,
 		Limits: core.Limits{
 			Streams: c.Limits.Streams, StreamOps: c.Limits.StreamOps, Calls: c.Limits.Calls,
@@ -174,7 +175,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		h := host.Config{Name: c.Name, Region: c.Region, Zone: c.Zone, DataDir: c.DataDir, Listen: c.Listen,
 			Advertise: c.Advertise, ServerTLS: certs.PeerListener(), ClientTLS: certs.PeerDialer(),
 			Gossip: host.GossipConfig{
-				Listen: c.Gossip.Listen, Advertise: c.Gossip.Advertise, Join: c.Gossip.Join, Key: c.Key,
+				Listen: c.Gossip.Listen, Advertise: c.Gossip.Advertise, Join: c.Gossip.Join, Keys: keys,
 			},
 			Unready: func() string {
 				if g := own.Load(); g != nil {
@@ -182,7 +183,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 				}
 				return ""
 			},
-			KeyCheck: c.KeyCheck(), TokenFloor: c.TokenFloor, Version: version, Logger: s.log.With("part", "node"),
+			ClusterKeys: keys, TokenFloor: c.TokenFloor, Version: version, Logger: s.log.With("part", "node"),
 			Registry: reg,
 			OnFatal: func(err error) {
 				select {

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -91,20 +90,23 @@ func (c *Cluster) StartGateway(name, grpcAddr string) *Server {
 // writeConfig writes a config file with the settings common to all servers, followed by text, and returns its path.
 func (c *Cluster) writeConfig(name, dataDir, text string) string {
 	c.T.Helper()
-	dir, key := filepath.Join(c.Dir, name), filepath.Join(c.Dir, "key")
-	file := filepath.Join(dir, "mortise.yaml")
-	c.must(os.MkdirAll(dir, 0o700))
-	text = fmt.Sprintf("name: %s\ndata_dir: %s\ncluster_key_file: %s\n%s%s",
-		name, cmp.Or(dataDir, filepath.Join(dir, "data")), key, c.provision(name), text)
-	err := os.WriteFile(file, []byte(text), 0o600)
+	const key = "primary 0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef\n"
 	if len(c.Servers) == 0 {
-		err = errors.Join(err, os.WriteFile(key, []byte(strings.Repeat("0123456789abcdef", 4)), 0o600))
+		c.must(os.WriteFile(c.KeyFile(), []byte(key), 0o600))
 	}
-	if err != nil {
-		c.T.Fatal(err)
-	}
+	keys, err := os.ReadFile(c.KeyFile())
+	c.must(err)
+	dir := filepath.Join(c.Dir, name)
+	c.must(os.MkdirAll(dir, 0o700))
+	c.must(os.WriteFile(filepath.Join(dir, "key"), keys, 0o600))
+	file := filepath.Join(dir, "mortise.yaml")
+	c.must(os.WriteFile(file, fmt.Appendf(nil, "name: %s\ndata_dir: %s\ncluster_key_file: key\n%s%s",
+		name, cmp.Or(dataDir, filepath.Join(dir, "data")), c.provision(name), text), 0o600))
 	return file
 }
+
+// KeyFile returns the path of the cluster key file, of which each new server gets a copy.
+func (c *Cluster) KeyFile() string { return filepath.Join(c.Dir, "key") }
 
 // add appends the server that a config file describes to c.Servers.
 func (c *Cluster) add(file string) *Server {

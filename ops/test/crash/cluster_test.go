@@ -15,6 +15,7 @@ import (
 	logdisk "github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
@@ -28,7 +29,7 @@ const (
 	memTable = 256 << 10
 )
 
-var clusterKey = []byte("0123456789abcdef0123456789abcdef")
+var clusterKeys = clusterkey.Fixed("0123456789abcdef0123456789abcdef")
 
 // snapshots makes nodes write snapshots often enough for crashes to interrupt them.
 var snapshots = worker.SnapshotPolicy{Entries: 150, Bytes: 32 << 10, KeepEntries: 16, KeepBytes: 8 << 10}
@@ -62,7 +63,7 @@ func start(t *testing.T, l *syncFault) *cluster {
 		n, err := host.Open(host.Config{Name: fmt.Sprintf("n%d", i+1), Region: "eu", Zone: fmt.Sprint("z", i+1),
 			DataDir: dataDir,
 			Listen:  addrs[i], Gossip: host.GossipConfig{
-				Listen: addrs[nodes+i], Join: addrs[nodes : 2*nodes], Key: clusterKey,
+				Listen: addrs[nodes+i], Join: addrs[nodes : 2*nodes], Keys: clusterKeys,
 			},
 			Logger:    slog.New(slog.NewTextHandler(events, nil)).With("node", i+1),
 			Snapshots: snapshots, Store: logdisk.Options{FS: disk{fs, &c.power[i], l}, MemTableSize: memTable},
@@ -102,7 +103,7 @@ func start(t *testing.T, l *syncFault) *cluster {
 			}
 		}
 	}
-	g, err := gateway.New(gateway.Config{ClusterKey: clusterKey, Seeds: addrs[:nodes], Listen: c.endpoint})
+	g, err := gateway.New(gateway.Config{ClusterKeys: clusterKeys, Seeds: addrs[:nodes], Listen: c.endpoint})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -43,6 +43,7 @@ type loadSpec struct {
 	contested int           // lock names shared by all clients, used for every tenth pair
 	timeout   time.Duration // for each acquire and release
 	prefix    string        // of all lock names; default "load"
+	tls       *mortise.TLSFiles
 	// observe, if set, receives the latencies of each pair. It is called concurrently.
 	observe func(name string, acquire, release time.Duration)
 }
@@ -64,7 +65,9 @@ func startLoad(t *testing.T, s loadSpec, endpoints ...string) *load {
 	for i := range s.clients {
 		// Rotate the endpoints to spread the clients over the gateways.
 		rotated := slices.Concat(endpoints[i%len(endpoints):], endpoints[:i%len(endpoints)])
-		c := open(t, fmt.Sprintf("load-%d", i), s.ttl, rotated...)
+		c := openWith(t, mortise.Config{
+			Endpoints: rotated, ClientName: fmt.Sprintf("load-%d", i), SessionTTL: s.ttl, TLSFiles: s.tls,
+		})
 		l.clients = append(l.clients, c)
 		opened.Add(1)
 		l.wg.Go(func() {

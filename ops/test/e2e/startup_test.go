@@ -124,26 +124,14 @@ func TestAllConfigErrorsAreReported(t *testing.T) {
 }
 
 // TestWrongKey restarts a node with a different cluster key. It must report itself not ready and name the
-// cause while the other nodes keep serving, and must recover with the right key.
+// cause while the other nodes keep serving, and must recover without a restart once it has the right key.
 func TestWrongKey(t *testing.T) {
 	c := cluster.Start(t, 3)
 	n1, n3 := c.Servers[0], c.Servers[2]
-	wrong := filepath.Join(c.Dir, "wrong-key")
-	if err := os.WriteFile(wrong, []byte(strings.Repeat("f", 64)), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	right := n3.ConfigFile
 	c.Kill(n3)
-	b, err := os.ReadFile(right)
-	if err != nil {
+	if err := os.WriteFile(n3.ClusterKeyFile, []byte(strings.Repeat("f", 64)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	other := filepath.Join(filepath.Dir(right), "wrong.yaml") // the log is written next to the config file
-	if err := os.WriteFile(other, []byte(strings.Replace(string(b), filepath.Join(c.Dir, "key"), wrong, 1)),
-		0o600); err != nil {
-		t.Fatal(err)
-	}
-	n3.ConfigFile = other
 	c.Launch(n3)
 	cluster.Eventually(t, 20*time.Second, "the node to report its wrong key", func() error {
 		err := cluster.Ready(n3.HTTP)
@@ -169,7 +157,12 @@ func TestWrongKey(t *testing.T) {
 		!strings.Contains(out, "unready") {
 		t.Errorf("node ls: exit status %d: %s%s", status, out, errs)
 	}
-	c.Kill(n3)
-	n3.ConfigFile = right
-	c.Restart(n3)
+	right, err := os.ReadFile(c.KeyFile())
+	if err == nil {
+		err = os.WriteFile(n3.ClusterKeyFile, right, 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.WaitReady(n3)
 }

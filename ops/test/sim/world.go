@@ -9,6 +9,7 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/ops/test/history"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
@@ -107,7 +108,7 @@ func New(cfg Config) *World {
 	w.initialMap = m
 	w.observeMap(m)
 	w.ownership = newOwnershipChecker(w, m)
-	w.codec = sessiontoken.New([]byte("a cluster key of the simulator"))
+	w.codec = sessiontoken.New(clusterkey.Fixed("a cluster key of the simulator"))
 	for i := range cfg.Nodes {
 		n := w.newNode(w.regionOf(i))
 		n.id, n.storedMap = worker.NodeID(i+1), m

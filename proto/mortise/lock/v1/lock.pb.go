@@ -1661,6 +1661,7 @@ type SessionEvent struct {
 	//	*SessionEvent_Closed
 	//	*SessionEvent_GoAway
 	//	*SessionEvent_Failed
+	//	*SessionEvent_SessionToken
 	//	*SessionEvent_Fast
 	Event         isSessionEvent_Event `protobuf_oneof:"event"`
 	unknownFields protoimpl.UnknownFields
@@ -1830,6 +1831,15 @@ func (x *SessionEvent) GetFailed() *FailedEvent {
 	return nil
 }
 
+func (x *SessionEvent) GetSessionToken() *SessionTokenEvent {
+	if x != nil {
+		if x, ok := x.Event.(*SessionEvent_SessionToken); ok {
+			return x.SessionToken
+		}
+	}
+	return nil
+}
+
 func (x *SessionEvent) GetFast() *FastEvent {
 	if x != nil {
 		if x, ok := x.Event.(*SessionEvent_Fast); ok {
@@ -1899,6 +1909,10 @@ type SessionEvent_Failed struct {
 	Failed *FailedEvent `protobuf:"bytes,14,opt,name=failed,proto3,oneof"`
 }
 
+type SessionEvent_SessionToken struct {
+	SessionToken *SessionTokenEvent `protobuf:"bytes,30,opt,name=session_token,json=sessionToken,proto3,oneof"`
+}
+
 type SessionEvent_Fast struct {
 	Fast *FastEvent `protobuf:"bytes,15,opt,name=fast,proto3,oneof"`
 }
@@ -1930,6 +1944,8 @@ func (*SessionEvent_Closed) isSessionEvent_Event() {}
 func (*SessionEvent_GoAway) isSessionEvent_Event() {}
 
 func (*SessionEvent_Failed) isSessionEvent_Event() {}
+
+func (*SessionEvent_SessionToken) isSessionEvent_Event() {}
 
 func (*SessionEvent_Fast) isSessionEvent_Event() {}
 
@@ -3262,6 +3278,52 @@ func (x *ClosedEvent) GetFailure() *Failure {
 	return nil
 }
 
+// SessionTokenEvent replaces the session token after a rotation of the cluster key. The client must resume with
+// the new token, because the previous one stops working when its key is removed.
+type SessionTokenEvent struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	SessionId     string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SessionTokenEvent) Reset() {
+	*x = SessionTokenEvent{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SessionTokenEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SessionTokenEvent) ProtoMessage() {}
+
+func (x *SessionTokenEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SessionTokenEvent.ProtoReflect.Descriptor instead.
+func (*SessionTokenEvent) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *SessionTokenEvent) GetSessionId() string {
+	if x != nil {
+		return x.SessionId
+	}
+	return ""
+}
+
 // GoAwayEvent reports that the gateway is shutting down. The client should resume at another gateway.
 type GoAwayEvent struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3271,7 +3333,7 @@ type GoAwayEvent struct {
 
 func (x *GoAwayEvent) Reset() {
 	*x = GoAwayEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3283,7 +3345,7 @@ func (x *GoAwayEvent) String() string {
 func (*GoAwayEvent) ProtoMessage() {}
 
 func (x *GoAwayEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3296,7 +3358,7 @@ func (x *GoAwayEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GoAwayEvent.ProtoReflect.Descriptor instead.
 func (*GoAwayEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
 }
 
 // FailedEvent reports a fatal stream error, such as an invalid session token. It is the last event of the
@@ -3310,7 +3372,7 @@ type FailedEvent struct {
 
 func (x *FailedEvent) Reset() {
 	*x = FailedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3322,7 +3384,7 @@ func (x *FailedEvent) String() string {
 func (*FailedEvent) ProtoMessage() {}
 
 func (x *FailedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3335,7 +3397,7 @@ func (x *FailedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedEvent.ProtoReflect.Descriptor instead.
 func (*FailedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *FailedEvent) GetFailure() *Failure {
@@ -3357,7 +3419,7 @@ type OpenSessionRequest struct {
 
 func (x *OpenSessionRequest) Reset() {
 	*x = OpenSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3369,7 +3431,7 @@ func (x *OpenSessionRequest) String() string {
 func (*OpenSessionRequest) ProtoMessage() {}
 
 func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3382,7 +3444,7 @@ func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *OpenSessionRequest) GetClient() string {
@@ -3410,7 +3472,7 @@ type OpenSessionResponse struct {
 
 func (x *OpenSessionResponse) Reset() {
 	*x = OpenSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3422,7 +3484,7 @@ func (x *OpenSessionResponse) String() string {
 func (*OpenSessionResponse) ProtoMessage() {}
 
 func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3435,7 +3497,7 @@ func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionResponse.ProtoReflect.Descriptor instead.
 func (*OpenSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *OpenSessionResponse) GetSessionId() string {
@@ -3463,7 +3525,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3475,7 +3537,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3488,7 +3550,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *KeepAliveRequest) GetSessionId() string {
@@ -3516,7 +3578,7 @@ type HoldRef struct {
 
 func (x *HoldRef) Reset() {
 	*x = HoldRef{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3528,7 +3590,7 @@ func (x *HoldRef) String() string {
 func (*HoldRef) ProtoMessage() {}
 
 func (x *HoldRef) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3541,7 +3603,7 @@ func (x *HoldRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRef.ProtoReflect.Descriptor instead.
 func (*HoldRef) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *HoldRef) GetName() string {
@@ -3570,7 +3632,7 @@ type HoldStatus struct {
 
 func (x *HoldStatus) Reset() {
 	*x = HoldStatus{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3582,7 +3644,7 @@ func (x *HoldStatus) String() string {
 func (*HoldStatus) ProtoMessage() {}
 
 func (x *HoldStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3595,7 +3657,7 @@ func (x *HoldStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldStatus.ProtoReflect.Descriptor instead.
 func (*HoldStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *HoldStatus) GetName() string {
@@ -3642,14 +3704,17 @@ type KeepAliveResponse struct {
 	// remain.
 	LostUnnamed uint64 `protobuf:"varint,4,opt,name=lost_unnamed,json=lostUnnamed,proto3" json:"lost_unnamed,omitempty"`
 	// One entry for each hold of the request, in the same order.
-	Holds         []*HoldStatus `protobuf:"bytes,5,rep,name=holds,proto3" json:"holds,omitempty"`
+	Holds []*HoldStatus `protobuf:"bytes,5,rep,name=holds,proto3" json:"holds,omitempty"`
+	// If set, the token to use for this session from now on. The cluster key is being rotated, and the token in the
+	// request stops working when its key is removed.
+	SessionId     string `protobuf:"bytes,30,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3661,7 +3726,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3674,7 +3739,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *KeepAliveResponse) GetRenewed() bool {
@@ -3712,6 +3777,13 @@ func (x *KeepAliveResponse) GetHolds() []*HoldStatus {
 	return nil
 }
 
+func (x *KeepAliveResponse) GetSessionId() string {
+	if x != nil {
+		return x.SessionId
+	}
+	return ""
+}
+
 type CloseSessionRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	SessionId     string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
@@ -3721,7 +3793,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3733,7 +3805,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3746,7 +3818,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CloseSessionRequest) GetSessionId() string {
@@ -3764,7 +3836,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3776,7 +3848,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3789,7 +3861,7 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
 }
 
 // AcquireRequest requests a lock for a unary session. Fields without a comment are as in AcquireOp.
@@ -3825,7 +3897,7 @@ type AcquireRequest struct {
 
 func (x *AcquireRequest) Reset() {
 	*x = AcquireRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3837,7 +3909,7 @@ func (x *AcquireRequest) String() string {
 func (*AcquireRequest) ProtoMessage() {}
 
 func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3850,7 +3922,7 @@ func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireRequest.ProtoReflect.Descriptor instead.
 func (*AcquireRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *AcquireRequest) GetSessionId() string {
@@ -3950,7 +4022,7 @@ type AcquireResponse struct {
 
 func (x *AcquireResponse) Reset() {
 	*x = AcquireResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3962,7 +4034,7 @@ func (x *AcquireResponse) String() string {
 func (*AcquireResponse) ProtoMessage() {}
 
 func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3975,7 +4047,7 @@ func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResponse.ProtoReflect.Descriptor instead.
 func (*AcquireResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *AcquireResponse) GetGranted() bool {
@@ -4039,7 +4111,7 @@ type ExtendRequest struct {
 
 func (x *ExtendRequest) Reset() {
 	*x = ExtendRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4051,7 +4123,7 @@ func (x *ExtendRequest) String() string {
 func (*ExtendRequest) ProtoMessage() {}
 
 func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4064,7 +4136,7 @@ func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendRequest.ProtoReflect.Descriptor instead.
 func (*ExtendRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ExtendRequest) GetName() string {
@@ -4098,7 +4170,7 @@ type ExtendResponse struct {
 
 func (x *ExtendResponse) Reset() {
 	*x = ExtendResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4110,7 +4182,7 @@ func (x *ExtendResponse) String() string {
 func (*ExtendResponse) ProtoMessage() {}
 
 func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4123,7 +4195,7 @@ func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendResponse.ProtoReflect.Descriptor instead.
 func (*ExtendResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ExtendResponse) GetLeaseForMs() uint64 {
@@ -4149,7 +4221,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4161,7 +4233,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4174,7 +4246,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReleaseRequest) GetName() string {
@@ -4220,7 +4292,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4232,7 +4304,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4245,7 +4317,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
 }
 
 type CancelRequest struct {
@@ -4259,7 +4331,7 @@ type CancelRequest struct {
 
 func (x *CancelRequest) Reset() {
 	*x = CancelRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4271,7 +4343,7 @@ func (x *CancelRequest) String() string {
 func (*CancelRequest) ProtoMessage() {}
 
 func (x *CancelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4284,7 +4356,7 @@ func (x *CancelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRequest.ProtoReflect.Descriptor instead.
 func (*CancelRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CancelRequest) GetSessionId() string {
@@ -4316,7 +4388,7 @@ type CancelResponse struct {
 
 func (x *CancelResponse) Reset() {
 	*x = CancelResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4400,7 @@ func (x *CancelResponse) String() string {
 func (*CancelResponse) ProtoMessage() {}
 
 func (x *CancelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4413,7 @@ func (x *CancelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelResponse.ProtoReflect.Descriptor instead.
 func (*CancelResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
 }
 
 type DescribeRequest struct {
@@ -4354,7 +4426,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4366,7 +4438,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4379,7 +4451,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -4416,7 +4488,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4428,7 +4500,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4441,7 +4513,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DescribeResponse) GetName() string {
@@ -4515,7 +4587,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4527,7 +4599,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4540,7 +4612,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Waiter) GetClient() string {
@@ -4591,7 +4663,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4603,7 +4675,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4616,7 +4688,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -4656,7 +4728,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4668,7 +4740,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4681,7 +4753,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListResponse) GetLocks() []*DescribeResponse {
@@ -4716,7 +4788,7 @@ type CheckTokenRequest struct {
 
 func (x *CheckTokenRequest) Reset() {
 	*x = CheckTokenRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4728,7 +4800,7 @@ func (x *CheckTokenRequest) String() string {
 func (*CheckTokenRequest) ProtoMessage() {}
 
 func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4741,7 +4813,7 @@ func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenRequest.ProtoReflect.Descriptor instead.
 func (*CheckTokenRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CheckTokenRequest) GetName() string {
@@ -4774,7 +4846,7 @@ type CheckTokenResponse struct {
 
 func (x *CheckTokenResponse) Reset() {
 	*x = CheckTokenResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4786,7 +4858,7 @@ func (x *CheckTokenResponse) String() string {
 func (*CheckTokenResponse) ProtoMessage() {}
 
 func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4799,7 +4871,7 @@ func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenResponse.ProtoReflect.Descriptor instead.
 func (*CheckTokenResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CheckTokenResponse) GetCurrent() bool {
@@ -4817,7 +4889,7 @@ type ListStrictOnlyRequest struct {
 
 func (x *ListStrictOnlyRequest) Reset() {
 	*x = ListStrictOnlyRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4829,7 +4901,7 @@ func (x *ListStrictOnlyRequest) String() string {
 func (*ListStrictOnlyRequest) ProtoMessage() {}
 
 func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4842,7 +4914,7 @@ func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyRequest.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
 }
 
 type ListStrictOnlyResponse struct {
@@ -4857,7 +4929,7 @@ type ListStrictOnlyResponse struct {
 
 func (x *ListStrictOnlyResponse) Reset() {
 	*x = ListStrictOnlyResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4869,7 +4941,7 @@ func (x *ListStrictOnlyResponse) String() string {
 func (*ListStrictOnlyResponse) ProtoMessage() {}
 
 func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4882,7 +4954,7 @@ func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyResponse.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListStrictOnlyResponse) GetPatterns() []string {
@@ -4914,7 +4986,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4926,7 +4998,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4939,7 +5011,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ForceReleaseRequest) GetName() string {
@@ -4975,7 +5047,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4987,7 +5059,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5000,7 +5072,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{64}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ForceReleaseResponse) GetReleased() []*Holder {
@@ -5029,7 +5101,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5041,7 +5113,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5054,7 +5126,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{65}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -5085,7 +5157,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5097,7 +5169,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5110,7 +5182,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{66}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -5150,7 +5222,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5162,7 +5234,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5175,7 +5247,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{67}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -5232,7 +5304,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5244,7 +5316,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5257,7 +5329,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{68}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -5292,7 +5364,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5304,7 +5376,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5317,7 +5389,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{69}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -5461,7 +5533,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05since\x18\x02 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05since\"n\n" +
 	"\x0fSessionResponse\x12$\n" +
 	"\x0eserver_time_ms\x18\x01 \x01(\x04R\fserverTimeMs\x125\n" +
-	"\x06events\x18\x02 \x03(\v2\x1d.mortise.lock.v1.SessionEventR\x06events\"\x97\a\n" +
+	"\x06events\x18\x02 \x03(\v2\x1d.mortise.lock.v1.SessionEventR\x06events\"\xe2\a\n" +
 	"\fSessionEvent\x126\n" +
 	"\x06opened\x18\x01 \x01(\v2\x1c.mortise.lock.v1.OpenedEventH\x00R\x06opened\x129\n" +
 	"\aresumed\x18\x02 \x01(\v2\x1d.mortise.lock.v1.ResumedEventH\x00R\aresumed\x129\n" +
@@ -5477,7 +5549,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\tinventory\x18\v \x01(\v2\x1f.mortise.lock.v1.InventoryEventH\x00R\tinventory\x126\n" +
 	"\x06closed\x18\f \x01(\v2\x1c.mortise.lock.v1.ClosedEventH\x00R\x06closed\x127\n" +
 	"\ago_away\x18\r \x01(\v2\x1c.mortise.lock.v1.GoAwayEventH\x00R\x06goAway\x126\n" +
-	"\x06failed\x18\x0e \x01(\v2\x1c.mortise.lock.v1.FailedEventH\x00R\x06failed\x120\n" +
+	"\x06failed\x18\x0e \x01(\v2\x1c.mortise.lock.v1.FailedEventH\x00R\x06failed\x12I\n" +
+	"\rsession_token\x18\x1e \x01(\v2\".mortise.lock.v1.SessionTokenEventH\x00R\fsessionToken\x120\n" +
 	"\x04fast\x18\x0f \x01(\v2\x1a.mortise.lock.v1.FastEventH\x00R\x04fastB\a\n" +
 	"\x05event\"\x90\x01\n" +
 	"\tFastEvent\x12\x0e\n" +
@@ -5572,7 +5645,10 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"A\n" +
 	"\vClosedEvent\x122\n" +
-	"\afailure\x18\x01 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"\r\n" +
+	"\afailure\x18\x01 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"2\n" +
+	"\x11SessionTokenEvent\x12\x1d\n" +
+	"\n" +
+	"session_id\x18\x01 \x01(\tR\tsessionId\"\r\n" +
 	"\vGoAwayEvent\"A\n" +
 	"\vFailedEvent\x122\n" +
 	"\afailure\x18\x01 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"S\n" +
@@ -5595,14 +5671,16 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"HoldStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x120\n" +
-	"\x05state\x18\x03 \x01(\x0e2\x1a.mortise.lock.v1.HoldStateR\x05state\"\xd4\x01\n" +
+	"\x05state\x18\x03 \x01(\x0e2\x1a.mortise.lock.v1.HoldStateR\x05state\"\xf3\x01\n" +
 	"\x11KeepAliveResponse\x12\x18\n" +
 	"\arenewed\x18\x01 \x01(\bR\arenewed\x12 \n" +
 	"\flease_for_ms\x18\x02 \x01(\x04R\n" +
 	"leaseForMs\x12-\n" +
 	"\x04lost\x18\x03 \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lost\x12!\n" +
 	"\flost_unnamed\x18\x04 \x01(\x04R\vlostUnnamed\x121\n" +
-	"\x05holds\x18\x05 \x03(\v2\x1b.mortise.lock.v1.HoldStatusR\x05holds\"4\n" +
+	"\x05holds\x18\x05 \x03(\v2\x1b.mortise.lock.v1.HoldStatusR\x05holds\x12\x1d\n" +
+	"\n" +
+	"session_id\x18\x1e \x01(\tR\tsessionId\"4\n" +
 	"\x13CloseSessionRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\"\x16\n" +
@@ -5806,7 +5884,7 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
@@ -5850,40 +5928,41 @@ var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(*InventoryHold)(nil),          // 39: mortise.lock.v1.InventoryHold
 	(*InventoryWait)(nil),          // 40: mortise.lock.v1.InventoryWait
 	(*ClosedEvent)(nil),            // 41: mortise.lock.v1.ClosedEvent
-	(*GoAwayEvent)(nil),            // 42: mortise.lock.v1.GoAwayEvent
-	(*FailedEvent)(nil),            // 43: mortise.lock.v1.FailedEvent
-	(*OpenSessionRequest)(nil),     // 44: mortise.lock.v1.OpenSessionRequest
-	(*OpenSessionResponse)(nil),    // 45: mortise.lock.v1.OpenSessionResponse
-	(*KeepAliveRequest)(nil),       // 46: mortise.lock.v1.KeepAliveRequest
-	(*HoldRef)(nil),                // 47: mortise.lock.v1.HoldRef
-	(*HoldStatus)(nil),             // 48: mortise.lock.v1.HoldStatus
-	(*KeepAliveResponse)(nil),      // 49: mortise.lock.v1.KeepAliveResponse
-	(*CloseSessionRequest)(nil),    // 50: mortise.lock.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil),   // 51: mortise.lock.v1.CloseSessionResponse
-	(*AcquireRequest)(nil),         // 52: mortise.lock.v1.AcquireRequest
-	(*AcquireResponse)(nil),        // 53: mortise.lock.v1.AcquireResponse
-	(*ExtendRequest)(nil),          // 54: mortise.lock.v1.ExtendRequest
-	(*ExtendResponse)(nil),         // 55: mortise.lock.v1.ExtendResponse
-	(*ReleaseRequest)(nil),         // 56: mortise.lock.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),        // 57: mortise.lock.v1.ReleaseResponse
-	(*CancelRequest)(nil),          // 58: mortise.lock.v1.CancelRequest
-	(*CancelResponse)(nil),         // 59: mortise.lock.v1.CancelResponse
-	(*DescribeRequest)(nil),        // 60: mortise.lock.v1.DescribeRequest
-	(*DescribeResponse)(nil),       // 61: mortise.lock.v1.DescribeResponse
-	(*Waiter)(nil),                 // 62: mortise.lock.v1.Waiter
-	(*ListRequest)(nil),            // 63: mortise.lock.v1.ListRequest
-	(*ListResponse)(nil),           // 64: mortise.lock.v1.ListResponse
-	(*CheckTokenRequest)(nil),      // 65: mortise.lock.v1.CheckTokenRequest
-	(*CheckTokenResponse)(nil),     // 66: mortise.lock.v1.CheckTokenResponse
-	(*ListStrictOnlyRequest)(nil),  // 67: mortise.lock.v1.ListStrictOnlyRequest
-	(*ListStrictOnlyResponse)(nil), // 68: mortise.lock.v1.ListStrictOnlyResponse
-	(*ForceReleaseRequest)(nil),    // 69: mortise.lock.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),   // 70: mortise.lock.v1.ForceReleaseResponse
-	(*ListSessionsRequest)(nil),    // 71: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 72: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 73: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 74: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 75: mortise.lock.v1.RevokeSessionResponse
+	(*SessionTokenEvent)(nil),      // 42: mortise.lock.v1.SessionTokenEvent
+	(*GoAwayEvent)(nil),            // 43: mortise.lock.v1.GoAwayEvent
+	(*FailedEvent)(nil),            // 44: mortise.lock.v1.FailedEvent
+	(*OpenSessionRequest)(nil),     // 45: mortise.lock.v1.OpenSessionRequest
+	(*OpenSessionResponse)(nil),    // 46: mortise.lock.v1.OpenSessionResponse
+	(*KeepAliveRequest)(nil),       // 47: mortise.lock.v1.KeepAliveRequest
+	(*HoldRef)(nil),                // 48: mortise.lock.v1.HoldRef
+	(*HoldStatus)(nil),             // 49: mortise.lock.v1.HoldStatus
+	(*KeepAliveResponse)(nil),      // 50: mortise.lock.v1.KeepAliveResponse
+	(*CloseSessionRequest)(nil),    // 51: mortise.lock.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil),   // 52: mortise.lock.v1.CloseSessionResponse
+	(*AcquireRequest)(nil),         // 53: mortise.lock.v1.AcquireRequest
+	(*AcquireResponse)(nil),        // 54: mortise.lock.v1.AcquireResponse
+	(*ExtendRequest)(nil),          // 55: mortise.lock.v1.ExtendRequest
+	(*ExtendResponse)(nil),         // 56: mortise.lock.v1.ExtendResponse
+	(*ReleaseRequest)(nil),         // 57: mortise.lock.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),        // 58: mortise.lock.v1.ReleaseResponse
+	(*CancelRequest)(nil),          // 59: mortise.lock.v1.CancelRequest
+	(*CancelResponse)(nil),         // 60: mortise.lock.v1.CancelResponse
+	(*DescribeRequest)(nil),        // 61: mortise.lock.v1.DescribeRequest
+	(*DescribeResponse)(nil),       // 62: mortise.lock.v1.DescribeResponse
+	(*Waiter)(nil),                 // 63: mortise.lock.v1.Waiter
+	(*ListRequest)(nil),            // 64: mortise.lock.v1.ListRequest
+	(*ListResponse)(nil),           // 65: mortise.lock.v1.ListResponse
+	(*CheckTokenRequest)(nil),      // 66: mortise.lock.v1.CheckTokenRequest
+	(*CheckTokenResponse)(nil),     // 67: mortise.lock.v1.CheckTokenResponse
+	(*ListStrictOnlyRequest)(nil),  // 68: mortise.lock.v1.ListStrictOnlyRequest
+	(*ListStrictOnlyResponse)(nil), // 69: mortise.lock.v1.ListStrictOnlyResponse
+	(*ForceReleaseRequest)(nil),    // 70: mortise.lock.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),   // 71: mortise.lock.v1.ForceReleaseResponse
+	(*ListSessionsRequest)(nil),    // 72: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 73: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 74: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 75: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 76: mortise.lock.v1.RevokeSessionResponse
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	7,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
@@ -5916,81 +5995,82 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	36, // 27: mortise.lock.v1.SessionEvent.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
 	37, // 28: mortise.lock.v1.SessionEvent.inventory:type_name -> mortise.lock.v1.InventoryEvent
 	41, // 29: mortise.lock.v1.SessionEvent.closed:type_name -> mortise.lock.v1.ClosedEvent
-	42, // 30: mortise.lock.v1.SessionEvent.go_away:type_name -> mortise.lock.v1.GoAwayEvent
-	43, // 31: mortise.lock.v1.SessionEvent.failed:type_name -> mortise.lock.v1.FailedEvent
-	23, // 32: mortise.lock.v1.SessionEvent.fast:type_name -> mortise.lock.v1.FastEvent
-	8,  // 33: mortise.lock.v1.FastEvent.holder:type_name -> mortise.lock.v1.Holder
-	6,  // 34: mortise.lock.v1.FastEvent.failure:type_name -> mortise.lock.v1.Failure
-	27, // 35: mortise.lock.v1.RenewedEvent.acks:type_name -> mortise.lock.v1.RenewAck
-	28, // 36: mortise.lock.v1.RenewAck.events:type_name -> mortise.lock.v1.EpochEvent
-	29, // 37: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
-	3,  // 38: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
-	8,  // 39: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder
-	4,  // 40: mortise.lock.v1.EndedEvent.reason:type_name -> mortise.lock.v1.EndReason
-	8,  // 41: mortise.lock.v1.EndedEvent.holders:type_name -> mortise.lock.v1.Holder
-	6,  // 42: mortise.lock.v1.EndedEvent.failure:type_name -> mortise.lock.v1.Failure
-	6,  // 43: mortise.lock.v1.CancelledEvent.failure:type_name -> mortise.lock.v1.Failure
-	6,  // 44: mortise.lock.v1.ReleasedEvent.failure:type_name -> mortise.lock.v1.Failure
-	29, // 45: mortise.lock.v1.LostEvent.hold:type_name -> mortise.lock.v1.LostHold
-	3,  // 46: mortise.lock.v1.RegistrationEndedEvent.reason:type_name -> mortise.lock.v1.LostReason
-	39, // 47: mortise.lock.v1.InventoryEvent.holds:type_name -> mortise.lock.v1.InventoryHold
-	40, // 48: mortise.lock.v1.InventoryEvent.waits:type_name -> mortise.lock.v1.InventoryWait
-	38, // 49: mortise.lock.v1.InventoryEvent.delta:type_name -> mortise.lock.v1.InventoryDelta
-	6,  // 50: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
-	6,  // 51: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
-	47, // 52: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
-	5,  // 53: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
-	29, // 54: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
-	48, // 55: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
-	0,  // 56: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
-	1,  // 57: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 58: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
-	1,  // 59: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
-	1,  // 60: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 61: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
-	0,  // 62: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	62, // 63: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	0,  // 64: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	61, // 65: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	1,  // 66: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 67: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	73, // 68: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	29, // 69: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	9,  // 70: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
-	44, // 71: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	46, // 72: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	50, // 73: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	52, // 74: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	54, // 75: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
-	56, // 76: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	58, // 77: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	60, // 78: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	63, // 79: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	65, // 80: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	67, // 81: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	69, // 82: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	71, // 83: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	74, // 84: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	21, // 85: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	45, // 86: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	49, // 87: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	51, // 88: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	53, // 89: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	55, // 90: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	57, // 91: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	59, // 92: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	61, // 93: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	64, // 94: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	66, // 95: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	68, // 96: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	70, // 97: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	72, // 98: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	75, // 99: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	85, // [85:100] is the sub-list for method output_type
-	70, // [70:85] is the sub-list for method input_type
-	70, // [70:70] is the sub-list for extension type_name
-	70, // [70:70] is the sub-list for extension extendee
-	0,  // [0:70] is the sub-list for field type_name
+	43, // 30: mortise.lock.v1.SessionEvent.go_away:type_name -> mortise.lock.v1.GoAwayEvent
+	44, // 31: mortise.lock.v1.SessionEvent.failed:type_name -> mortise.lock.v1.FailedEvent
+	42, // 32: mortise.lock.v1.SessionEvent.session_token:type_name -> mortise.lock.v1.SessionTokenEvent
+	23, // 33: mortise.lock.v1.SessionEvent.fast:type_name -> mortise.lock.v1.FastEvent
+	8,  // 34: mortise.lock.v1.FastEvent.holder:type_name -> mortise.lock.v1.Holder
+	6,  // 35: mortise.lock.v1.FastEvent.failure:type_name -> mortise.lock.v1.Failure
+	27, // 36: mortise.lock.v1.RenewedEvent.acks:type_name -> mortise.lock.v1.RenewAck
+	28, // 37: mortise.lock.v1.RenewAck.events:type_name -> mortise.lock.v1.EpochEvent
+	29, // 38: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
+	3,  // 39: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
+	8,  // 40: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder
+	4,  // 41: mortise.lock.v1.EndedEvent.reason:type_name -> mortise.lock.v1.EndReason
+	8,  // 42: mortise.lock.v1.EndedEvent.holders:type_name -> mortise.lock.v1.Holder
+	6,  // 43: mortise.lock.v1.EndedEvent.failure:type_name -> mortise.lock.v1.Failure
+	6,  // 44: mortise.lock.v1.CancelledEvent.failure:type_name -> mortise.lock.v1.Failure
+	6,  // 45: mortise.lock.v1.ReleasedEvent.failure:type_name -> mortise.lock.v1.Failure
+	29, // 46: mortise.lock.v1.LostEvent.hold:type_name -> mortise.lock.v1.LostHold
+	3,  // 47: mortise.lock.v1.RegistrationEndedEvent.reason:type_name -> mortise.lock.v1.LostReason
+	39, // 48: mortise.lock.v1.InventoryEvent.holds:type_name -> mortise.lock.v1.InventoryHold
+	40, // 49: mortise.lock.v1.InventoryEvent.waits:type_name -> mortise.lock.v1.InventoryWait
+	38, // 50: mortise.lock.v1.InventoryEvent.delta:type_name -> mortise.lock.v1.InventoryDelta
+	6,  // 51: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
+	6,  // 52: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
+	48, // 53: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
+	5,  // 54: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
+	29, // 55: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
+	49, // 56: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
+	0,  // 57: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
+	1,  // 58: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 59: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
+	1,  // 60: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
+	1,  // 61: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 62: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
+	0,  // 63: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
+	63, // 64: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	0,  // 65: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	62, // 66: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	1,  // 67: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 68: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	74, // 69: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	29, // 70: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	9,  // 71: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
+	45, // 72: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	47, // 73: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	51, // 74: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	53, // 75: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	55, // 76: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
+	57, // 77: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	59, // 78: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	61, // 79: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	64, // 80: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	66, // 81: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	68, // 82: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	70, // 83: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	72, // 84: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	75, // 85: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	21, // 86: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	46, // 87: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	50, // 88: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	52, // 89: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	54, // 90: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	56, // 91: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	58, // 92: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	60, // 93: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	62, // 94: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	65, // 95: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	67, // 96: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	69, // 97: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	71, // 98: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	73, // 99: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	76, // 100: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	86, // [86:101] is the sub-list for method output_type
+	71, // [71:86] is the sub-list for method input_type
+	71, // [71:71] is the sub-list for extension type_name
+	71, // [71:71] is the sub-list for extension extendee
+	0,  // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
@@ -6026,24 +6106,25 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*SessionEvent_Closed)(nil),
 		(*SessionEvent_GoAway)(nil),
 		(*SessionEvent_Failed)(nil),
+		(*SessionEvent_SessionToken)(nil),
 		(*SessionEvent_Fast)(nil),
 	}
 	file_mortise_lock_v1_lock_proto_msgTypes[22].OneofWrappers = []any{
 		(*EpochEvent_Lost)(nil),
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[38].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[46].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[48].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[57].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[63].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[65].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[39].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[47].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[49].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[58].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[64].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[66].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   70,
+			NumMessages:   71,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

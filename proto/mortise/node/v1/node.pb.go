@@ -270,8 +270,8 @@ type ExchangeResponse struct {
 	Pushes     []*Push     `protobuf:"bytes,4,rep,name=pushes,proto3" json:"pushes,omitempty"`
 	// The known leaders of the shards that this node hosts: all of them in the first frame, then only changes.
 	Leaders []*LeaderHint `protobuf:"bytes,5,rep,name=leaders,proto3" json:"leaders,omitempty"`
-	// First frame only: a fingerprint of the node's cluster key, to detect a mismatch. It does not reveal the
-	// key.
+	// The IDs of the node's cluster keys, to detect a mismatch: separated by commas, with the primary key first. Set in
+	// the first frame and after a change.
 	KeyCheck string `protobuf:"bytes,6,opt,name=key_check,json=keyCheck,proto3" json:"key_check,omitempty"`
 	// The echoed ExchangeRequest.ping, or 0.
 	Pong          uint64 `protobuf:"varint,7,opt,name=pong,proto3" json:"pong,omitempty"`
@@ -5694,7 +5694,7 @@ type JoinRequest struct {
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// A random, non-zero idempotency key that the node persists.
 	Nonce uint64 `protobuf:"fixed64,2,opt,name=nonce,proto3" json:"nonce,omitempty"`
-	// A fingerprint of the node's cluster key, to detect a mismatch. It does not reveal the key.
+	// As in ExchangeResponse.
 	KeyCheck string `protobuf:"bytes,3,opt,name=key_check,json=keyCheck,proto3" json:"key_check,omitempty"`
 	// As in Node of the placement map.
 	Name           string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`

@@ -1,0 +1,150 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/mortise-lock/mortise/ops/internal/config"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/proto/pki"
+	"github.com/spf13/cobra"
+)
+
+func newKey(a *app) *cobra.Command {
+	return group("key", "Create and rotate the cluster key", "run", `
+		mortise key create cluster.key
+		mortise key add cluster.key                       # then copy the file to all servers
+		mortise key use cluster.key 5d41402abc4b2a76      # copy it again
+		mortise key remove cluster.key 7c211433f0207159   # after 15 minutes; copy it again`,
+		newKeyCreate(a), newKeyAdd(a), newKeyUse(a), newKeyRemove(a), newKeyLs(a))
+}
+
+func newKeyCreate(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use:   "create FILE",
+		Short: "Create a key file",
+		Long: example("mortise key create cluster.key") +
+			`Writes a new random key, for the setting cluster_key_file. All nodes and gateways
+of a cluster need the same file. An existing file is never replaced.
+` + exitCodesHelp(78),
+		Args: exactArgs(1, "a file"), ValidArgsFunction: completeKeyFile,
+		RunE: func(_ *cobra.Command, args []string) error {
+			keys := clusterkey.Keys{clusterkey.Generate(clusterkey.Primary)}
+			f, err := os.OpenFile(args[0], os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+			if errors.Is(err, os.ErrExist) {
+				return &Error{Err: fmt.Errorf("%s already exists", args[0]), Next: "mortise key add " + args[0]}
+			}
+			if err == nil {
+				_, err = f.Write(keys.Encode())
+				err = errors.Join(err, f.Sync(), f.Close())
+			}
+			if err != nil {
+				return &Error{Err: err}
+			}
+			return a.printKeys(keys)
+		},
+	}
+}
+
+func newKeyAdd(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use:   "add FILE",
+		Short: "Add a new key (step 1 of a rotation)",
+		Long: example("mortise key add cluster.key") +
+			`Adds a random key in the role staged: servers accept it, but do not use it yet. Copy
+the file to all servers before 'mortise key use'. They reload it within a second,
+and list their keys in the metric mortise_key_info.
+` + exitCodesHelp(78),
+		Args: exactArgs(1, "a file"), ValidArgsFunction: completeKeyFile,
+		RunE: func(_ *cobra.Command, args []string) error {
+			return a.editKeys(args[0], func(keys clusterkey.Keys) (clusterkey.Keys, error) {
+				keys = append(keys, clusterkey.Generate(clusterkey.Staged))
+				return keys, keys.Validate()
+			})
+		},
+	}
+}
+
+func newKeyUse(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use:   "use FILE ID",
+		Short: "Make a key primary (step 2 of a rotation)",
+		Long: example("mortise key use cluster.key 5d41402abc4b2a76") +
+			`Makes servers encrypt gossip and sign session tokens with this key, and retires the
+previous one. Gateways then give their clients new session tokens. Copy the file to
+all servers.
+` + exitCodesHelp(78),
+		Args: exactArgs(2, "a file and a key ID"), ValidArgsFunction: completeKeyFile,
+		RunE: func(_ *cobra.Command, args []string) error {
+			return a.editKeys(args[0], func(keys clusterkey.Keys) (clusterkey.Keys, error) { return keys.Use(args[1]) })
+		},
+	}
+}
+
+func newKeyRemove(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use:   "remove FILE ID",
+		Short: "Remove a key (step 3 of a rotation)",
+		Long: example("mortise key remove cluster.key 7c211433f0207159") +
+			`Removes a key that is not primary. Session tokens that it signed become invalid, so
+first wait until 'mortise key use' has been in effect on all servers for longer than
+the longest session TTL; 15 minutes are always enough. Copy the file to all servers.
+` + exitCodesHelp(78),
+		Args: exactArgs(2, "a file and a key ID"), ValidArgsFunction: completeKeyFile,
+		RunE: func(_ *cobra.Command, args []string) error {
+			return a.editKeys(args[0], func(keys clusterkey.Keys) (clusterkey.Keys, error) {
+				return keys.Remove(args[1])
+			})
+		},
+	}
+}
+
+func newKeyLs(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use:   "ls FILE",
+		Short: "List the keys in a key file",
+		Long: example("mortise key ls cluster.key") +
+			"Lists the ID and role of each key. An ID does not reveal its key.\n" + exitCodesHelp(78),
+		Args: exactArgs(1, "a file"), ValidArgsFunction: completeKeyFile,
+		RunE: func(_ *cobra.Command, args []string) error {
+			keys, err := config.ReadKeyFile(args[0])
+			if err != nil {
+				return &Error{Kind: BadConfig, Err: err}
+			}
+			return a.printKeys(keys)
+		},
+	}
+}
+
+func completeKeyFile(*cobra.Command, []string, string) ([]cobra.Completion, cobra.ShellCompDirective) {
+	return nil, cobra.ShellCompDirectiveDefault
+}
+
+// editKeys replaces a key file atomically and prints the result.
+func (a *app) editKeys(file string, edit func(clusterkey.Keys) (clusterkey.Keys, error)) error {
+	keys, err := config.ReadKeyFile(file)
+	if err != nil {
+		return &Error{Kind: BadConfig, Err: err}
+	}
+	if keys, err = edit(keys); err != nil {
+		return &Error{Err: err, Next: "mortise key ls " + file}
+	}
+	if file, err = filepath.EvalSymlinks(file); err == nil {
+		err = pki.WriteFile(file, keys.Encode(), 0o600)
+	}
+	if err != nil {
+		return &Error{Err: err}
+	}
+	return a.printKeys(keys)
+}
+
+func (a *app) printKeys(keys clusterkey.Keys) error {
+	text := fmt.Sprintf("%-16s  ROLE\n", "ID")
+	for _, k := range keys {
+		text += fmt.Sprintf("%s  %s\n", k.ID, k.Role)
+	}
+	_, err := fmt.Fprint(a.Out, text)
+	return err
+}
