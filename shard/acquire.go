@@ -65,7 +65,7 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, limitContendedPerRegistration, res)
 		return
 	}
-	lock := m.findLiveLock(c.Name, hash)
+	lock := m.findLiveLock(c.Name)
 	if lock == none {
 		m.grantNew(slot, c, hash, res)
 		return
@@ -196,7 +196,7 @@ func (m *Machine) reportEnded(name string, hash uint64, reason Reason, status St
 		reason != ReasonWaitTimeout {
 		return
 	}
-	if h := m.findLock(name, hash); h != none {
+	if h := m.findLock(name); h != none {
 		if v, ok := m.logicalLock(m.locks.At(h)); ok {
 			res.Holders = m.holdersOf(m.locks.At(h))
 			if reason == ReasonNone {

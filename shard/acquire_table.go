@@ -7,7 +7,7 @@ package shard
 // one ID on two shards and a migration then merged them.
 func (m *Machine) findAcquire(slot uint32, id AcquireID, name string, hash uint64) uint32 {
 	var other uint32
-	h := m.byID.Find(idHash(slot, id), func(h uint32) bool {
+	h := m.byID.Find(m.idHash(slot, id), func(h uint32) bool {
 		a := m.acqs.At(h)
 		if !m.matchesID(a, slot, id) || a.state() == acqCached && !m.resultLive(a) {
 			return false
@@ -38,7 +38,7 @@ func (m *Machine) matchesID(a *acqRec, slot uint32, id AcquireID) bool {
 // findAcquireExact returns the acquire with the given registration, ID and name hash, or none. Unlike
 // findAcquire, it includes expired cached results.
 func (m *Machine) findAcquireExact(slot uint32, id AcquireID, hash uint64) uint32 {
-	return m.byID.Find(idHash(slot, id), func(h uint32) bool {
+	return m.byID.Find(m.idHash(slot, id), func(h uint32) bool {
 		a := m.acqs.At(h)
 		if !m.matchesID(a, slot, id) {
 			return false
@@ -64,21 +64,21 @@ func (m *Machine) newAcquire(slot uint32, id AcquireID) uint32 {
 		a.id = uint64(rid)
 		a.bits |= flagRequestID
 	}
-	m.byID.Insert(idHash(slot, id), h)
+	m.byID.Insert(m.idHash(slot, id), h)
 	return h
 }
 
 // dropAcquire unlinks an acquire from its registration and frees it. The caller must unlink it from its lock.
 func (m *Machine) dropAcquire(h uint32) {
 	a := m.acqs.At(h)
-	m.byID.Remove(idHash(a.reg, m.acquireID(a)), h)
+	m.byID.Remove(m.idHash(a.reg, m.acquireID(a)), h)
 	if a.bits&flagRetained != 0 {
 		m.regs.Mut(&m.cow, a.reg).numRetained--
 	} else {
 		m.unlinkFromRegistration(h)
 	}
 	if a = m.acqs.At(h); resultIndexedByToken(a) {
-		m.byToken.Remove(tokenHash(Token(a.token)), h)
+		m.byToken.Remove(m.tokenHash(Token(a.token)), h)
 	}
 	if a.bits&flagRequestID != 0 {
 		m.requests.Remove(&m.cow, uint32(a.id))

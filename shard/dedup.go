@@ -16,7 +16,7 @@ func (s *state) resultLive(a *acqRec) bool {
 func (m *Machine) cacheResult(h uint32, hash uint64, reason Reason, status Status, code limitCode) {
 	a := m.acqs.Mut(&m.cow, h)
 	if a.bits&flagRequestID == 0 && resultObsolete(a.id, m.regs.At(a.reg).firstIncompleteSeq, a.token, reason) {
-		m.byID.Remove(idHash(a.reg, m.acquireID(a)), h)
+		m.byID.Remove(m.idHash(a.reg, m.acquireID(a)), h)
 		m.acqs.Remove(&m.cow, h)
 		return
 	}
@@ -35,7 +35,7 @@ func (m *Machine) cacheResult(h uint32, hash uint64, reason Reason, status Statu
 	m.results.tail = h
 	m.linkToRegistration(h)
 	if resultIndexedByToken(m.acqs.At(h)) {
-		m.byToken.Insert(tokenHash(Token(m.acqs.At(h).token)), h)
+		m.byToken.Insert(m.tokenHash(Token(m.acqs.At(h).token)), h)
 	}
 }
 
@@ -103,7 +103,7 @@ func (m *Machine) raiseFirstIncompleteSeq(slot uint32, to uint64) {
 // dropObsoleteResults drops the obsolete cached results with the given ID. A migration can leave several.
 func (m *Machine) dropObsoleteResults(slot uint32, id AcquireID, firstIncompleteSeq uint64) {
 	for {
-		h := m.byID.Find(idHash(slot, id), func(h uint32) bool {
+		h := m.byID.Find(m.idHash(slot, id), func(h uint32) bool {
 			a := m.acqs.At(h)
 			return a.state() == acqCached && m.matchesID(a, slot, id) &&
 				resultObsolete(id.Seq, firstIncompleteSeq, a.token, a.reason())

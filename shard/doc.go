@@ -1,6 +1,6 @@
 // Package shard implements the replicated state machine of a lock shard, and the routing of lock names to
-// shards (Selector, Router). It is deterministic: it uses no clock, randomness, I/O or goroutines. Its only
-// time is the leader time in log entries.
+// shards (Selector, Router). It is deterministic: it uses no clock, I/O or goroutines, and no randomness
+// other than the key of its indexes (invariant 9). Its only time is the leader time in log entries.
 //
 // # Files
 //

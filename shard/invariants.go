@@ -112,7 +112,7 @@ func (k *checker) list(slot uint32, l list, want acqState) int {
 			k.fail(7, "an acquire of registration %d is in the wrong list", m.regs.At(slot).number)
 			return n
 		}
-		if found := m.byID.Find(idHash(slot, m.acquireID(a)), func(x uint32) bool { return x == h }); found != h {
+		if found := m.byID.Find(m.idHash(slot, m.acquireID(a)), func(x uint32) bool { return x == h }); found != h {
 			k.fail(7, "an acquire of registration %d is not indexed by ID", m.regs.At(slot).number)
 		}
 		n++
@@ -134,7 +134,7 @@ func (k *checker) locks() {
 		}
 		k.byName++
 		name := string(m.nameOf(l))
-		if m.findLock(name, HashName(name)) != h {
+		if m.findLock(name) != h {
 			k.fail(1, "lock %q is not indexed", name)
 		}
 		if l.ext == none {

@@ -6,8 +6,8 @@ package shard
 
 // findLock returns the handle of a lock's record, or none. The record may belong to a free lock that awaits
 // GC.
-func (m *Machine) findLock(name string, hash uint64) uint32 {
-	h32 := nameHash32(hash)
+func (m *Machine) findLock(name string) uint32 {
+	h32 := m.indexKey.String(name)
 	return m.byName.Find(h32, func(h uint32) bool {
 		l := m.locks.At(h)
 		return l.hash == h32 && string(m.nameOf(l)) == name
@@ -16,15 +16,15 @@ func (m *Machine) findLock(name string, hash uint64) uint32 {
 
 // findLiveLock is like findLock, but first removes a hold of an ended registration, or an elapsed lock-delay,
 // that awaits GC. It returns none if the lock is then free.
-func (m *Machine) findLiveLock(name string, hash uint64) uint32 {
-	h := m.findLock(name, hash)
+func (m *Machine) findLiveLock(name string) uint32 {
+	h := m.findLock(name)
 	if h == none {
 		return none
 	}
 	l := m.locks.At(h)
 	if a, _ := m.garbageHold(l); a != nil {
 		m.gcHold(l.holder)
-		if h = m.findLock(name, hash); h == none {
+		if h = m.findLock(name); h == none {
 			return none
 		}
 		l = m.locks.At(h)
@@ -41,11 +41,11 @@ func (m *Machine) findLiveLock(name string, hash uint64) uint32 {
 
 // addLock creates the record of a lock that has none.
 func (m *Machine) addLock(name string, hash uint64) uint32 {
-	h := m.locks.Add(&m.cow)
+	h, h32 := m.locks.Add(&m.cow), m.indexKey.String(name)
 	*m.locks.Mut(&m.cow, h) = lockRec{
-		cell: m.names.Add(&m.cow, name), length: uint16(len(name)), hash: nameHash32(hash), hashTop: uint8(hash >> 56),
+		cell: m.names.Add(&m.cow, name), length: uint16(len(name)), hash: h32, hashTop: uint8(hash >> 56),
 	}
-	m.byName.Insert(nameHash32(hash), h)
+	m.byName.Insert(h32, h)
 	return h
 }
 
@@ -102,7 +102,7 @@ func (m *Machine) grant(lock, h uint32, permits uint32) {
 		}
 	}
 	if a.mode != Exclusive {
-		m.byToken.Insert(tokenHash(Token(a.token)), h)
+		m.byToken.Insert(m.tokenHash(Token(a.token)), h)
 	}
 	m.linkToRegistration(h)
 	m.numHolds++
@@ -127,7 +127,7 @@ func (m *Machine) removeHolder(h uint32) {
 	a := m.acqs.At(h)
 	l := m.locks.Mut(&m.cow, a.lock)
 	if a.mode != Exclusive {
-		m.byToken.Remove(tokenHash(Token(a.token)), h)
+		m.byToken.Remove(m.tokenHash(Token(a.token)), h)
 	}
 	if l.ext == none {
 		l.holder = none

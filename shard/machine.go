@@ -1,9 +1,11 @@
 package shard
 
 import (
+	"encoding/binary"
 	"fmt"
 	"slices"
 
+	"github.com/mortise-lock/mortise/shard/internal/indexhash"
 	"github.com/mortise-lock/mortise/shard/internal/slab"
 )
 
@@ -14,6 +16,7 @@ type Machine struct {
 	cow slab.COW
 
 	// Indexes and timers are derived from the state and rebuilt on restore.
+	indexKey     indexhash.Key
 	byName       slab.Index // locks
 	byID         slab.Index // acquires, by registration and AcquireID
 	byToken      slab.Index // shared and counted holds, and cached results of unary holds
@@ -65,6 +68,7 @@ func New(cfg Config) *Machine {
 func newMachine() *Machine {
 	m := &Machine{
 		cow:          slab.NewCOW(),
+		indexKey:     indexhash.New(),
 		gcBudget:     defaultGCBudget,
 		regBySession: make(map[SessionID]uint32),
 		regByNumber:  make(map[Registration]uint32),
@@ -74,11 +78,25 @@ func newMachine() *Machine {
 	m.byName = slab.NewIndex(func(h uint32) uint32 { return m.locks.At(h).hash })
 	m.byID = slab.NewIndex(func(h uint32) uint32 {
 		a := m.acqs.At(h)
-		return idHash(a.reg, m.acquireID(a))
+		return m.idHash(a.reg, m.acquireID(a))
 	})
-	m.byToken = slab.NewIndex(func(h uint32) uint32 { return tokenHash(Token(m.acqs.At(h).token)) })
+	m.byToken = slab.NewIndex(func(h uint32) uint32 { return m.tokenHash(Token(m.acqs.At(h).token)) })
 	return m
 }
+
+// idHash is the hash by which acquires are indexed.
+func (m *Machine) idHash(reg uint32, id AcquireID) uint32 {
+	var b [20]byte
+	binary.LittleEndian.PutUint32(b[:], reg)
+	if id.Seq != 0 {
+		binary.LittleEndian.PutUint64(b[4:], id.Seq)
+		return m.indexKey.Bytes(b[:12])
+	}
+	copy(b[4:], id.RequestID[:])
+	return m.indexKey.Bytes(b[:])
+}
+
+func (m *Machine) tokenHash(t Token) uint32 { return m.indexKey.Uint64(uint64(t)) }
 
 // ID returns the shard's ID.
 func (m *Machine) ID() ID { return m.id }

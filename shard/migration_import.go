@@ -260,7 +260,7 @@ func (in *merger) lock(l *lockRec) {
 		x.delayUntil = max(in.translateTime(x.delayUntil), 1)
 	}
 	hash := HashName(x.name)
-	in.findLiveLock(x.name, hash) // free any garbage left from an earlier ownership of the name
+	in.findLiveLock(x.name) // free any garbage left from an earlier ownership of the name
 	in.must(in.load.lock(&x))
 	for _, list := range []struct {
 		first uint32

@@ -263,7 +263,7 @@ func (m *Machine) removeMember(h uint32) {
 	slot := a.reg
 	if a.state() == acqGranted {
 		if a.mode != Exclusive {
-			m.byToken.Remove(tokenHash(Token(a.token)), h)
+			m.byToken.Remove(m.tokenHash(Token(a.token)), h)
 		}
 		if live {
 			m.numHolds--

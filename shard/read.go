@@ -45,7 +45,7 @@ const maxHoldersDescribed = 1000
 
 // Describe returns the state of a lock, with at most 1,000 holders. For a free lock only Name is set.
 func (m *Machine) Describe(name string) LockView {
-	h := m.findLock(name, HashName(name))
+	h := m.findLock(name)
 	if h == none {
 		return LockView{Name: name}
 	}
@@ -175,7 +175,7 @@ func (m *Machine) registrationView(slot uint32) RegistrationView {
 
 // CheckToken reports whether t is the fencing token of a current hold of the lock.
 func (m *Machine) CheckToken(name string, t Token) bool {
-	h := m.findLock(name, HashName(name))
+	h := m.findLock(name)
 	if h == none || t == 0 {
 		return false
 	}
@@ -189,7 +189,7 @@ func (m *Machine) CheckToken(name string, t Token) bool {
 // waiters or an exclusive holder. It returns zeros for a frozen name.
 func (m *Machine) Queue(name string) (waiters int, taken bool) {
 	hash := HashName(name)
-	h := m.findLock(name, hash)
+	h := m.findLock(name)
 	if h == none || m.frozenSpanOf(name, hash) != nil {
 		return 0, false
 	}
@@ -221,7 +221,7 @@ func (m *Machine) UnlistedLossEpoch(r Registration) uint64 {
 // client has not yet collected does not count.
 func (m *Machine) Holds(r Registration, name string, t Token) bool {
 	slot, live := m.regByNumber[r]
-	lock := m.findLock(name, HashName(name))
+	lock := m.findLock(name)
 	if !live || lock == none {
 		return false
 	}

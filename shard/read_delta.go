@@ -79,7 +79,7 @@ func (m *Machine) InventorySince(r Registration, since uint64, limit int) (Delta
 	}
 	for _, seq := range d.Scope {
 		id := AcquireID{Seq: seq}
-		m.byID.Find(idHash(slot, id), func(h uint32) bool {
+		m.byID.Find(m.idHash(slot, id), func(h uint32) bool {
 			a := m.acqs.At(h)
 			if !m.matchesID(a, slot, id) || a.state() == acqCached {
 				return false

@@ -79,7 +79,7 @@ func (m *Machine) ListingPage(x *Listing) (locks []LockView, lastName string, ha
 	x.top = slices.Compact(x.top) // a lock freed and recreated during the scan can appear twice
 	for _, name := range x.top {
 		lastName = name
-		h := m.findLock(name, HashName(name))
+		h := m.findLock(name)
 		if h == none {
 			continue
 		}

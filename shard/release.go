@@ -46,7 +46,7 @@ func (m *Machine) release(c *Command, res *Result) {
 // releasedBefore reports whether a cached result shows that the registration's unary hold with this token was
 // released. It makes a release without a request ID idempotent.
 func (m *Machine) releasedBefore(slot uint32, token Token, hash uint64) bool {
-	return m.byToken.Find(tokenHash(token), func(h uint32) bool {
+	return m.byToken.Find(m.tokenHash(token), func(h uint32) bool {
 		a := m.acqs.At(h)
 		return a.state() == acqCached && a.reg == slot && a.token == uint64(token) && uint64(a.aux) == hash &&
 			m.resultLive(a) && isRelease(a.reason())
@@ -100,7 +100,7 @@ func (m *Machine) releaseByID(slot uint32, c *Command, hash uint64, res *Result)
 
 // findHold returns the named lock's current hold with the given token, or none.
 func (m *Machine) findHold(name string, hash uint64, token Token) uint32 {
-	lock := m.findLiveLock(name, hash)
+	lock := m.findLiveLock(name)
 	if lock == none || token == 0 {
 		return none
 	}
@@ -119,7 +119,7 @@ func (m *Machine) holdByToken(lock uint32, token Token) uint32 {
 		}
 		return none
 	}
-	return m.byToken.Find(tokenHash(token), func(h uint32) bool {
+	return m.byToken.Find(m.tokenHash(token), func(h uint32) bool {
 		a := m.acqs.At(h)
 		return a.token == uint64(token) && a.lock == lock
 	})
@@ -220,7 +220,7 @@ func (m *Machine) forceRelease(c *Command, res *Result) {
 	if !m.serves(c.Name, hash, res) {
 		return
 	}
-	lock := m.findLiveLock(c.Name, hash)
+	lock := m.findLiveLock(c.Name)
 	if lock == none {
 		if c.Token != 0 {
 			res.Status = StatusTokenNotCurrent

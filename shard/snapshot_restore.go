@@ -236,7 +236,7 @@ func (l *loader) lock(x *lockRecord) error {
 	if !m.ownsName(x.name, hash) {
 		return errors.New("lock is not owned by the shard")
 	}
-	if m.findLock(x.name, hash) != none {
+	if m.findLock(x.name) != none {
 		return errors.New("duplicate lock")
 	}
 	if x.mode > maxMode || (x.mode == Counted) != (x.limit > 0) {
@@ -352,7 +352,7 @@ func (l *loader) hold(h uint32, x *acquireRecord) error {
 		}
 	}
 	if x.mode != Exclusive {
-		m.byToken.Insert(tokenHash(Token(x.token)), h)
+		m.byToken.Insert(m.tokenHash(Token(x.token)), h)
 	}
 	if l.link(h) {
 		m.numHolds++

@@ -1,9 +1,6 @@
 package shard
 
 import (
-	"encoding/binary"
-
-	"github.com/cespare/xxhash/v2"
 	"github.com/mortise-lock/mortise/shard/internal/slab"
 )
 
@@ -11,7 +8,7 @@ import (
 // any other state needs a lockExt.
 type lockRec struct {
 	cell    uint32 // location of the name in state.names
-	hash    uint32 // lower half of HashName
+	hash    uint32 // of the name, under Machine.indexKey
 	holder  uint32 // handle of the oldest hold
 	ext     uint32
 	length  uint16 // name length; 0 marks a free record
@@ -290,24 +287,4 @@ func (s *state) logicalLock(l *lockRec) (v lockState, ok bool) {
 		}
 	}
 	return v, true
-}
-
-// nameHash32 is the hash by which names are indexed.
-func nameHash32(hash uint64) uint32 { return uint32(hash) }
-
-// idHash is the hash by which acquires are indexed.
-func idHash(reg uint32, id AcquireID) uint32 {
-	var b [20]byte
-	binary.LittleEndian.PutUint32(b[:], reg)
-	if id.Seq != 0 {
-		binary.LittleEndian.PutUint64(b[4:], id.Seq)
-		return uint32(xxhash.Sum64(b[:12]))
-	}
-	copy(b[4:], id.RequestID[:])
-	return uint32(xxhash.Sum64(b[:]))
-}
-
-func tokenHash(t Token) uint32 {
-	x := uint64(t) * 0x9e3779b97f4a7c15
-	return uint32(x >> 32)
 }

@@ -117,7 +117,7 @@ func (m *Machine) endLockDelay(c *Command, res *Result) {
 	if m.frozenSpanOf(c.Name, hash) != nil {
 		return
 	}
-	lock := m.findLiveLock(c.Name, hash)
+	lock := m.findLiveLock(c.Name)
 	if lock == none || m.locks.At(lock).ext == none {
 		return
 	}

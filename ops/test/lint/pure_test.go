@@ -40,6 +40,7 @@ var pure = []string{
 var contracts = []string{
 	"node/logstore",
 	"gateway/sessiontoken",
+	"shard/internal/indexhash", // randomly keyed like a Go map, and with equally unobservable results
 }
 
 // impureSymbols maps the symbols that pure packages must not use to the alternative.

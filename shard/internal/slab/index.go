@@ -145,5 +145,5 @@ func (x *Index) Remove(hash, h uint32) {
 // Len returns the number of handles.
 func (x *Index) Len() int { return x.n }
 
-// Bytes estimates the memory in use.
-func (x *Index) Bytes() int { return x.n*9 + len(x.dir)*8 }
+// Bytes estimates the memory in use. It ignores the small directory, whose size depends on the hash function.
+func (x *Index) Bytes() int { return x.n * 9 }
