@@ -13,11 +13,14 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
 )
 
 const (
@@ -31,6 +34,8 @@ const (
 	// new connections are rejected without a scan for sweepCost times the limit.
 	sweepCost    = time.Microsecond
 	warnInterval = time.Minute
+	// maxServiceStreams bounds the health watches and reflection streams of one connection.
+	maxServiceStreams = 16
 )
 
 // Limiter limits one listener. The server must report requests through ConnState or ServerOptions. Safe for
@@ -48,10 +53,11 @@ type Limiter struct {
 }
 
 type conn struct {
-	tcp       *net.TCPConn
-	inFlight  int
-	used      bool      // a request has arrived
-	idleSince time.Time // in the future during flushGrace
+	tcp            *net.TCPConn
+	inFlight       int
+	serviceStreams int
+	used           bool      // a request has arrived
+	idleSince      time.Time // in the future during flushGrace
 }
 
 func (c *conn) closed() bool {
@@ -168,10 +174,33 @@ func (l *Limiter) ServerOptions() []grpc.ServerOption {
 		defer add(ctx, -1)
 		return h(ctx, req)
 	}
-	stream := func(srv any, s grpc.ServerStream, _ *grpc.StreamServerInfo, h grpc.StreamHandler) error {
+	stream := func(srv any, s grpc.ServerStream, info *grpc.StreamServerInfo, h grpc.StreamHandler) error {
+		if strings.HasPrefix(info.FullMethod, "/grpc.") {
+			return l.serviceStream(srv, s, h)
+		}
 		add(s.Context(), 1)
 		defer add(s.Context(), -1)
 		return h(srv, s)
 	}
 	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(unary), grpc.ChainStreamInterceptor(stream)}
+}
+
+// serviceStream runs a stream of one of gRPC's own services. These need no credentials and never end, and no other
+// limit counts them, so they do not protect their connection from eviction.
+func (l *Limiter) serviceStream(srv any, s grpc.ServerStream, h grpc.StreamHandler) error {
+	add := func(delta int) (open int) {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if p, ok := peer.FromContext(s.Context()); ok && l.conns[p.Addr] != nil {
+			l.conns[p.Addr].serviceStreams += delta
+			open = l.conns[p.Addr].serviceStreams
+		}
+		return open
+	}
+	defer add(-1)
+	if add(1) > maxServiceStreams {
+		return status.Errorf(codes.ResourceExhausted, "a connection may have at most %d health and reflection streams",
+			maxServiceStreams)
+	}
+	return h(srv, s)
 }

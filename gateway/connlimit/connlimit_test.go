@@ -70,22 +70,36 @@ func TestEvictsIdleAndKeepsActiveHTTP(t *testing.T) {
 	}
 }
 
-func TestKeepsOpenGRPCStream(t *testing.T) {
-	l, lis := listen(t, 1)
+// serveHealth serves the health service under the given name, and returns a function that opens a watch.
+func serveHealth(t *testing.T, l *Limiter, lis net.Listener, name string) (*health.Server, func() grpc.ClientStream) {
 	s, h := grpc.NewServer(l.ServerOptions()...), health.NewServer()
-	healthpb.RegisterHealthServer(s, h)
+	desc := healthpb.Health_ServiceDesc
+	desc.ServiceName = name
+	s.RegisterService(&desc, h)
 	go s.Serve(lis)
-	defer s.Stop()
+	t.Cleanup(s.Stop)
 	cc, err := grpc.NewClient(lis.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer cc.Close()
-	watch, err := healthpb.NewHealthClient(cc).Watch(t.Context(), &healthpb.HealthCheckRequest{})
-	if err != nil {
-		t.Fatal(err)
+	t.Cleanup(func() { cc.Close() })
+	return h, func() grpc.ClientStream {
+		watch, err := cc.NewStream(t.Context(), &desc.Streams[0], "/"+name+"/Watch")
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = watch.SendMsg(&healthpb.HealthCheckRequest{}) // receive reports a failure
+		return watch
 	}
-	if _, err := watch.Recv(); err != nil {
+}
+
+func receive(watch grpc.ClientStream) error { return watch.RecvMsg(&healthpb.HealthCheckResponse{}) }
+
+func TestKeepsOpenGRPCStream(t *testing.T) {
+	l, lis := listen(t, 1)
+	h, open := serveHealth(t, l, lis, "application.Service")
+	watch := open()
+	if err := receive(watch); err != nil {
 		t.Fatal(err)
 	}
 	l.mu.Lock()
@@ -93,8 +107,23 @@ func TestKeepsOpenGRPCStream(t *testing.T) {
 	l.mu.Unlock()
 	wantClosed(t, dial(t, lis))
 	h.Shutdown()
-	if _, err := watch.Recv(); err != nil {
+	if err := receive(watch); err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestHealthWatchesAreBounded(t *testing.T) {
+	l, lis := listen(t, 1)
+	_, open := serveHealth(t, l, lis, healthpb.Health_ServiceDesc.ServiceName)
+	for i := range maxServiceStreams + 1 {
+		if err := receive(open()); (err == nil) != (i < maxServiceStreams) {
+			t.Errorf("watch %d: %v", i, err)
+		}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.evict(time.Now().Add(time.Hour)) {
+		t.Error("health watches protect their connection from eviction")
 	}
 }
 

@@ -2,12 +2,18 @@ package rpc
 
 import (
 	"crypto/tls"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/keepalive"
 )
+
+// maxHeaderBytes bounds the metadata of a call. The default is 16 MiB.
+const maxHeaderBytes = 64 << 10
 
 // NewNodeServer returns the server for a node's internal listener. A nil config means plaintext.
 func NewNodeServer(config *tls.Config) *grpc.Server {
@@ -21,11 +27,11 @@ func NewNodeServer(config *tls.Config) *grpc.Server {
 // NewGatewayServer returns the server for a gateway's client listener. A nil config means plaintext. Its Stop method
 // waits for all handlers to return.
 func NewGatewayServer(config *tls.Config, interceptors ...grpc.ServerOption) *grpc.Server {
-	return newServer(config, append([]grpc.ServerOption{
+	return newServer(config, slices.Concat([]grpc.ServerOption{
 		grpc.MaxRecvMsgSize(1 << 20), grpc.MaxConcurrentStreams(100_000),
 		grpc.StaticStreamWindowSize(gatewayStreamWindow), grpc.StaticConnWindowSize(gatewayConnWindow),
-		grpc.WaitForHandlers(true),
-	}, interceptors...)...)
+		grpc.WaitForHandlers(true), grpc.ForceServerCodecV2(boundedCodec{encoding.GetCodecV2(proto.Name)}),
+	}, new(requestTimer).options(), interceptors)...)
 }
 
 func newServer(config *tls.Config, opts ...grpc.ServerOption) *grpc.Server {
@@ -35,6 +41,7 @@ func newServer(config *tls.Config, opts ...grpc.ServerOption) *grpc.Server {
 	}
 	return grpc.NewServer(append(opts,
 		grpc.ConnectionTimeout(10*time.Second), // by default a stalled handshake holds a descriptor for two minutes
+		grpc.MaxHeaderListSize(maxHeaderBytes),
 		// Pings detect a dead client host, whose waiting unary acquire would otherwise keep its session alive.
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{
