@@ -73,7 +73,8 @@ func (h *fastHold) renew() {
 	defer cancel()
 	defer context.AfterFunc(ctx, h.checkDeadline)() // the loss is on time even if the backend overruns ctx
 	if h.onSuspect != nil {
-		defer time.AfterFunc(h.deadline()-h.ttl/2-s.clock(), func() {
+		halfway := time.Duration(h.ownDeadline.Load()) - h.leaseEnd(0)/2
+		defer time.AfterFunc(halfway-s.clock(), func() {
 			if h.Err() == nil {
 				h.onSuspect(Suspect{Name: h.name, Token: h.token, Deadline: h.Deadline()})
 			}

@@ -198,14 +198,14 @@ func (fc *finalChecker) leakedState() string {
 		if g.core == nil {
 			continue
 		}
-		if s := g.core.Stats(); s.Streams+s.Calls+s.Outstanding+s.Locates+s.Unrouted > 0 {
+		if s := g.core.Stats(); s.Streams+s.Calls+s.Outstanding+s.Locates+s.Unrouted+s.FastOps > 0 {
 			streams := ""
 			for _, st := range g.order {
 				streams += fmt.Sprintf("(stream from %v, open at the client: %v) ", st.c.a, st.c.aOpen)
 			}
 			return streams + fmt.Sprintf("gateway %d has %d streams, %d calls, %d requests outstanding, %d locates, "+
-				"%d without a route",
-				g.idx+1, s.Streams, s.Calls, s.Outstanding, s.Locates, s.Unrouted)
+				"%d without a route, %d fast operations",
+				g.idx+1, s.Streams, s.Calls, s.Outstanding, s.Locates, s.Unrouted, s.FastOps)
 		}
 	}
 	return ""

@@ -52,6 +52,7 @@ type Session struct {
 	flushing     bool
 	closed       bool
 	closeCall    uint64
+	fastCalls    map[uint64]func(ok bool) // by FastOp.id
 }
 
 // renewedLease is the deadline, on the client's clock, to which renewals have extended the holds of one
@@ -74,7 +75,7 @@ func (c *Client) Open(ttl Time) *Session {
 		c: c, w: w, inc: c.p.inc, Name: fmt.Sprintf("c%d.%d", c.Index, c.sessions),
 		streams: map[core.StreamID]*clientStream{}, grants: map[core.ID]*Grant{},
 		leases: map[core.Registration]*renewedLease{}, openAcquires: map[uint64]*ledgerEntry{},
-		resent: map[uint64]bool{}, waits: map[uint64]core.Registration{},
+		resent: map[uint64]bool{}, waits: map[uint64]core.Registration{}, fastCalls: map[uint64]func(bool){},
 	}
 	s.core = core.New(core.Config{
 		Client: s.Name, TTL: ttl, DriftPPM: 21_000, Endpoints: len(c.gws),
@@ -235,6 +236,9 @@ func (st *clientStream) received(_ *conn, body any) {
 	st.echo = max(st.echo, f.ServerTimeMs)
 	for _, e := range f.Events {
 		s.trackEvent(e)
+		if e := e.GetFast(); e != nil {
+			s.handleFastEvent(e)
+		}
 		if opened := e.GetOpened(); opened != nil {
 			id, _ := s.w.codec.Verify(opened.SessionId)
 			s.id = id.Session

@@ -72,6 +72,9 @@ func (c *Client) runWorkload(l *Load) {
 			return
 		}
 		c.randomOp(l)
+		if l.Fast > 0 && c.w.chance(l.Fast) {
+			c.randomFastOp(l)
+		}
 		c.runWorkload(l)
 	})
 }

@@ -103,6 +103,8 @@ type Load struct {
 	// Fractions of operations that are unary acquires, Describe calls, admin calls (list, force-release, revoke)
 	// and session reopens. The remaining operations are stream acquires.
 	Unary, Describe, Admin, Reopen float64
+	// Fast is the fraction of operations that are accompanied by one in the fast tier.
+	Fast float64
 	// Cancel is the fraction of stream acquires that the client tries to cancel.
 	Cancel float64
 	// Fractions of acquires that set a lock-delay, set a maximum hold time, and hold for more than two TTLs.
@@ -116,6 +118,8 @@ type Stats struct {
 	Events, Steps, Ops, Grants, Queued, Cancels, Unary, KeepAlives, Describes, Lists, Forced, Writes         uint64
 	WritesRejected, Snapshots, Installed, Transfers, ProcessPauses, Stale, CorruptDisks, MapChanges, Replies uint64
 	Operators                                                                                                uint64
+	// FastLosses counts the extends of fast locks that found the hold gone.
+	FastGrants, FastLosses uint64
 	// Spans counts the state transitions of migration spans, by new state.
 	Spans [6]uint64
 	// MaxFreeze is the longest time that a migration span was frozen in a fault-free period.
@@ -136,6 +140,7 @@ func (s *Stats) add(o *Stats) {
 		{&s.Snapshots, &o.Snapshots}, {&s.Installed, &o.Installed}, {&s.Transfers, &o.Transfers},
 		{&s.ProcessPauses, &o.ProcessPauses}, {&s.Stale, &o.Stale}, {&s.CorruptDisks, &o.CorruptDisks},
 		{&s.MapChanges, &o.MapChanges}, {&s.Replies, &o.Replies}, {&s.Operators, &o.Operators},
+		{&s.FastGrants, &o.FastGrants}, {&s.FastLosses, &o.FastLosses},
 	} {
 		*f.a += *f.b
 	}

@@ -284,7 +284,7 @@ func (g *gateway) callerDisconnected(u *unaryCall) {
 		if u.response != nil && u.generatedID {
 			// The response was not delivered, and the client has no request ID with which to cancel a grant.
 			if a, ok := u.response.(*lockv1.AcquireResponse); ok && a.Granted {
-				g.post(gwcore.Input{Kind: gwcore.CallUndelivered, Request: u.req})
+				g.post(gwcore.Input{Kind: gwcore.CallUndelivered, Caller: "simadmin", Request: u.req})
 			}
 		}
 		return

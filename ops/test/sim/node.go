@@ -160,7 +160,9 @@ func (l *loop) step() {
 	in.DiskStalled = n.disk.pendingFor() > diskStallThreshold
 	out := &l.out
 	before := l.w.Counters()
+	n.w.fast.beforeStep(l, in)
 	l.w.Step(in, out)
+	n.w.fast.afterStep(l, out)
 	if n.w.cfg.CPUCost > 0 {
 		l.cpu.spend(n.p, workerStepCost(in, out, before, l.w.Counters()), l.finishStep, l.wake)
 		return

@@ -144,6 +144,7 @@ func TestSeeds(t *testing.T) {
 		"%v; slowest local grant in a partitioned region %v\n",
 		sum.Spans[shard.SpanPurged], sum.Spans[shard.SpanUnfrozen], sum.Spans[shard.SpanImported],
 		sum.Spans[shard.SpanRejected], sum.MaxFreeze, sum.MaxLocalGrant)
+	fmt.Printf("sim: %d fast grants, %d extends that found the hold gone\n", sum.FastGrants, sum.FastLosses)
 	var b strings.Builder
 	for f := range numFaults {
 		fmt.Fprintf(&b, "; %s %d in %d seeds", f, sum.Faults[f], with[f])

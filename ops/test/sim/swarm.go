@@ -136,6 +136,9 @@ func Swarm(seed uint64) Config {
 	if small := rand.New(rand.NewPCG(seed, 0x73746570)); small.IntN(4) == 0 {
 		c.Limits.StepRequests = 1 + small.IntN(4) // so few per step that requests are queued, reordered and shed
 	}
+	if tiers := rand.New(rand.NewPCG(seed, 0x66617374)); tiers.IntN(4) > 0 {
+		c.Load.Fast = 0.05 + 0.45*tiers.Float64()
+	}
 	return c
 }
 

@@ -54,6 +54,7 @@ type World struct {
 	batches   []*raftBatch
 	outbox    [][classes][]worker.RaftMessage
 	online    *onlineChecker
+	fast      *fastChecker
 	store     map[string]uint64 // the fenced store: highest fencing token by lock name
 	ledger    ledger
 	maps      mapsSeen
@@ -92,7 +93,7 @@ func New(cfg Config) *World {
 	w.net.w = w
 	w.net.initWAN()
 	w.trace = cfg.Trace
-	w.online = newOnlineChecker(w)
+	w.online, w.fast = newOnlineChecker(w), newFastChecker(w)
 	var infos []placement.NodeInfo
 	for i := range cfg.Nodes {
 		infos = append(infos, w.nodeInfo(i, w.regionOf(i)))

@@ -1,0 +1,122 @@
+package core
+
+import (
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+)
+
+// sendFast sends a fast operation and returns its failure if it is rejected at once.
+func (c *client) sendFast(op *lockv1.FastOp) (f *lockv1.Failure) {
+	c.poll()
+	c.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{Fast: op}})
+	for _, e := range c.poll() {
+		f = e.GetFast().GetFailure()
+	}
+	return f
+}
+
+// respondFast responds to the oldest request at a node.
+func (w *sim) respondFast(n *modelNode, ok bool) {
+	resp := &nodev1.Response{Id: n.in[0].Id, Result: &nodev1.Response_Fast{Fast: &lockv1.FastEvent{Ok: ok}}}
+	n.in = n.in[1:]
+	w.step(Input{Kind: NodeFrame, Node: n.id, Response: &nodev1.ExchangeResponse{Responses: []*nodev1.Response{resp}}})
+}
+
+func TestFastOpValidation(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	c := w.open(1)
+	for field, op := range map[string]*lockv1.FastOp{
+		"name":   {Verb: fast.Acquire, Token: 1},
+		"verb":   {Name: "x", Token: 1},
+		"token":  {Verb: fast.Release, Name: "x"},
+		"ttl_ms": {Verb: fast.Extend, Name: "x", Token: 1, TtlMs: 1 << 63},
+	} {
+		if f := c.sendFast(op); f.GetDetail().GetField() != field {
+			t.Errorf("%v: got %v, want a rejection of %s", op, f, field)
+		}
+	}
+	if f := w.call(t, 1, &lockv1.DescribeRequest{Name: "x", Tier: 3}).Failure; f.GetDetail().GetField() != "tier" {
+		t.Errorf("unknown tier: %v", f)
+	}
+}
+
+// Slow fast operations shed fast acquires, and nothing else.
+func TestFastQueueShedsOnlyFastAcquires(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	c, n := w.open(1), w.nodes[0]
+	c.hold(t, "registers")
+	acquire := &lockv1.FastOp{Verb: fast.Acquire, Name: "x", Token: 1}
+	for range 4 * route.MinInFlight {
+		if f := c.sendFast(acquire); f != nil {
+			t.Fatalf("a burst was rejected: %v", f)
+		}
+	}
+	for range 4 {
+		w.now += 2 * route.TargetLatency
+		w.respondFast(n, true)
+	}
+	if f := c.sendFast(acquire); reason.Of(f) != reason.Overloaded {
+		t.Errorf("fast acquire: %v, want OVERLOADED", f)
+	}
+	if f := c.sendFast(&lockv1.FastOp{Verb: fast.Extend, Name: "x", Token: 1}); f != nil {
+		t.Errorf("fast extend: %v", f)
+	}
+	if c.acquire("strict", 0); n.in[len(n.in)-1].GetAcquire() == nil {
+		t.Error("the strict acquire was not forwarded")
+	}
+	if routes := w.core.routes; routes.Busy() || routes.Shards[0].Congested() {
+		t.Error("fast operations tripped the overload signal")
+	}
+	w.now += FastTimeout
+	if w.step(Input{Kind: Tick}); w.core.Stats().FastOps != 0 || c.sendFast(acquire) != nil {
+		t.Errorf("no recovery after the timeout: %+v", w.core.Stats())
+	}
+}
+
+func TestFastOpsAreBounded(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.core = New(Config{Tokens: plainSessions{}, Random: w.rng.Uint64, ExternalFast: true})
+	w.boot()
+	var last *lockv1.Failure
+	for id := range StreamID(maxFastOps/maxStreamFastOps + 1) {
+		c := w.open(id + 1)
+		for last = nil; last == nil; {
+			last = c.sendFast(&lockv1.FastOp{Verb: fast.Extend, Name: "x", Token: 1})
+		}
+		w.step(Input{Kind: StreamClosed, Stream: c.id})
+	}
+	if last.Detail.LimitName != "fast_ops" || w.core.Stats().FastOps != maxFastOps {
+		t.Errorf("%d operations in progress, then %v", w.core.Stats().FastOps, last)
+	}
+	for id := range uint64(maxFastOps) {
+		w.step(Input{Kind: FastDone, Fast: &lockv1.FastEvent{Id: id + 1}})
+	}
+	w.checkNoLeaks(t)
+}
+
+// A grant that its caller can neither receive nor recover is released.
+func TestFastGrantAfterDisconnect(t *testing.T) {
+	for _, generatedID := range []bool{true, false} {
+		w := newSim(1, 1, 1)
+		w.boot()
+		n := w.nodes[0]
+		w.step(Input{Kind: CallStarted, Call: 1, Caller: "c", GeneratedID: generatedID,
+			Request: &lockv1.AcquireRequest{Name: "x", Tier: lockv1.Tier_TIER_FAST, RequestId: hexID(1)}})
+		token := n.in[0].GetFast().Token
+		w.now += time.Millisecond
+		w.step(Input{Kind: CallDisconnected, Call: 1})
+		w.respondFast(n, true)
+		released := len(n.in) == 1 && n.in[0].GetFast().Verb == fast.Release && n.in[0].GetFast().Token == token
+		if released != generatedID {
+			t.Errorf("generated request ID %v: the node received %v", generatedID, n.in)
+		}
+	}
+}

@@ -1,0 +1,139 @@
+package worker
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/mortise-lock/mortise/proto/fast"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+func fastReq(verb fast.Verb, name string, token uint64) *nodev1.Request {
+	return &nodev1.Request{Op: &nodev1.Request_Fast{Fast: &nodev1.Fast{
+		Verb: verb, Name: name, Token: token, TtlMs: 60_000, Client: "fast"}}}
+}
+
+func (s *sim) expectFast(id shard.ID, verb fast.Verb, name string, token uint64, ok bool) {
+	s.t.Helper()
+	if r := s.do(id, 9, fastReq(verb, name, token)); r.Failure != nil || r.GetFast().Ok != ok {
+		s.t.Fatalf("%v of %s with token %d: %v, want ok %v", verb, name, token, r, ok)
+	}
+}
+
+func TestFastOperationsWriteNothing(t *testing.T) {
+	s := newSim(t, 61, 3, 1)
+	n := s.waitLeader(1)
+	s.run(second)
+	before, _ := n.w.Status(1)
+	reads := n.w.Counters().ReadIndexRounds
+	for i := range 250 {
+		for _, verb := range []fast.Verb{fast.Acquire, fast.Extend, fast.Describe, fast.Release} {
+			s.expectFast(1, verb, fmt.Sprint(i), 1, true)
+		}
+	}
+	s.expectFast(1, fast.Acquire, "expires", 1, true)
+	s.run(61 * second)
+	after, _ := n.w.Status(1)
+	if after.LastIndex != before.LastIndex || after.Sessions != 0 || n.w.Counters().ReadIndexRounds != reads {
+		t.Errorf("%d entries, %d registrations and %d ReadIndex rounds, want none",
+			after.LastIndex-before.LastIndex, after.Sessions, n.w.Counters().ReadIndexRounds-reads)
+	}
+	if n.w.fastBudget.Bytes != 0 {
+		t.Errorf("expired locks use %d bytes", n.w.fastBudget.Bytes)
+	}
+}
+
+func TestFastOperationsIgnoreStrictHolds(t *testing.T) {
+	s := newSim(t, 62, 3, 1)
+	n := s.waitLeader(1)
+	s.expectFast(1, fast.Acquire, "x", 1, true)
+	c := s.client(1, 1_000)
+	token := c.mustAcquire("x")
+	s.expectFast(1, fast.Extend, "x", token, false)
+	s.expectFast(1, fast.Release, "x", token, false)
+	if !n.w.Machine(1).CheckToken("x", shard.Token(token)) {
+		t.Fatal("a fast operation ended the strict hold")
+	}
+	s.expectFast(1, fast.Release, "x", 1, true)
+	for range 8 {
+		s.expectFast(1, fast.Acquire, "x", token, true)
+		s.run(200 * milli)
+	}
+	if c.live() {
+		t.Error("fast operations renewed the strict hold")
+	}
+}
+
+func TestFastLocksAreDroppedOnLeaderChange(t *testing.T) {
+	s := newSim(t, 63, 3, 1)
+	old := s.waitLeader(1)
+	s.expectFast(1, fast.Acquire, "x", 1, true)
+	s.partition(old.id)
+	s.run(5 * second)
+	id := s.send(old, 9, 1, fastReq(fast.Extend, "x", 1))
+	if s.run(10 * milli); reason.Of(s.responses[id][0].Failure) != reason.NotLeader || old.w.fastBudget.Bytes != 0 {
+		t.Errorf("the partitioned leader responded with %v and uses %+v", s.responses[id], old.w.fastBudget)
+	}
+	s.expectFast(1, fast.Extend, "x", 1, false)
+	s.expectFast(1, fast.Acquire, "x", 2, true)
+}
+
+// A hold must not reappear when its name migrates back, and holds of other names must survive.
+func TestFastLocksAreDroppedOnMigration(t *testing.T) {
+	s := newSim(t, 64, 3, 2)
+	s.waitLeader(1)
+	s.waitLeader(2)
+	half := lowerHalf(s.owned(1)[0])
+	names := map[bool]string{}
+	for i := 0; len(names) < 2; i++ {
+		names[half.Contains(s.nameIn(1, i))] = s.nameIn(1, i)
+	}
+	moves, stays := names[true], names[false]
+	s.expectFast(1, fast.Acquire, moves, 1, true)
+	s.expectFast(1, fast.Acquire, stays, 1, true)
+	s.migrate(7, 1, 2, half).finish(3 * second)
+	if r := s.do(1, 9, fastReq(fast.Extend, moves, 1)); r.MovedTo != 2 {
+		t.Fatalf("extend at the source: %v", r)
+	}
+	s.expectFast(2, fast.Extend, moves, 1, false)
+	s.expectFast(2, fast.Acquire, moves, 2, true)
+	s.migrate(8, 2, 1, half).finish(3 * second)
+	s.expectFast(1, fast.Extend, moves, 1, false)
+	s.expectFast(1, fast.Extend, stays, 1, true)
+}
+
+func TestFastLocksAreBounded(t *testing.T) {
+	s := newSim(t, 65, 3, 1)
+	s.waitLeader(1).w.fastBudget.MaxBytes = 200
+	s.expectFast(1, fast.Acquire, "x", 1, true)
+	if f := s.do(1, 9, fastReq(fast.Acquire, "y", 1)).Failure; f.GetDetail().GetLimitName() != "fast_lock_bytes" {
+		t.Errorf("acquire beyond the limit: %v", f)
+	}
+}
+
+func TestFastBacklogDoesNotDelayStrictWork(t *testing.T) {
+	s := newSim(t, 66, 3, 1)
+	n := s.waitLeader(1)
+	c := s.client(1, 1_000)
+	n.w.cfg.Limits.StepRequests = 4
+	var ids []uint64
+	for i := range maxFastBacklog {
+		ids = append(ids, s.send(n, 9, 1, fastReq(fast.Acquire, fmt.Sprint(i), 1)))
+	}
+	c.mustAcquire("strict")
+	if backlog := n.w.Backlog(); backlog == 0 || backlog > maxFastBacklog/2 {
+		t.Fatalf("%d fast acquires are queued after the strict grant", backlog)
+	}
+	s.until(60*second, "the backlog to drain", func() bool { return n.w.Backlog() == 0 })
+	s.run(10 * milli)
+	for _, id := range []uint64{ids[maxFastBacklog/2-1], ids[maxFastBacklog/2]} { // delayed, and not queued
+		if r := s.responses[id][0]; reason.Of(r.Failure) != reason.Overloaded {
+			t.Errorf("got %v, want OVERLOADED", r)
+		}
+	}
+	if n.w.Counters().Rejected != 0 {
+		t.Error("shedding fast acquires marked the node as overloaded")
+	}
+}

@@ -1,0 +1,215 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
+	"github.com/mortise-lock/mortise/sdk/fence"
+)
+
+var fastTier = mortise.WithTier(mortise.Fast)
+
+func tryFast(t *testing.T, c *mortise.Client, name string, opts ...mortise.AcquireOption) *mortise.Grant {
+	t.Helper()
+	g, err := c.TryLock(t.Context(), name, append(opts, fastTier)...)
+	if err != nil {
+		t.Fatalf("fast lock %s: %v", name, err)
+	}
+	return g
+}
+
+// TestEmbeddedFastTier runs its parts in sequence on one cluster.
+func TestEmbeddedFastTier(t *testing.T) {
+	parallelUnlessLong(t)
+	c := cluster.StartDev(t, 3, "--shards", "3")
+	t.Run("HTTP", func(t *testing.T) { testFastHTTP(t, c) })
+	t.Run("CLI", func(t *testing.T) { testFastCLI(t, c) })
+	t.Run("TiersAreIndependent", func(t *testing.T) { testTiersAreIndependent(t, c) })
+	t.Run("FloodLosesNoStrictLock", func(t *testing.T) { testFastFlood(t, c) })
+	t.Run("LeaderKilled", func(t *testing.T) { testFastLeaderKilled(t, c) })
+}
+
+func testFastHTTP(t *testing.T, c *cluster.Cluster) {
+	expect := func(method string, body any, wantCode int, want string) object {
+		t.Helper()
+		code, o := call(t, c.HTTP, method, body)
+		if code != wantCode || !strings.Contains(fmt.Sprint(o), want) {
+			t.Fatalf("%s %v: %d %v, want %d and %q", method, body, code, o, wantCode, want)
+		}
+		return o
+	}
+	const ok, bad = http.StatusOK, http.StatusBadRequest
+	session := expect("OpenSession", object{"client": "web"}, ok, "").text(t, "session_id")
+	acquire := object{"session_id": session, "name": "h", "tier": "fast", "ttl_ms": 60000,
+		"request_id": strings.Repeat("1", 32)}
+	token := expect("Acquire", acquire, ok, "fenced:false granted:true").number(t, "token")
+	expect("Acquire", acquire, ok, fmt.Sprint("token:", token))
+	expect("Acquire", object{"name": "h", "tier": "fast", "wait_ms": 50}, ok, "granted:false holder:web")
+	if o := expect("Describe?name=h&tier=fast", nil, ok, "holder:web"); o.number(t, "token") != 0 {
+		t.Errorf("Describe reveals the token: %v", o)
+	}
+	expect("CheckToken", object{"name": "h", "token": token, "tier": "fast"}, ok, "current:true")
+	expect("CheckToken", object{"name": "h", "token": token + 1, "tier": "fast"}, ok, "current:false")
+	expect("Extend", object{"name": "h", "token": token}, ok, "lease_for_ms:8000")
+	expect("Extend", object{"name": "h", "token": token + 1}, bad, "TOKEN_NOT_CURRENT")
+	expect("Release", object{"name": "h", "token": token + 1, "tier": "fast"}, bad, "TOKEN_NOT_CURRENT")
+	expect("Release", object{"name": "h", "token": token, "tier": "fast"}, ok, "")
+	expect("Acquire", object{"name": "h", "tier": "fast", "ttl_ms": 200}, ok, "granted:true")
+	expect("Acquire", object{"name": "h", "tier": "fast", "wait_ms": 10000}, ok, "granted:true") // after the expiry
+	expect("Acquire", object{"name": "h", "tier": "fast", "mode": "shared"}, bad, "field:mode")
+	expect("Acquire", object{"name": "h", "tier": "fast", "ttl_ms": 99}, bad, "field:ttl_ms")
+	expect("Acquire", object{"name": "h", "session_id": session, "ttl_ms": 1000}, bad, "field:ttl_ms")
+	expect("Describe?name=h&tier=slow", nil, bad, "field:tier")
+}
+
+func testFastCLI(t *testing.T, c *cluster.Cluster) {
+	expect := func(wantStatus int, want string, args ...string) {
+		t.Helper()
+		out, errs, status := cluster.CLI(t, []string{"MORTISE_ENDPOINTS=" + c.GRPC}, args...)
+		if status != wantStatus || !strings.Contains(out+errs, want) {
+			t.Errorf("mortise %q: exit status %d, output %q; want %d and %q", args, status, out+errs, wantStatus, want)
+		}
+	}
+	run := []string{"lock", "run", "--tier", "fast", "--try", "cli", "--", "sh", "-c", "echo fenced=$MORTISE_FENCED"}
+	expect(0, "fenced=false", run...)
+	tryFast(t, open(t, "rival", time.Minute, c.GRPC), "cli")
+	expect(75, "rival", run...)
+	expect(0, "rival", "lock", "show", "--tier", "fast", "cli")
+	expect(66, "is free", "lock", "show", "cli")
+	expect(2, "require the strict tier", "lock", "hold", "--tier", "fast", "--shared", "cli")
+}
+
+func testTiersAreIndependent(t *testing.T, c *cluster.Cluster) {
+	client := open(t, "both", time.Minute, c.GRPC)
+	quick, strict := tryFast(t, client, "both"), lock(t, client, "both", 10*time.Second)
+	if quick.Fenced() || !strict.Fenced() || quick.Token() >= strict.Token() {
+		t.Errorf("fast: fenced %v, token %d; strict: fenced %v, token %d",
+			quick.Fenced(), quick.Token(), strict.Fenced(), strict.Token())
+	}
+	if err := (fence.Table{Dialect: fence.SQLite}).Tx(t.Context(), nil, quick, nil); !errors.Is(err, fence.ErrUnfenced) {
+		t.Errorf("fence.Tx with a fast grant: %v", err)
+	}
+	for method, body := range map[string]object{
+		"Extend":  {"name": "both", "token": strict.Token()},
+		"Release": {"name": "both", "token": strict.Token(), "tier": "fast"},
+	} {
+		if code, o := call(t, c.HTTP, method, body); code != http.StatusBadRequest {
+			t.Errorf("fast %s with the strict token: %d %v", method, code, o)
+		}
+	}
+	if err := errors.Join(quick.Check(t.Context()), quick.Release(t.Context()), strict.Check(t.Context())); err != nil {
+		t.Error(err)
+	}
+}
+
+// testFastFlood sends fast acquires without waiting for their responses, and also floods through the session that holds
+// the strict locks.
+func testFastFlood(t *testing.T, c *cluster.Cluster) {
+	ttl := pick(3*time.Second, 10*time.Second)
+	client := open(t, "strict", ttl, c.GRPC)
+	var held []*mortise.Grant
+	for i := range 100 {
+		held = append(held, lock(t, client, fmt.Sprint("held/", i), 10*time.Second))
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), pick(ttl*4/3, 3*ttl))
+	defer cancel()
+	var wg sync.WaitGroup
+	var served, rejected atomic.Int64
+	for id := range 8 {
+		stream, err := locks(t, c.GRPC).Session(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var echo atomic.Uint64
+		wg.Go(func() {
+			ops := []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "flood"}}}}
+			for n := 0; stream.Send(&lockv1.SessionRequest{EchoMs: echo.Load(), Ops: ops}) == nil; {
+				for ops = nil; len(ops) < 1000; n++ {
+					ops = append(ops, &lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{Fast: &lockv1.FastOp{
+						Verb: fast.Acquire, Name: fmt.Sprint("flood/", id, "/", n), Token: 1, TtlMs: 1000}}})
+				}
+			}
+		})
+		wg.Go(func() {
+			for f, err := stream.Recv(); err == nil; f, err = stream.Recv() {
+				echo.Store(f.ServerTimeMs)
+				for _, e := range f.Events {
+					if e.GetFast().GetOk() {
+						served.Add(1)
+					} else if e.GetFast().GetFailure() != nil {
+						rejected.Add(1)
+					}
+				}
+			}
+		})
+	}
+	for id := range 2000 {
+		wg.Go(func() {
+			for ctx.Err() == nil {
+				if g, err := client.Lock(ctx, fmt.Sprint("own/", id), fastTier); err == nil {
+					_ = g.Release(ctx) // may be shed
+				}
+			}
+		})
+	}
+	acquires, slowest := 0, time.Duration(0)
+	for ; ctx.Err() == nil; acquires++ {
+		started := time.Now()
+		g, err := client.TryLock(t.Context(), fmt.Sprint("new/", acquires))
+		if err != nil {
+			t.Errorf("strict acquire during the flood: %v", err)
+			break
+		}
+		slowest = max(slowest, time.Since(started))
+		release(t, g)
+	}
+	cancel()
+	wg.Wait()
+	for _, g := range held {
+		if err := g.Check(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if served.Load() == 0 {
+		t.Error("no fast acquire was served")
+	}
+	figure(t, "flood of fast acquires: %d served, %d rejected; slowest of %d strict acquires %v",
+		served.Load(), rejected.Load(), acquires, slowest.Round(time.Millisecond))
+}
+
+// testFastLeaderKilled shows the documented anomaly: a second holder, and then the loss at the first one's renewal.
+func testFastLeaderKilled(t *testing.T, c *cluster.Cluster) {
+	leader, shards := c.Busiest()
+	var endpoints []string
+	for _, s := range c.Servers {
+		if s != leader {
+			endpoints = append(endpoints, cluster.Endpoints([]*cluster.Server{s})...)
+		}
+	}
+	name := c.NamePerShard("dropped/")[shards[len(shards)-1]]
+	first := tryFast(t, open(t, "first", 3*time.Second, endpoints...), name, mortise.WithLockTTL(time.Minute))
+	c.Kill(leader)
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	if _, err := open(t, "second", time.Minute, endpoints...).Lock(ctx, name, fastTier); err != nil {
+		t.Fatal(err)
+	}
+	select {
+	case <-first.Context().Done():
+	case <-ctx.Done():
+	}
+	if lost, ok := errors.AsType[*mortise.LostError](first.Err()); !ok || lost.Reason != mortise.LostExpired {
+		t.Errorf("the first holder's error is %v, want LostExpired", first.Err())
+	}
+}

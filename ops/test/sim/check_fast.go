@@ -1,0 +1,103 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/proto/fast"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// fastChecker verifies the fast tier's contract at each response of a leader:
+//
+//   - Without a leader change or a migration, a lock that a client believes it holds is neither granted to another
+//     client nor reported as lost.
+//   - A hold is extended only by the leader that granted it.
+type fastChecker struct {
+	w        *World
+	requests map[fastRequestKey]fastRequest
+	// grantedBy has the tables that have granted each token.
+	grantedBy map[uint64][]fastTable
+	// holds has the grants that clients received, by lock name. Ended ones are removed lazily.
+	holds map[string][]*fastHold
+}
+
+// fastTable identifies a leader's table between two migration steps. The zero value means unknown.
+type fastTable struct {
+	shard            shard.ID
+	term, generation uint64
+}
+
+type fastRequestKey struct {
+	loop   *loop
+	stream worker.StreamID
+	id     uint64
+}
+
+type fastRequest struct {
+	*nodev1.Request
+	table fastTable // on arrival
+}
+
+func newFastChecker(w *World) *fastChecker {
+	return &fastChecker{w: w, requests: map[fastRequestKey]fastRequest{}, grantedBy: map[uint64][]fastTable{},
+		holds: map[string][]*fastHold{}}
+}
+
+func (l *loop) fastTable(id shard.ID) fastTable {
+	if s, _ := l.w.Status(id); s.Ready {
+		return fastTable{id, s.Term, l.w.Machine(id).Generation()}
+	}
+	return fastTable{}
+}
+
+func (c *fastChecker) granted(h *fastHold) {
+	c.holds[h.name] = append(slices.DeleteFunc(c.holds[h.name], func(o *fastHold) bool { return !o.believed() }), h)
+}
+
+// beforeStep records the fast operations that a worker is about to receive.
+func (c *fastChecker) beforeStep(l *loop, in *worker.Input) {
+	for _, q := range in.Requests {
+		if q.Req.GetFast() != nil {
+			c.requests[fastRequestKey{l, q.Stream, q.Req.Id}] = fastRequest{q.Req, l.fastTable(shard.ID(q.Req.Shard))}
+		}
+	}
+}
+
+// afterStep checks the responses to fast operations.
+func (c *fastChecker) afterStep(l *loop, out *worker.Output) {
+	for _, r := range out.Replies {
+		key := fastRequestKey{l, r.Stream, r.Response.GetId()}
+		q, found := c.requests[key]
+		delete(c.requests, key)
+		if result := r.Response.GetFast(); found && result != nil {
+			if q.table != l.fastTable(shard.ID(q.Shard)) {
+				q.table = fastTable{} // the table changed while the request was at the worker
+			}
+			c.check(q.GetFast(), result.Ok, q.table)
+		}
+	}
+}
+
+func (c *fastChecker) check(op *nodev1.Fast, ok bool, table fastTable) {
+	if op.Verb == fast.Acquire && ok && !slices.Contains(c.grantedBy[op.Token], table) {
+		c.grantedBy[op.Token] = append(c.grantedBy[op.Token], table)
+	}
+	if table == (fastTable{}) {
+		return
+	}
+	sameLeader := func(t fastTable) bool { return t == fastTable{} || t.shard == table.shard && t.term == table.term }
+	if op.Verb == fast.Extend && ok && !slices.ContainsFunc(c.grantedBy[op.Token], sameLeader) {
+		c.w.violate("fast", fmt.Sprintf("%+v extended %s, which %+v granted", table, op.Name, c.grantedBy[op.Token]))
+	}
+	for _, h := range c.holds[op.Name] {
+		granted, lost := op.Verb == fast.Acquire && ok && op.Token != h.token,
+			op.Verb == fast.Extend && !ok && op.Token == h.token
+		if (granted || lost) && h.believed() && slices.Equal(c.grantedBy[h.token], []fastTable{table}) {
+			c.w.violate("fast", fmt.Sprintf("%+v responded %v to %v while client %d relies on token %d",
+				table, ok, op, h.c.Index, h.token))
+		}
+	}
+}

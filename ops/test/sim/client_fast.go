@@ -1,0 +1,114 @@
+package sim
+
+import (
+	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/sdk/core"
+)
+
+// fastHold is one attempt to hold a fast lock. It stands in for the fast grant of package sdk, which is not pure.
+type fastHold struct {
+	c     *Client
+	name  string
+	token uint64
+	ttl   Time
+	unary bool
+	// until is the end of the client's belief, on its own clock. It is 0 after a release or a loss.
+	until Time
+}
+
+// believed reports whether the client acts as the holder.
+func (h *fastHold) believed() bool { return !h.c.dead && h.c.p.local() < h.until }
+
+// randomFastOp operates on the fast lock with the name of one of the workload's strict locks.
+func (c *Client) randomFastOp(l *Load) {
+	w := c.w
+	h := &fastHold{c: c, name: w.randomName().name, token: fast.NewToken(w.rng.Uint64()),
+		ttl: w.between(200, 4000) * ms, unary: w.chance(l.Unary)}
+	if strict := w.store[h.name]; strict != 0 && w.chance(0.1) {
+		h.token = strict // the checks of the strict tier detect any effect on that hold
+		h.send(pick(w, []fast.Verb{fast.Extend, fast.Release}), func(ok bool) {
+			if ok {
+				w.violate("fast", "an operation with a strict token succeeded on "+h.name)
+			}
+		})
+		return
+	}
+	sentAt := c.p.local()
+	granted := func(lease Time) {
+		w.stats.FastGrants++
+		h.until = sentAt + lease - core.Margin(lease, 21_000)
+		w.fast.granted(h)
+		h.renewUntil(w.now + w.exp(l.HoldFor))
+	}
+	if !h.unary {
+		h.send(fast.Acquire, func(ok bool) {
+			if ok {
+				granted(h.ttl)
+			}
+		})
+		return
+	}
+	req := &lockv1.AcquireRequest{Name: h.name, Tier: lockv1.Tier_TIER_FAST, TtlMs: new(uint64(h.ttl / ms)),
+		WaitMs: new(uint64(w.rng.IntN(2) * 300))}
+	c.unary(c.randomGateway(), req, 3*second, func(resp any, _ *lockv1.Failure) {
+		if r, _ := resp.(*lockv1.AcquireResponse); r.GetGranted() {
+			h.token = r.Token
+			granted(Time(r.LeaseForMs) * ms)
+		}
+	})
+}
+
+// renewUntil extends the hold every third of its TTL, and releases it at the given world time.
+func (h *fastHold) renewUntil(end Time) {
+	c := h.c
+	c.p.later(min(h.ttl/3, end-c.w.now), func() {
+		if !h.believed() || c.w.now >= end || c.w.workloadStopped {
+			h.until = 0
+			h.send(fast.Release, func(bool) {})
+			return
+		}
+		sentAt := c.p.local()
+		h.send(fast.Extend, func(ok bool) {
+			if !ok {
+				h.until = 0
+				c.w.stats.FastLosses++
+			} else if h.believed() {
+				h.until = max(h.until, sentAt+h.ttl-core.Margin(h.ttl, 21_000))
+			}
+		})
+		h.renewUntil(end)
+	})
+}
+
+// send sends one operation, and calls done if it has a result.
+func (h *fastHold) send(verb fast.Verb, done func(ok bool)) {
+	c, ttlMS := h.c, uint64(h.ttl/ms)
+	if h.unary {
+		var req any = &lockv1.ExtendRequest{Name: h.name, Token: h.token, TtlMs: &ttlMS}
+		if verb == fast.Release {
+			req = &lockv1.ReleaseRequest{Name: h.name, Token: h.token, Tier: lockv1.Tier_TIER_FAST}
+		}
+		c.unary(c.randomGateway(), req, 3*second, func(_ any, f *lockv1.Failure) {
+			if f == nil || f.GetDetail().GetField() == "token" {
+				done(f == nil)
+			}
+		})
+	} else if s := c.Session; s != nil && s.cur != nil && s.cur.id == s.core.ReadyStream() {
+		id := c.w.newCall()
+		s.fastCalls[id] = done
+		s.cur.pending = append(s.cur.pending, &lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{
+			Fast: &lockv1.FastOp{Id: id, Verb: verb, Name: h.name, Token: h.token, TtlMs: ttlMS}}})
+		s.scheduleFlush()
+	}
+}
+
+func (s *Session) handleFastEvent(e *lockv1.FastEvent) {
+	done := s.fastCalls[e.Id]
+	delete(s.fastCalls, e.Id)
+	if done == nil {
+		s.w.violate("fast", "a second response to one operation: "+e.String())
+	} else if e.Failure == nil {
+		done(e.Ok)
+	}
+}

@@ -1,0 +1,193 @@
+package mortise
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+)
+
+// memoryBackend is a fast.Backend without expiry, whose responses can be delayed or lost.
+type memoryBackend struct {
+	tokens  sync.Map // by lock name
+	latency atomic.Int64
+	failing atomic.Bool
+}
+
+func (b *memoryBackend) Do(ctx context.Context, op fast.Op) (result fast.Result, err error) {
+	if b.failing.Load() {
+		return result, errors.New("connection refused")
+	}
+	switch op.Verb {
+	case fast.Acquire:
+		token, _ := b.tokens.LoadOrStore(op.Name, op.Token)
+		result = fast.Result{OK: token == op.Token, Holder: &lockv1.Holder{Client: "other"}}
+	case fast.Release:
+		result.OK = b.tokens.CompareAndDelete(op.Name, op.Token)
+	default:
+		result.OK = b.tokens.CompareAndSwap(op.Name, op.Token, op.Token)
+	}
+	select {
+	case <-time.After(time.Duration(b.latency.Load())):
+		return result, nil
+	case <-ctx.Done():
+		return fast.Result{}, ctx.Err()
+	}
+}
+
+func (b *memoryBackend) has(name string) bool {
+	synctest.Wait()
+	_, ok := b.tokens.Load(name)
+	return ok
+}
+
+func TestFastGrants(t *testing.T) {
+	tier := WithTier(Fast)
+	try := func(t *testing.T, c *Client, opts ...AcquireOption) *Grant {
+		t.Helper()
+		g, err := c.TryLock(t.Context(), "x", append(opts, tier)...)
+		return must(t, g, err)
+	}
+	awaitLoss := func(t *testing.T, g *Grant, want LostReason, earliest, latest time.Duration) {
+		t.Helper()
+		start := time.Now()
+		<-g.Context().Done()
+		lost, ok := errors.AsType[*LostError](g.Err())
+		if d := time.Since(start); !ok || lost.Reason != want || d < earliest || d > latest {
+			t.Errorf("%v after %v, want %q after %v to %v", g.Err(), d, want, earliest, latest)
+		}
+		if err := g.Release(t.Context()); !errors.Is(err, ErrNotHeld) {
+			t.Errorf("release after the loss: %v", err)
+		}
+	}
+	for name, test := range map[string]func(*testing.T, *Client, *memoryBackend){
+		"lease starts at the send": func(t *testing.T, c *Client, b *memoryBackend) {
+			b.latency.Store(int64(2 * time.Second))
+			sent := time.Now()
+			g := try(t, c, WithOnSuspect(func(Suspect) {}))
+			if !g.Deadline().Before(sent.Add(DefaultLockTTL*98/100)) || g.Fenced() || g.Sequencer() != "" {
+				t.Errorf("deadline after %v, fenced %v", g.Deadline().Sub(sent), g.Fenced())
+			}
+			if time.Sleep(time.Minute); g.Err() != nil || time.Until(g.Deadline()) > DefaultLockTTL-2*time.Second {
+				t.Errorf("after renewals: %v, with %v left", g.Err(), time.Until(g.Deadline()))
+			}
+		},
+		"late grant is not delivered": func(t *testing.T, c *Client, b *memoryBackend) {
+			b.latency.Store(int64(time.Second))
+			_, err := c.TryLock(t.Context(), "x", tier, WithLockTTL(time.Second))
+			if !errors.Is(err, ErrUnavailable) || b.has("x") {
+				t.Errorf("error %v, held %v", err, b.has("x"))
+			}
+		},
+		"dropped lock is lost at the next renewal": func(t *testing.T, c *Client, b *memoryBackend) {
+			g := try(t, c, WithLockTTL(time.Minute))
+			b.tokens.Clear()
+			awaitLoss(t, g, LostExpired, 0, DefaultSessionTTL/3)
+		},
+		"outage": func(t *testing.T, c *Client, b *memoryBackend) {
+			var suspects atomic.Int32
+			g := try(t, c, WithOnSuspect(func(Suspect) { suspects.Add(1) }))
+			b.failing.Store(true)
+			start := time.Now()
+			_, err := c.TryLock(t.Context(), "y", tier)
+			if !errors.Is(err, ErrUnavailable) || Reason(err) != reason.FastBackend || time.Since(start) > 0 {
+				t.Errorf("TryLock: %v after %v", err, time.Since(start))
+			}
+			if awaitLoss(t, g, LostDeadline, DefaultLockTTL*9/10, DefaultLockTTL*98/100); suspects.Load() != 1 {
+				t.Errorf("%d warnings, want 1", suspects.Load())
+			}
+		},
+		"short outage": func(t *testing.T, c *Client, b *memoryBackend) {
+			g := try(t, c)
+			b.failing.Store(true)
+			time.Sleep(DefaultLockTTL * 3 / 4)
+			b.failing.Store(false)
+			if time.Sleep(time.Minute); g.Release(t.Context()) != nil || b.has("x") {
+				t.Errorf("error %v, held %v", g.Err(), b.has("x"))
+			}
+		},
+		"maximum hold": func(t *testing.T, c *Client, b *memoryBackend) {
+			if awaitLoss(t, try(t, c, WithMaxHold(time.Minute)), LostMaxHold, time.Minute, time.Minute); b.has("x") {
+				t.Error("the lock was not freed")
+			}
+		},
+		"wait": func(t *testing.T, c *Client, b *memoryBackend) {
+			first := try(t, c)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			if _, err := c.Lock(ctx, "x", tier); !errors.Is(err, ErrHeld) || !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("timed-out wait: %v", err)
+			}
+			second, err := c.Lock(t.Context(), "x", tier, WithOnQueued(func(Queued) { _ = first.Release(ctx) }))
+			if must(t, second, err).Token() == first.Token() {
+				t.Error("two grants have the same token")
+			}
+		},
+		"abandoned acquire is released": func(t *testing.T, c *Client, b *memoryBackend) {
+			b.latency.Store(int64(time.Second))
+			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+			defer cancel()
+			if _, err := c.Lock(ctx, "x", tier); err == nil || b.has("x") {
+				t.Errorf("error %v, held %v", err, b.has("x"))
+			}
+		},
+		"close": func(t *testing.T, c *Client, b *memoryBackend) {
+			g := try(t, c)
+			_, err := c.Lock(t.Context(), "x", tier, WithOnQueued(func(Queued) { _ = c.Close(t.Context()) }))
+			if awaitLoss(t, g, LostClosed, 0, 0); !errors.Is(err, ErrSessionEnded) || b.has("x") {
+				t.Errorf("the waiter got %v, held %v", err, b.has("x"))
+			}
+		},
+		"invalid options": func(t *testing.T, c *Client, b *memoryBackend) {
+			for i, opts := range [][]AcquireOption{
+				{tier, WithLockDelay(time.Second)}, {WithLockTTL(time.Second)}, {tier, WithLockTTL(0)}, {WithTier(7)},
+			} {
+				if _, err := c.TryLock(t.Context(), "x", opts...); !errors.Is(err, ErrInvalid) {
+					t.Errorf("options %d: %v", i, err)
+				}
+			}
+			if _, err := c.RLock(t.Context(), "x", tier); !errors.Is(err, ErrInvalid) {
+				t.Errorf("shared mode: %v", err)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster, b := newTestCluster(t, "g1:1"), &memoryBackend{}
+				c, err := Open(t.Context(), cluster.config(Config{Endpoints: []string{"g1:1"}, FastBackend: b}))
+				if err != nil {
+					t.Fatal(err)
+				}
+				test(t, c, b)
+				cluster.close(c)
+				time.Sleep(ackGrace) // background releases
+			})
+		})
+	}
+}
+
+// A fast acquire through an unreachable gateway fails like a strict one, and a strict acquire never uses the backend.
+func TestFastTierWithoutGateway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster, b := newTestCluster(t), &memoryBackend{}
+		c := cluster.client("a", nil, "g1:1")
+		direct, err := Open(t.Context(), cluster.config(Config{Endpoints: []string{"g1:1"}, FastBackend: b}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := c.TryLock(t.Context(), "x", WithTier(Fast)); !errors.Is(err, ErrUnavailable) {
+			t.Errorf("fast acquire: %v", err)
+		}
+		if _, err := direct.TryLock(t.Context(), "x"); !errors.Is(err, ErrUnavailable) || b.has("x") {
+			t.Errorf("strict acquire: %v", err)
+		}
+		cluster.close(c, direct)
+	})
+}
