@@ -97,6 +97,7 @@ func (b backend) serveSession(stream lockv1.LockService_SessionServer) error {
 			}
 			g.metrics.received(f.Ops)
 			out.waitForSpace()
+			out.throttle.wait(stream.Context())
 			g.loop.shedFast(f, out)
 			g.loop.postSized(core.Input{Kind: core.StreamFrame, Stream: id, Frame: f}, frameMemory(f))
 		}

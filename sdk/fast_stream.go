@@ -3,15 +3,21 @@ package mortise
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
+	"google.golang.org/grpc/codes"
 )
 
 // maxFastInFlight bounds a session's fast acquires in flight and, separately, its other fast operations. It limits the
 // time that the session's renewals can queue behind them, and is within the gateway's limit per stream.
 const maxFastInFlight = 1024
+
+// shedSlotDelay is how long a shed operation keeps its slot. It bounds the rejections that callers can cause by
+// retrying at once, and keeps them below the rate at which a gateway throttles the whole stream.
+const shedSlotDelay = 500 * time.Millisecond
 
 var errStreamEnded = fmt.Errorf("%w: the stream to the gateway ended", ErrUnavailable)
 
@@ -38,7 +44,11 @@ type fastCall struct {
 }
 
 func (c *fastCall) complete(e *lockv1.FastEvent) {
-	<-c.slots
+	if codes.Code(e.GetFailure().GetCode()) == codes.ResourceExhausted {
+		time.AfterFunc(shedSlotDelay, func() { <-c.slots })
+	} else {
+		<-c.slots
+	}
 	c.done <- e
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -32,11 +33,14 @@ func tryFast(t *testing.T, c *mortise.Client, name string, opts ...mortise.Acqui
 // TestEmbeddedFastTier runs its parts in sequence on one cluster.
 func TestEmbeddedFastTier(t *testing.T) {
 	parallelUnlessLong(t)
-	c := cluster.StartDev(t, 3, "--shards", "3")
+	c := cluster.Start(t, 3)
+	// A leadership transfer would drop fast locks.
+	admin{t, c.Endpoints()}.do("shard balance pause --reason test --yes", "paused")
 	t.Run("HTTP", func(t *testing.T) { testFastHTTP(t, c) })
 	t.Run("CLI", func(t *testing.T) { testFastCLI(t, c) })
 	t.Run("TiersAreIndependent", func(t *testing.T) { testTiersAreIndependent(t, c) })
 	t.Run("FloodLosesNoStrictLock", func(t *testing.T) { testFastFlood(t, c) })
+	t.Run("GatewayKilled", func(t *testing.T) { testFastGatewayKilled(t, c) })
 	t.Run("LeaderKilled", func(t *testing.T) { testFastLeaderKilled(t, c) })
 }
 
@@ -163,18 +167,25 @@ func testFastFlood(t *testing.T, c *cluster.Cluster) {
 			}
 		})
 	}
-	acquires, slowest := 0, time.Duration(0)
-	for ; ctx.Err() == nil; acquires++ {
-		started := time.Now()
-		g, err := client.TryLock(t.Context(), fmt.Sprint("new/", acquires))
-		if err != nil {
-			t.Errorf("strict acquire during the flood: %v", err)
-			break
-		}
-		slowest = max(slowest, time.Since(started))
-		release(t, g)
+	// Only the long form has enough strict acquires in flight for the gateway to shed them if they are slow.
+	var acquires, totalLatency atomic.Int64
+	other := open(t, "other", ttl, c.GRPC)
+	for id := range pick(1, 300) {
+		wg.Go(func() {
+			for ctx.Err() == nil {
+				started := time.Now()
+				g, err := other.TryLock(t.Context(), fmt.Sprint("new/", id))
+				totalLatency.Add(int64(time.Since(started)))
+				if acquires.Add(1); err == nil {
+					err = g.Release(t.Context())
+				}
+				if err != nil {
+					t.Errorf("strict lock during the flood: %v", err)
+					return
+				}
+			}
+		})
 	}
-	cancel()
 	wg.Wait()
 	for _, g := range held {
 		if err := g.Check(t.Context()); err != nil {
@@ -184,19 +195,33 @@ func testFastFlood(t *testing.T, c *cluster.Cluster) {
 	if served.Load() == 0 {
 		t.Error("no fast acquire was served")
 	}
-	figure(t, "flood of fast acquires: %d served, %d rejected; slowest of %d strict acquires %v",
-		served.Load(), rejected.Load(), acquires, slowest.Round(time.Millisecond))
+	figure(t, "flood of fast acquires: %d served, %d rejected; %d strict acquires with a mean latency of %v",
+		served.Load(), rejected.Load(), acquires.Load(),
+		time.Duration(totalLatency.Load()/max(acquires.Load(), 1)).Round(time.Millisecond))
+}
+
+// testFastGatewayKilled holds a lock across a restart of the client's only gateway.
+func testFastGatewayKilled(t *testing.T, c *cluster.Cluster) {
+	addr := cluster.FreeAddr(t)
+	gateway := c.StartGateway("before", addr)
+	g := tryFast(t, open(t, "survivor", time.Second, addr), "survives", mortise.WithLockTTL(time.Minute))
+	c.Kill(gateway)
+	deadline := g.Deadline()
+	replacement := c.StartGateway("after", addr)
+	defer c.Kill(replacement)
+	cluster.Eventually(t, 20*time.Second, "a renewal through the new gateway", func() error {
+		if g.Deadline().Sub(deadline) < 100*time.Millisecond {
+			return fmt.Errorf("the deadline has not moved; error %v", g.Err())
+		}
+		return nil
+	})
+	release(t, g)
 }
 
 // testFastLeaderKilled shows the documented anomaly: a second holder, and then the loss at the first one's renewal.
 func testFastLeaderKilled(t *testing.T, c *cluster.Cluster) {
 	leader, shards := c.Busiest()
-	var endpoints []string
-	for _, s := range c.Servers {
-		if s != leader {
-			endpoints = append(endpoints, cluster.Endpoints([]*cluster.Server{s})...)
-		}
-	}
+	endpoints := slices.DeleteFunc(c.Endpoints()[:3], func(addr string) bool { return addr == leader.GRPC })
 	name := c.NamePerShard("dropped/")[shards[len(shards)-1]]
 	first := tryFast(t, open(t, "first", 3*time.Second, endpoints...), name, mortise.WithLockTTL(time.Minute))
 	c.Kill(leader)
