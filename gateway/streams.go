@@ -99,6 +99,7 @@ func (b backend) serveSession(caller api.Caller, stream lockv1.LockService_Sessi
 			}
 			g.metrics.received(f.Ops)
 			out.waitForSpace()
+			out.throttle.wait(stream.Context())
 			g.loop.shedFast(f, out)
 			in := core.Input{Kind: core.StreamFrame, Stream: id, Frame: f}
 			if len(f.Ops) <= core.MaxFrameOps { // the core rejects a larger frame as a whole
