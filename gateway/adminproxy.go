@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
@@ -15,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// connCache holds the node connections for forwarded admin calls and the map watch.
+// connCache holds the node connections for forwarded admin calls, usage reports and the map watch.
 type connCache struct {
 	g  *Gateway
 	mu sync.Mutex
@@ -37,6 +38,11 @@ func (c *connCache) get(addr string) (*grpc.ClientConn, error) {
 	}
 	c.m[addr] = cc
 	return cc, nil
+}
+
+func (c *connCache) nodeClient(addr string) (nodev1.NodeServiceClient, error) {
+	cc, err := c.get(addr)
+	return nodev1.NewNodeServiceClient(cc), err
 }
 
 func (c *connCache) close() {

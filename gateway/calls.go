@@ -9,6 +9,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/gateway/internal/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
@@ -57,6 +58,7 @@ func (b backend) lockCall(
 	arrived := time.Now()
 	in := core.Input{Kind: core.CallStarted, Caller: caller.String(), Request: req}
 	in.Owner = shard.OwnerOf(caller.Identity)
+	in.OverQuota = quota.Deferred(ctx)
 	if acquire, ok := req.(*lockv1.AcquireRequest); ok && acquire.RequestId == "" {
 		var id [16]byte
 		rand.Read(id[:]) // never fails

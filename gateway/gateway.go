@@ -19,6 +19,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/gateway/httpjson"
 	"github.com/mortise-lock/mortise/gateway/internal/grpcapi"
+	"github.com/mortise-lock/mortise/gateway/internal/quota"
 	"github.com/mortise-lock/mortise/gateway/sessiontoken"
 	"github.com/mortise-lock/mortise/proto/clusterkey"
 	"github.com/mortise-lock/mortise/proto/fast"
@@ -109,7 +110,8 @@ type Gateway struct {
 
 	disconnected chan struct{}
 
-	service api.Service   // shared by the gRPC and HTTP servers
+	service api.Service // shared by the gRPC and HTTP servers
+	quotas  *quota.Enforcer
 	lastID  atomic.Uint64 // allocates stream and call IDs
 	clients clientTable
 	calls   callTable
@@ -155,6 +157,7 @@ func New(cfg Config) (*Gateway, error) {
 	g.conns.g = g
 	g.state.Store(&loopState{})
 	g.metrics = newMetrics(g, cfg.Registry)
+	g.quotas = quota.NewEnforcer(quota.Config{Tokens: g.tokens, Dial: g.conns.nodeClient, Registry: cfg.Registry})
 	g.service = newService(g)
 	grpcConns, httpConns := connlimit.New(cfg.MaxConns, g.log), connlimit.New(cfg.MaxHTTPConns, g.log)
 	var err error
@@ -262,6 +265,7 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	loopDone := make(chan struct{})
 	go func() { defer close(loopDone); g.loop.run(stop) }()
 	g.work.Go(g.followMap)
+	g.work.Go(func() { g.quotas.Run(g.ctx) })
 	errs := make(chan error, 2)
 	if g.lis != nil {
 		go func() { errs <- g.server.Serve(g.lis) }()

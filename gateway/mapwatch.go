@@ -80,6 +80,7 @@ func (g *Gateway) applyMap(m *placementv1.Map, from string) error {
 	if err != nil {
 		return fmt.Errorf("from %s: %w", from, err)
 	}
+	g.quotas.SetMap(m)
 	g.maps.mu.Lock()
 	g.maps.m = m
 	close(g.maps.changed)

@@ -18,6 +18,7 @@ import (
 // on client requests, such as authorization, quotas or auditing, belongs here.
 func newService(g *Gateway) api.Service {
 	var s api.Service = backend{g}
+	s = g.quotas.Wrap(s)
 	s = quota.PerAddress(s, g.cfg.Limits, cmp.Or(g.cfg.AddressShare, quota.DefaultAddressShare))
 	return instrumented{s, g.metrics}
 }

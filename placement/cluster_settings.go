@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/mortise-lock/mortise/placement/quota"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/protobuf/proto"
@@ -81,10 +82,18 @@ func withoutUnknownFields(s *placementv1.Settings) *placementv1.Settings {
 func validateSettings(s *placementv1.Settings) error {
 	for _, err := range []error{
 		CheckStrictOnly(s.GetStrictOnly().GetPatterns()),
+		checkQuotas(s.GetQuotas()),
 	} {
 		if err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+func checkQuotas(quotas *placementv1.Quotas) error {
+	if err := quota.Validate(quotas); err != nil {
+		return ruleErrorf("quotas", "must be valid: %v", err)
 	}
 	return nil
 }

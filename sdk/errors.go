@@ -24,7 +24,8 @@ var (
 	ErrSessionEnded = errors.New("mortise: session ended")
 	// ErrDenied means that authentication or authorization failed.
 	ErrDenied = errors.New("mortise: permission denied")
-	// ErrQuota means that a server limit was reached or the cluster is overloaded. [Reason] identifies which.
+	// ErrQuota means that a quota or server limit was reached, or that the cluster is overloaded. [Reason] and
+	// [ExceededLimit] identify which.
 	ErrQuota = errors.New("mortise: resource exhausted")
 	// ErrUnavailable means that the cluster was unreachable or could not serve the request in time.
 	ErrUnavailable = errors.New("mortise: cluster unavailable")
@@ -168,6 +169,15 @@ func Reason(err error) string {
 		return e.detail.GetReason()
 	}
 	return ""
+}
+
+// ExceededLimit returns the name of the server limit that caused err, such as "client_rate", and the delay after which
+// a retry may succeed. name is empty if no limit was reached, and retryAfter is 0 if a retry would fail again.
+func ExceededLimit(err error) (name string, retryAfter time.Duration) {
+	if e, ok := errors.AsType[*serviceError](err); ok && e.detail.GetLimitName() != "" {
+		return e.detail.LimitName, time.Duration(e.detail.RetryAfterMs) * time.Millisecond
+	}
+	return "", 0
 }
 
 // failureError converts f to an error that wraps the matching sentinel. It returns nil if f is nil.

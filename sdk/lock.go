@@ -70,7 +70,8 @@ func (c *Client) Lock(ctx context.Context, name string, opts ...AcquireOption) (
 }
 
 // TryLock is like [Client.Lock], but returns a [*HeldError] instead of queueing, and [ErrQuota] if the
-// cluster is overloaded. If the cluster is unreachable, it returns [ErrUnavailable] after at most [TryLimit].
+// cluster is overloaded or a quota still rejects it after one retry delay. If the cluster is unreachable, it returns
+// [ErrUnavailable] after at most [TryLimit].
 func (c *Client) TryLock(ctx context.Context, name string, opts ...AcquireOption) (*Grant, error) {
 	return c.acquire(ctx, name, acquireKind{mode: Exclusive}, opts)
 }
@@ -300,7 +301,7 @@ func (g *Grant) cancelAcquire(ctx context.Context, call *acquireCall) error {
 	var last error
 	live := false
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		queued, rejected, last, live = call.queued, call.rejection, s.streamErr, c.Live()
+		queued, rejected, last, live = call.queued, cmp.Or(call.rejection, c.OverQuota()), s.streamErr, c.Live()
 		delete(s.grants, g.id)
 		c.Cancel(now, g.id, out)
 	})

@@ -120,6 +120,7 @@ func (m *Machine) linkToRegistration(h uint32) {
 		m.armCollection(h)
 	}
 	r.checksum += a.checksum()
+	m.countAcquire(a, 1)
 	a.prev, a.next = l.tail, none
 	if l.tail != none {
 		m.acqs.Mut(&m.cow, l.tail).next = h
@@ -143,6 +144,7 @@ func (m *Machine) unlinkFromRegistration(h uint32) {
 		m.uncollected.drop(h)
 	}
 	r.checksum -= a.checksum()
+	m.countAcquire(a, -1)
 	if prev != none {
 		m.acqs.Mut(&m.cow, prev).next = next
 	} else {

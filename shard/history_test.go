@@ -248,6 +248,9 @@ func (h *history) apply(b Batch) {
 	h.log = append(h.log, entry{h.term, data})
 	h.model.apply(h.term, b)
 	for i, m := range h.rep {
+		if i == 0 && m.Applied() > 5 { // Check verifies the counts, and the other replicas that they affect no result
+			m.TrackPrefixes([]string{"", "a"})
+		}
 		var out ApplyResult
 		if err := m.Apply(m.Applied()+1, h.term, data, &out); err != nil {
 			t.Fatal(err)

@@ -1,8 +1,10 @@
 package shard
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 )
 
@@ -17,6 +19,7 @@ func (m *Machine) Check() error {
 	k.results()
 	k.tombstones()
 	k.totals()
+	k.usage()
 	if k.errs == nil {
 		return nil
 	}
@@ -355,5 +358,33 @@ func (k *checker) retainedAcquires() {
 		if r := m.regs.At(slot); r.numRetained != k.retained[slot] || r.numRetained > 0 && r.state != regEnded {
 			k.fail(13, "registration %d: retained count is %d, found %d", r.number, r.numRetained, k.retained[slot])
 		}
+	}
+}
+
+// usage compares the usage index with a recount.
+func (k *checker) usage() {
+	m := k.m
+	accounts, prefixes := map[Account]Usage{}, make([]Usage, len(m.usage.prefixes))
+	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
+		r := m.regs.At(slot)
+		u := accounts[AccountOf(r.session, r.client)]
+		u.add(r.usage(), 1)
+		accounts[AccountOf(r.session, r.client)] = u
+		if len(prefixes) == 0 {
+			continue
+		}
+		m.eachHoldAndWait(r, func(a *acqRec) {
+			for i, prefix := range m.usage.prefixes {
+				if bytes.HasPrefix(m.nameOf(m.locks.At(a.lock)), []byte(prefix)) {
+					prefixes[i].add(a.usage(), 1)
+				}
+			}
+		})
+	}
+	if !maps.EqualFunc(accounts, m.usage.accounts, func(want Usage, got *Usage) bool { return want == *got }) {
+		k.fail(6, "the usage of accounts differs from their registrations")
+	}
+	if !slices.Equal(prefixes, m.usage.byPrefix) {
+		k.fail(6, "prefixes have the usage %v, counted %v", prefixes, m.usage.byPrefix)
 	}
 }

@@ -23,6 +23,7 @@ type Machine struct {
 	regBySession map[SessionID]uint32
 	regByNumber  map[Registration]uint32
 	tombstoneOf  map[SessionID]uint32
+	usage        usageIndex
 
 	waitTimers    timerHeap // waits, by deadline
 	delayTimers   timerHeap // lock-delays with waiters, ended by KindEndLockDelay
@@ -73,6 +74,7 @@ func newMachine() *Machine {
 		regBySession: make(map[SessionID]uint32),
 		regByNumber:  make(map[Registration]uint32),
 		tombstoneOf:  make(map[SessionID]uint32),
+		usage:        usageIndex{accounts: make(map[Account]*Usage)},
 	}
 	m.names = new(slab.Strings)
 	m.byName = slab.NewIndex(func(h uint32) uint32 { return m.locks.At(h).hash })

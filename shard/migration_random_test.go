@@ -111,6 +111,7 @@ func (s *testShard) apply(c Command, updateModel func(r Result)) Result {
 	data := b.AppendTo(nil)
 	s.log = append(s.log, entry{1, data})
 	var outs [2]ApplyResult
+	s.rep[0].TrackPrefixes([]string{"", "a"}) // Check verifies the counts
 	for i, m := range s.rep {
 		if err := m.Apply(m.Applied()+1, 1, data, &outs[i]); err != nil {
 			t.Fatal(err)

@@ -105,6 +105,7 @@ func (m *Machine) linkRegistration(slot uint32) {
 	}
 	m.lastReg = slot
 	m.numRegs++
+	m.openUsage(slot)
 	m.regBySession[r.session] = slot
 	m.regByNumber[r.number] = slot
 	m.idleTimers.set(slot, r.lastUsed+IdleTimeout)
@@ -268,6 +269,7 @@ func (m *Machine) unlinkRegistration(slot uint32) {
 		m.lastReg = prev
 	}
 	m.numRegs--
+	m.closeUsage(slot)
 	delete(m.regBySession, r.session)
 	delete(m.regByNumber, r.number)
 	m.idleTimers.drop(slot)

@@ -29,11 +29,12 @@ type callTable struct {
 // call is a unary call in progress.
 type call struct {
 	*env
-	table   *callTable
-	id      CallID
-	caller  string
-	owner   shard.Owner
-	arrived Time
+	table     *callTable
+	id        CallID
+	caller    string
+	owner     shard.Owner
+	arrived   Time
+	overQuota *lockv1.Failure // see Input.OverQuota
 	// deadline is the latest time for the response. softDeadline is up to a second earlier, which leaves time to cancel
 	// an acquire or to return a partial result.
 	softDeadline, deadline Time
@@ -69,6 +70,7 @@ func (t *callTable) add(in *Input) *call {
 	now := t.now()
 	cl := &call{env: t.env, table: t, id: in.Call, caller: in.Caller, owner: in.Owner, arrived: now,
 		deadline: now + callTimeout}
+	cl.overQuota = in.OverQuota
 	if a, ok := in.Request.(*lockv1.AcquireRequest); ok && a.GetWaitMs() <= MaxWaitMS {
 		cl.deadline += fromMillis(a.GetWaitMs())
 	}

@@ -53,6 +53,7 @@ func releaseByToken(cl *call, r *lockv1.ReleaseRequest) *lockv1.Failure {
 		return invalid("session_id", "must be set when request_id is")
 	}
 	msg := &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{Name: r.Name, Token: r.Token}}}
+	msg.OverQuota = cl.overQuota
 	cl.forward(r.Name, msg, func(rpc *route.RPC, resp *nodev1.Response) {
 		f := resp.Failure
 		if alreadyReleased(&rpc.Request, f) {

@@ -84,6 +84,8 @@ func isRegistrationGone(f *lockv1.Failure) bool {
 	return r == reason.NoRegistration || r == reason.SessionEnded || r == reason.Moved
 }
 
+func isOverQuota(f *lockv1.Failure) bool { return reason.Of(f) == reason.QuotaExceeded }
+
 // isOldStreamGen reports whether f means that the session was resumed on a newer stream.
 func isOldStreamGen(f *lockv1.Failure) bool {
 	return reason.Of(f) == reason.OldStreamGen || reason.Of(f) == reason.StreamGenSuperseded

@@ -286,22 +286,22 @@ func (st *stream) handleOp(msg *lockv1.SessionOp, rejection *lockv1.Failure) *lo
 	case *lockv1.SessionOp_Fast:
 		st.table.fast.serveStream(st, o.Fast, rejection)
 	default:
-		if rejection != nil {
+		if rejection != nil && (msg.GetRenew() == nil || !isOverQuota(rejection)) {
 			return rejection
 		}
-		return st.handleSessionOp(msg)
+		return st.handleSessionOp(msg, rejection != nil)
 	}
 	return nil
 }
 
 // handleSessionOp executes an operation that concerns the session as a whole. A returned failure ends the stream.
-func (st *stream) handleSessionOp(msg *lockv1.SessionOp) *lockv1.Failure {
+func (st *stream) handleSessionOp(msg *lockv1.SessionOp, overQuota bool) *lockv1.Failure {
 	switch o := msg.GetOp().(type) {
 	case *lockv1.SessionOp_Renew:
 		if o.Renew.Number <= st.heartbeat.number {
 			return protocolError("number", "must increase with each renew op")
 		}
-		st.table.heartbeats.receive(st, o.Renew)
+		st.table.heartbeats.receive(st, o.Renew, overQuota)
 	case *lockv1.SessionOp_Close:
 		st.close(o.Close.GetAllListed())
 	case *lockv1.SessionOp_Inventory:

@@ -47,7 +47,9 @@ type heartbeat struct {
 	// needsTargets is set until computeTargets has filled h.pending for this heartbeat.
 	needsTargets bool
 	nextCompute  Time // until then, new heartbeats leave computeTargets to the batch timer
-	nextScan     Time // when h.pending is next checked for timeouts
+	// deferredUntil is set while the client exceeds its quota. Until then, newer heartbeats only replace this one.
+	deferredUntil Time
+	nextScan      Time // when h.pending is next checked for timeouts
 	// routeVersion is the routing version at the last check of h.pending. A new version, as after a leader
 	// change, triggers a check before nextScan.
 	routeVersion uint64
@@ -185,7 +187,7 @@ type heartbeats struct {
 }
 
 // receive replaces the stream's heartbeat with a newer one from the client.
-func (b *heartbeats) receive(st *stream, r *lockv1.RenewOp) {
+func (b *heartbeats) receive(st *stream, r *lockv1.RenewOp, overQuota bool) {
 	h := &st.heartbeat
 	if limit := len(b.routes.Shards) + maxUnknownShards; len(r.Known) > limit {
 		st.end(LimitReached("renew_entries", limit))
@@ -195,7 +197,12 @@ func (b *heartbeats) receive(st *stream, r *lockv1.RenewOp) {
 		h.setListed(r.Known)
 	}
 	h.number, h.arrived, h.pending, h.needsTargets = r.Number, b.now(), h.pending[:0], true
-	if b.now() >= h.nextCompute { // otherwise left to the batch timer, so that a flood of heartbeats is cheap
+	if !overQuota {
+		h.deferredUntil = 0
+	} else if h.deferredUntil == 0 {
+		h.deferredUntil = b.now() + st.sess.ttl/10
+	}
+	if !overQuota && b.now() >= h.nextCompute { // otherwise left to the batch timer, so that a flood is cheap
 		b.computeTargets(st)
 	}
 	b.schedule(st)
@@ -252,7 +259,10 @@ func (b *heartbeats) schedule(st *stream) {
 func (b *heartbeats) fire() {
 	b.streams = slices.DeleteFunc(b.streams, func(st *stream) bool {
 		h := &st.heartbeat
-		if h.needsTargets {
+		if h.needsTargets && b.now() < h.deferredUntil {
+			return false
+		}
+		if h.deferredUntil = 0; h.needsTargets {
 			b.computeTargets(st)
 		}
 		if h.queued = len(h.pending) > 0 && b.now()-h.arrived <= st.sess.ttl/3; !h.queued {

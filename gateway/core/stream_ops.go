@@ -36,10 +36,10 @@ func (st *stream) acquire(a *lockv1.AcquireOp, rejection *lockv1.Failure) {
 		existing.waitReported = false
 		existing.RefreshWait()
 		return
-	case rejection != nil && a.Resent:
-		f = ambiguousAcquire(rejection)
-	case rejection != nil:
+	case rejection != nil && !a.Resent:
 		f = rejection
+	case rejection != nil && !isOverQuota(rejection):
+		f = ambiguousAcquire(rejection)
 	case !a.Resent:
 		f = st.shed(params.name)
 	}
@@ -49,11 +49,15 @@ func (st *stream) acquire(a *lockv1.AcquireOp, rejection *lockv1.Failure) {
 	}
 	o := &streamOp{op: op{kind: opAcquire, params: params}, seq: a.Seq}
 	o.Ambiguous = a.Resent
-	st.accept(o, params.name, nil)
+	st.accept(o, params.name, rejection)
 }
 
-// accept submits an operation on the named lock, unless its validation failed with f or a limit is reached.
+// accept submits an operation on the named lock, unless it has failed with f or a limit is reached. A quota's
+// rejection is left to the leader.
 func (st *stream) accept(o *streamOp, name string, f *lockv1.Failure) {
+	if isOverQuota(f) {
+		o.Msg.OverQuota, f = f, nil
+	}
 	if limits := &st.cfg.Limits; f == nil && st.ops >= limits.StreamOps {
 		f = LimitReached("stream_ops", limits.StreamOps)
 	} else if f == nil && st.table.ops >= limits.Ops && o.kind == opAcquire {

@@ -35,7 +35,7 @@ const (
 	StreamHalfClosed
 	// StreamClosed reports that the client cancelled the stream or the connection failed (Stream).
 	StreamClosed
-	// CallStarted reports a new unary call (Call, Caller, Owner, Request, Deadline, GeneratedID).
+	// CallStarted reports a new unary call (Call, Caller, Owner, Request, Deadline, GeneratedID, OverQuota).
 	CallStarted
 	// CallDisconnected reports that the caller disconnected. A call that has no response yet fails with CANCELLED
 	// (Call).
@@ -70,11 +70,17 @@ type Input struct {
 	// Rejections is nil, or has the middleware's verdict on each operation of Frame, where nil admits the operation.
 	// A duplicate of an incomplete acquire is never rejected. A resent acquire may already hold or wait, so its
 	// rejection is reported as ambiguous.
+	//
+	// A quota must not cost a client its lock or queue position. With reason QUOTA_EXCEEDED, a resent acquire, a cancel
+	// or a release is therefore sent to its leader, which rejects it only if it concerns no hold or wait. A renewal is
+	// deferred by a tenth of the TTL.
 	Rejections []*lockv1.Failure
 	// Caller identifies the client of a unary call. It is recorded as the actor of a forced release or revocation.
 	Caller string
 	// Owner is the digest of the client's identity, or 0. It becomes part of the ID of a new session.
 	Owner shard.Owner
+	// OverQuota is a quota's rejection of a unary acquire, cancel or release. The leader decides; see Rejections.
+	OverQuota *lockv1.Failure
 	// GeneratedID is set if the gateway generated the acquire's request ID because the caller supplied none.
 	GeneratedID bool
 	Node        uint64

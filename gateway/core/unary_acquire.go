@@ -64,7 +64,8 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 	}
 	key := acquireKey{s.id, [16]byte(requestID)}
 	// A retry replaces the earlier call, because the shard reports a grant only to the latest request.
-	if earlier := t.acquires[key]; earlier != nil {
+	earlier := t.acquires[key]
+	if earlier != nil {
 		if !earlier.op.params.matches(params) {
 			return fail(codes.InvalidArgument, reason.RequestIDReused, "request_id",
 				"must not be used for two acquires",
@@ -76,6 +77,7 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 	}
 	a := &acquireCall{call: cl, sess: s, key: key, generatedID: generatedID, op: s.newOp(opAcquire, r.Name, requestID)}
 	a.op.params, a.op.call, a.op.acquire = params, cl, a
+	a.op.Msg.OverQuota, a.op.Ambiguous = cl.overQuota, earlier != nil
 	cl.timer.Fire, cl.onDisconnect, cl.cleanup = a.onDeadline, a.abandon, a.stop
 	t.acquires[key], s.acquires = a, append(s.acquires, a)
 	if !s.renewTimer.Active() { // reaching the queue takes several commits, which may outlast a short TTL

@@ -99,6 +99,7 @@ func (t *unaryTable) cancelUndelivered(r *lockv1.AcquireRequest) {
 // serve submits the operation of a Release or Cancel call.
 func (o *unaryOp) serve(cl *call) {
 	o.call, cl.timer.Fire = cl, func() { cl.fail(timeoutFailure(o)) }
+	o.Msg.OverQuota = cl.overQuota
 	o.sess.opCalls++
 	cl.cleanup = func() {
 		o.sess.opCalls--

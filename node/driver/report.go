@@ -28,7 +28,16 @@ func decodeReport(r *nodev1.LoadResponse) load.Report {
 			CompletedBelow: s.CompletedBelow, Holds: s.Holds,
 			Busy: load.Busy{Window: time.Duration(s.WindowMs) * time.Millisecond, Counted: s.WindowAcquires},
 		}
+		if len(s.HotNames) > 0 {
+			out.Leads[i].Details = make(map[string]load.NameDetail)
+		}
 		for _, b := range s.HotNames {
+			if b.BusiestClient != "" {
+				out.Leads[i].Details[b.Name] = load.NameDetail{
+					BusiestClient: b.BusiestClient, MeanWait: time.Duration(b.MeanWaitUs) * time.Microsecond,
+					RejectedRate: b.RejectedRate,
+				}
+			}
 			out.Leads[i].Busiest = append(out.Leads[i].Busiest, sketch.Item{
 				Name: b.Name, Count: b.Count, Error: b.ErrorBound,
 			})
@@ -59,8 +68,11 @@ func EncodeReport(r load.Report, replicas int) *nodev1.LoadResponse {
 			CompletedBelow: s.CompletedBelow, Holds: s.Holds,
 		}
 		for _, b := range s.Busiest {
+			d := s.Details[b.Name]
 			out.LedShards[i].HotNames = append(out.LedShards[i].HotNames, &nodev1.HotName{
 				Name: b.Name, Count: b.Count, ErrorBound: b.Error,
+				BusiestClient: d.BusiestClient, MeanWaitUs: uint64(d.MeanWait.Microseconds()),
+				RejectedRate: d.RejectedRate,
 			})
 		}
 	}

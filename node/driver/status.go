@@ -149,9 +149,12 @@ func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *place
 				}
 				// Dividing by a period shorter than a second would inflate the rates.
 				per := 1 / max(l.Window, time.Second).Seconds()
+				detail := l.Details[b.Name]
 				r.Names = append(r.Names, &placementv1.NameLoad{
 					Name: b.Name, Shard: s.Id, Rate: float64(b.Count) * per, ErrorBound: float64(b.Error) * per,
-					Share: float64(b.Count) / float64(max(l.Counted, b.Count)),
+					Share:         float64(b.Count) / float64(max(l.Counted, b.Count)),
+					BusiestClient: detail.BusiestClient, MeanWaitMs: detail.MeanWait.Seconds() * 1e3,
+					RejectedRate: detail.RejectedRate,
 				})
 			}
 		}

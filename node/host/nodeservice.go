@@ -28,6 +28,7 @@ type nodeService struct {
 	lowOnSpace func() bool
 
 	callers      *callerCounts
+	usage        usageLedger
 	slowGateways atomic.Uint64 // streams closed because their outbox overflowed
 
 	mu      sync.RWMutex

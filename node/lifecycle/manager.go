@@ -11,6 +11,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/quota"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -116,8 +117,9 @@ func (mg *Manager) destroyUnlisted(m *placementv1.Map, states []logstore.Replica
 // from its peers.
 func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placement, error) {
 	byWorker := make([]*worker.Placement, workers.Count())
+	quotas := quota.NewTable(m.GetSettings().GetQuotas())
 	for i := range byWorker {
-		byWorker[i] = &worker.Placement{Generation: m.Generation}
+		byWorker[i] = &worker.Placement{Generation: m.Generation, Quotas: quotas}
 	}
 	for _, s := range m.Shards {
 		id, r := shard.ID(s.Id), mg.localReplica(s)

@@ -52,9 +52,6 @@ type Limits struct {
 	// StepRequests bounds the requests that one step admits, over all shards. Short
 	// steps keep a backlog from delaying raft messages, renewals and expiries. Default: 2,048.
 	StepRequests int
-	// NameAcquires bounds the acquires per second of one name while its shard has other load. Default: 1,000,
-	// which exceeds the rate at which one lock can pass between holders.
-	NameAcquires int
 	// Reads bounds the reads per shard that wait for a ReadIndex round. Renewals are accepted up to twice the
 	// limit. Default: 65,536.
 	Reads int
@@ -103,7 +100,6 @@ func (c *Config) setDefaults() {
 	orDefault(&c.Limits.PendingCommands, 32768)
 	orDefault(&c.Limits.PendingBytes, 16<<20)
 	orDefault(&c.Limits.StepRequests, 2048)
-	orDefault(&c.Limits.NameAcquires, 1000)
 	orDefault(&c.Limits.Reads, 65536)
 	orDefault(&c.Limits.BatchCommands, 4096)
 	orDefault(&c.Limits.BatchBytes, 256<<10)

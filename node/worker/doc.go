@@ -18,7 +18,7 @@
 //	      reader, lister   linearizable reads
 //	      migrationSource  outbound migrations
 //	      fastServer       the fast tier's locks
-//	      nameLimiter, hotLockThrottle, loadStats
+//	      loadStats
 //
 // # Steps
 //

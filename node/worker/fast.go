@@ -84,6 +84,10 @@ func (s *fastServer) serve(op *nodev1.Fast, resp *nodev1.Response) {
 	now, ttl, result := fastlock.Time(s.w.now), time.Duration(op.TtlMs)*time.Millisecond, &lockv1.FastEvent{}
 	switch op.Verb {
 	case fast.Acquire:
+		if resp.Failure = s.w.checkFastQuota(op.Name, ttl); resp.Failure != nil {
+			s.w.counters.QuotaRejected++
+			return
+		}
 		l := s.table.Acquire(now, op.Name, op.Token, ttl, op.Client)
 		if l == nil {
 			resp.Failure = s.r.failure(nil, &shard.Result{Status: shard.StatusLimitExceeded,

@@ -6,6 +6,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/quota"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -95,6 +96,8 @@ type TransferDone struct {
 type Placement struct {
 	Generation uint64
 	Shards     []PlacedShard
+	// Quotas are the cluster's quotas. Nil keeps the current ones.
+	Quotas *quota.Table
 }
 
 // PlacedShard lists a shard's replicas, in map order.

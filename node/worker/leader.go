@@ -1,7 +1,6 @@
 package worker
 
 import (
-	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/node/fastlock"
@@ -30,8 +29,6 @@ type leader struct {
 	lists     lister
 	source    migrationSource
 	fast      fastServer
-	throttle  hotLockThrottle
-	limiter   nameLimiter
 	stats     loadStats
 }
 
@@ -178,10 +175,6 @@ func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
 	var p proposal
 	if l.ready {
 		p = l.proposer.take(e)
-	}
-	isGrant := func(ev shard.Event) bool { return ev.Kind == shard.EventGranted }
-	if p.index != 0 && slices.ContainsFunc(out.Events, isGrant) {
-		l.throttle.granted(l.w.now, p.at, l.w.counters.AppliedCommands-l.stats.Commands)
 	}
 	for i := range p.ops {
 		l.complete(&p.ops[i], &out.Results[i], p.at)

@@ -25,6 +25,7 @@ func (w *Worker) applyPlacement(p *Placement) {
 		return
 	}
 	w.mapGeneration = p.Generation
+	w.setQuotas(p.Quotas)
 	listed := make(map[shard.ID][]Peer, len(p.Shards))
 	for _, s := range p.Shards {
 		listed[s.Shard] = s.Replicas

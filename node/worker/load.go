@@ -24,6 +24,7 @@ type loadStats struct {
 	first, last uint64
 	histogram   []uint64
 	names       *sketch.Window
+	details     nameDetails
 }
 
 // recordAttempt counts an acquire before rate limiting, which shows the load that the name would cause in a
@@ -65,10 +66,8 @@ func (w *Worker) AddLoad(r *load.Report) {
 	r.Total.Acquires += c.Acquires
 	r.Total.Waits += c.Waits
 	r.Total.Bytes += c.AppliedBytes
-	// The per-name rate limit enforces fairness and says nothing about the node's capacity.
-	rejected := c.Rejected - c.NameRejected
-	r.Overloaded = r.Overloaded || w.gatewayShed || rejected > w.reportedRejections
-	w.reportedRejections, w.gatewayShed = rejected, false
+	r.Overloaded = r.Overloaded || w.gatewayShed || c.Rejected > w.reportedRejections
+	w.reportedRejections, w.gatewayShed = c.Rejected, false
 }
 
 // Loads returns a report for each shard with a ready leader on this worker, in shard order. Call it only between steps.
@@ -109,5 +108,6 @@ func (l *leader) loadReport() load.ShardReport {
 	if s.Busiest = recent.Top(reportedNames); len(s.Busiest) > 0 {
 		s.Window, s.Counted = t.names.Covers(now), recent.Total()
 	}
+	s.Details = t.details.report(now, s.Busiest)
 	return s
 }

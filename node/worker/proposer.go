@@ -14,6 +14,13 @@ const (
 	timeEntryInterval = Time(5 * time.Second)
 	// maxTimerCommands bounds the commands for due state machine timers that are in flight at once.
 	maxTimerCommands = 1024
+	// maxEnqueueDelay is how long acquires that can only join a lock's queue wait to share an entry. This
+	// delays no grant, because a release triggers an entry.
+	maxEnqueueDelay = Time(5 * time.Millisecond)
+	// maxDelayedCommands is the largest batch that is delayed. A larger one justifies its own entry.
+	maxDelayedCommands = 64
+	// minQueueingWait is the wait timeout from which an acquire counts as queueing rather than polling.
+	minQueueingWait = int64(time.Second)
 )
 
 // proposer batches a leader's commands into entries and tracks them until they apply.
@@ -28,7 +35,7 @@ type proposer struct {
 
 	lastProposed Time
 	needEntry    bool // propose an entry even if there are no commands
-	delayedUntil Time // end of the hot-lock throttle's delay, or 0
+	delayedUntil Time // see delayEnqueues; 0 if the queue is not delayed
 }
 
 // op identifies a command and the recipient of its result.
@@ -97,7 +104,11 @@ func (p *proposer) admit(stream StreamID, id uint64, c *shard.Command, admission
 		r.rejectOverloaded(stream, id, "pending_bytes", limits.PendingBytes)
 	case sheddable && p.l.ready:
 		r.shed(stream, id)
-	case c.Kind != shard.KindAcquire || p.l.admitAcquire(stream, id, c):
+	default:
+		if c.Kind == shard.KindAcquire {
+			p.l.stats.recordAdmitted(shard.HashName(c.Name))
+			p.w.counters.Acquires++
+		}
 		p.account(1, commandSize(c))
 		p.queue = append(p.queue, queued{
 			op: op{stream: stream, id: id, kind: c.Kind, reg: c.Registration, acq: c.Acquire, name: c.Name}, cmd: *c,
@@ -159,7 +170,7 @@ func (p *proposer) canPropose() bool {
 	return !p.l.leaving() && len(p.inflight) < p.w.cfg.Limits.InflightEntries
 }
 
-// proposeBatches proposes a lock shard's queued commands, unless the hot-lock throttle delays them.
+// proposeBatches proposes a lock shard's queued commands, unless they can wait for a later entry.
 func (p *proposer) proposeBatches() {
 	p.delayedUntil = 0
 	if !p.canPropose() {
@@ -168,17 +179,41 @@ func (p *proposer) proposeBatches() {
 	p.enqueueTimers()
 	if freeze := p.l.source.takeFreeze(); freeze != nil {
 		p.proposeFreeze(freeze)
-	} else if p.entryDue() || len(p.queue) > 0 && !p.throttled() {
+	} else if p.entryDue() || len(p.queue) > 0 && !p.delayEnqueues() {
 		p.flush()
 	}
 }
 
-// throttled reports whether the hot-lock throttle delays the queue, and sets delayedUntil if so.
-func (p *proposer) throttled() bool {
-	if until := p.l.throttle.delayUntil(p.r.m, p.queue, p.pendingCommands-len(p.queue)); p.l.ready && until > p.w.now {
-		p.delayedUntil = until
+// delayEnqueues reports whether the queue has only acquires that must wait for their locks anyway, and may still wait
+// for further commands. If so, it sets delayedUntil.
+func (p *proposer) delayEnqueues() bool {
+	until, inflight := p.queue[0].at+maxEnqueueDelay, p.pendingCommands-len(p.queue)
+	if !p.l.ready || len(p.queue) > maxDelayedCommands || until <= p.w.now {
+		return false
 	}
-	return p.delayedUntil != 0
+	for i := range p.queue {
+		c := &p.queue[i].cmd
+		if c.Kind != shard.KindAcquire || c.Wait < minQueueingWait {
+			return false
+		}
+		// The commands in flight could free the lock only if they outnumber its waiters.
+		if waiters, held := p.r.m.Queue(c.Name); !held || inflight > waiters {
+			return false
+		}
+	}
+	p.delayedUntil = until
+	return true
+}
+
+// hasPending reports whether an acquire with the command's registration and ID is admitted but not applied.
+func (p *proposer) hasPending(c *shard.Command) bool {
+	same := func(o op) bool { return o.kind == shard.KindAcquire && o.reg == c.Registration && o.acq == c.Acquire }
+	for i := range p.queue {
+		if same(p.queue[i].op) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(p.inflight, func(x proposal) bool { return slices.ContainsFunc(x.ops, same) })
 }
 
 // proposeFreeze flushes with a Freeze as the first command. A Freeze records the lease times that remain now,

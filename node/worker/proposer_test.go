@@ -75,3 +75,58 @@ func TestFlowControl(t *testing.T) {
 			r.leader.proposer.pendingCommands, r.leader.proposer.pendingBytes)
 	}
 }
+
+// Acquires that can only enqueue share entries. Try-locks and acquires that could be granted are not delayed.
+func TestEnqueueOnlyAcquiresAreBatched(t *testing.T) {
+	s := newSim(t, 35, 3, 1)
+	n := s.waitLeader(1)
+	name := s.nameIn(1, 0)
+	holder, c := s.client(1, 60_000), s.client(1, 60_000)
+	holder.mustAcquire(name)
+	request := func(waitMS uint64) uint64 {
+		c.seq++
+		return s.send(n, c.stream, 1, c.acquireReq(c.seq, name, waitMS))
+	}
+	proposals := func() uint64 { return n.w.Counters().Proposals }
+	s.run(100 * milli)
+
+	before := proposals()
+	var ids []uint64
+	for range 40 {
+		ids = append(ids, request(30_000))
+		s.run(milli)
+	}
+	s.run(10 * milli)
+	if got := proposals() - before; got == 0 || got > 10 {
+		t.Errorf("%d entries for 40 acquires that joined a queue within 40 ms", got)
+	}
+	for i, id := range ids {
+		if w := s.responses[id]; len(w) != 1 || w[0].GetAcquire().GetWaiting().GetPosition() != uint64(i) {
+			t.Fatalf("acquire %d got %v", i, w)
+		}
+	}
+
+	before = proposals()
+	if request(0); n.w.byShard[1].leader.proposer.pendingCommands != 0 {
+		t.Fatal("commands are still pending")
+	}
+	s.run(milli)
+	if proposals() == before {
+		t.Error("a try-lock was delayed")
+	}
+
+	// An acquire of a lock whose release is in flight must not be delayed.
+	other := s.nameIn(1, 1)
+	token := holder.mustAcquire(other)
+	name = other
+	s.run(100 * milli)
+	s.send(n, holder.stream, 1, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
+		Header: &nodev1.SessionHeader{Registration: holder.reg, StreamGen: holder.streamGen},
+		Id:     &nodev1.AcquireId{Seq: holder.seq}, Name: other, Token: token}}})
+	s.run(1)
+	id, sent := request(30_000), s.now
+	s.until(second, "the grant", func() bool { return len(s.responses[id]) > 0 })
+	if took := s.now - sent; s.responses[id][0].GetAcquire().GetGranted() == nil || took > 4*milli {
+		t.Errorf("after %.1f ms: %v", float64(took)/float64(milli), s.responses[id][0])
+	}
+}

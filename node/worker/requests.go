@@ -63,6 +63,11 @@ func (w *Worker) request(q *arrival) {
 		r.rejectNotLeader(q.Stream, req.Id)
 		return
 	}
+	if f := r.leader.checkQuotas(&c, req.OverQuota); f != nil {
+		w.counters.QuotaRejected++
+		w.reject(q.Stream, req.Id, f, nil)
+		return
+	}
 	r.leader.proposer.admit(q.Stream, req.Id, &c, w.now-q.at)
 }
 

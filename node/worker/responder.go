@@ -31,6 +31,7 @@ type waiter struct {
 	stream StreamID
 	id     uint64
 	name   string
+	since  Time
 }
 
 // respond sends the result of a client command that was proposed at the given time.
@@ -90,7 +91,7 @@ func (rs *responder) trackAcquire(o *op, res *shard.Result, proposedAt Time) *no
 		rs.l.stats.Waits++
 		rs.w.counters.Waits++
 		if !rs.w.closed.set[o.stream] {
-			rs.waiters[key] = waiter{o.stream, o.id, o.name}
+			rs.waiters[key] = waiter{o.stream, o.id, o.name, cmp.Or(rs.waiters[key].since, rs.w.now)}
 		}
 		return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Waiting{Waiting: &lockv1.WaitingEvent{
 			Seq: o.acq.Seq, Position: uint64(max(res.Position, 0)), Shard: uint32(rs.r.shard),
@@ -178,7 +179,10 @@ func (rs *responder) redirect(w waiter, to shard.ID) {
 func (rs *responder) takeWaiter(ev *shard.Event) (waiter, bool) {
 	key := waitKey{ev.Registration, ev.Acquire}
 	w, ok := rs.waiters[key]
-	delete(rs.waiters, key)
+	if ok {
+		delete(rs.waiters, key)
+		rs.l.stats.details[w.name].recordWait(rs.w.now - w.since)
+	}
 	return w, ok
 }
 

@@ -37,20 +37,21 @@ type sim struct {
 	seq   uint64
 
 	// Faults of the network.
-	drop, dup  float64
-	delayMax   Time
-	delay      func() Time // additional delay, or nil
-	cut        map[[2]NodeID]bool
-	shards     []shard.ID
-	responses  map[uint64][]*nodev1.Response
-	onReply    func(n *simNode, r Reply)
-	nextID     uint64
-	policy     SnapshotPolicy
-	limits     Limits
-	debugLog   bool
-	transfers  map[uint64]TransferDone
-	proposed   map[uint64]MapProposed
-	snapshotOK func(to NodeID) bool
+	drop, dup   float64
+	delayMax    Time
+	delay       func() Time // additional delay, or nil
+	cut         map[[2]NodeID]bool
+	shards      []shard.ID
+	responses   map[uint64][]*nodev1.Response
+	onReply     func(n *simNode, r Reply)
+	nextID      uint64
+	policy      SnapshotPolicy
+	limits      Limits
+	shardLimits shard.Limits
+	debugLog    bool
+	transfers   map[uint64]TransferDone
+	proposed    map[uint64]MapProposed
+	snapshotOK  func(to NodeID) bool
 	// snapshotTravel is the time that sending a snapshot takes.
 	snapshotTravel Time
 	trace          func(n *simNode, in *Input, out *Output)
@@ -222,7 +223,9 @@ func (n *simNode) bootstrap(m *placementv1.Map) {
 			for _, o := range sh.Owns {
 				owns = append(owns, shard.Selector{Prefix: o.Prefix, HashFirst: o.HashFirst, HashLast: o.HashLast})
 			}
-			sm := shard.New(shard.Config{ID: id, Owns: owns, Floor: 1000, Index: startIndex, Term: startTerm})
+			sm := shard.New(shard.Config{
+				ID: id, Owns: owns, Floor: 1000, Index: startIndex, Term: startTerm, Limits: n.s.shardLimits,
+			})
 			var b bytes.Buffer
 			sn := sm.Snapshot()
 			if _, err := sn.WriteTo(&b); err != nil {

@@ -150,8 +150,8 @@ type Counters struct {
 	Renewals        uint64 // renewals acknowledged
 	Reads           uint64 // reads served
 	ReadIndexRounds uint64 // rounds started
-	// Rejected counts requests rejected by any limit, and NameRejected those rejected by the per-name rate limit.
-	Rejected, NameRejected uint64
+	// Rejected counts requests rejected for lack of capacity, and QuotaRejected those rejected by a quota.
+	Rejected, QuotaRejected uint64
 	// Misdirected counts raft messages dropped as malformed or for an unknown shard, sender or recipient.
 	Misdirected uint64
 	// OutcomeUnknown counts requests that failed ambiguously because their leader stepped down.

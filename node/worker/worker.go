@@ -8,6 +8,7 @@ import (
 
 	"github.com/mortise-lock/mortise/node/fastlock"
 	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/placement/quota"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -34,6 +35,10 @@ type Worker struct {
 	timers  timerHeap
 	// budget is the work left for this step, counted in applied commands and in holds and waits of inventories.
 	budget int
+
+	quotas *quota.Table
+	// The tiers' locks are independent. Buckets are keyed by name, since a client could craft a hash collision.
+	nameRates, fastNameRates quota.Buckets[string]
 
 	admission admission
 	renewals  renewalTable
@@ -72,6 +77,7 @@ func New(cfg Config) (*Worker, error) {
 	}
 	w := &Worker{
 		cfg:       cfg,
+		quotas:    quota.NewTable(nil),
 		byShard:   make(map[shard.ID]*replica, len(cfg.Replicas)),
 		sessions:  make(sessionIndex),
 		closed:    closedStreams{set: make(map[StreamID]bool)},

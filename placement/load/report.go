@@ -72,6 +72,18 @@ type Busy struct {
 	Window time.Duration
 	// Counted is the number of acquires of all names in that period.
 	Counted uint64
+	// Details describes those of the busiest names that have been busy since an earlier report.
+	Details map[string]NameDetail
+}
+
+// NameDetail describes the recent use of a busy lock.
+type NameDetail struct {
+	// BusiestClient is the client name with the most acquires.
+	BusiestClient string
+	// MeanWait is the mean duration of the waits that ended.
+	MeanWait time.Duration
+	// RejectedRate is the number of acquires per second that the lock's quota rejected.
+	RejectedRate float64
 }
 
 // BucketOf returns the bucket, in [0, Buckets), of a hash in the range [first, last].

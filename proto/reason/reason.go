@@ -68,9 +68,12 @@ const (
 const (
 	// LimitReached means that the limit in ErrorDetail.limit_name was reached.
 	LimitReached = "LIMIT_REACHED"
+	// QuotaExceeded means that a client, lock or prefix exceeds the quota in ErrorDetail.limit_name. Without
+	// ErrorDetail.retry_after_ms, a retry fails again.
+	QuotaExceeded = "QUOTA_EXCEEDED"
 	// Overloaded means that a new acquire was shed because of queueing delay. It was not proposed.
 	Overloaded = "OVERLOADED"
-	// ShardOverloaded means that a queue or rate limit of the shard's leader was reached.
+	// ShardOverloaded means that a queue limit of the shard's leader was reached.
 	ShardOverloaded = "SHARD_OVERLOADED"
 	// DiskFull means that the leader is low on disk space and rejects new locks.
 	DiskFull = "DISK_FULL"

@@ -26,6 +26,7 @@ type connManager struct {
 	flaps        int   // consecutive established streams that were replaced before any renewal ack
 	rejectedBy   []int // endpoints that rejected the session since the last established stream
 	rebalancer   rebalancer
+	overQuota    *lockv1.Failure // ended the previous stream; nil once a stream is established
 
 	ackLatency time.Duration // decaying maximum of the renewal ack latency
 	gatewayRTT time.Duration // fastest response time of the current gateway
@@ -234,7 +235,7 @@ func (m *connManager) dialNow() {
 }
 
 // recordFailure notes an endpoint's failure and reports whether it is fatal to the session. Authentication
-// and validation errors are fatal only until the session has been opened.
+// and validation errors, and quotas without a retry delay, are fatal only until the session has been opened.
 func (m *connManager) recordFailure(endpoint int, f *lockv1.Failure, opened bool) bool {
 	switch f.GetDetail().GetReason() {
 	case reason.SessionInvalid, reason.SessionEnded, reason.WrongCluster:
@@ -247,6 +248,8 @@ func (m *connManager) recordFailure(endpoint int, f *lockv1.Failure, opened bool
 	switch codes.Code(f.GetCode()) {
 	case codes.Unauthenticated, codes.PermissionDenied, codes.Unimplemented, codes.InvalidArgument:
 		return !opened
+	case codes.ResourceExhausted:
+		return !opened && isOverQuota(f) && f.Detail.RetryAfterMs == 0
 	}
 	return false
 }

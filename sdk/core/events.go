@@ -93,7 +93,7 @@ func (s *Session) handleEstablished(ttlMS uint64, now Time) {
 		// Desynchronize the renewals of sessions that connect at the same time.
 		s.renewAt = min(s.renewAt, now+s.renewInterval()-s.cfg.jitter(s.renewInterval()))
 	}
-	s.conn.cur.established, s.conn.failedDials, s.conn.rejectedBy = true, 0, nil
+	s.conn.cur.established, s.conn.failedDials, s.conn.rejectedBy, s.conn.overQuota = true, 0, nil, nil
 }
 
 func lostReason(r lockv1.LostReason) LostReason {
@@ -256,7 +256,9 @@ func (s *Session) handleEnded(e *lockv1.EndedEvent, now Time, out *Output) {
 			return
 		}
 		shed := e.Failure.GetDetail().GetReason() == reason.Overloaded
-		if d, ok := s.retryAfter(e.Failure, a.tries); ok && (!shed || a.req.Wait > 0) {
+		// A try-lock waits out one retry delay of a quota, which also paces a caller that loops.
+		final := a.req.Wait == 0 && (shed || isOverQuota(e.Failure) && a.tries > 0)
+		if d, ok := s.retryAfter(e.Failure, a.tries); ok && !final {
 			out.Results = append(out.Results, Result{ID: a.id, Kind: ResultRetrying, Failure: e.Failure})
 			s.retryWithNewSeq(a, isAmbiguous(e.Failure), d, now, out)
 			if shed {
@@ -298,6 +300,11 @@ func (s *Session) fail(a *acquire, e *lockv1.EndedEvent, out *Output) {
 // UNAVAILABLE when it has resent a request and the resend was rejected, since the first copy may have
 // succeeded.
 func isAmbiguous(f *lockv1.Failure) bool { return codes.Code(f.GetCode()) == codes.Unavailable }
+
+// isOverQuota reports whether f is a definite rejection by a quota.
+func isOverQuota(f *lockv1.Failure) bool {
+	return reason.Of(f) == reason.QuotaExceeded && !isAmbiguous(f)
+}
 
 func (s *Session) handleCancelled(c *lockv1.CancelledEvent, now Time) {
 	a := s.bySeq[c.Seq]

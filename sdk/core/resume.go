@@ -103,7 +103,7 @@ func (s *Session) handleStreamEnd(f *lockv1.Failure, now Time, out *Output) {
 	c := s.conn.cur
 	out.Drop = append(out.Drop, c.id)
 	out.Ops = out.Ops[:0]
-	s.conn.cur = nil
+	s.conn.cur, s.conn.overQuota = nil, nil
 	if s.closing && f == nil && c.established {
 		// The gateway ended the stream cleanly after Close.
 		s.end(Loss{Reason: LostSession}, nil, out)
@@ -114,7 +114,13 @@ func (s *Session) handleStreamEnd(f *lockv1.Failure, now Time, out *Output) {
 		return
 	}
 	s.conn.scheduleReconnect(c, s.idle(), s.renewAt, now)
+	if d, ok := s.retryAfter(f, 0); ok && isOverQuota(f) { // the other gateways enforce the same quota
+		s.conn.dialAt, s.conn.overQuota = max(s.conn.dialAt, now+d), f
+	}
 }
+
+// OverQuota returns the quota rejection that keeps the session from opening, or nil.
+func (s *Session) OverQuota() *lockv1.Failure { return s.conn.overQuota }
 
 // idle reports whether the session only has holds, and the last renewal extended them all.
 func (s *Session) idle() bool {

@@ -9,11 +9,12 @@ import (
 )
 
 func newHot(a *app) *cobra.Command {
-	return group("hot", "Find the busiest locks, shards and nodes", "admin", `
+	return group("hot", "Find the busiest locks, clients, shards and nodes", "admin", `
 		mortise hot names
+		mortise hot clients
 		mortise hot shards --watch
 		mortise hot nodes`,
-		newHotNames(a), newHotShards(a), newHotNodes(a))
+		newHotNames(a), newHotClients(a), newHotPrefixes(a), newHotShards(a), newHotNodes(a))
 }
 
 // Thresholds for the advice in the HINT column.

@@ -29,6 +29,12 @@ type hotName struct {
 	Waiters int64 `json:"waiters"`
 	// Share is the lock's estimated fraction of the shard's acquires, 0 to 1.
 	Share float64 `json:"share"`
+	// RejectedPerS is the part of AcquiresPerS that the lock's quota rejected recently.
+	RejectedPerS float64 `json:"rejected_per_s"`
+	// MeanWaitMS is the mean duration of the waits that ended recently.
+	MeanWaitMS float64 `json:"mean_wait_ms"`
+	// BusiestClient is the client name with the most acquires, or empty for a lock that has only just become busy.
+	BusiestClient string `json:"busiest_client"`
 	// Hint suggests a remedy. It may be empty.
 	Hint string `json:"hint"`
 }
@@ -119,8 +125,11 @@ estimated in bounded memory, so rarely used locks may be missing; 'mortise lock 
 lists all locks in use.
 
   MAX-OVERCOUNT  how far ACQUIRES/S may exceed the true rate (it is never below)
+  REJECTED/S     recent acquires that the lock's quota rejected
   WAITERS        current queue length
+  WAIT           mean duration of the waits that ended recently
   SHARE          the lock's share of its shard's acquires
+  TOP-CLIENT     the client name with the most acquires
   HINT           a suggested remedy
 
 Replacing one lock by N finer-grained locks allows N concurrent holders. That is
@@ -151,18 +160,26 @@ safe only if each protected resource always maps to the same lock name.
 			return err
 		}
 		for i, n := range r.Names {
-			h := hotName{n.Name, n.Shard, leaders[n.Shard], n.Rate, n.ErrorBound, waiters[i], n.Share, nameHint(m, n)}
+			h := hotName{
+				n.Name, n.Shard, leaders[n.Shard], n.Rate, n.ErrorBound, waiters[i], n.Share,
+				n.RejectedRate, n.MeanWaitMs, n.BusiestClient, nameHint(m, n),
+			}
 			rows = append(rows, h)
-			waits := "-"
+			waits, waited := "-", "-"
+			if h.MeanWaitMS > 0 {
+				waited = formatMicros(uint64(h.MeanWaitMS * 1e3))
+			}
 			if h.Waiters >= 0 {
 				waits = fmt.Sprint(h.Waiters)
 			}
 			table = append(table, []string{
 				h.Name, fmt.Sprint(h.Shard), orDash(h.Leader), formatRate(h.AcquiresPerS), formatRate(h.ErrorBoundPerS),
-				waits, fmt.Sprintf("%.0f%%", 100*h.Share), orDash(h.Hint),
+				formatRate(h.RejectedPerS), waits, waited, fmt.Sprintf("%.0f%%", 100*h.Share), orDash(h.BusiestClient),
+				orDash(h.Hint),
 			})
 		}
-		return a.print(hotNameList{Names: rows}, "NAME SHARD LEADER ACQUIRES/S MAX-OVERCOUNT WAITERS SHARE HINT", table)
+		return a.print(hotNameList{Names: rows},
+			"NAME SHARD LEADER ACQUIRES/S MAX-OVERCOUNT REJECTED/S WAITERS WAIT SHARE TOP-CLIENT HINT", table)
 	}
 	return a.watchable(c)
 }

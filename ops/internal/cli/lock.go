@@ -12,6 +12,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/spf13/cobra"
 )
@@ -312,6 +313,8 @@ func (a *app) sdkError(err error, f *acquireFlags, name string, healthErr error)
 		e.Kind, e.Next = Usage, "mortise help names" // the flags are already validated, so the name is at fault
 	case errors.Is(err, mortise.ErrWrongCluster):
 		e.Next = wrongClusterHint
+	case mortise.Reason(err) == reason.QuotaExceeded:
+		e.Kind, e.Next = Denied, "mortise quota ls"
 	case errors.Is(err, mortise.ErrDenied), errors.Is(err, mortise.ErrQuota):
 		e.Kind = Denied
 	case errors.Is(err, mortise.ErrUnavailable):

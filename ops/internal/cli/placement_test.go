@@ -289,8 +289,10 @@ func (f *fakePlacement) Loads(_ context.Context, q *placementv1.LoadsRequest) (*
 				Shard: 3, LeaderNode: 2, Recent: rates(1900), Minute: rates(1800),
 			}},
 		Names: []*placementv1.NameLoad{
-			{Name: "jobs", Shard: 1, Rate: 1300, ErrorBound: 20, Share: 0.93}, {Name: "a/7", Shard: 2, Rate: 180,
-				ErrorBound: 10, Share: 0.4}, {Name: "a/8", Shard: 2, Rate: 9, Share: 0.04},
+			{Name: "jobs", Shard: 1, Rate: 1300, ErrorBound: 20, Share: 0.93,
+				RejectedRate: 300, MeanWaitMs: 12.5, BusiestClient: "cron-3"},
+			{Name: "a/7", Shard: 2, Rate: 180, ErrorBound: 10, Share: 0.4},
+			{Name: "a/8", Shard: 2, Rate: 9, Share: 0.04},
 		},
 	}
 	r.Names = r.Names[:min(int(q.Names), len(r.Names))]

@@ -169,7 +169,7 @@ func (n *Node) send(r *Request) {
 	r.id, r.node, r.sentAt, r.Waiting, r.delayed = d.lastID, n, d.timers.Now, false, false
 	d.inFlight[r.id] = r
 	n.countFast(r, 1)
-	msg := &nodev1.Request{Id: r.id, MapGeneration: d.generation, Op: r.Msg.Op}
+	msg := &nodev1.Request{Id: r.id, MapGeneration: d.generation, Op: r.Msg.Op, OverQuota: r.Msg.OverQuota}
 	if s != nil {
 		msg.Shard, r.term = uint32(s.ID), s.Term
 		msg.Shedding, s.shedding = s.shedding, false

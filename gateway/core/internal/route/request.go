@@ -38,7 +38,7 @@ type Command interface {
 // Request is a request to a shard. It is outstanding from Shard.Start until its final response or Stop, and may then
 // be started again.
 type Request struct {
-	// Msg holds the operation in Msg.Op. The other fields of the message are set per attempt.
+	// Msg holds the operation in Msg.Op and Msg.OverQuota. The other fields of the message are set per attempt.
 	Msg   nodev1.Request
 	Owner Owner
 	// Group, if not nil, lists the request while it is outstanding.

@@ -29,7 +29,7 @@ func (d *Dispatcher) CallByName(name string, msg *nodev1.Request, done OwnerFunc
 }
 
 func (r *RPC) start(msg *nodev1.Request) *RPC {
-	r.Owner, r.Msg.Op = r, msg.Op
+	r.Owner, r.Msg.Op, r.Msg.OverQuota = r, msg.Op, msg.OverQuota
 	r.Reroute()
 	return r
 }

@@ -484,6 +484,9 @@ type Request struct {
 	MapGeneration uint64 `protobuf:"varint,3,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
 	// The gateway has rejected acquires for this shard since its previous request.
 	Shedding bool `protobuf:"varint,5,opt,name=shedding,proto3" json:"shedding,omitempty"`
+	// Set if the acquire, cancel or release exceeds a quota of its client or prefix. The leader responds with this
+	// failure unless the request concerns an existing hold or wait.
+	OverQuota *v1.Failure `protobuf:"bytes,50,opt,name=over_quota,json=overQuota,proto3" json:"over_quota,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Request_Register
@@ -562,6 +565,13 @@ func (x *Request) GetShedding() bool {
 		return x.Shedding
 	}
 	return false
+}
+
+func (x *Request) GetOverQuota() *v1.Failure {
+	if x != nil {
+		return x.OverQuota
+	}
+	return nil
 }
 
 func (x *Request) GetOp() isRequest_Op {
@@ -3617,6 +3627,474 @@ func (x *Moved) GetToShard() uint32 {
 	return 0
 }
 
+// QuotaSubject is a client or a lock name prefix.
+type QuotaSubject struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Scope         v11.QuotaScope         `protobuf:"varint,1,opt,name=scope,proto3,enum=mortise.placement.v1.QuotaScope" json:"scope,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QuotaSubject) Reset() {
+	*x = QuotaSubject{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QuotaSubject) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QuotaSubject) ProtoMessage() {}
+
+func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QuotaSubject.ProtoReflect.Descriptor instead.
+func (*QuotaSubject) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *QuotaSubject) GetScope() v11.QuotaScope {
+	if x != nil {
+		return x.Scope
+	}
+	return v11.QuotaScope(0)
+}
+
+func (x *QuotaSubject) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+// SyncUsageRequest reports a gateway's activity since its previous request. See docs/quotas.md.
+type SyncUsageRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// Identifies the gateway's process; 0 for a query that changes nothing.
+	Gateway  uint64           `protobuf:"fixed64,2,opt,name=gateway,proto3" json:"gateway,omitempty"`
+	Accounts []*AccountReport `protobuf:"bytes,3,rep,name=accounts,proto3" json:"accounts,omitempty"`
+	// The busiest subjects, with or without a quota.
+	Traffic []*Traffic `protobuf:"bytes,4,rep,name=traffic,proto3" json:"traffic,omitempty"`
+	// Return the cluster's busiest subjects.
+	WantTraffic bool `protobuf:"varint,5,opt,name=want_traffic,json=wantTraffic,proto3" json:"want_traffic,omitempty"`
+	// The time since the gateway's previous report.
+	IntervalUs    uint64 `protobuf:"varint,6,opt,name=interval_us,json=intervalUs,proto3" json:"interval_us,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SyncUsageRequest) Reset() {
+	*x = SyncUsageRequest{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SyncUsageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SyncUsageRequest) ProtoMessage() {}
+
+func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SyncUsageRequest.ProtoReflect.Descriptor instead.
+func (*SyncUsageRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *SyncUsageRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *SyncUsageRequest) GetGateway() uint64 {
+	if x != nil {
+		return x.Gateway
+	}
+	return 0
+}
+
+func (x *SyncUsageRequest) GetAccounts() []*AccountReport {
+	if x != nil {
+		return x.Accounts
+	}
+	return nil
+}
+
+func (x *SyncUsageRequest) GetTraffic() []*Traffic {
+	if x != nil {
+		return x.Traffic
+	}
+	return nil
+}
+
+func (x *SyncUsageRequest) GetWantTraffic() bool {
+	if x != nil {
+		return x.WantTraffic
+	}
+	return false
+}
+
+func (x *SyncUsageRequest) GetIntervalUs() uint64 {
+	if x != nil {
+		return x.IntervalUs
+	}
+	return 0
+}
+
+// AccountReport is a gateway's share of the usage of a subject with a quota.
+type AccountReport struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Subject *QuotaSubject          `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
+	// The rate limit that the gateway enforces, or 0.
+	Rate uint32 `protobuf:"varint,2,opt,name=rate,proto3" json:"rate,omitempty"`
+	// Operations that were offered to, and admitted by, the rate limit.
+	Offered  uint64 `protobuf:"varint,3,opt,name=offered,proto3" json:"offered,omitempty"`
+	Admitted uint64 `protobuf:"varint,4,opt,name=admitted,proto3" json:"admitted,omitempty"`
+	// Open session streams.
+	Streams uint64 `protobuf:"varint,5,opt,name=streams,proto3" json:"streams,omitempty"`
+	// The subject has reached a limit, so all gateways should track it.
+	Exhausted bool `protobuf:"varint,6,opt,name=exhausted,proto3" json:"exhausted,omitempty"`
+	// Return the subject's counts in the shards that the node leads.
+	WantCounts    bool `protobuf:"varint,7,opt,name=want_counts,json=wantCounts,proto3" json:"want_counts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AccountReport) Reset() {
+	*x = AccountReport{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AccountReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AccountReport) ProtoMessage() {}
+
+func (x *AccountReport) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AccountReport.ProtoReflect.Descriptor instead.
+func (*AccountReport) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *AccountReport) GetSubject() *QuotaSubject {
+	if x != nil {
+		return x.Subject
+	}
+	return nil
+}
+
+func (x *AccountReport) GetRate() uint32 {
+	if x != nil {
+		return x.Rate
+	}
+	return 0
+}
+
+func (x *AccountReport) GetOffered() uint64 {
+	if x != nil {
+		return x.Offered
+	}
+	return 0
+}
+
+func (x *AccountReport) GetAdmitted() uint64 {
+	if x != nil {
+		return x.Admitted
+	}
+	return 0
+}
+
+func (x *AccountReport) GetStreams() uint64 {
+	if x != nil {
+		return x.Streams
+	}
+	return 0
+}
+
+func (x *AccountReport) GetExhausted() bool {
+	if x != nil {
+		return x.Exhausted
+	}
+	return false
+}
+
+func (x *AccountReport) GetWantCounts() bool {
+	if x != nil {
+		return x.WantCounts
+	}
+	return false
+}
+
+// Traffic counts the operations of one subject.
+type Traffic struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Subject       *QuotaSubject          `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
+	Offered       uint64                 `protobuf:"varint,2,opt,name=offered,proto3" json:"offered,omitempty"`
+	Rejected      uint64                 `protobuf:"varint,3,opt,name=rejected,proto3" json:"rejected,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Traffic) Reset() {
+	*x = Traffic{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Traffic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Traffic) ProtoMessage() {}
+
+func (x *Traffic) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Traffic.ProtoReflect.Descriptor instead.
+func (*Traffic) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *Traffic) GetSubject() *QuotaSubject {
+	if x != nil {
+		return x.Subject
+	}
+	return nil
+}
+
+func (x *Traffic) GetOffered() uint64 {
+	if x != nil {
+		return x.Offered
+	}
+	return 0
+}
+
+func (x *Traffic) GetRejected() uint64 {
+	if x != nil {
+		return x.Rejected
+	}
+	return 0
+}
+
+type SyncUsageResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One entry for each account of the request, in the same order.
+	Accounts []*AccountTotal `protobuf:"bytes,1,rep,name=accounts,proto3" json:"accounts,omitempty"`
+	// Subjects that another gateway has recently reported as exhausted.
+	Exhausted []*QuotaSubject `protobuf:"bytes,2,rep,name=exhausted,proto3" json:"exhausted,omitempty"`
+	// With want_traffic: the operations in the last traffic_window_ms.
+	Traffic         []*Traffic `protobuf:"bytes,3,rep,name=traffic,proto3" json:"traffic,omitempty"`
+	TrafficWindowMs uint64     `protobuf:"varint,4,opt,name=traffic_window_ms,json=trafficWindowMs,proto3" json:"traffic_window_ms,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *SyncUsageResponse) Reset() {
+	*x = SyncUsageResponse{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SyncUsageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SyncUsageResponse) ProtoMessage() {}
+
+func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SyncUsageResponse.ProtoReflect.Descriptor instead.
+func (*SyncUsageResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *SyncUsageResponse) GetAccounts() []*AccountTotal {
+	if x != nil {
+		return x.Accounts
+	}
+	return nil
+}
+
+func (x *SyncUsageResponse) GetExhausted() []*QuotaSubject {
+	if x != nil {
+		return x.Exhausted
+	}
+	return nil
+}
+
+func (x *SyncUsageResponse) GetTraffic() []*Traffic {
+	if x != nil {
+		return x.Traffic
+	}
+	return nil
+}
+
+func (x *SyncUsageResponse) GetTrafficWindowMs() uint64 {
+	if x != nil {
+		return x.TrafficWindowMs
+	}
+	return 0
+}
+
+// AccountTotal is a node's view of a subject's usage.
+type AccountTotal struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The time in which the cluster-wide bucket drains.
+	BacklogUs uint64 `protobuf:"varint,1,opt,name=backlog_us,json=backlogUs,proto3" json:"backlog_us,omitempty"`
+	// From the latest reports of the other gateways: the number with offered operations, and the sums.
+	OtherGateways uint64 `protobuf:"varint,2,opt,name=other_gateways,json=otherGateways,proto3" json:"other_gateways,omitempty"`
+	OtherOffered  uint64 `protobuf:"varint,3,opt,name=other_offered,json=otherOffered,proto3" json:"other_offered,omitempty"`
+	OtherStreams  uint64 `protobuf:"varint,4,opt,name=other_streams,json=otherStreams,proto3" json:"other_streams,omitempty"`
+	// With want_counts: the totals of the shards that the node leads.
+	UnarySessions uint64 `protobuf:"varint,5,opt,name=unary_sessions,json=unarySessions,proto3" json:"unary_sessions,omitempty"`
+	Holds         uint64 `protobuf:"varint,6,opt,name=holds,proto3" json:"holds,omitempty"`
+	Waits         uint64 `protobuf:"varint,7,opt,name=waits,proto3" json:"waits,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AccountTotal) Reset() {
+	*x = AccountTotal{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AccountTotal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AccountTotal) ProtoMessage() {}
+
+func (x *AccountTotal) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AccountTotal.ProtoReflect.Descriptor instead.
+func (*AccountTotal) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *AccountTotal) GetBacklogUs() uint64 {
+	if x != nil {
+		return x.BacklogUs
+	}
+	return 0
+}
+
+func (x *AccountTotal) GetOtherGateways() uint64 {
+	if x != nil {
+		return x.OtherGateways
+	}
+	return 0
+}
+
+func (x *AccountTotal) GetOtherOffered() uint64 {
+	if x != nil {
+		return x.OtherOffered
+	}
+	return 0
+}
+
+func (x *AccountTotal) GetOtherStreams() uint64 {
+	if x != nil {
+		return x.OtherStreams
+	}
+	return 0
+}
+
+func (x *AccountTotal) GetUnarySessions() uint64 {
+	if x != nil {
+		return x.UnarySessions
+	}
+	return 0
+}
+
+func (x *AccountTotal) GetHolds() uint64 {
+	if x != nil {
+		return x.Holds
+	}
+	return 0
+}
+
+func (x *AccountTotal) GetWaits() uint64 {
+	if x != nil {
+		return x.Waits
+	}
+	return 0
+}
+
 type RaftRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// First frame only. The receiver rejects the stream if the cluster or node IDs do not match.
@@ -3629,7 +4107,7 @@ type RaftRequest struct {
 
 func (x *RaftRequest) Reset() {
 	*x = RaftRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3641,7 +4119,7 @@ func (x *RaftRequest) String() string {
 func (*RaftRequest) ProtoMessage() {}
 
 func (x *RaftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3654,7 +4132,7 @@ func (x *RaftRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftRequest.ProtoReflect.Descriptor instead.
 func (*RaftRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RaftRequest) GetHello() *RaftHello {
@@ -3684,7 +4162,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3696,7 +4174,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3709,7 +4187,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -3749,7 +4227,7 @@ type RaftResponse struct {
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3761,7 +4239,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3774,7 +4252,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -3796,7 +4274,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3808,7 +4286,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3821,7 +4299,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -3860,7 +4338,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3872,7 +4350,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3885,7 +4363,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -3938,7 +4416,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3950,7 +4428,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3963,7 +4441,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 type BootstrapRequest struct {
@@ -3978,7 +4456,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3990,7 +4468,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4003,7 +4481,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *BootstrapRequest) GetMap() *v11.Map {
@@ -4035,7 +4513,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4047,7 +4525,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4060,7 +4538,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
 }
 
 type StatusRequest struct {
@@ -4072,7 +4550,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4084,7 +4562,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4097,7 +4575,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *StatusRequest) GetStateHashes() bool {
@@ -4118,7 +4596,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4130,7 +4608,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4143,7 +4621,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *StatusResponse) GetStatus() *v11.NodeStatus {
@@ -4168,7 +4646,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4180,7 +4658,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4193,7 +4671,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 type IdentifyResponse struct {
@@ -4210,7 +4688,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4222,7 +4700,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4235,7 +4713,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -4280,7 +4758,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4292,7 +4770,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4305,7 +4783,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ReportRequest) GetClusterId() string {
@@ -4353,7 +4831,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4365,7 +4843,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4378,7 +4856,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ReportResponse) GetGeneration() uint64 {
@@ -4407,7 +4885,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4419,7 +4897,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4432,7 +4910,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -4483,7 +4961,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4495,7 +4973,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4508,7 +4986,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -4583,7 +5061,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4595,7 +5073,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4608,7 +5086,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -4685,7 +5163,7 @@ type DriveMigrationRequest struct {
 
 func (x *DriveMigrationRequest) Reset() {
 	*x = DriveMigrationRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4697,7 +5175,7 @@ func (x *DriveMigrationRequest) String() string {
 func (*DriveMigrationRequest) ProtoMessage() {}
 
 func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4710,7 +5188,7 @@ func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
 func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DriveMigrationRequest) GetClusterId() string {
@@ -4746,7 +5224,7 @@ type DriveMigrationResponse struct {
 
 func (x *DriveMigrationResponse) Reset() {
 	*x = DriveMigrationResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4758,7 +5236,7 @@ func (x *DriveMigrationResponse) String() string {
 func (*DriveMigrationResponse) ProtoMessage() {}
 
 func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4771,7 +5249,7 @@ func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
 func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
@@ -4834,7 +5312,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4846,7 +5324,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4859,7 +5337,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -4894,7 +5372,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4906,7 +5384,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4919,7 +5397,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -4955,7 +5433,7 @@ type MigrationStepRequest struct {
 
 func (x *MigrationStepRequest) Reset() {
 	*x = MigrationStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4967,7 +5445,7 @@ func (x *MigrationStepRequest) String() string {
 func (*MigrationStepRequest) ProtoMessage() {}
 
 func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4980,7 +5458,7 @@ func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
 func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *MigrationStepRequest) GetClusterId() string {
@@ -5021,7 +5499,7 @@ type MigrationStepResponse struct {
 
 func (x *MigrationStepResponse) Reset() {
 	*x = MigrationStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5033,7 +5511,7 @@ func (x *MigrationStepResponse) String() string {
 func (*MigrationStepResponse) ProtoMessage() {}
 
 func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5046,7 +5524,7 @@ func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
 func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *MigrationStepResponse) GetStatus() uint32 {
@@ -5107,7 +5585,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5119,7 +5597,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5132,7 +5610,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -5173,7 +5651,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5185,7 +5663,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5198,7 +5676,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -5295,7 +5773,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5307,7 +5785,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5320,7 +5798,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -5352,7 +5830,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5364,7 +5842,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5377,7 +5855,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -5436,7 +5914,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5448,7 +5926,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5461,7 +5939,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -5558,7 +6036,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5570,7 +6048,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5583,7 +6061,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -5632,15 +6110,19 @@ type HotName struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// An estimate: the true count is in [count - error_bound, count].
-	Count         uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	ErrorBound    uint64 `protobuf:"varint,3,opt,name=error_bound,json=errorBound,proto3" json:"error_bound,omitempty"`
+	Count      uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	ErrorBound uint64 `protobuf:"varint,3,opt,name=error_bound,json=errorBound,proto3" json:"error_bound,omitempty"`
+	// As in NameLoad of the placement service.
+	BusiestClient string  `protobuf:"bytes,50,opt,name=busiest_client,json=busiestClient,proto3" json:"busiest_client,omitempty"`
+	MeanWaitUs    uint64  `protobuf:"varint,51,opt,name=mean_wait_us,json=meanWaitUs,proto3" json:"mean_wait_us,omitempty"`
+	RejectedRate  float64 `protobuf:"fixed64,52,opt,name=rejected_rate,json=rejectedRate,proto3" json:"rejected_rate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5652,7 +6134,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5665,7 +6147,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *HotName) GetName() string {
@@ -5685,6 +6167,27 @@ func (x *HotName) GetCount() uint64 {
 func (x *HotName) GetErrorBound() uint64 {
 	if x != nil {
 		return x.ErrorBound
+	}
+	return 0
+}
+
+func (x *HotName) GetBusiestClient() string {
+	if x != nil {
+		return x.BusiestClient
+	}
+	return ""
+}
+
+func (x *HotName) GetMeanWaitUs() uint64 {
+	if x != nil {
+		return x.MeanWaitUs
+	}
+	return 0
+}
+
+func (x *HotName) GetRejectedRate() float64 {
+	if x != nil {
+		return x.RejectedRate
 	}
 	return 0
 }
@@ -5709,7 +6212,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5721,7 +6224,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5734,7 +6237,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -5811,7 +6314,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5823,7 +6326,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5836,7 +6339,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -5867,7 +6370,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5879,7 +6382,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5892,7 +6395,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *InitPlan) GetMap() *v11.Map {
@@ -5920,7 +6423,7 @@ var File_mortise_node_v1_node_proto protoreflect.FileDescriptor
 
 const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x1amortise/node/v1/node.proto\x12\x0fmortise.node.v1\x1a\x1amortise/lock/v1/lock.proto\x1a$mortise/placement/v1/placement.proto\"\xae\x02\n" +
+	"\x1amortise/node/v1/node.proto\x12\x0fmortise.node.v1\x1a\x1amortise/lock/v1/lock.proto\x1a$mortise/placement/v1/placement.proto\x1a mortise/placement/v1/quota.proto\"\xae\x02\n" +
 	"\x0fExchangeRequest\x12\x17\n" +
 	"\aecho_ms\x18\x01 \x01(\x04R\x06echoMs\x12\x1d\n" +
 	"\n" +
@@ -5953,12 +6456,14 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\xdc\a\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\x95\b\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12%\n" +
 	"\x0emap_generation\x18\x03 \x01(\x04R\rmapGeneration\x12\x1a\n" +
 	"\bshedding\x18\x05 \x01(\bR\bshedding\x127\n" +
+	"\n" +
+	"over_quota\x182 \x01(\v2\x18.mortise.lock.v1.FailureR\toverQuota\x127\n" +
 	"\bregister\x18\x04 \x01(\v2\x19.mortise.node.v1.RegisterH\x00R\bregister\x124\n" +
 	"\aacquire\x18\x06 \x01(\v2\x18.mortise.node.v1.AcquireH\x00R\aacquire\x121\n" +
 	"\x06cancel\x18\a \x01(\v2\x17.mortise.node.v1.CancelH\x00R\x06cancel\x124\n" +
@@ -6192,7 +6697,46 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05Moved\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x19\n" +
-	"\bto_shard\x18\x03 \x01(\rR\atoShard\"[\n" +
+	"\bto_shard\x18\x03 \x01(\rR\atoShard\"Z\n" +
+	"\fQuotaSubject\x126\n" +
+	"\x05scope\x18\x01 \x01(\x0e2 .mortise.placement.v1.QuotaScopeR\x05scope\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xff\x01\n" +
+	"\x10SyncUsageRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
+	"\agateway\x18\x02 \x01(\x06R\agateway\x12:\n" +
+	"\baccounts\x18\x03 \x03(\v2\x1e.mortise.node.v1.AccountReportR\baccounts\x122\n" +
+	"\atraffic\x18\x04 \x03(\v2\x18.mortise.node.v1.TrafficR\atraffic\x12!\n" +
+	"\fwant_traffic\x18\x05 \x01(\bR\vwantTraffic\x12\x1f\n" +
+	"\vinterval_us\x18\x06 \x01(\x04R\n" +
+	"intervalUs\"\xeb\x01\n" +
+	"\rAccountReport\x127\n" +
+	"\asubject\x18\x01 \x01(\v2\x1d.mortise.node.v1.QuotaSubjectR\asubject\x12\x12\n" +
+	"\x04rate\x18\x02 \x01(\rR\x04rate\x12\x18\n" +
+	"\aoffered\x18\x03 \x01(\x04R\aoffered\x12\x1a\n" +
+	"\badmitted\x18\x04 \x01(\x04R\badmitted\x12\x18\n" +
+	"\astreams\x18\x05 \x01(\x04R\astreams\x12\x1c\n" +
+	"\texhausted\x18\x06 \x01(\bR\texhausted\x12\x1f\n" +
+	"\vwant_counts\x18\a \x01(\bR\n" +
+	"wantCounts\"x\n" +
+	"\aTraffic\x127\n" +
+	"\asubject\x18\x01 \x01(\v2\x1d.mortise.node.v1.QuotaSubjectR\asubject\x12\x18\n" +
+	"\aoffered\x18\x02 \x01(\x04R\aoffered\x12\x1a\n" +
+	"\brejected\x18\x03 \x01(\x04R\brejected\"\xeb\x01\n" +
+	"\x11SyncUsageResponse\x129\n" +
+	"\baccounts\x18\x01 \x03(\v2\x1d.mortise.node.v1.AccountTotalR\baccounts\x12;\n" +
+	"\texhausted\x18\x02 \x03(\v2\x1d.mortise.node.v1.QuotaSubjectR\texhausted\x122\n" +
+	"\atraffic\x18\x03 \x03(\v2\x18.mortise.node.v1.TrafficR\atraffic\x12*\n" +
+	"\x11traffic_window_ms\x18\x04 \x01(\x04R\x0ftrafficWindowMs\"\xf1\x01\n" +
+	"\fAccountTotal\x12\x1d\n" +
+	"\n" +
+	"backlog_us\x18\x01 \x01(\x04R\tbacklogUs\x12%\n" +
+	"\x0eother_gateways\x18\x02 \x01(\x04R\rotherGateways\x12#\n" +
+	"\rother_offered\x18\x03 \x01(\x04R\fotherOffered\x12#\n" +
+	"\rother_streams\x18\x04 \x01(\x04R\fotherStreams\x12%\n" +
+	"\x0eunary_sessions\x18\x05 \x01(\x04R\runarySessions\x12\x14\n" +
+	"\x05holds\x18\x06 \x01(\x04R\x05holds\x12\x14\n" +
+	"\x05waits\x18\a \x01(\x04R\x05waits\"[\n" +
 	"\vRaftRequest\x120\n" +
 	"\x05hello\x18\x01 \x01(\v2\x1a.mortise.node.v1.RaftHelloR\x05hello\x12\x1a\n" +
 	"\bmessages\x18\x02 \x01(\fR\bmessages\"v\n" +
@@ -6362,12 +6906,16 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\verror_bound\x18\x04 \x01(\x04R\n" +
 	"errorBound\x12'\n" +
 	"\x0flatency_buckets\x18\x05 \x03(\x04R\x0elatencyBuckets\x12$\n" +
-	"\x0elatency_sum_us\x18\x06 \x01(\x04R\flatencySumUs\"T\n" +
+	"\x0elatency_sum_us\x18\x06 \x01(\x04R\flatencySumUs\"\xc2\x01\n" +
 	"\aHotName\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x1f\n" +
 	"\verror_bound\x18\x03 \x01(\x04R\n" +
-	"errorBound\"\x85\x02\n" +
+	"errorBound\x12%\n" +
+	"\x0ebusiest_client\x182 \x01(\tR\rbusiestClient\x12 \n" +
+	"\fmean_wait_us\x183 \x01(\x04R\n" +
+	"meanWaitUs\x12#\n" +
+	"\rrejected_rate\x184 \x01(\x01R\frejectedRate\"\x85\x02\n" +
 	"\vJoinRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -6392,9 +6940,10 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\vLINK_OP_ADD\x10\x01\x12\x14\n" +
 	"\x10LINK_OP_ACTIVATE\x10\x02\x12\x16\n" +
 	"\x12LINK_OP_DEACTIVATE\x10\x03\x12\x12\n" +
-	"\x0eLINK_OP_REMOVE\x10\x042b\n" +
+	"\x0eLINK_OP_REMOVE\x10\x042\xb6\x01\n" +
 	"\vNodeService\x12S\n" +
-	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x012\xdf\a\n" +
+	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x01\x12R\n" +
+	"\tSyncUsage\x12!.mortise.node.v1.SyncUsageRequest\x1a\".mortise.node.v1.SyncUsageResponse2\xdf\a\n" +
 	"\vPeerService\x12G\n" +
 	"\x04Raft\x12\x1c.mortise.node.v1.RaftRequest\x1a\x1d.mortise.node.v1.RaftResponse(\x010\x01\x12Q\n" +
 	"\bSnapshot\x12 .mortise.node.v1.SnapshotRequest\x1a!.mortise.node.v1.SnapshotResponse(\x01\x12R\n" +
@@ -6424,7 +6973,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(LinkOp)(0),                       // 0: mortise.node.v1.LinkOp
 	(*ExchangeRequest)(nil),           // 1: mortise.node.v1.ExchangeRequest
@@ -6469,62 +7018,69 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*Renewed)(nil),                   // 40: mortise.node.v1.Renewed
 	(*Push)(nil),                      // 41: mortise.node.v1.Push
 	(*Moved)(nil),                     // 42: mortise.node.v1.Moved
-	(*RaftRequest)(nil),               // 43: mortise.node.v1.RaftRequest
-	(*RaftHello)(nil),                 // 44: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),              // 45: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),           // 46: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),            // 47: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),          // 48: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),          // 49: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),         // 50: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),             // 51: mortise.node.v1.StatusRequest
-	(*StatusResponse)(nil),            // 52: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),           // 53: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),          // 54: mortise.node.v1.IdentifyResponse
-	(*ReportRequest)(nil),             // 55: mortise.node.v1.ReportRequest
-	(*ReportResponse)(nil),            // 56: mortise.node.v1.ReportResponse
-	(*SetMembersRequest)(nil),         // 57: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),        // 58: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),              // 59: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),     // 60: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),    // 61: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),         // 62: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),        // 63: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),      // 64: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),     // 65: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),               // 66: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),              // 67: mortise.node.v1.LoadResponse
-	(*RegionRTT)(nil),                 // 68: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),              // 69: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),           // 70: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),               // 71: mortise.node.v1.CallerCount
-	(*HotName)(nil),                   // 72: mortise.node.v1.HotName
-	(*JoinRequest)(nil),               // 73: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),              // 74: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                  // 75: mortise.node.v1.InitPlan
-	(v1.FastVerb)(0),                  // 76: mortise.lock.v1.FastVerb
-	(v1.Mode)(0),                      // 77: mortise.lock.v1.Mode
-	(v1.LostReason)(0),                // 78: mortise.lock.v1.LostReason
-	(*v1.Failure)(nil),                // 79: mortise.lock.v1.Failure
-	(*v1.DescribeResponse)(nil),       // 80: mortise.lock.v1.DescribeResponse
-	(*v1.InventoryEvent)(nil),         // 81: mortise.lock.v1.InventoryEvent
-	(*v1.CheckTokenResponse)(nil),     // 82: mortise.lock.v1.CheckTokenResponse
-	(*v1.ForceReleaseResponse)(nil),   // 83: mortise.lock.v1.ForceReleaseResponse
-	(*v1.FastEvent)(nil),              // 84: mortise.lock.v1.FastEvent
-	(*v1.LostHold)(nil),               // 85: mortise.lock.v1.LostHold
-	(*v1.GrantedEvent)(nil),           // 86: mortise.lock.v1.GrantedEvent
-	(*v1.WaitingEvent)(nil),           // 87: mortise.lock.v1.WaitingEvent
-	(*v1.EndedEvent)(nil),             // 88: mortise.lock.v1.EndedEvent
-	(*v11.Selector)(nil),              // 89: mortise.placement.v1.Selector
-	(*v1.KnownEpoch)(nil),             // 90: mortise.lock.v1.KnownEpoch
-	(*v1.EpochEvent)(nil),             // 91: mortise.lock.v1.EpochEvent
-	(*v1.RenewAck)(nil),               // 92: mortise.lock.v1.RenewAck
-	(*v1.LostEvent)(nil),              // 93: mortise.lock.v1.LostEvent
-	(*v1.RegistrationEndedEvent)(nil), // 94: mortise.lock.v1.RegistrationEndedEvent
-	(*v11.Map)(nil),                   // 95: mortise.placement.v1.Map
-	(*v11.NodeStatus)(nil),            // 96: mortise.placement.v1.NodeStatus
-	(*v11.Replica)(nil),               // 97: mortise.placement.v1.Replica
-	(*v11.Migration)(nil),             // 98: mortise.placement.v1.Migration
+	(*QuotaSubject)(nil),              // 43: mortise.node.v1.QuotaSubject
+	(*SyncUsageRequest)(nil),          // 44: mortise.node.v1.SyncUsageRequest
+	(*AccountReport)(nil),             // 45: mortise.node.v1.AccountReport
+	(*Traffic)(nil),                   // 46: mortise.node.v1.Traffic
+	(*SyncUsageResponse)(nil),         // 47: mortise.node.v1.SyncUsageResponse
+	(*AccountTotal)(nil),              // 48: mortise.node.v1.AccountTotal
+	(*RaftRequest)(nil),               // 49: mortise.node.v1.RaftRequest
+	(*RaftHello)(nil),                 // 50: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),              // 51: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),           // 52: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),            // 53: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),          // 54: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),          // 55: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),         // 56: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),             // 57: mortise.node.v1.StatusRequest
+	(*StatusResponse)(nil),            // 58: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),           // 59: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),          // 60: mortise.node.v1.IdentifyResponse
+	(*ReportRequest)(nil),             // 61: mortise.node.v1.ReportRequest
+	(*ReportResponse)(nil),            // 62: mortise.node.v1.ReportResponse
+	(*SetMembersRequest)(nil),         // 63: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),        // 64: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),              // 65: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),     // 66: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),    // 67: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),         // 68: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),        // 69: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),      // 70: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),     // 71: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),               // 72: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),              // 73: mortise.node.v1.LoadResponse
+	(*RegionRTT)(nil),                 // 74: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),              // 75: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),           // 76: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),               // 77: mortise.node.v1.CallerCount
+	(*HotName)(nil),                   // 78: mortise.node.v1.HotName
+	(*JoinRequest)(nil),               // 79: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),              // 80: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                  // 81: mortise.node.v1.InitPlan
+	(*v1.Failure)(nil),                // 82: mortise.lock.v1.Failure
+	(v1.FastVerb)(0),                  // 83: mortise.lock.v1.FastVerb
+	(v1.Mode)(0),                      // 84: mortise.lock.v1.Mode
+	(v1.LostReason)(0),                // 85: mortise.lock.v1.LostReason
+	(*v1.DescribeResponse)(nil),       // 86: mortise.lock.v1.DescribeResponse
+	(*v1.InventoryEvent)(nil),         // 87: mortise.lock.v1.InventoryEvent
+	(*v1.CheckTokenResponse)(nil),     // 88: mortise.lock.v1.CheckTokenResponse
+	(*v1.ForceReleaseResponse)(nil),   // 89: mortise.lock.v1.ForceReleaseResponse
+	(*v1.FastEvent)(nil),              // 90: mortise.lock.v1.FastEvent
+	(*v1.LostHold)(nil),               // 91: mortise.lock.v1.LostHold
+	(*v1.GrantedEvent)(nil),           // 92: mortise.lock.v1.GrantedEvent
+	(*v1.WaitingEvent)(nil),           // 93: mortise.lock.v1.WaitingEvent
+	(*v1.EndedEvent)(nil),             // 94: mortise.lock.v1.EndedEvent
+	(*v11.Selector)(nil),              // 95: mortise.placement.v1.Selector
+	(*v1.KnownEpoch)(nil),             // 96: mortise.lock.v1.KnownEpoch
+	(*v1.EpochEvent)(nil),             // 97: mortise.lock.v1.EpochEvent
+	(*v1.RenewAck)(nil),               // 98: mortise.lock.v1.RenewAck
+	(*v1.LostEvent)(nil),              // 99: mortise.lock.v1.LostEvent
+	(*v1.RegistrationEndedEvent)(nil), // 100: mortise.lock.v1.RegistrationEndedEvent
+	(v11.QuotaScope)(0),               // 101: mortise.placement.v1.QuotaScope
+	(*v11.Map)(nil),                   // 102: mortise.placement.v1.Map
+	(*v11.NodeStatus)(nil),            // 103: mortise.placement.v1.NodeStatus
+	(*v11.Replica)(nil),               // 104: mortise.placement.v1.Replica
+	(*v11.Migration)(nil),             // 105: mortise.placement.v1.Migration
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	6,   // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
@@ -6534,118 +7090,129 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	40,  // 4: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
 	41,  // 5: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
 	4,   // 6: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	9,   // 7: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
-	10,  // 8: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
-	11,  // 9: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
-	12,  // 10: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
-	13,  // 11: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
-	14,  // 12: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
-	15,  // 13: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
-	16,  // 14: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
-	17,  // 15: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
-	18,  // 16: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
-	19,  // 17: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
-	20,  // 18: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	29,  // 19: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
-	32,  // 20: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
-	7,   // 21: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
-	76,  // 22: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
-	8,   // 23: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
-	5,   // 24: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	77,  // 25: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	8,   // 26: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
-	5,   // 27: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	8,   // 28: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
-	5,   // 29: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	78,  // 30: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	79,  // 31: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	4,   // 32: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	24,  // 33: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
-	25,  // 34: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	22,  // 35: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	80,  // 36: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	26,  // 37: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	81,  // 38: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	27,  // 39: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	82,  // 40: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	83,  // 41: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	36,  // 42: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	23,  // 43: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	30,  // 44: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
-	34,  // 45: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
-	84,  // 46: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
-	85,  // 47: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	86,  // 48: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	87,  // 49: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	88,  // 50: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	80,  // 51: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	89,  // 52: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	35,  // 53: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	4,   // 54: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	78,  // 55: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	85,  // 56: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
-	90,  // 57: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
-	28,  // 58: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	91,  // 59: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
-	31,  // 60: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
-	33,  // 61: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
-	0,   // 62: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
-	37,  // 63: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	39,  // 64: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	90,  // 65: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	92,  // 66: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
-	4,   // 67: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	93,  // 68: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	94,  // 69: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	42,  // 70: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	44,  // 71: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	47,  // 72: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	95,  // 73: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	96,  // 74: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	97,  // 75: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	59,  // 76: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	98,  // 77: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	89,  // 78: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	89,  // 79: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	69,  // 80: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	70,  // 81: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	68,  // 82: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	71,  // 83: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	69,  // 84: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	72,  // 85: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	95,  // 86: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	95,  // 87: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	1,   // 88: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	43,  // 89: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	46,  // 90: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	49,  // 91: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	51,  // 92: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	53,  // 93: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	55,  // 94: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	57,  // 95: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	60,  // 96: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	62,  // 97: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	64,  // 98: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	66,  // 99: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	73,  // 100: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	3,   // 101: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	45,  // 102: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	48,  // 103: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	50,  // 104: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	52,  // 105: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	54,  // 106: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	56,  // 107: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	58,  // 108: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	61,  // 109: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	63,  // 110: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	65,  // 111: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	67,  // 112: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	74,  // 113: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	101, // [101:114] is the sub-list for method output_type
-	88,  // [88:101] is the sub-list for method input_type
-	88,  // [88:88] is the sub-list for extension type_name
-	88,  // [88:88] is the sub-list for extension extendee
-	0,   // [0:88] is the sub-list for field type_name
+	82,  // 7: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	9,   // 8: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
+	10,  // 9: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
+	11,  // 10: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
+	12,  // 11: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
+	13,  // 12: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
+	14,  // 13: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
+	15,  // 14: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
+	16,  // 15: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
+	17,  // 16: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
+	18,  // 17: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
+	19,  // 18: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
+	20,  // 19: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
+	29,  // 20: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
+	32,  // 21: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
+	7,   // 22: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
+	83,  // 23: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	8,   // 24: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
+	5,   // 25: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
+	84,  // 26: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	8,   // 27: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
+	5,   // 28: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
+	8,   // 29: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
+	5,   // 30: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
+	85,  // 31: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	82,  // 32: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	4,   // 33: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	24,  // 34: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
+	25,  // 35: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	22,  // 36: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	86,  // 37: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	26,  // 38: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	87,  // 39: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	27,  // 40: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	88,  // 41: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	89,  // 42: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	36,  // 43: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	23,  // 44: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	30,  // 45: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
+	34,  // 46: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
+	90,  // 47: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
+	91,  // 48: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	92,  // 49: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	93,  // 50: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	94,  // 51: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	86,  // 52: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	95,  // 53: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	35,  // 54: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	4,   // 55: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	85,  // 56: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	91,  // 57: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
+	96,  // 58: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
+	28,  // 59: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
+	97,  // 60: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
+	31,  // 61: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
+	33,  // 62: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
+	0,   // 63: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
+	37,  // 64: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	39,  // 65: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	96,  // 66: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	98,  // 67: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
+	4,   // 68: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	99,  // 69: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	100, // 70: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	42,  // 71: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
+	101, // 72: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	45,  // 73: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	46,  // 74: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	43,  // 75: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	43,  // 76: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	48,  // 77: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	43,  // 78: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	46,  // 79: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	50,  // 80: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	53,  // 81: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	102, // 82: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	103, // 83: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	104, // 84: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	65,  // 85: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	105, // 86: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	95,  // 87: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	95,  // 88: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	75,  // 89: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	76,  // 90: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	74,  // 91: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	77,  // 92: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	75,  // 93: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	78,  // 94: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	102, // 95: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	102, // 96: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	1,   // 97: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	44,  // 98: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	49,  // 99: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	52,  // 100: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	55,  // 101: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	57,  // 102: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	59,  // 103: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	61,  // 104: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
+	63,  // 105: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	66,  // 106: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	68,  // 107: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	70,  // 108: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	72,  // 109: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	79,  // 110: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	3,   // 111: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	47,  // 112: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	51,  // 113: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	54,  // 114: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	56,  // 115: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	58,  // 116: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	60,  // 117: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	62,  // 118: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
+	64,  // 119: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	67,  // 120: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	69,  // 121: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	71,  // 122: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	73,  // 123: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	80,  // 124: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	111, // [111:125] is the sub-list for method output_type
+	97,  // [97:111] is the sub-list for method input_type
+	97,  // [97:97] is the sub-list for extension type_name
+	97,  // [97:97] is the sub-list for extension extendee
+	0,   // [0:97] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -6702,7 +7269,7 @@ func file_mortise_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   75,
+			NumMessages:   81,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -21,7 +21,8 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	NodeService_Exchange_FullMethodName = "/mortise.node.v1.NodeService/Exchange"
+	NodeService_Exchange_FullMethodName  = "/mortise.node.v1.NodeService/Exchange"
+	NodeService_SyncUsage_FullMethodName = "/mortise.node.v1.NodeService/SyncUsage"
 )
 
 // NodeServiceClient is the client API for NodeService service.
@@ -35,6 +36,8 @@ type NodeServiceClient interface {
 	// Inventory can have more than one. If the stream breaks, pending requests are ambiguous and the gateway
 	// resends them. All are idempotent except a ForceRelease without a fencing token.
 	Exchange(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExchangeRequest, ExchangeResponse], error)
+	// SyncUsage adds a gateway's report to the node's usage ledger, and returns the totals of all gateways.
+	SyncUsage(ctx context.Context, in *SyncUsageRequest, opts ...grpc.CallOption) (*SyncUsageResponse, error)
 }
 
 type nodeServiceClient struct {
@@ -58,6 +61,16 @@ func (c *nodeServiceClient) Exchange(ctx context.Context, opts ...grpc.CallOptio
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type NodeService_ExchangeClient = grpc.BidiStreamingClient[ExchangeRequest, ExchangeResponse]
 
+func (c *nodeServiceClient) SyncUsage(ctx context.Context, in *SyncUsageRequest, opts ...grpc.CallOption) (*SyncUsageResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SyncUsageResponse)
+	err := c.cc.Invoke(ctx, NodeService_SyncUsage_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // NodeServiceServer is the server API for NodeService service.
 // All implementations must embed UnimplementedNodeServiceServer
 // for forward compatibility.
@@ -69,6 +82,8 @@ type NodeServiceServer interface {
 	// Inventory can have more than one. If the stream breaks, pending requests are ambiguous and the gateway
 	// resends them. All are idempotent except a ForceRelease without a fencing token.
 	Exchange(grpc.BidiStreamingServer[ExchangeRequest, ExchangeResponse]) error
+	// SyncUsage adds a gateway's report to the node's usage ledger, and returns the totals of all gateways.
+	SyncUsage(context.Context, *SyncUsageRequest) (*SyncUsageResponse, error)
 	mustEmbedUnimplementedNodeServiceServer()
 }
 
@@ -81,6 +96,9 @@ type UnimplementedNodeServiceServer struct{}
 
 func (UnimplementedNodeServiceServer) Exchange(grpc.BidiStreamingServer[ExchangeRequest, ExchangeResponse]) error {
 	return status.Error(codes.Unimplemented, "method Exchange not implemented")
+}
+func (UnimplementedNodeServiceServer) SyncUsage(context.Context, *SyncUsageRequest) (*SyncUsageResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SyncUsage not implemented")
 }
 func (UnimplementedNodeServiceServer) mustEmbedUnimplementedNodeServiceServer() {}
 func (UnimplementedNodeServiceServer) testEmbeddedByValue()                     {}
@@ -110,13 +128,36 @@ func _NodeService_Exchange_Handler(srv interface{}, stream grpc.ServerStream) er
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type NodeService_ExchangeServer = grpc.BidiStreamingServer[ExchangeRequest, ExchangeResponse]
 
+func _NodeService_SyncUsage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SyncUsageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServiceServer).SyncUsage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeService_SyncUsage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServiceServer).SyncUsage(ctx, req.(*SyncUsageRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // NodeService_ServiceDesc is the grpc.ServiceDesc for NodeService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
 var NodeService_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "mortise.node.v1.NodeService",
 	HandlerType: (*NodeServiceServer)(nil),
-	Methods:     []grpc.MethodDesc{},
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "SyncUsage",
+			Handler:    _NodeService_SyncUsage_Handler,
+		},
+	},
 	Streams: []grpc.StreamDesc{
 		{
 			StreamName:    "Exchange",

@@ -28,6 +28,7 @@ const (
 	PlacementService_TransferLeader_FullMethodName  = "/mortise.placement.v1.PlacementService/TransferLeader"
 	PlacementService_PlacementStatus_FullMethodName = "/mortise.placement.v1.PlacementService/PlacementStatus"
 	PlacementService_Loads_FullMethodName           = "/mortise.placement.v1.PlacementService/Loads"
+	PlacementService_GetUsage_FullMethodName        = "/mortise.placement.v1.PlacementService/GetUsage"
 	PlacementService_SetNodeState_FullMethodName    = "/mortise.placement.v1.PlacementService/SetNodeState"
 	PlacementService_UpdateBalance_FullMethodName   = "/mortise.placement.v1.PlacementService/UpdateBalance"
 	PlacementService_UpdateSettings_FullMethodName  = "/mortise.placement.v1.PlacementService/UpdateSettings"
@@ -66,6 +67,9 @@ type PlacementServiceClient interface {
 	PlacementStatus(ctx context.Context, in *PlacementStatusRequest, opts ...grpc.CallOption) (*PlacementStatusResponse, error)
 	// Loads returns request rates per node, shard and hot lock.
 	Loads(ctx context.Context, in *LoadsRequest, opts ...grpc.CallOption) (*LoadsResponse, error)
+	// GetUsage returns the busiest clients or prefixes, with their quotas. Only gateways serve it. It works while the
+	// meta shard is unavailable.
+	GetUsage(ctx context.Context, in *GetUsageRequest, opts ...grpc.CallOption) (*GetUsageResponse, error)
 	// SetNodeState activates, drains or decommissions a node. It returns once the state is recorded;
 	// PlacementStatus reports progress.
 	SetNodeState(ctx context.Context, in *SetNodeStateRequest, opts ...grpc.CallOption) (*SetNodeStateResponse, error)
@@ -189,6 +193,16 @@ func (c *placementServiceClient) Loads(ctx context.Context, in *LoadsRequest, op
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(LoadsResponse)
 	err := c.cc.Invoke(ctx, PlacementService_Loads_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementServiceClient) GetUsage(ctx context.Context, in *GetUsageRequest, opts ...grpc.CallOption) (*GetUsageResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetUsageResponse)
+	err := c.cc.Invoke(ctx, PlacementService_GetUsage_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -348,6 +362,9 @@ type PlacementServiceServer interface {
 	PlacementStatus(context.Context, *PlacementStatusRequest) (*PlacementStatusResponse, error)
 	// Loads returns request rates per node, shard and hot lock.
 	Loads(context.Context, *LoadsRequest) (*LoadsResponse, error)
+	// GetUsage returns the busiest clients or prefixes, with their quotas. Only gateways serve it. It works while the
+	// meta shard is unavailable.
+	GetUsage(context.Context, *GetUsageRequest) (*GetUsageResponse, error)
 	// SetNodeState activates, drains or decommissions a node. It returns once the state is recorded;
 	// PlacementStatus reports progress.
 	SetNodeState(context.Context, *SetNodeStateRequest) (*SetNodeStateResponse, error)
@@ -418,6 +435,9 @@ func (UnimplementedPlacementServiceServer) PlacementStatus(context.Context, *Pla
 }
 func (UnimplementedPlacementServiceServer) Loads(context.Context, *LoadsRequest) (*LoadsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Loads not implemented")
+}
+func (UnimplementedPlacementServiceServer) GetUsage(context.Context, *GetUsageRequest) (*GetUsageResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetUsage not implemented")
 }
 func (UnimplementedPlacementServiceServer) SetNodeState(context.Context, *SetNodeStateRequest) (*SetNodeStateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetNodeState not implemented")
@@ -594,6 +614,24 @@ func _PlacementService_Loads_Handler(srv interface{}, ctx context.Context, dec f
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PlacementServiceServer).Loads(ctx, req.(*LoadsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PlacementService_GetUsage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetUsageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServiceServer).GetUsage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlacementService_GetUsage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServiceServer).GetUsage(ctx, req.(*GetUsageRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -862,6 +900,10 @@ var PlacementService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Loads",
 			Handler:    _PlacementService_Loads_Handler,
+		},
+		{
+			MethodName: "GetUsage",
+			Handler:    _PlacementService_GetUsage_Handler,
 		},
 		{
 			MethodName: "SetNodeState",

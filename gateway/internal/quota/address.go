@@ -1,6 +1,3 @@
-// Package quota limits the resources that one caller can use at a gateway. Quotas are api.Service middleware,
-// so they apply to gRPC and HTTP alike. Limits on the gateway as a whole are core.Limits; the core enforces
-// them because they also count its background work.
 package quota
 
 import (

@@ -1,0 +1,115 @@
+package quota
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/mortise-lock/mortise/placement/quota"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+)
+
+const (
+	// ledgersPerRegion is the number of nodes in each region that receive all reports.
+	ledgersPerRegion = 3
+	// syncTimeout bounds the wait for the first response to a report.
+	syncTimeout = 2 * time.Second
+)
+
+// Dialer returns the client for a node's internal address, without blocking.
+type Dialer func(address string) (nodev1.NodeServiceClient, error)
+
+// Run exchanges usage reports with the nodes until ctx is done.
+func (e *Enforcer) Run(ctx context.Context) {
+	ticker := time.NewTicker(quota.SyncInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		e.mu.Lock()
+		requests := e.meter.Report(e.now())
+		e.mu.Unlock()
+		var wg sync.WaitGroup
+		for _, q := range requests {
+			wg.Go(func() {
+				responses := e.broadcast(ctx, q)
+				if len(responses) == 0 {
+					e.syncErrors.Inc()
+				}
+				e.mu.Lock()
+				defer e.mu.Unlock()
+				e.meter.Sync(q, responses)
+			})
+		}
+		wg.Wait()
+	}
+}
+
+// recipients returns the nodes that must get q: all of them if it asks for counts, and otherwise the ledgers. Every
+// gateway selects the same ledgers, because the map is sorted by node ID.
+func recipients(m *placementv1.Map, q *nodev1.SyncUsageRequest) (addresses []string) {
+	all := slices.ContainsFunc(q.Accounts, (*nodev1.AccountReport).GetWantCounts)
+	perRegion := map[string]int{}
+	for _, n := range m.GetNodes() {
+		if perRegion[n.Region]++; all || perRegion[n.Region] <= ledgersPerRegion {
+			addresses = append(addresses, n.Address)
+		}
+	}
+	return addresses
+}
+
+// broadcast sends q to its recipients and returns the responses. Once it has one, it waits for the others only until
+// SyncInterval has passed, so that an unresponsive node does not delay the next report.
+func (e *Enforcer) broadcast(ctx context.Context, q *nodev1.SyncUsageRequest) []*nodev1.SyncUsageResponse {
+	e.mu.Lock()
+	m := e.m
+	e.mu.Unlock()
+	q.ClusterId = m.GetClusterId()
+	addresses := recipients(m, q)
+	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	defer cancel()
+	due := time.Now().Add(quota.SyncInterval)
+	results := make(chan *nodev1.SyncUsageResponse, len(addresses))
+	for _, address := range addresses {
+		go func() {
+			var r *nodev1.SyncUsageResponse
+			if node, err := e.cfg.Dial(address); err == nil {
+				r, _ = node.SyncUsage(ctx, q) // the other nodes make up for a failure
+			}
+			results <- r
+		}()
+	}
+	var responses []*nodev1.SyncUsageResponse
+	for range addresses {
+		if r := <-results; r != nil {
+			if responses = append(responses, r); len(responses) == 1 {
+				defer time.AfterFunc(time.Until(due), cancel).Stop()
+			}
+		}
+	}
+	return responses
+}
+
+// usage implements PlacementService.GetUsage.
+func (e *Enforcer) usage(ctx context.Context, q *placementv1.GetUsageRequest) (*placementv1.GetUsageResponse, error) {
+	if q.Scope != quota.Client && q.Scope != quota.Prefix {
+		return nil, reason.Error(codes.InvalidArgument, reason.InvalidField, "scope must be CLIENT or PREFIX")
+	}
+	ledgers := e.broadcast(ctx, &nodev1.SyncUsageRequest{WantTraffic: true})
+	if len(ledgers) == 0 {
+		return nil, reason.Error(codes.Unavailable, reason.NoLeader, "no node responded to the usage query")
+	}
+	e.mu.Lock()
+	table := e.meter.Table()
+	e.mu.Unlock()
+	rows := table.Busiest(q, ledgers)
+	quota.AddCounts(rows, e.broadcast(ctx, quota.CountsQuery(q.Scope, rows)))
+	return &placementv1.GetUsageResponse{Usage: rows}, nil
+}

@@ -1,0 +1,47 @@
+package host
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement/quota"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// usageLedger is a quota.Ledger that is safe for concurrent use. The zero value is ready to use.
+type usageLedger struct {
+	mu     sync.Mutex
+	ledger *quota.Ledger // created by the first report, so that its rates do not cover the time before
+}
+
+func (u *usageLedger) sync(proc *process, q *nodev1.SyncUsageRequest) *nodev1.SyncUsageResponse {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.ledger == nil {
+		u.ledger = quota.NewLedger(proc.uptime())
+	}
+	return u.ledger.Sync(proc.uptime(), q)
+}
+
+// SyncUsage implements NodeService.
+func (ns *nodeService) SyncUsage(_ context.Context, q *nodev1.SyncUsageRequest) (*nodev1.SyncUsageResponse, error) {
+	mb := ns.member()
+	if mb == nil {
+		return nil, errNoCluster
+	}
+	if q.ClusterId != mb.clusterID {
+		return nil, status.Errorf(codes.FailedPrecondition, "this node belongs to cluster %s, not %.64s",
+			mb.clusterID, q.ClusterId)
+	}
+	r := ns.usage.sync(ns.proc, q)
+	if slices.ContainsFunc(q.Accounts, (*nodev1.AccountReport).GetWantCounts) {
+		for _, l := range mb.workers.loops {
+			l.call(func(w *worker.Worker) { w.AddCounts(q.Accounts, r.Accounts) })
+		}
+	}
+	return r, nil
+}

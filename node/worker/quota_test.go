@@ -1,0 +1,201 @@
+package worker
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/mortise-lock/mortise/placement/quota"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc/codes"
+)
+
+func nameQuota(pattern string, q *placementv1.Quota) *quota.Table {
+	q.Scope, q.Pattern = quota.Name, pattern
+	return quota.NewTable(&placementv1.Quotas{Quotas: []*placementv1.Quota{q}})
+}
+
+// Retries on one hot name must not delay other names on a shard with limited throughput.
+func TestHotNameDoesNotStarveShard(t *testing.T) {
+	serve := func(hotRate, limit int) (granted int) {
+		s := newSim(t, 3, 3, 1, func(s *sim) {
+			s.limits = Limits{BatchCommands: 4, InflightEntries: 2, PendingCommands: 1024}
+		})
+		s.waitLeader(1).w.setQuotas(nameQuota("hot", &placementv1.Quota{Rate: new(uint32(limit))}))
+		many, others := s.client(1, 600_000), s.client(1, 600_000)
+		many.mustAcquire("hot")
+		l := s.leader(1)
+		sentAt := map[uint64]Time{}
+		s.onReply = func(_ *simNode, r Reply) {
+			if at, ok := sentAt[r.Response.GetId()]; ok && r.Response.GetAcquire().GetGranted() != nil &&
+				s.now-at <= 50*milli {
+				granted++
+			}
+			delete(s.responses, r.Response.GetId())
+		}
+		for at := range 2000 {
+			for range hotRate {
+				many.seq++
+				q := many.acquireReq(many.seq, "hot", 0)
+				q.GetAcquire().Header.FirstIncompleteSeq = many.seq
+				s.send(l, many.stream, 1, q)
+			}
+			others.seq++
+			id := s.send(l, others.stream, 1, others.acquireReq(others.seq, fmt.Sprint("other ", at), 0))
+			if at >= 1000 { // the hot name has used up its burst
+				sentAt[id] = s.now
+			}
+			s.run(milli)
+		}
+		s.run(100 * milli)
+		return granted
+	}
+	if n := serve(0, 500); n != 1000 {
+		t.Fatalf("without a hot name: %d of 1000 served", n)
+	}
+	for _, hotRate := range []int{2, 8} {
+		if n := serve(hotRate, 500); n != 1000 {
+			t.Errorf("with %d hot acquires per ms: %d of 1000 served", hotRate, n)
+		}
+	}
+	if n := serve(8, 0); n > 500 {
+		t.Errorf("without the limiter: %d of 1000 served; the test does not overload the shard", n)
+	}
+}
+
+// A rate-limited acquire gets the limit and a retry delay. Retries of existing waits are exempt.
+func TestNameOverLimit(t *testing.T) {
+	s := newSim(t, 4, 3, 1)
+	w := s.waitLeader(1).w
+	w.setQuotas(nameQuota("hot", &placementv1.Quota{Rate: new(uint32(1)), Burst: new(uint32(10))}))
+	c := s.client(1, 600_000)
+	c.mustAcquire("hot")
+	if r := c.acquire("hot", 60_000); r.GetAcquire().GetWaiting() == nil {
+		t.Fatalf("unexpected result: %v", r)
+	}
+	waits := c.seq
+	var rejected *lockv1.Failure
+	for i := range 30 {
+		c.mustAcquire(fmt.Sprint("other ", i))
+		if r := c.acquire("hot", 0); r.Failure != nil {
+			rejected = r.Failure
+		}
+	}
+	d := rejected.GetDetail()
+	if codes.Code(rejected.GetCode()) != codes.ResourceExhausted || d.GetLimitName() != "name_rate" ||
+		d.LimitValue != 1 || d.RetryAfterMs < 20 || d.RetryAfterMs > 1000 {
+		t.Fatalf("unexpected result: %v", rejected)
+	}
+	if r := c.acquire("hot", 60_000); r.GetAcquire().GetWaiting() == nil {
+		t.Errorf("a queueing acquire was starved by try-locks: %v", r)
+	}
+	if r := c.acquire("hot", 60_000); r.Failure == nil {
+		t.Errorf("queueing acquires are not limited: %v", r)
+	}
+	// The gateway repeats the wait, as after a change of leader.
+	if r := s.do(1, c.stream, c.acquireReq(waits, "hot", 60_000)); r.GetAcquire().GetWaiting() == nil {
+		t.Errorf("a wait that is known was rejected: %v", r)
+	}
+	if n := w.Counters(); n.QuotaRejected == 0 || n.Rejected != 0 {
+		t.Errorf("%d rejections count as quotas and %d as overload", n.QuotaRejected, n.Rejected)
+	}
+}
+
+func TestNameCountsAndTTL(t *testing.T) {
+	s := newSim(t, 4, 3, 1)
+	w := s.waitLeader(1).w
+	c := s.client(1, 600_000)
+	c.mustAcquire("a")
+	c.acquire("a", 60_000)
+	for limit, q := range map[string]*placementv1.Quota{
+		"name_waiters": {Waiters: new(uint32(1))},
+		"name_holds":   {Holds: new(uint32(2))},
+		"name_max_ttl": {MaxTtlMs: new(uint32(599_000))},
+	} {
+		w.setQuotas(nameQuota("a*", q))
+		if r := c.acquire("a", 60_000); r.Failure.GetDetail().GetLimitName() != limit {
+			t.Errorf("got %v, want the limit %s", r, limit)
+		}
+		c.mustAcquire("other " + limit)
+	}
+}
+
+// A gateway's quota rejection applies, without a log entry, only to commands that concern no hold or wait.
+func TestOverQuotaSparesHoldsAndWaits(t *testing.T) {
+	s := newSim(t, 4, 3, 1)
+	n := s.waitLeader(1)
+	c := s.client(1, 600_000)
+	token, held := c.mustAcquire("a"), c.seq
+	c.acquire("a", 60_000)
+	waits := c.seq
+	header := &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.streamGen}
+	cancel := func(seq uint64) *nodev1.Request {
+		return &nodev1.Request{Op: &nodev1.Request_Cancel{
+			Cancel: &nodev1.Cancel{Header: header, Id: &nodev1.AcquireId{Seq: seq}, Name: "a"},
+		}}
+	}
+	release := func(token uint64) *nodev1.Request {
+		return &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{Name: "a", Token: token}}}
+	}
+	over := quota.Exceeded(quota.Subject{Scope: quota.Client, Name: "c"}, quota.Limits{Rate: 1}, quota.Rate, 1)
+	for _, step := range []struct {
+		desc     string
+		req      *nodev1.Request
+		rejected bool
+	}{
+		{"new acquire", c.acquireReq(99, "a", 60_000), true},
+		{"resent hold", c.acquireReq(held, "a", 0), false},
+		{"resent wait", c.acquireReq(waits, "a", 60_000), false},
+		{"cancel of an unknown acquire", cancel(99), true},
+		{"cancel of a wait", cancel(waits), false},
+		{"release with a wrong token", release(token + 1), true},
+		{"release of a hold", release(token), false},
+		{"repeated release", release(token), true},
+	} {
+		before := n.w.Counters().Commands
+		step.req.OverQuota = over
+		r := s.do(1, c.stream, step.req)
+		proposed := n.w.Counters().Commands > before
+		if (reason.Of(r.Failure) == reason.QuotaExceeded) != step.rejected || proposed == step.rejected {
+			t.Errorf("%s: got %v, proposed: %v", step.desc, r, proposed)
+		}
+	}
+
+	// The retry of a unary acquire arrives while the first attempt is not applied yet.
+	unary := func(f *lockv1.Failure) *nodev1.Request {
+		q := c.acquireReq(0, "b", 0)
+		q.GetAcquire().Id, q.OverQuota = &nodev1.AcquireId{RequestId: []byte("0123456789abcdef")}, f
+		return q
+	}
+	s.send(n, c.stream, 1, unary(nil))
+	if r := s.do(1, c.stream, unary(over)); r.GetAcquire().GetGranted() == nil {
+		t.Errorf("retry of an acquire in flight: got %v", r)
+	}
+}
+
+// One client gets a quarter of a shard's registrations. An identity cannot get more by changing its client name.
+func TestOneClientCannotFillRegistrations(t *testing.T) {
+	s := newSim(t, 4, 3, 1, func(s *sim) { s.shardLimits.Registrations = 20 })
+	s.waitLeader(1)
+	register := func(identity, client string, n uint64) string {
+		id := shard.NewSessionID(shard.OwnerOf(identity), n, 0)
+		return s.do(1, 1, &nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
+			SessionId: id[:], Client: client, TtlMs: 600_000, StreamGen: 1, HasState: true,
+		}}}).Failure.GetDetail().GetLimitName()
+	}
+	for n := uint64(1); n <= 20; n++ {
+		want := ""
+		if n > 5 {
+			want = "registrations_per_client"
+		}
+		if a, b := register("", "greedy", n), register("team", fmt.Sprint(n), n); a != want || b != want {
+			t.Errorf("session %d: got the limits %q and %q, want %q", n, a, b, want)
+		}
+	}
+	if again, other := register("", "greedy", 1), register("", "other", 99); again+other != "" {
+		t.Errorf("a registered session got %q, and another client %q", again, other)
+	}
+}

@@ -1,0 +1,511 @@
+package e2e
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	mortise "github.com/mortise-lock/mortise/sdk"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// quotaCluster is a cluster of three nodes, each with a gateway.
+type quotaCluster struct{ *cluster.Cluster }
+
+// TestQuotas runs its subtests on one cluster. Each uses its own client names and prefixes.
+func TestQuotas(t *testing.T) {
+	parallelUnlessLong(t)
+	c := quotaCluster{cluster.Start(t, 3)}
+	t.Run("GreedyClient", c.testGreedyClient)
+	t.Run("ContendedName", c.testContendedName)
+	t.Run("Counts", c.testCounts)
+	t.Run("Upkeep", c.testUpkeep)
+	t.Run("ManyNames", c.testManyNames)
+	t.Run("MetaShardDown", c.testMetaShardDown)
+}
+
+func (c quotaCluster) cli(t *testing.T, result any, args ...string) {
+	t.Helper()
+	out, errText, code := cluster.CLI(t, nil, append(args, "-o", "json", "--endpoints", c.Endpoints()[0])...)
+	if code != 0 {
+		t.Fatalf("%v: exit status %d: %s", args, code, errText)
+	}
+	if err := json.Unmarshal([]byte(out), result); err != nil {
+		t.Fatalf("%v: %v: %s", args, err, out)
+	}
+}
+
+// set runs quota set and waits until all gateways have the change.
+func (c quotaCluster) set(t *testing.T, args string) {
+	t.Helper()
+	c.cli(t, new(any), strings.Fields("quota set --yes "+args)...)
+	version := func(addr string, latest bool) uint64 {
+		r, _ := placementv1.NewPlacementServiceClient(cluster.Dial(t, addr)).GetMap(t.Context(),
+			&placementv1.GetMapRequest{Latest: latest})
+		return r.GetMap().GetSettings().GetVersion()
+	}
+	want := version(c.Endpoints()[0], true)
+	for _, addr := range c.Endpoints() {
+		cluster.Eventually(t, 30*time.Second, "the quota to reach "+addr, func() error {
+			if got := version(addr, false); got < want {
+				return fmt.Errorf("version %d of %d", got, want)
+			}
+			return nil
+		})
+	}
+}
+
+func (c quotaCluster) client(t *testing.T, name string, gateway int) *mortise.Client {
+	t.Helper()
+	cl, err := mortise.Open(t.Context(), mortise.Config{
+		Endpoints: c.Endpoints()[gateway%3:][:1], ClientName: name, SessionTTL: 30 * time.Second,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = cl.Close(context.Background()) })
+	return cl
+}
+
+func (c quotaCluster) locks(t *testing.T, gateway int) lockv1.LockServiceClient {
+	return lockv1.NewLockServiceClient(cluster.Dial(t, c.Endpoints()[gateway%3]))
+}
+
+// openStream opens a session on a stream that ignores retry delays.
+func openStream(
+	ctx context.Context, locks lockv1.LockServiceClient, client string,
+) (lockv1.LockService_SessionClient, error) {
+	s, err := locks.Session(ctx)
+	if err != nil {
+		return nil, err
+	}
+	open := &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: client, TtlMs: new(uint64(600_000))}}
+	if err := s.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: open}}}); err != nil {
+		return nil, err
+	}
+	r, err := s.Recv()
+	if err == nil && r.Events[0].GetOpened() == nil {
+		err = fmt.Errorf("open: %v", r)
+	}
+	return s, err
+}
+
+func acquireOp(seq uint64, name string) *lockv1.SessionOp {
+	return &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: seq, Name: name}}}
+}
+
+// bystanders runs clients that stay within all quotas, over the raw API so that no retry hides a rejection. The
+// returned function stops them.
+func (c quotaCluster) bystanders(t *testing.T, client string) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	for i := range 3 {
+		locks := c.locks(t, i)
+		s, err := locks.OpenSession(ctx,
+			&lockv1.OpenSessionRequest{Client: fmt.Sprint(client, i), TtlMs: new(uint64(600_000))})
+		if err != nil {
+			t.Fatal(err)
+		}
+		wg.Go(func() {
+			for n := 0; ctx.Err() == nil; n++ {
+				name := fmt.Sprint(client, i, "/", n)
+				g, err := locks.Acquire(ctx, &lockv1.AcquireRequest{SessionId: s.SessionId, Name: name})
+				if err == nil {
+					_, err = locks.Release(ctx,
+						&lockv1.ReleaseRequest{SessionId: s.SessionId, Name: name, Token: g.Token})
+				}
+				if status.Code(err) == codes.ResourceExhausted {
+					t.Errorf("a bystander was rejected: %v", err)
+					return
+				}
+				pause(ctx, 50*time.Millisecond)
+			}
+		})
+	}
+	return func() { cancel(); wg.Wait() }
+}
+
+// reportRow has the fields of the hot and usage reports that the tests check.
+type reportRow struct {
+	Name          string
+	RejectedPerS  float64 `json:"rejected_per_s"`
+	MeanWaitMS    float64 `json:"mean_wait_ms"`
+	BusiestClient string  `json:"busiest_client"`
+	Holds         int
+}
+
+// awaitReport waits until the first row of a hot report has the name and shows rejections.
+func (c quotaCluster) awaitReport(t *testing.T, report, name string, started time.Time) (row reportRow) {
+	t.Helper()
+	cluster.Eventually(t, time.Minute, "hot "+report, func() error {
+		var r map[string][]reportRow
+		c.cli(t, &r, "hot", report)
+		if rows := r[report]; len(rows) == 0 || rows[0].Name != name || rows[0].RejectedPerS == 0 {
+			return fmt.Errorf("got %+v", rows)
+		}
+		row = r[report][0]
+		return nil
+	})
+	took := time.Since(started)
+	if figure(t, "hot %s named %s after %v", report, name, took.Round(100*time.Millisecond)); *long &&
+		took > 10*time.Second {
+		t.Error("want the report within 10 s")
+	}
+	return row
+}
+
+// A client offers 50 times its limit through three gateways.
+func (c quotaCluster) testGreedyClient(t *testing.T) {
+	const rate = 50
+	period := pick(6*time.Second, time.Minute)
+	// The initial burst of each gateway would dominate a short run.
+	c.set(t, fmt.Sprint("client team-* --rate ", rate, " --burst ", pick(10, rate)))
+	defer c.bystanders(t, "team-other-")()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var streams []lockv1.LockService_SessionClient
+	for i := range 3 {
+		s, err := openStream(ctx, c.locks(t, i), "team-greedy")
+		if err != nil {
+			t.Fatal(err)
+		}
+		streams = append(streams, s)
+	}
+	var offered, admitted, completed atomic.Int64
+	var senders sync.WaitGroup
+	started := time.Now()
+	for i, s := range streams {
+		var echo atomic.Uint64
+		go func() {
+			for r, err := s.Recv(); err == nil; r, err = s.Recv() {
+				echo.Store(r.ServerTimeMs)
+				for _, e := range r.Events {
+					f := e.GetEnded().GetFailure()
+					if d := f.GetDetail(); e.GetGranted() != nil {
+						admitted.Add(1)
+					} else if codes.Code(f.GetCode()) != codes.ResourceExhausted || d.LimitName != "client_rate" ||
+						d.LimitValue != rate || d.RetryAfterMs == 0 {
+						t.Errorf("unexpected event %v", e)
+					}
+					completed.Add(1)
+				}
+			}
+		}()
+		senders.Go(func() {
+			for seq := uint64(0); time.Since(started) < period; pause(ctx, 10*time.Millisecond) {
+				frame := &lockv1.SessionRequest{EchoMs: echo.Load()}
+				for float64(seq) < time.Since(started).Seconds()*50*rate/3 && len(frame.Ops) < 1000 {
+					seq++
+					frame.Ops = append(frame.Ops, acquireOp(seq, fmt.Sprint("greedy/", i, "/", seq)))
+				}
+				if offered.Add(int64(len(frame.Ops))); s.Send(frame) != nil {
+					return
+				}
+			}
+		})
+	}
+	c.awaitReport(t, "clients", "team-greedy", started)
+	c.awaitReport(t, "prefixes", "greedy/", started)
+	senders.Wait()
+	cluster.Eventually(t, time.Minute, "all responses", func() error {
+		if completed.Load() < offered.Load() {
+			return fmt.Errorf("%d of %d", completed.Load(), offered.Load())
+		}
+		return nil
+	})
+	limit := rate * period.Seconds()
+	ratio := float64(admitted.Load()) / limit
+	figure(t, "a client offered %.1f times its limit through three gateways for %v and got %.2f times",
+		float64(offered.Load())/limit, period, ratio)
+	if ratio > 1.5 || ratio < 0.5 {
+		t.Error("want 0.5 to 1.5 times the limit")
+	}
+}
+
+// 300 clients, each within its own quota, contend for one name.
+func (c quotaCluster) testContendedName(t *testing.T) {
+	const rate, name = 50, "contended/lock"
+	c.set(t, "client contender-* --rate 100")
+	c.set(t, fmt.Sprint("name contended/* --rate ", rate))
+	var clients []*mortise.Client
+	for i := range 300 {
+		clients = append(clients, c.client(t, fmt.Sprint("contender-", i), i))
+	}
+	defer c.bystanders(t, "contender-other-")()
+	ctx, cancel := context.WithCancel(t.Context())
+	var grants atomic.Int64
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	started := time.Now()
+	for _, cl := range clients {
+		wg.Go(func() {
+			for ctx.Err() == nil {
+				if g, err := cl.Lock(ctx, name); err == nil {
+					grants.Add(1)
+					pause(ctx, 15*time.Millisecond)
+					_ = g.Release(context.Background()) // on failure the hold ends with the session
+				} else if ctx.Err() == nil {
+					t.Errorf("Lock did not retry: %v", err)
+					return
+				}
+			}
+		})
+	}
+	row := c.awaitReport(t, "names", name, started)
+	if !strings.HasPrefix(row.BusiestClient, "contender-") || row.MeanWaitMS == 0 {
+		t.Errorf("hot names lacks the wait time or the busiest client: %+v", row)
+	}
+	pause(ctx, pick(3*time.Second, time.Minute)-time.Since(started))
+	var r map[string][]reportRow
+	c.cli(t, &r, "hot", "names")
+	n, seconds := float64(grants.Load()), time.Since(started).Seconds()
+	figure(t, "300 clients contended for a name with a limit of %d/s: %.1f grants/s, %.0f rejections/s", rate,
+		n/seconds, r["names"][0].RejectedPerS)
+	if n > rate*(seconds+1)+1 {
+		t.Errorf("%.0f grants in %.1f s", n, seconds)
+	}
+	// A client that honors the delay makes about one attempt per second.
+	if got := r["names"][0].RejectedPerS; got > 600 {
+		t.Errorf("%.0f rejections/s: the SDK ignores the retry delay", got)
+	}
+	c.cli(t, &r, "hot", "clients", "--limit", "1000")
+	for _, row := range r["clients"] {
+		if strings.HasPrefix(row.Name, "contender-") && row.RejectedPerS > 0 {
+			t.Errorf("a client exceeded its own quota: %+v", row)
+		}
+	}
+}
+
+// awaitLimit waits until try fails because of the named limit, or succeeds if the name is empty.
+func awaitLimit(t *testing.T, want string, try func() error) {
+	t.Helper()
+	cluster.Eventually(t, time.Minute, fmt.Sprintf("the limit %q", want), func() error {
+		err := try()
+		if got, _ := mortise.ExceededLimit(err); got != want || (err == nil) != (want == "") ||
+			err != nil && !errors.Is(err, mortise.ErrQuota) {
+			return fmt.Errorf("got %v", err)
+		}
+		return nil
+	})
+}
+
+func (c quotaCluster) testCounts(t *testing.T) {
+	ctx := t.Context()
+	a, b := c.client(t, "counted", 0), c.client(t, "counted", 1)
+	var held []*mortise.Grant
+	for i := range 3 {
+		g, err := a.Lock(ctx, fmt.Sprint("counted/", i))
+		if err != nil {
+			t.Fatal(err)
+		}
+		held = append(held, g)
+	}
+	tryLock := func(cl *mortise.Client, name string) func() error {
+		return func() error {
+			g, err := cl.TryLock(ctx, name)
+			if err == nil {
+				err = g.Release(ctx)
+			}
+			return err
+		}
+	}
+	// The quotas apply to holds that already exist, and at another gateway.
+	c.set(t, "client counted --holds 3 --sessions 2 --max-ttl 30s")
+	c.set(t, "prefix counted/ --holds 3")
+	other := c.client(t, "uncounted", 2)
+	awaitLimit(t, "client_holds", tryLock(b, "elsewhere"))
+	awaitLimit(t, "prefix_holds", tryLock(other, "counted/x"))
+	var r map[string][]reportRow
+	if c.cli(t, &r, "quota", "usage", "prefix", "counted/"); len(r["usage"]) != 1 || r["usage"][0].Holds != 3 {
+		t.Errorf("quota usage: %+v", r)
+	}
+	for limit, ttl := range map[string]string{"client_sessions": "10s", "client_max_ttl": "31s"} {
+		cluster.Eventually(t, time.Minute, limit, func() error {
+			_, text, code := cluster.CLI(t, nil, "lock", "run", "--endpoints", c.Endpoints()[2], "--owner", "counted",
+				"--ttl", ttl, "--timeout", "1s", "elsewhere", "--", "true")
+			if code != 77 || !strings.Contains(text, limit) {
+				return fmt.Errorf("exit status %d: %s", code, text)
+			}
+			return nil
+		})
+	}
+	if err := held[0].Release(ctx); err != nil {
+		t.Fatal(err)
+	}
+	awaitLimit(t, "", tryLock(b, "elsewhere"))
+	awaitLimit(t, "", tryLock(other, "counted/x"))
+
+	c.set(t, "client uncounted --waiters 1")
+	queued := make(chan struct{}, 1)
+	go other.Lock(ctx, "counted/1", mortise.WithOnQueued(func(mortise.Queued) { queued <- struct{}{} }))
+	<-queued
+	awaitLimit(t, "client_waiters", func() error {
+		ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
+		defer cancel()
+		_, err := other.Lock(ctx, "counted/2")
+		return err
+	})
+}
+
+// A client far over its rate keeps and frees its locks, but cannot flood renewals or invalid releases.
+func (c quotaCluster) testUpkeep(t *testing.T) {
+	ctx, locks := t.Context(), c.locks(t, 0)
+	s, err := locks.OpenSession(ctx, &lockv1.OpenSessionRequest{Client: "upkeep", TtlMs: new(uint64(30_000))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	acquire := func(i int) (*lockv1.AcquireResponse, error) {
+		return locks.Acquire(ctx, &lockv1.AcquireRequest{
+			SessionId: s.SessionId, Name: fmt.Sprint("upkeep/", i), RequestId: fmt.Sprintf("%032x", i+1),
+		})
+	}
+	var tokens []uint64
+	for i := range 10 {
+		g, err := acquire(i)
+		if err != nil {
+			t.Fatal(err)
+		}
+		tokens = append(tokens, g.Token)
+	}
+	c.set(t, "client upkeep --rate 1")
+	flood := func(desc string, call func(i int) error) {
+		t.Helper()
+		for i := range 1000 {
+			if reason.FromError(call(i)) == reason.QuotaExceeded {
+				return
+			}
+		}
+		t.Errorf("%s are not throttled", desc)
+	}
+	keepAlive := func(int) error {
+		_, err := locks.KeepAlive(ctx, &lockv1.KeepAliveRequest{SessionId: s.SessionId})
+		return err
+	}
+	release := func(i int, token uint64) error {
+		_, err := locks.Release(ctx,
+			&lockv1.ReleaseRequest{SessionId: s.SessionId, Name: fmt.Sprint("upkeep/", i), Token: token})
+		return err
+	}
+	flood("acquires", func(i int) error { _, err := acquire(100 + i); return err })
+	flood("fast acquires", func(i int) error {
+		_, err := locks.Acquire(ctx,
+			&lockv1.AcquireRequest{SessionId: s.SessionId, Name: fmt.Sprint("upkeep/", i), Tier: lockv1.Tier_TIER_FAST})
+		return err
+	})
+	flood("invalid releases", func(int) error { return release(0, 1) })
+	for i := range 5 {
+		if err := keepAlive(i); err != nil {
+			t.Errorf("renewal %d: %v", i, err)
+		}
+	}
+	flood("excess renewals", keepAlive)
+	for i, token := range tokens {
+		if g, err := acquire(i); g.GetToken() != token {
+			t.Errorf("retry of granted acquire %d: %v, %v", i, g, err)
+		}
+		if err := release(i, token); err != nil {
+			t.Errorf("release %d: %v", i, err)
+		}
+	}
+}
+
+// Memory and metric series stay bounded although every lock, prefix and client has a new name and a quota.
+func (c quotaCluster) testManyNames(t *testing.T) {
+	c.set(t, "client many-* --rate 1000 --holds 10 --sessions 10")
+	n := int64(pick(2000, 1_000_000))
+	var next atomic.Int64
+	use := func(until int64) {
+		var wg sync.WaitGroup
+		for i := range 96 {
+			locks := c.locks(t, i)
+			wg.Go(func() {
+				for k := next.Add(1); k <= until; k = next.Add(1) {
+					if err := useOnce(t.Context(), locks, fmt.Sprint("many-", k)); err != nil {
+						t.Error(err)
+						return
+					}
+				}
+			})
+		}
+		wg.Wait()
+	}
+	measure := func() (series int, heap float64) {
+		for _, s := range c.Servers {
+			_, body, err := cluster.Get(s.HTTP, "/metrics")
+			if err != nil || strings.Contains(body, "many-") {
+				t.Fatalf("the metrics are unavailable or name a client: %v", err)
+			}
+			series += strings.Count(body, "\nmortise_")
+			heap = max(heap, cluster.Metric(t, s.HTTP, "go_memstats_next_gc_bytes"))
+			if got := cluster.Metric(t, s.HTTP, "mortise_gateway_quota_accounts"); got > 1<<15+10 {
+				t.Errorf("%.0f accounts", got)
+			}
+		}
+		return series, heap / (1 << 20)
+	}
+	use(n / 4)
+	seriesBefore, heapBefore := measure()
+	use(n)
+	series, heap := measure()
+	figure(t, "from %d to %d names and client names: %d to %d metric series, largest heap goal %.0f to %.0f MiB",
+		n/4, n, seriesBefore, series, heapBefore, heap)
+	if series > seriesBefore+30 || heap > heapBefore+64 {
+		t.Error("want at most 30 more series and 64 MiB more heap")
+	}
+}
+
+// useOnce opens a session under a new client name, takes a lock under a new prefix, and closes the session.
+func useOnce(ctx context.Context, locks lockv1.LockServiceClient, name string) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	s, err := openStream(ctx, locks, name)
+	if err != nil {
+		return err
+	}
+	closeOp := &lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{AllListed: true}}}
+	for _, op := range []*lockv1.SessionOp{acquireOp(1, name+"/lock"), closeOp} {
+		if err := s.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{op}}); err != nil {
+			return err
+		}
+		if _, err := s.Recv(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Quotas and reports do not depend on any shard.
+func (c quotaCluster) testMetaShardDown(t *testing.T) {
+	c.set(t, "client during-outage --rate 1")
+	c.Kill(c.Servers[1:]...)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	for range 1000 {
+		if _, err := openStream(ctx, c.locks(t, 0), "during-outage"); err != nil {
+			if !strings.Contains(err.Error(), "client_rate") {
+				t.Fatal(err)
+			}
+			cluster.Eventually(t, time.Minute, "the report", func() error {
+				var r map[string][]reportRow
+				if c.cli(t, &r, "quota", "usage", "client", "during-outage"); r["usage"][0].RejectedPerS == 0 {
+					return fmt.Errorf("got %+v", r)
+				}
+				return nil
+			})
+			return
+		}
+	}
+	t.Error("the quota is not enforced")
+}

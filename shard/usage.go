@@ -1,0 +1,188 @@
+package shard
+
+import (
+	"slices"
+	"strings"
+)
+
+// Account is the party that a registration is charged to: the identity that owns its session, or if there is none, its
+// client name. Exactly one field is set.
+type Account struct {
+	Owner  Owner
+	Client string
+}
+
+// AccountOf returns the account of a session.
+func AccountOf(session SessionID, client string) Account {
+	if owner := session.Owner(); owner != 0 {
+		return Account{Owner: owner}
+	}
+	return Account{Client: client}
+}
+
+// Usage counts the live state of an account or a prefix in one shard. A prefix has only holds and waits.
+type Usage struct {
+	// Homes counts the home registrations of unary sessions. They are included in Registrations.
+	Registrations, Homes int
+	Holds, Waits         int
+}
+
+func (u *Usage) add(v Usage, sign int) {
+	u.Registrations += sign * v.Registrations
+	u.Homes += sign * v.Homes
+	u.Holds += sign * v.Holds
+	u.Waits += sign * v.Waits
+}
+
+// usageIndex maintains the Usage of all accounts and of selected prefixes. It is derived from the state and affects no
+// result, so replicas may track different prefixes.
+type usageIndex struct {
+	accounts map[Account]*Usage
+	prefixes []string
+	byPrefix []Usage    // parallel to prefixes
+	regs     []regUsage // by slot; zero unless the registration is live
+}
+
+// regUsage lets the end of a registration update the index without visiting its holds.
+type regUsage struct {
+	account  *Usage
+	prefixes []prefixShare
+}
+
+// prefixShare is a registration's part of usageIndex.byPrefix[index].
+type prefixShare struct {
+	index int
+	Usage
+}
+
+// AccountUsage returns the usage of an account.
+func (m *Machine) AccountUsage(a Account) Usage {
+	if u := m.usage.accounts[a]; u != nil {
+		return *u
+	}
+	return Usage{}
+}
+
+// PrefixUsage returns the usage of a prefix that was passed to TrackPrefixes, or zero.
+func (m *Machine) PrefixUsage(prefix string) Usage {
+	if i, ok := slices.BinarySearch(m.usage.prefixes, prefix); ok {
+		return m.usage.byPrefix[i]
+	}
+	return Usage{}
+}
+
+// TrackPrefixes selects the prefixes for PrefixUsage. They must be sorted and not be modified later. A change visits
+// all holds and waits.
+func (m *Machine) TrackPrefixes(prefixes []string) {
+	x := &m.usage
+	if slices.Equal(x.prefixes, prefixes) {
+		return
+	}
+	x.prefixes, x.byPrefix = prefixes, make([]Usage, len(prefixes))
+	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
+		x.regs[slot].prefixes = nil
+		if len(prefixes) > 0 {
+			m.eachHoldAndWait(m.regs.At(slot), func(a *acqRec) { m.countInPrefixes(a, 1) })
+		}
+	}
+}
+
+func (m *Machine) eachHoldAndWait(r *regRec, f func(*acqRec)) {
+	for _, l := range []list{r.uncontended, r.contended, r.waits} {
+		for h := l.head; h != none; h = m.acqs.At(h).next {
+			f(m.acqs.At(h))
+		}
+	}
+}
+
+// usage returns a registration's contribution to its account.
+func (r *regRec) usage() Usage {
+	u := Usage{Registrations: 1, Holds: int(r.numHolds), Waits: int(r.numWaits)}
+	if r.isHome() {
+		u.Homes = 1
+	}
+	return u
+}
+
+// openUsage starts counting a registration that has no holds or waits yet.
+func (m *Machine) openUsage(slot uint32) {
+	x, r := &m.usage, m.regs.At(slot)
+	account := AccountOf(r.session, r.client)
+	if x.accounts[account] == nil {
+		x.accounts[account] = new(Usage)
+	}
+	for int(slot) >= len(x.regs) {
+		x.regs = append(x.regs, regUsage{})
+	}
+	x.regs[slot] = regUsage{account: x.accounts[account]}
+	x.regs[slot].account.add(r.usage(), 1)
+}
+
+// closeUsage stops counting a registration, including the holds that await GC.
+func (m *Machine) closeUsage(slot uint32) {
+	x, r := &m.usage, m.regs.At(slot)
+	u := &x.regs[slot]
+	if u.account.add(r.usage(), -1); u.account.Registrations == 0 {
+		delete(x.accounts, AccountOf(r.session, r.client))
+	}
+	for _, share := range u.prefixes {
+		x.byPrefix[share.index].add(share.Usage, -1)
+	}
+	*u = regUsage{}
+}
+
+// countAcquire adds (sign 1) or removes (sign -1) an acquire, unless it is a cached result or its registration has
+// ended.
+func (m *Machine) countAcquire(a *acqRec, sign int) {
+	x := &m.usage
+	if a.state() == acqCached || int(a.reg) >= len(x.regs) || x.regs[a.reg].account == nil {
+		return
+	}
+	if x.regs[a.reg].account.add(a.usage(), sign); len(x.prefixes) > 0 {
+		m.countInPrefixes(a, sign)
+	}
+}
+
+func (a *acqRec) usage() Usage {
+	if a.state() == acqWaiting {
+		return Usage{Waits: 1}
+	}
+	return Usage{Holds: 1}
+}
+
+func (m *Machine) countInPrefixes(a *acqRec, sign int) {
+	x := &m.usage
+	u, name := &x.regs[a.reg], string(m.nameOf(m.locks.At(a.lock)))
+	for i, prefix := range x.prefixes {
+		if !strings.HasPrefix(name, prefix) {
+			continue
+		}
+		k := slices.IndexFunc(u.prefixes, func(s prefixShare) bool { return s.index == i })
+		if k < 0 {
+			k, u.prefixes = len(u.prefixes), append(u.prefixes, prefixShare{index: i})
+		}
+		u.prefixes[k].add(a.usage(), sign)
+		x.byPrefix[i].add(a.usage(), sign)
+	}
+}
+
+// NameUsage returns the holds and waits of one lock.
+func (m *Machine) NameUsage(name string) Usage {
+	h := m.findLock(name)
+	if h == none {
+		return Usage{}
+	}
+	l, _ := m.logicalLock(m.locks.At(h))
+	return Usage{Holds: int(l.holders), Waits: int(l.waiters)}
+}
+
+// HoldsOrWaits reports whether r has a hold or wait with the given ID and lock name.
+func (m *Machine) HoldsOrWaits(r Registration, id AcquireID, name string) bool {
+	slot, ok := m.regByNumber[r]
+	if !ok {
+		return false
+	}
+	hash := HashName(name)
+	h := m.findAcquire(slot, id, name, hash)
+	return h != none && m.acqs.At(h).state() != acqCached && m.matchesName(m.acqs.At(h), name, hash)
+}
