@@ -136,12 +136,15 @@ func (p adminProxy) initCluster(ctx context.Context, req *placementv1.InitReques
 	return resp, err
 }
 
+// whyNoMap returns the error with which the nodes respond to a request for the placement map, or nil.
+func (p adminProxy) whyNoMap(ctx context.Context) error {
+	_, err := p.forward(ctx, placementv1.PlacementService_GetMap_FullMethodName, &placementv1.GetMapRequest{})
+	return err
+}
+
 func (p adminProxy) getMap(ctx context.Context, req *placementv1.GetMapRequest) (proto.Message, error) {
 	const method = placementv1.PlacementService_GetMap_FullMethodName
-	cached, _ := p.g.maps.get()
-	if cached == nil {
-		return p.forward(ctx, method, req)
-	}
+	cached, _ := p.g.maps.get() // not nil: access control rejects the call until there is a map
 	if req.Latest {
 		ctx, cancel := context.WithTimeout(ctx, latestMapTimeout)
 		defer cancel()

@@ -18,6 +18,7 @@ func TestGrantRacingWithDisconnectIsCancelled(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	g.guard.Update(nil)
 	synctest.Test(t, func(t *testing.T) {
 		g.ctx = t.Context()
 		ctx, disconnect := context.WithCancel(t.Context())

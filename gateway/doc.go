@@ -3,7 +3,7 @@
 // A request passes through these layers:
 //
 //	internal/grpcapi, httpjson   decode the request and identify the caller
-//	api.Service middleware       metrics and quotas, assembled by newService
+//	api.Service middleware       metrics, access control and quotas, assembled by newService
 //	backend                      posts lock requests to the event loop and proxies admin calls
 //	core                         validates, routes and retries; a pure state machine
 //

@@ -18,6 +18,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/connlimit"
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/gateway/httpjson"
+	"github.com/mortise-lock/mortise/gateway/internal/access"
 	"github.com/mortise-lock/mortise/gateway/internal/grpcapi"
 	"github.com/mortise-lock/mortise/gateway/internal/quota"
 	"github.com/mortise-lock/mortise/gateway/sessiontoken"
@@ -54,6 +55,9 @@ type Config struct {
 	HTTPHosts []string
 	// TLS secures both listeners; nil means plaintext.
 	TLS *tls.Config
+	// Superusers are the certificate SANs and token hashes that have all permissions regardless of the access policy.
+	// If there are any, a cluster without a policy denies all other clients.
+	Superusers []string
 	// NodeTLS secures the connections to nodes; nil means plaintext.
 	NodeTLS *tls.Config
 	// MapPath, if set, is the file in which the placement map is cached across restarts.
@@ -111,6 +115,7 @@ type Gateway struct {
 	disconnected chan struct{}
 
 	service api.Service // shared by the gRPC and HTTP servers
+	guard   *access.Guard
 	quotas  *quota.Enforcer
 	lastID  atomic.Uint64 // allocates stream and call IDs
 	clients clientTable
@@ -158,9 +163,11 @@ func New(cfg Config) (*Gateway, error) {
 	g.state.Store(&loopState{})
 	g.metrics = newMetrics(g, cfg.Registry)
 	g.quotas = quota.NewEnforcer(quota.Config{Tokens: g.tokens, Dial: g.conns.nodeClient, Registry: cfg.Registry})
-	g.service = newService(g)
-	grpcConns, httpConns := connlimit.New(cfg.MaxConns, g.log), connlimit.New(cfg.MaxHTTPConns, g.log)
 	var err error
+	if g.service, g.guard, err = newService(g); err != nil {
+		return nil, fmt.Errorf("gateway: superusers: %w", err)
+	}
+	grpcConns, httpConns := connlimit.New(cfg.MaxConns, g.log), connlimit.New(cfg.MaxHTTPConns, g.log)
 	if cfg.Listen != "" {
 		if g.lis, err = grpcConns.Listen(cfg.Listen); err != nil {
 			return nil, fmt.Errorf("gateway: listen for gRPC: %w", err)
@@ -241,9 +248,10 @@ func (g *Gateway) Unready() string {
 // httpHandler serves the HTTP/JSON API, /livez, /readyz and /metrics.
 func (g *Gateway) httpHandler() http.Handler {
 	return httpjson.New(httpjson.Config{
-		Service: g.service,
-		Cluster: clusterGuard{g.clusterID}.check,
-		Metrics: promhttp.HandlerFor(g.cfg.Registry, promhttp.HandlerOpts{}),
+		Service:          g.service,
+		Cluster:          clusterGuard{g.clusterID}.check,
+		Metrics:          promhttp.HandlerFor(g.cfg.Registry, promhttp.HandlerOpts{}),
+		AuthorizeMetrics: g.guard.AuthorizeMetrics,
 		Ready: func() (bool, string) {
 			if g.hasWrongKey() {
 				return false, wrongKeyText
@@ -357,13 +365,6 @@ func (g *Gateway) dispatch(out *core.Output, now core.Time) {
 	for _, call := range out.Fast {
 		g.runFast(call)
 	}
-	for _, n := range out.Logs {
-		if n.Audit {
-			g.log.Warn(n.Message, append([]any{"audit", true}, n.Attrs...)...)
-		} else {
-			g.log.Info(n.Message, n.Attrs...)
-		}
-	}
 	if out.WantMap {
 		g.maps.refresh(out.MapAt)
 	}
@@ -375,7 +376,7 @@ func (g *Gateway) dispatch(out *core.Output, now core.Time) {
 // publish updates the loopState snapshot and the readiness status.
 func (g *Gateway) publish() {
 	ok, shards, led := g.core.Ready()
-	ok = ok && !g.hasWrongKey()
+	ok = ok && !g.hasWrongKey() && g.guard.HasSettings()
 	g.state.Store(&loopState{
 		Stats: g.core.Stats(), shards: shards, led: led, routingVersion: g.core.RoutingVersion(), at: time.Now(),
 	})

@@ -170,8 +170,11 @@ func (g *Gateway) watchMap(addr string) error {
 	if err != nil {
 		return err
 	}
-	stream, err := placementv1.NewPlacementServiceClient(cc).WatchMap(ctx,
-		&placementv1.WatchMapRequest{AfterGeneration: g.generation()})
+	req := new(placementv1.WatchMapRequest)
+	if g.guard.HasSettings() {
+		req.AfterGeneration = g.generation()
+	}
+	stream, err := placementv1.NewPlacementServiceClient(cc).WatchMap(ctx, req)
 	if err != nil {
 		return explainWrongPort(addr, err)
 	}
@@ -186,6 +189,9 @@ func (g *Gateway) watchMap(addr string) error {
 		if err := g.applyMap(r.Map, addr); err != nil {
 			return err
 		}
+		// The policy in the map file may be arbitrarily old, so it applies only if a node has no newer one.
+		m, _ := g.maps.get()
+		g.guard.Update(m.Settings)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/clusterkey"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/protobuf/proto"
 )
@@ -34,8 +35,10 @@ func TestSeedWithWrongPort(t *testing.T) {
 			}()
 		}
 	}()
-	g := &Gateway{ctx: t.Context(), cfg: Config{Seeds: []string{lis.Addr().String()}}}
-	g.maps.changed, g.conns.g = make(chan struct{}), g
+	g, err := New(Config{ClusterKeys: clusterkey.Fixed("0123456789abcdef"), Seeds: []string{lis.Addr().String()}})
+	if err != nil {
+		t.Fatal(err)
+	}
 	defer g.conns.close()
 	_, forwardErr := adminProxy{g}.forward(t.Context(), placementv1.PlacementService_ClusterStatus_FullMethodName,
 		&placementv1.ClusterStatusRequest{})

@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/gateway/internal/access"
 	"github.com/mortise-lock/mortise/gateway/internal/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -16,11 +17,14 @@ import (
 
 // newService assembles the middleware chain that the gRPC and HTTP servers share, innermost first. Any policy
 // on client requests, such as authorization, quotas or auditing, belongs here.
-func newService(g *Gateway) api.Service {
+func newService(g *Gateway) (api.Service, *access.Guard, error) {
 	var s api.Service = backend{g}
 	s = g.quotas.Wrap(s)
 	s = quota.PerAddress(s, g.cfg.Limits, cmp.Or(g.cfg.AddressShare, quota.DefaultAddressShare))
-	return instrumented{s, g.metrics}
+	guard, err := access.New(s, access.Config{
+		Superusers: g.cfg.Superusers, WhyNoMap: adminProxy{g}.whyNoMap, Logger: g.log, Registry: g.cfg.Registry,
+	})
+	return instrumented{guard, g.metrics}, guard, err
 }
 
 var errStopping = status.Error(codes.Unavailable, "this gateway is stopping")

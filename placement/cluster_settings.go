@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/mortise-lock/mortise/placement/policy"
 	"github.com/mortise-lock/mortise/placement/quota"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -82,11 +83,22 @@ func withoutUnknownFields(s *placementv1.Settings) *placementv1.Settings {
 func validateSettings(s *placementv1.Settings) error {
 	for _, err := range []error{
 		CheckStrictOnly(s.GetStrictOnly().GetPatterns()),
+		checkPolicy(s.GetPolicy()),
 		checkQuotas(s.GetQuotas()),
 	} {
 		if err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+func checkPolicy(doc *placementv1.Policy) error {
+	if doc == nil {
+		return nil
+	}
+	if _, err := policy.Compile(doc); err != nil {
+		return ruleErrorf("policy", "is invalid: %v", err)
 	}
 	return nil
 }

@@ -61,7 +61,8 @@ func TestUpdateSettingsRejections(t *testing.T) {
 		"control characters":       strictOnly("a\n"),
 		"appears twice":            strictOnly("a", "b", "a"),
 		"at most 256 patterns":     strictOnly(numbered(257, 3)...),
-		"at most 61440 bytes":      strictOnly(numbered(120, 512)...),
+		"at most 258048 bytes":     strictOnly(numbered(504, 512)...),
+		"policy is invalid":        {Policy: &placementv1.Policy{Identities: []*placementv1.Identity{{Name: "?"}}}},
 		"does not know":            unknown,
 	} {
 		_, err := Preview(testMachine(t).Map(), UpdateSettings{Sections: sections})

@@ -10,7 +10,7 @@ import (
 )
 
 // MaxCommandBytes bounds the encoded size of a command.
-const MaxCommandBytes = 64 << 10
+const MaxCommandBytes = 256 << 10
 
 // Command is one change to the map. A new command needs a message in command.proto and a case in commandFromProto.
 type Command interface {

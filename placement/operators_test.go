@@ -315,6 +315,7 @@ func TestEditKeepsEverything(t *testing.T) {
 	m.NextOperatorId, m.Operators, m.Balance = 9, []*placementv1.Operator{{Id: 1}},
 		&placementv1.Balance{PausedBy: "ann"}
 	m.Migrations = []*placementv1.Migration{{Id: 2}}
+	m.Settings = &placementv1.Settings{Version: 1}
 	m.ProtoReflect().SetUnknown([]byte{0xf8, 0x07, 1})
 	fields := m.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {

@@ -51,8 +51,8 @@ func SelectBetween(list []shard.Selector, first, last uint64) []shard.Selector {
 	return out
 }
 
-// maxCommandPrefixBytes bounds the total size of the prefixes in one command.
-const maxCommandPrefixBytes = MaxCommandBytes / 4
+// maxCommandPrefixBytes bounds the total size of the prefixes in one command, well below MaxCommandBytes.
+const maxCommandPrefixBytes = 16 << 10
 
 // FitInCommand returns how many leading selectors of list fit in one command. It is at least 1 unless list is
 // empty.

@@ -60,7 +60,8 @@ type Config struct {
 	// TLS is an alternative to TLSFiles. If both are nil, connections are plaintext unless DialOptions set
 	// credentials.
 	TLS *tls.Config
-	// Credentials, if set, are attached to every RPC.
+	// Credentials, if set, are attached to every RPC, and take precedence over a client certificate. See [BearerToken],
+	// [BearerTokenFile] and [BearerTokenFunc].
 	Credentials credentials.PerRPCCredentials
 	// SessionTTL is the lease duration, and so roughly how long a crashed client's locks stay held. Leases
 	// are renewed at least every third of it. Range: 1 s to 10 min. Default: 10 s.

@@ -18,6 +18,8 @@ import (
 //	MORTISE_SERVER_NAME   TLSFiles.ServerName
 //	MORTISE_TLS           "true" enables TLS even if none of the four variables above is set
 //
+// MORTISE_AUTH_TOKEN_FILE or else MORTISE_AUTH_TOKEN sets Credentials; see [BearerTokenFile] and [BearerToken].
+//
 // The error wraps [ErrInvalid] if MORTISE_TLS is not a boolean. [Open] validates the other values.
 func ConfigFromEnv() (Config, error) {
 	cfg := Config{ClusterID: os.Getenv("MORTISE_CLUSTER_ID")}
@@ -37,6 +39,11 @@ func ConfigFromEnv() (Config, error) {
 	}
 	if enabled || files != (TLSFiles{}) {
 		cfg.TLSFiles = &files
+	}
+	if file := os.Getenv("MORTISE_AUTH_TOKEN_FILE"); file != "" {
+		cfg.Credentials = BearerTokenFile(file)
+	} else if token := os.Getenv("MORTISE_AUTH_TOKEN"); token != "" {
+		cfg.Credentials = BearerToken(token)
 	}
 	return cfg, nil
 }

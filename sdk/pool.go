@@ -131,8 +131,11 @@ func (p *pool) retire(slot **conn) {
 func (p *pool) put(c *conn, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.conns[c.endpoint] == c && failureOf(err).GetDetail().GetReason() == reason.WrongCluster {
-		p.retire(&p.conns[c.endpoint]) // the address may be outdated
+	switch reason.Of(failureOf(err)) {
+	case reason.WrongCluster, reason.CredentialMissing, reason.CredentialInvalid, reason.CredentialExpired:
+		if p.conns[c.endpoint] == c {
+			p.retire(&p.conns[c.endpoint]) // the address or the client certificate may be outdated
+		}
 	}
 	c.users--
 	c.abandoned = !c.is(connectivity.Ready)

@@ -17,7 +17,7 @@ import (
 // Integers are varints, zigzag-encoded if signed. Strings are length-prefixed. An AcquireID is a tag byte (0
 // none, 1 seq, 2 request ID) and its value. An unknown version or kind is an error, because a replica that
 // skipped a command would diverge.
-const batchVersion = 2
+const batchVersion = 3
 
 // maxTime bounds leader time to about 146 years, so that adding a timeout cannot overflow.
 const maxTime = 1 << 62
@@ -123,6 +123,7 @@ func (c *coder) command(x *Command) {
 		c.id(&x.Acquire)
 		c.text(&x.Name)
 		c.uvarint((*uint64)(&x.Token))
+		c.uvarint((*uint64)(&x.Owner))
 	case KindExpire:
 		c.uvarint((*uint64)(&x.Registration))
 		c.uvarint(&x.Epoch)

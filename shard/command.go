@@ -23,6 +23,8 @@ type Command struct {
 	// Token selects the hold for KindRelease and KindForceRelease (where 0 selects all holds). For
 	// KindEndLockDelay it is the token of the hold that started the delay.
 	Token Token
+	// Owner, if not 0, restricts a KindRelease by token to the holds of that owner's sessions.
+	Owner Owner
 
 	// Parameters of KindRegister.
 	Session SessionID

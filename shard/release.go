@@ -31,7 +31,8 @@ func (m *Machine) release(c *Command, res *Result) {
 		}
 		return
 	}
-	if slot != none && m.acqs.At(h).reg != slot {
+	holder := m.acqs.At(h).reg
+	if slot != none && holder != slot || c.Owner != 0 && m.regs.At(holder).session.Owner() != c.Owner {
 		res.Status = StatusNotHolder
 		return
 	}

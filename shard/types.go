@@ -117,7 +117,7 @@ const (
 	StatusInvalid Status = 11
 	// StatusSessionEnded: the session has ended on this shard; see Result.Reason.
 	StatusSessionEnded Status = 12
-	// StatusNotHolder: the hold to release belongs to another session.
+	// StatusNotHolder: the hold to release belongs to another session or owner.
 	StatusNotHolder Status = 13
 	// StatusFrozen: the name is migrating to Result.Shard; retry after a backoff. For KindFreeze, the
 	// selector overlaps a frozen span.

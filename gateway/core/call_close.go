@@ -2,9 +2,7 @@ package core
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
@@ -239,25 +237,9 @@ func (x *closer) respond() {
 		x.cl.fail(fail(codes.NotFound, reason.SessionEnded, "id", "must be a live session",
 			"no shard has a live session with this id"))
 	default:
-		x.audit("revoke session", "session", x.revoke.Id, "client", t.Client, "actor", x.cl.caller,
-			"reason", x.revoke.Reason, "holds_released", t.HoldsReleased, "waits_ended", t.WaitsEnded,
-			"shards", t.Shards, "lost", formatLost(t.Released), "unreachable_shards", unfinished)
 		// Respond with a copy: optional steps may still add to x.total while another goroutine encodes the
 		// response.
 		x.cl.respond(&lockv1.RevokeSessionResponse{HoldsReleased: t.HoldsReleased, Client: t.Client, Shards: t.Shards,
 			WaitsEnded: t.WaitsEnded, Released: slices.Clone(t.Released), UnreachableShards: unfinished}, nil)
 	}
-}
-
-// formatLost lists the first lost holds with their fencing tokens, for the audit log.
-func formatLost(lost []*lockv1.LostHold) string {
-	const maxListed = 50
-	var parts []string
-	for _, l := range lost[:min(len(lost), maxListed)] {
-		parts = append(parts, fmt.Sprintf("%s (token %d)", l.Name, l.Token))
-	}
-	if more := len(lost) - maxListed; more > 0 {
-		parts[maxListed-1] += fmt.Sprintf(" and %d more", more)
-	}
-	return strings.Join(parts, ", ")
 }

@@ -2,8 +2,6 @@ package core
 
 import (
 	"cmp"
-	"fmt"
-	"strings"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -52,7 +50,8 @@ func releaseByToken(cl *call, r *lockv1.ReleaseRequest) *lockv1.Failure {
 	if r.RequestId != "" {
 		return invalid("session_id", "must be set when request_id is")
 	}
-	msg := &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{Name: r.Name, Token: r.Token}}}
+	release := &nodev1.Release{Name: r.Name, Token: r.Token, Owner: uint64(cl.owner)}
+	msg := &nodev1.Request{Op: &nodev1.Request_Release{Release: release}}
 	msg.OverQuota = cl.overQuota
 	cl.forward(r.Name, msg, func(rpc *route.RPC, resp *nodev1.Response) {
 		f := resp.Failure
@@ -79,21 +78,7 @@ func forceRelease(cl *call, r *lockv1.ForceReleaseRequest) *lockv1.Failure {
 		if alreadyReleased(&rpc.Request, f) {
 			result, f = &lockv1.ForceReleaseResponse{}, nil
 		}
-		if f == nil {
-			cl.audit("force release", "name", r.Name, "token", r.GetToken(), "actor", cl.caller, "reason", r.Reason,
-				"released", result.GetHoldsReleased(), "holders", formatHolders(result.GetReleased()),
-				"shard", uint32(rpc.Target))
-		}
 		cl.respond(result, f)
 	})
 	return nil
-}
-
-// formatHolders lists client names with their fencing tokens, for the audit log.
-func formatHolders(holders []*lockv1.Holder) string {
-	var parts []string
-	for _, h := range holders {
-		parts = append(parts, fmt.Sprintf("%s (token %d)", h.Client, h.Token))
-	}
-	return strings.Join(parts, ", ")
 }

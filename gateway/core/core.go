@@ -34,10 +34,6 @@ type env struct {
 
 func (e *env) now() Time { return e.timers.Now }
 
-func (e *env) audit(msg string, attrs ...any) {
-	e.out.Logs = append(e.out.Logs, LogRecord{Audit: true, Message: msg, Attrs: attrs})
-}
-
 // New returns a Core without a placement map or connected nodes.
 func New(cfg Config) *Core {
 	cfg.Limits = cfg.Limits.WithDefaults()

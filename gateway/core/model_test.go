@@ -381,7 +381,6 @@ type sim struct {
 	streamStatus map[StreamID]*lockv1.Failure
 	streamEnded  map[StreamID]bool
 	results      map[CallID][]CallResult
-	notes        []LogRecord
 	mapRequests  int // steps that set Output.WantMap
 	// observe, if set, observes each request that reaches a node.
 	observe func(op any)
@@ -484,7 +483,6 @@ func (w *sim) step(in Input) {
 	for _, a := range w.out.Results {
 		w.results[a.Call] = append(w.results[a.Call], a)
 	}
-	w.notes = append(w.notes, w.out.Logs...)
 	if w.out.WantMap {
 		w.mapRequests++
 	}

@@ -77,7 +77,8 @@ type Input struct {
 	Rejections []*lockv1.Failure
 	// Caller identifies the client of a unary call. It is recorded as the actor of a forced release or revocation.
 	Caller string
-	// Owner is the digest of the client's identity, or 0. It becomes part of the ID of a new session.
+	// Owner is the digest of the client's identity, or 0. It becomes part of the ID of a new session, and
+	// restricts a release by token to the holds of that identity.
 	Owner shard.Owner
 	// OverQuota is a quota's rejection of a unary acquire, cancel or release. The leader decides; see Rejections.
 	OverQuota *lockv1.Failure
@@ -106,7 +107,6 @@ type Output struct {
 	// Streams has at most one frame per client stream.
 	Streams []StreamSend
 	Results []CallResult
-	Logs    []LogRecord
 	Fast    []FastCall
 }
 
@@ -134,23 +134,14 @@ type CallResult struct {
 	Failure  *lockv1.Failure
 }
 
-// LogRecord is a structured log record.
-type LogRecord struct {
-	// Audit records are logged regardless of the log level.
-	Audit   bool
-	Message string
-	Attrs   []any // alternating keys and values
-}
-
 // Reset empties the output and keeps its buffers.
 func (o *Output) Reset() {
 	clear(o.Nodes)
 	clear(o.Streams)
 	clear(o.Results)
-	clear(o.Logs)
 	clear(o.Fast)
 	*o = Output{Output: route.Output{Nodes: o.Nodes[:0], DropNodes: o.DropNodes[:0]},
-		Streams: o.Streams[:0], Results: o.Results[:0], Logs: o.Logs[:0], Fast: o.Fast[:0]}
+		Streams: o.Streams[:0], Results: o.Results[:0], Fast: o.Fast[:0]}
 }
 
 // TokenSigner signs and verifies session tokens.

@@ -2,7 +2,6 @@ package core
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -79,14 +78,6 @@ func TestEndedSessionStaysEnded(t *testing.T) {
 					if r.GetHoldsReleased() != uint64(registered) || len(r.GetReleased()) != registered ||
 						r.GetShards() != uint32(registered) || r.GetClient() == "" {
 						t.Errorf("revoke: %v", a)
-					}
-					line := g.notes[len(g.notes)-1]
-					text := fmt.Sprint(line.Attrs...)
-					for i := range registered {
-						if !line.Audit || !strings.Contains(text, nameIn(w, uint32(i+1))+" (token ") ||
-							!strings.Contains(text, "test") {
-							t.Errorf("the audit line is %+v", line)
-						}
 					}
 				default:
 					if a := call(g, &lockv1.CloseSessionRequest{SessionId: s}); a.Failure != nil {

@@ -44,8 +44,9 @@ type Config struct {
 	// Cluster returns the gateway's cluster ID ("" if unknown), and an error unless it equals
 	// every ID in the request's Mortise-Cluster-Id headers. Nil disables the header.
 	Cluster func(expected []string) (id string, err error)
-	// Metrics, if set, serves /metrics.
-	Metrics http.Handler
+	// Metrics, if set, serves /metrics to the requests for which AuthorizeMetrics returns no gRPC status error.
+	Metrics          http.Handler
+	AuthorizeMetrics func(*http.Request) error
 	// Ready provides the status of /readyz and an explanation. Nil means always ready.
 	Ready func() (ok bool, why string)
 }
@@ -103,23 +104,52 @@ func New(cfg Config) http.Handler {
 	h := &handler{cfg: cfg, origin: http.NewCrossOriginProtection()}
 	mux := http.NewServeMux()
 	mux.HandleFunc(prefix, h.call)
-	mux.HandleFunc("/livez", func(w http.ResponseWriter, r *http.Request) { plain(w, http.StatusOK, "ok") })
-	mux.HandleFunc("/readyz", func(w http.ResponseWriter, r *http.Request) {
-		if cfg.Ready != nil {
-			if ok, why := cfg.Ready(); !ok {
-				plain(w, http.StatusServiceUnavailable, "not ready: "+why)
-				return
-			}
-		}
-		plain(w, http.StatusOK, "ready")
-	})
-	if cfg.Metrics != nil {
-		mux.Handle("/metrics", cfg.Metrics)
+	for path, serve := range monitoring {
+		mux.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) { serve(h, w, r) })
 	}
-	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		writeError(w, status.Error(codes.NotFound, "no such path; calls are under "+prefix))
-	})
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { writeError(w, errNoSuchPath) })
 	return mux
+}
+
+var errNoSuchPath = status.Error(codes.NotFound, "no such path; calls are under "+prefix)
+
+// monitoring has the routes that bypass the api.Service.
+var monitoring = map[string]func(*handler, http.ResponseWriter, *http.Request){
+	"/livez": (*handler).live, "/readyz": (*handler).ready, "/metrics": (*handler).metrics,
+}
+
+// Routes returns the HTTP method of every path that the handler serves.
+func Routes() map[string]string {
+	routes := map[string]string{}
+	for path := range monitoring {
+		routes[path] = http.MethodGet
+	}
+	for _, e := range endpoints {
+		routes[prefix+e.method.Name()] = e.httpMethod
+	}
+	return routes
+}
+
+func (h *handler) live(w http.ResponseWriter, _ *http.Request) { plain(w, http.StatusOK, "ok") }
+
+func (h *handler) ready(w http.ResponseWriter, _ *http.Request) {
+	if h.cfg.Ready != nil {
+		if ok, why := h.cfg.Ready(); !ok {
+			plain(w, http.StatusServiceUnavailable, "not ready: "+why)
+			return
+		}
+	}
+	plain(w, http.StatusOK, "ready")
+}
+
+func (h *handler) metrics(w http.ResponseWriter, r *http.Request) {
+	if h.cfg.Metrics == nil {
+		writeError(w, errNoSuchPath)
+	} else if err := h.cfg.AuthorizeMetrics(r); err != nil {
+		writeError(w, err)
+	} else {
+		h.cfg.Metrics.ServeHTTP(w, r)
+	}
 }
 
 func plain(w http.ResponseWriter, code int, text string) {
@@ -239,6 +269,10 @@ func writeErrorStatus(w http.ResponseWriter, code int, err error) {
 	c, name := httpStatus(st.Code())
 	if code == 0 {
 		code = c
+	}
+	if code == http.StatusUnauthorized {
+		w.Header().Set("WWW-Authenticate", "Bearer")
+		w.Header().Set("Connection", "close") // a new client certificate needs a new handshake
 	}
 	body.Error.Code, body.Error.Message, body.Error.Reason = name, st.Message(), name
 	for _, d := range st.Details() {

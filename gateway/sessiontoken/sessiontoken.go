@@ -6,12 +6,11 @@
 //	payload = version 1 (1 byte) | session id (16) | TTL in ms (uvarint) |
 //	          home shard and registration (uvarint each; 0 for a stream) |
 //	          client name (uvarint length, bytes) |
-//	          cluster ID (uvarint length, bytes) |
-//	          identity that opened it (uvarint length, bytes; empty for now)
+//	          cluster ID (uvarint length, bytes)
 //	MAC     = first 16 bytes of HMAC-SHA256(key, "mortise session" || payload)
 //
-// The key is derived from the cluster key for domain separation. A token is a bearer credential and must not be
-// logged.
+// The key is derived from the cluster key for domain separation. A token must not be logged: without access
+// control it is a bearer credential. The session ID identifies the owner; see shard.Owner.
 package sessiontoken
 
 import (
@@ -75,7 +74,6 @@ func (c *Codec) Mint(id core.Identity) string {
 	b = append(b, id.Client...)
 	b = binary.AppendUvarint(b, uint64(len(id.Cluster)))
 	b = append(b, id.Cluster...)
-	b = binary.AppendUvarint(b, 0)
 	return c.sign(b)
 }
 

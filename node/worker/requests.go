@@ -127,7 +127,7 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		return acquireID(op.Cancel.Id, c, true)
 	case *nodev1.Request_Release:
 		q := op.Release
-		c.Kind, c.Name, c.Token = shard.KindRelease, q.Name, shard.Token(q.Token)
+		c.Kind, c.Name, c.Token, c.Owner = shard.KindRelease, q.Name, shard.Token(q.Token), shard.Owner(q.Owner)
 		copyHeader(q.Header, c)
 		if q.Token == 0 || q.Token > maxToken {
 			return invalid("token", "must be 1 to 9007199254740991")

@@ -34,7 +34,7 @@ const (
 	SessionRevoked = "SESSION_REVOKED"
 	// TokenNotCurrent means that the fencing token does not belong to a current hold of the lock.
 	TokenNotCurrent = "TOKEN_NOT_CURRENT"
-	// NotHolder means that the hold belongs to another session.
+	// NotHolder means that the hold belongs to another session or identity.
 	NotHolder = "NOT_HOLDER"
 	// ModeConflict means that the lock is in use in an incompatible mode.
 	ModeConflict = "MODE_CONFLICT"
@@ -50,6 +50,24 @@ const (
 	LeaseUnconfirmed = "LEASE_UNCONFIRMED"
 	// StaleRequest means that the frame is older than 30 s or the seq is below first_incomplete_seq.
 	StaleRequest = "STALE_REQUEST"
+)
+
+// Reasons of access control. The request had no effect.
+const (
+	// CredentialMissing means that the cluster requires a client certificate or a bearer token.
+	CredentialMissing = "CREDENTIAL_MISSING"
+	// CredentialInvalid means that the credential is malformed, or matches no identity of the policy.
+	CredentialInvalid = "CREDENTIAL_INVALID"
+	// CredentialExpired means that the token or certificate has expired. A session can resume with a new one.
+	CredentialExpired = "CREDENTIAL_EXPIRED"
+	// IssuerUnavailable means that the gateway could not fetch the keys to verify a JWT. It is transient.
+	IssuerUnavailable = "ISSUER_UNAVAILABLE"
+	// AccessDenied means that the identity lacks the required verb.
+	AccessDenied = "ACCESS_DENIED"
+	// SessionForeign means that another identity opened the session.
+	SessionForeign = "SESSION_FOREIGN"
+	// PolicyLockout means that the author of a new policy would not be an admin under it.
+	PolicyLockout = "POLICY_LOCKOUT"
 )
 
 // Reasons that end a session stream.

@@ -76,11 +76,12 @@ func newClient(address string, o NodeOptions, lookup lookupFunc) (*grpc.ClientCo
 }
 
 // DialGateway returns a connection to a gateway (host:port) for short-lived admin calls. A nil config means plaintext.
-func DialGateway(endpoint string, config *tls.Config) (*grpc.ClientConn, error) {
+func DialGateway(endpoint string, config *tls.Config, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	// With the DNS resolver gRPC races a host's addresses, so one that hangs does not block the call.
-	return grpc.NewClient("dns:///"+url.PathEscape(endpoint), grpc.WithDisableServiceConfig(),
-		withTLS(config),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)))
+	return grpc.NewClient("dns:///"+url.PathEscape(endpoint), append([]grpc.DialOption{
+		grpc.WithDisableServiceConfig(), withTLS(config),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)),
+	}, opts...)...)
 }
 
 // SDKDialOptions returns the options for the SDK's long-lived connections to gateways. A nil config means plaintext.

@@ -25,6 +25,7 @@ type connManager struct {
 	failedDials  int   // consecutive dials that produced no established stream
 	flaps        int   // consecutive established streams that were replaced before any renewal ack
 	rejectedBy   []int // endpoints that rejected the session since the last established stream
+	deniedAt     Time  // the first denial since the last established stream, or 0
 	rebalancer   rebalancer
 	overQuota    *lockv1.Failure // ended the previous stream; nil once a stream is established
 
@@ -234,11 +235,12 @@ func (m *connManager) dialNow() {
 	}
 }
 
-// recordFailure notes an endpoint's failure and reports whether it is fatal to the session. Authentication
-// and validation errors, and quotas without a retry delay, are fatal only until the session has been opened.
-func (m *connManager) recordFailure(endpoint int, f *lockv1.Failure, opened bool) bool {
+// recordFailure notes an endpoint's failure and reports whether it is fatal to the session. Denials, validation errors
+// and quotas without a retry delay are fatal until the session has been opened. After that, denials are retried for one
+// TTL, within which a new credential can still save the leases.
+func (m *connManager) recordFailure(endpoint int, f *lockv1.Failure, opened bool, now Time) bool {
 	switch f.GetDetail().GetReason() {
-	case reason.SessionInvalid, reason.SessionEnded, reason.WrongCluster:
+	case reason.SessionInvalid, reason.SessionEnded, reason.SessionForeign, reason.WrongCluster:
 		// A single gateway may be misconfigured, so all endpoints must agree.
 		if !slices.Contains(m.rejectedBy, endpoint) {
 			m.rejectedBy = append(m.rejectedBy, endpoint)
@@ -246,7 +248,12 @@ func (m *connManager) recordFailure(endpoint int, f *lockv1.Failure, opened bool
 		return len(m.rejectedBy) >= m.cfg.Endpoints
 	}
 	switch codes.Code(f.GetCode()) {
-	case codes.Unauthenticated, codes.PermissionDenied, codes.Unimplemented, codes.InvalidArgument:
+	case codes.Unauthenticated, codes.PermissionDenied:
+		if m.deniedAt == 0 {
+			m.deniedAt = now
+		}
+		return !opened || now-m.deniedAt >= m.cfg.TTL
+	case codes.Unimplemented, codes.InvalidArgument:
 		return !opened
 	case codes.ResourceExhausted:
 		return !opened && isOverQuota(f) && f.Detail.RetryAfterMs == 0

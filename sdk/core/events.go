@@ -93,7 +93,8 @@ func (s *Session) handleEstablished(ttlMS uint64, now Time) {
 		// Desynchronize the renewals of sessions that connect at the same time.
 		s.renewAt = min(s.renewAt, now+s.renewInterval()-s.cfg.jitter(s.renewInterval()))
 	}
-	s.conn.cur.established, s.conn.failedDials, s.conn.rejectedBy, s.conn.overQuota = true, 0, nil, nil
+	s.conn.cur.established, s.conn.failedDials = true, 0
+	s.conn.rejectedBy, s.conn.overQuota, s.conn.deniedAt = nil, nil, 0
 }
 
 func lostReason(r lockv1.LostReason) LostReason {

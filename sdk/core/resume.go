@@ -86,7 +86,7 @@ func (s *Session) Broken(now Time, id StreamID, f *lockv1.Failure, out *Output) 
 	case s.conn.dialing != nil && s.conn.dialing.id == id:
 		if s.conn.dialing.rebalance {
 			s.conn.dialing = nil
-		} else if s.conn.recordFailure(s.conn.dialing.endpoint, f, s.id != "") {
+		} else if s.conn.recordFailure(s.conn.dialing.endpoint, f, s.id != "", now) {
 			s.end(Loss{Reason: LostSession}, f, out)
 		} else {
 			s.conn.dialFailed(now)
@@ -109,7 +109,7 @@ func (s *Session) handleStreamEnd(f *lockv1.Failure, now Time, out *Output) {
 		s.end(Loss{Reason: LostSession}, nil, out)
 		return
 	}
-	if s.conn.recordFailure(c.endpoint, f, s.id != "") {
+	if s.conn.recordFailure(c.endpoint, f, s.id != "", now) {
 		s.end(Loss{Reason: LostSession}, f, out)
 		return
 	}

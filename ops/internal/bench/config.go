@@ -5,6 +5,7 @@ import (
 	"time"
 
 	mortise "github.com/mortise-lock/mortise/sdk"
+	"google.golang.org/grpc/credentials"
 )
 
 // MinNameBytes leaves room for the prefix and the counters that make lock names unique.
@@ -14,12 +15,13 @@ const MinNameBytes = 32
 type Config struct {
 	Endpoints []string          // gateways, host:port
 	TLSFiles  *mortise.TLSFiles // nil means plaintext
-	Processes int               // load processes, at least 1
-	Clients   int               // SDK clients with one connection and session each, at least Processes
-	TTL       time.Duration     // session TTL
-	NameBytes int               // length of every lock name, at least MinNameBytes
-	Locks     int               // long-lived locks that Fill acquires
-	InFlight  int               // concurrent acquires during Fill, at least Processes
+	Token     BearerToken
+	Processes int           // load processes, at least 1
+	Clients   int           // SDK clients with one connection and session each, at least Processes
+	TTL       time.Duration // session TTL
+	NameBytes int           // length of every lock name, at least MinNameBytes
+	Locks     int           // long-lived locks that Fill acquires
+	InFlight  int           // concurrent acquires during Fill, at least Processes
 	// MaxPending caps the acquire+release pairs in flight under a fixed-rate load. Pairs that fall due while
 	// the cap is reached are dropped. It must be at least Processes.
 	MaxPending int
@@ -29,6 +31,20 @@ type Config struct {
 	ProfileDir string
 	// Progress, if not nil, receives one line every five seconds while a phase runs.
 	Progress io.Writer `json:"-"`
+}
+
+// BearerToken is a token, or the file that has it, in a form that can be passed to a load process.
+type BearerToken struct{ File, Value string }
+
+// Credentials returns nil for the zero value. File takes precedence over Value.
+func (t BearerToken) Credentials() credentials.PerRPCCredentials {
+	switch {
+	case t.File != "":
+		return mortise.BearerTokenFile(t.File)
+	case t.Value != "":
+		return mortise.BearerToken(t.Value)
+	}
+	return nil
 }
 
 // FleetRate is the number of acquire+release pairs per second in the fleet workload.

@@ -50,6 +50,7 @@ func (g *generator) connect(ctx context.Context) error {
 		c, err := mortise.Open(ctx, mortise.Config{
 			Endpoints:   g.Endpoints,
 			TLSFiles:    g.TLSFiles,
+			Credentials: g.Token.Credentials(),
 			ClientName:  fmt.Sprintf("bench-%s-%d-%d", g.Run, g.Index, i),
 			SessionTTL:  g.TTL,
 			DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(g.intercept)},

@@ -180,7 +180,7 @@ func (b *benchmark) run(cmd *cobra.Command, flagErrors ...error) error {
 	if err != nil {
 		return err
 	}
-	b.cfg.TLSFiles = client.TLSFiles
+	b.cfg.TLSFiles, b.cfg.Token = client.TLSFiles, b.bearerToken()
 	op := "bench " + cmd.Name()
 	b.timeout = max(b.timeout, 10*time.Second) // a short deadline for pairs must not fail the status requests
 	before, err := b.clusterStatus(cmd.Context(), op)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strconv"
 
+	"github.com/mortise-lock/mortise/ops/internal/bench"
 	"github.com/mortise-lock/mortise/proto/rpc"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/spf13/cobra"
@@ -17,6 +18,7 @@ import (
 var clientVariables = []string{
 	"MORTISE_ENDPOINTS", "MORTISE_CLUSTER_ID",
 	"MORTISE_TLS", "MORTISE_CA_FILE", "MORTISE_CERT_FILE", "MORTISE_KEY_FILE", "MORTISE_SERVER_NAME",
+	"MORTISE_AUTH_TOKEN", "MORTISE_AUTH_TOKEN_FILE",
 }
 
 // tlsFlags holds the TLS options of commands that connect to a cluster.
@@ -69,18 +71,29 @@ func (t *tlsFlags) load() (*tls.Config, error) {
 	return config, nil
 }
 
+// bearerToken returns the user's token, if any. No flag takes the token itself, because other users can read a
+// process's arguments.
+func (a *app) bearerToken() bench.BearerToken {
+	return bench.BearerToken{
+		File: cmp.Or(a.tokenFile, a.getenv("MORTISE_AUTH_TOKEN_FILE")), Value: a.getenv("MORTISE_AUTH_TOKEN"),
+	}
+}
+
 // dial returns a connection to a gateway for short-lived calls.
 func (a *app) dial(endpoint string) (*grpc.ClientConn, error) {
 	config, err := a.tls.load()
 	if err != nil {
 		return nil, err
 	}
+	if token := a.bearerToken().Credentials(); token != nil {
+		return rpc.DialGateway(endpoint, config, grpc.WithPerRPCCredentials(token))
+	}
 	return rpc.DialGateway(endpoint, config)
 }
 
 // sdkConfig returns the SDK configuration with which commands open sessions.
 func (a *app) sdkConfig() (mortise.Config, error) {
-	cfg := mortise.Config{Endpoints: a.endpoints, ClusterID: a.clusterID}
+	cfg := mortise.Config{Endpoints: a.endpoints, ClusterID: a.clusterID, Credentials: a.bearerToken().Credentials()}
 	if a.tls.enabled {
 		cfg.TLSFiles = &a.tls.files
 	}

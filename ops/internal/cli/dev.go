@@ -56,7 +56,8 @@ up. SIGINT, SIGTERM or SIGHUP stops all nodes, including manually restarted ones
 Linux, the nodes that dev started also exit if it is killed.
 
 With --secure, all listeners use TLS. The CA and certificates are in DATA/certs, and
-the environment variables that configure a client are printed.
+the environment variables of the client "admin" are printed. The first policy denies
+all other clients; see 'mortise policy'.
 
 With several --regions, each has --nodes nodes and --shards shards. The first region
 hosts the gateway and owns all locks until 'mortise pin set' moves some. To act as a
@@ -312,22 +313,26 @@ func (a *app) devInit(
 			f.shards, f.data, have, f.perRegionSuffix())
 	}
 	f.shards = have
-	return f.addStrictOnly(ctx, api, st.Map.Settings, gateway)
+	return f.applySettings(ctx, api, st.Map.Settings, gateway)
 }
 
-// addStrictOnly adds the patterns of --strict-only to those that the cluster has, and waits until the gateway enforces
-// them.
-func (f *devFlags) addStrictOnly(
+// applySettings adds the patterns of --strict-only to those that the cluster has, gives a secure cluster its first
+// policy, and waits until the gateway enforces both.
+func (f *devFlags) applySettings(
 	ctx context.Context, api placementv1.PlacementServiceClient, current *placementv1.Settings, gateway *server.Server,
 ) error {
-	if len(f.strictOnly) == 0 {
+	sections := new(placementv1.Settings)
+	if len(f.strictOnly) > 0 {
+		patterns, _ := addPatterns(current.GetStrictOnly().GetPatterns(), f.strictOnly)
+		sections.StrictOnly = &placementv1.StrictOnly{Patterns: patterns}
+	}
+	if f.secure && current.GetPolicy() == nil {
+		sections.Policy = devPolicy()
+	}
+	if sections.StrictOnly == nil && sections.Policy == nil {
 		return nil
 	}
-	patterns, _ := addPatterns(current.GetStrictOnly().GetPatterns(), f.strictOnly)
-	q := &placementv1.UpdateSettingsRequest{
-		Settings: &placementv1.Settings{StrictOnly: &placementv1.StrictOnly{Patterns: patterns}},
-		Actor:    currentUser(), Reason: "mortise dev --strict-only",
-	}
+	q := &placementv1.UpdateSettingsRequest{Settings: sections, Actor: currentUser(), Reason: "mortise dev"}
 	limited, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	for {
@@ -337,7 +342,7 @@ func (f *devFlags) addStrictOnly(
 		case ctx.Err() != nil, err == nil && gateway.MapGeneration() >= r.MapGeneration:
 			return nil
 		case err != nil && status.Code(err) != codes.Unavailable:
-			return &Error{Err: fmt.Errorf("cannot apply --strict-only: %s", status.Convert(err).Message())}
+			return &Error{Err: fmt.Errorf("cannot apply the settings: %s", status.Convert(err).Message())}
 		}
 		time.Sleep(10 * time.Millisecond)
 	}

@@ -11,11 +11,21 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/internal/servertls"
+	"github.com/mortise-lock/mortise/placement/policy"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/pki"
 )
 
 // devClient is the name in the client certificate of a secure dev cluster.
 const devClient = "admin"
+
+// devPolicy returns the first policy of a secure dev cluster.
+func devPolicy() *placementv1.Policy {
+	return &placementv1.Policy{Identities: []*placementv1.Identity{{
+		Name: devClient, Certificates: []string{devClient},
+		Grants: []*placementv1.Grant{{Prefix: new(""), Verbs: policy.VerbNames}},
+	}}}
+}
 
 func (f *devFlags) certs() certDir { return certDir(filepath.Join(f.data, "certs")) }
 
@@ -70,6 +80,7 @@ func (f *devFlags) serverConfig() config.Config {
 	if f.secure {
 		c.TLS.CAFile, _ = f.certs().files("ca")
 		c.TLS.CertFile, c.TLS.KeyFile = f.certs().files("node-dev")
+		c.Auth.Superusers = []string{devClient}
 	}
 	return c
 }

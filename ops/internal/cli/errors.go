@@ -216,7 +216,11 @@ func fromRPC(err error, op string, endpoints []string) error {
 		}
 	case codes.NotFound:
 		e.Kind, e.Next = NotFound, rejectionHint(op, s.Code())
-	case codes.PermissionDenied, codes.Unauthenticated, codes.ResourceExhausted:
+	case codes.Unauthenticated:
+		e.Kind, e.Next = Denied, credentialHint
+	case codes.PermissionDenied:
+		e.Kind, e.Next = Denied, "ask an admin to grant the verb; see mortise help policy"
+	case codes.ResourceExhausted:
 		e.Kind = Denied
 	case codes.InvalidArgument:
 		e.Kind = Usage
@@ -237,5 +241,7 @@ func fromRPC(err error, op string, endpoints []string) error {
 	}
 	return e
 }
+
+const credentialHint = "pass a valid credential with --cert-file and --key-file, or --auth-token-file"
 
 const wrongClusterHint = "set --endpoints to a gateway of the expected cluster"

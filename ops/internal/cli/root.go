@@ -60,6 +60,7 @@ type app struct {
 	endpoints []string
 	clusterID string // expected cluster; "" accepts any
 	tls       tlsFlags
+	tokenFile string
 	output    string
 	timeout   time.Duration
 }
@@ -110,6 +111,9 @@ order of precedence. Durations require a unit: 500ms, 30s, 1h30m.
 			defaultEndpoint+")")
 	f.StringVar(&a.clusterID, "cluster-id", "", "use only gateways of this cluster (default $MORTISE_CLUSTER_ID)")
 	a.tls.register(f)
+	f.StringVar(&a.tokenFile, "auth-token-file", "",
+		"bearer token (default $MORTISE_AUTH_TOKEN_FILE or $MORTISE_AUTH_TOKEN)")
+	_ = cobra.MarkFlagFilename(f, "auth-token-file") // fails only for unknown flags
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error { return a.prepare(cmd) }
 	root.SetFlagErrorFunc(flagError)
 	root.AddGroup(
@@ -119,7 +123,8 @@ order of precedence. Durations require a unit: 500ms, 30s, 1h30m.
 	)
 	root.AddCommand(
 		newLock(a), newSession(a),
-		newCluster(a), newNode(a), newShard(a), newPin(a), newStrictOnly(a), newQuota(a), newOperator(a), newHot(a),
+		newCluster(a), newNode(a), newShard(a), newPin(a), newStrictOnly(a), newPolicy(a), newQuota(a),
+		newOperator(a), newHot(a),
 		newDev(a), newServer(a), newCert(a), newKey(a), newRecover(a), newBench(a),
 		newVersion(a), newExitCodes(), newNames(),
 	)

@@ -67,6 +67,9 @@ type Config struct {
 	// cluster or for none. The files are reloaded within a second of a change; see docs/security.md.
 	TLS TLS `yaml:"tls"`
 
+	// Access control at this process's gateway. The policy is cluster-wide; see `mortise policy`.
+	Auth Auth `yaml:"auth"`
+
 	// An optional HTTP listen address, host:port, that serves only /metrics, /livez and /readyz. A gateway
 	// also serves these on `gateway.http`.
 	MetricsListen string `yaml:"metrics_listen"`
@@ -84,7 +87,7 @@ type Config struct {
 	HTTPHosts []string `yaml:"http_hosts"`
 
 	// Allows non-loopback listeners without TLS. Anyone who can connect can then read all traffic, act as a
-	// node, and acquire and release any lock.
+	// node, and acquire and release any lock. With TLS, it allows a non-loopback gateway without `auth.superusers`.
 	Insecure bool `yaml:"insecure"`
 
 	// The lower bound for fencing tokens in a cluster that is initialised through this node; at most 2^52. 0
@@ -168,6 +171,14 @@ func (t TLS) Files() servertls.Files {
 		Cert: t.CertFile, Key: t.KeyFile, CA: t.CAFile, ClientCA: cmp.Or(t.ClientCAFile, t.CAFile),
 		PeerNames: t.PeerNames,
 	}
+}
+
+// Auth configures access control.
+type Auth struct {
+	// Credentials that have every permission regardless of the policy: SANs of client certificates, and token hashes
+	// from `mortise policy token`. They initialise a cluster, apply its first policy, and repair a policy that locks
+	// all admins out. If any is set, a cluster without a policy denies all other clients.
+	Superusers []string `yaml:"superusers"`
 }
 
 // Log configures logging.

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/mortise-lock/mortise/placement/policy"
 	"github.com/mortise-lock/mortise/proto/clusterkey"
 	"github.com/mortise-lock/mortise/proto/pki"
 )
@@ -33,6 +34,7 @@ func (l *loader) check() {
 	l.checkLabel("region", c.Region, false)
 	l.loadKey()
 	l.checkTLS()
+	l.checkAuth()
 	l.checkLimit("limits.streams", c.Limits.Streams, 1_000_000)
 	l.checkLimit("limits.stream_ops", c.Limits.StreamOps, 1_000_000)
 	l.checkLimit("limits.calls", c.Limits.Calls, 1_000_000)
@@ -133,6 +135,26 @@ func (l *loader) checkTLS() {
 		if err := t.Files().Check(); err != nil {
 			l.errorAtSetting("tls.cert_file", "tls: %v", err)
 		}
+	}
+}
+
+// checkAuth requires superusers of a reachable gateway. Without them, the first client to connect to a new cluster
+// could initialise it and install its own policy.
+func (l *loader) checkAuth() {
+	for i, credential := range l.Auth.Superusers {
+		if _, err := policy.Superusers([]string{credential}); err != nil {
+			l.errorAtSetting("auth.superusers", "auth.superusers[%d] must be a certificate's URI, DNS or email SAN, "+
+				"or a hash from mortise policy token", i)
+		}
+	}
+	reachable := slices.ContainsFunc([]string{l.Gateway.GRPC, l.Gateway.HTTP}, func(address string) bool {
+		host, _, err := net.SplitHostPort(address)
+		return err == nil && !IsLoopback(host)
+	})
+	if l.Gateway.Enabled && reachable && l.TLS.Enabled() && !l.Insecure && len(l.Auth.Superusers) == 0 {
+		l.errorAtSetting("tls.cert_file", "the gateway listens beyond loopback and has no auth.superusers, so any "+
+			"client can take over a cluster without a policy; list the SAN of an admin's certificate there, or accept "+
+			"the risk with insecure: true (--insecure)")
 	}
 }
 

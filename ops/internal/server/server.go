@@ -159,7 +159,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 			Streams: c.Limits.Streams, StreamOps: c.Limits.StreamOps, Calls: c.Limits.Calls,
 			UnarySessions: c.Limits.UnarySessions, Ops: c.Limits.Ops,
 		},
-		AddressShare: c.Limits.AddressShare,
+		AddressShare: c.Limits.AddressShare, Superusers: c.Auth.Superusers,
 	}
 	conns, err := readConnLimits()
 	if err != nil {

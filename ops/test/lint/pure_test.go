@@ -19,6 +19,7 @@ var pure = []string{
 	"placement/executor",
 	"placement/load",
 	"placement/planner",
+	"placement/policy",
 	"placement/quota",
 	"ops/test/placementsim",
 	"placement/sketch",

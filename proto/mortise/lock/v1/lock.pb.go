@@ -2025,7 +2025,7 @@ func (x *FastEvent) GetFailure() *Failure {
 // OpenedEvent is the response to OpenOp.
 type OpenedEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The session token: an opaque bearer credential that every gateway of the cluster accepts.
+	// The session token: an opaque secret that every gateway of the cluster accepts from the identity that opened it.
 	SessionId     string `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	TtlMs         uint64 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2360,7 +2360,7 @@ type LostHold struct {
 	Token  uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
 	Seq    uint64                 `protobuf:"varint,3,opt,name=seq,proto3" json:"seq,omitempty"`
 	Reason LostReason             `protobuf:"varint,4,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
-	// For FORCED and REVOKED: the admin's identity (currently the IP address) and stated reason.
+	// For FORCED and REVOKED: the admin's identity (without a policy, the IP address) and stated reason.
 	Actor         string `protobuf:"bytes,5,opt,name=actor,proto3" json:"actor,omitempty"`
 	Comment       string `protobuf:"bytes,6,opt,name=comment,proto3" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3463,7 +3463,7 @@ func (x *OpenSessionRequest) GetTtlMs() uint64 {
 
 type OpenSessionResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The session token: an opaque bearer credential that every gateway of the cluster accepts.
+	// The session token, as in OpenedEvent.
 	SessionId     string `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	TtlMs         uint64 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -73,7 +73,8 @@ type LockServiceClient interface {
 	// renewed by KeepAlive.
 	Extend(ctx context.Context, in *ExtendRequest, opts ...grpc.CallOption) (*ExtendResponse, error)
 	// Release ends the hold with the given fencing token. If session_id is set, the hold must belong to that
-	// session; otherwise the token alone is sufficient.
+	// session. Otherwise the token is sufficient, but under an access policy the hold of another identity needs the
+	// verb force and is ended as by ForceRelease.
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
 	// Cancel ends the hold or wait of the acquire with the given request_id and prevents a later grant, even if
 	// the acquire arrives after the cancel. For an ended session it succeeds if the acquire can no longer be
@@ -295,7 +296,8 @@ type LockServiceServer interface {
 	// renewed by KeepAlive.
 	Extend(context.Context, *ExtendRequest) (*ExtendResponse, error)
 	// Release ends the hold with the given fencing token. If session_id is set, the hold must belong to that
-	// session; otherwise the token alone is sufficient.
+	// session. Otherwise the token is sufficient, but under an access policy the hold of another identity needs the
+	// verb force and is ended as by ForceRelease.
 	Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error)
 	// Cancel ends the hold or wait of the acquire with the given request_id and prevents a later grant, even if
 	// the acquire arrives after the cancel. For an ended session it succeeds if the acquire can no longer be

@@ -1218,11 +1218,13 @@ func (x *Cancel) GetName() string {
 
 // Release ends a hold. With header and id it is attributed to the session and is idempotent.
 type Release struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *SessionHeader         `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Id            *AcquireId             `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
-	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	Token         uint64                 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *SessionHeader         `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Id     *AcquireId             `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	Name   string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Token  uint64                 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
+	// If not 0, a release without an id fails with NOT_HOLDER unless the holder's session ID has this shard.Owner.
+	Owner         uint64 `protobuf:"varint,40,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1281,6 +1283,13 @@ func (x *Release) GetName() string {
 func (x *Release) GetToken() uint64 {
 	if x != nil {
 		return x.Token
+	}
+	return 0
+}
+
+func (x *Release) GetOwner() uint64 {
+	if x != nil {
+		return x.Owner
 	}
 	return 0
 }
@@ -6516,12 +6525,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x06Cancel\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\"\x97\x01\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\"\xad\x01\n" +
 	"\aRelease\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x04 \x01(\x04R\x05token\"\xbb\x01\n" +
+	"\x05token\x18\x04 \x01(\x04R\x05token\x12\x14\n" +
+	"\x05owner\x18( \x01(\x04R\x05owner\"\xbb\x01\n" +
 	"\x11CloseRegistration\x12\"\n" +
 	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1d\n" +
 	"\n" +

@@ -523,9 +523,11 @@ func (x *Map) GetSettings() *Settings {
 type Settings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Incremented by every change of a section.
-	Version       uint64      `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	StrictOnly    *StrictOnly `protobuf:"bytes,2,opt,name=strict_only,json=strictOnly,proto3" json:"strict_only,omitempty"`
-	Quotas        *Quotas     `protobuf:"bytes,4,opt,name=quotas,proto3" json:"quotas,omitempty"`
+	Version    uint64      `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	StrictOnly *StrictOnly `protobuf:"bytes,2,opt,name=strict_only,json=strictOnly,proto3" json:"strict_only,omitempty"`
+	// The access policy. Gateways return it only to admins of the cluster, from GetMap and UpdateSettings.
+	Policy        *Policy `protobuf:"bytes,3,opt,name=policy,proto3" json:"policy,omitempty"`
+	Quotas        *Quotas `protobuf:"bytes,4,opt,name=quotas,proto3" json:"quotas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -570,6 +572,13 @@ func (x *Settings) GetVersion() uint64 {
 func (x *Settings) GetStrictOnly() *StrictOnly {
 	if x != nil {
 		return x.StrictOnly
+	}
+	return nil
+}
+
+func (x *Settings) GetPolicy() *Policy {
+	if x != nil {
+		return x.Policy
 	}
 	return nil
 }
@@ -5279,7 +5288,7 @@ func (x *UpdateBalanceResponse) GetBalance() *Balance {
 
 type UpdateSettingsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The sections to replace, at most 60 KiB in total. Unset sections are unchanged, and an empty section is removed.
+	// The sections to replace, at most 252 KiB in total. Unset sections are unchanged, and an empty section is removed.
 	// The version is ignored.
 	Settings *Settings `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
 	// If set, the call fails with ABORTED unless Settings.version has this value or the call would change nothing.
@@ -5959,7 +5968,7 @@ var File_mortise_placement_v1_placement_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
-	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a mortise/placement/v1/quota.proto\"\xe6\x04\n" +
+	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xe6\x04\n" +
 	"\x03Map\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -5980,11 +5989,12 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"migrations\x18\f \x03(\v2\x1f.mortise.placement.v1.MigrationR\n" +
 	"migrations\x12:\n" +
-	"\bsettings\x18\r \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\"\x9d\x01\n" +
+	"\bsettings\x18\r \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\"\xd3\x01\n" +
 	"\bSettings\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12A\n" +
 	"\vstrict_only\x18\x02 \x01(\v2 .mortise.placement.v1.StrictOnlyR\n" +
 	"strictOnly\x124\n" +
+	"\x06policy\x18\x03 \x01(\v2\x1c.mortise.placement.v1.PolicyR\x06policy\x124\n" +
 	"\x06quotas\x18\x04 \x01(\v2\x1c.mortise.placement.v1.QuotasR\x06quotas\"(\n" +
 	"\n" +
 	"StrictOnly\x12\x1a\n" +
@@ -6584,9 +6594,10 @@ var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(*PlannedChange)(nil),           // 80: mortise.placement.v1.PlannedChange
 	(*ApplyPlanRequest)(nil),        // 81: mortise.placement.v1.ApplyPlanRequest
 	(*ApplyPlanResponse)(nil),       // 82: mortise.placement.v1.ApplyPlanResponse
-	(*Quotas)(nil),                  // 83: mortise.placement.v1.Quotas
-	(*GetUsageRequest)(nil),         // 84: mortise.placement.v1.GetUsageRequest
-	(*GetUsageResponse)(nil),        // 85: mortise.placement.v1.GetUsageResponse
+	(*Policy)(nil),                  // 83: mortise.placement.v1.Policy
+	(*Quotas)(nil),                  // 84: mortise.placement.v1.Quotas
+	(*GetUsageRequest)(nil),         // 85: mortise.placement.v1.GetUsageRequest
+	(*GetUsageResponse)(nil),        // 86: mortise.placement.v1.GetUsageResponse
 }
 var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	9,  // 0: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
@@ -6597,108 +6608,109 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	11, // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
 	7,  // 6: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
 	8,  // 7: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
-	83, // 8: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
-	0,  // 9: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
-	1,  // 10: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
-	2,  // 11: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
-	15, // 12: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
-	15, // 13: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
-	16, // 14: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
-	14, // 15: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
-	19, // 16: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
-	25, // 17: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	25, // 18: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	28, // 19: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
-	29, // 20: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
-	31, // 21: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
-	32, // 22: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
-	17, // 23: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
-	30, // 24: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
-	34, // 25: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
-	37, // 26: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
-	38, // 27: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
-	39, // 28: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
-	11, // 29: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
-	6,  // 30: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
-	6,  // 31: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,  // 32: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,  // 33: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
-	51, // 34: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
-	49, // 35: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
-	49, // 36: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
-	50, // 37: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
-	3,  // 38: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
-	4,  // 39: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
-	52, // 40: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	53, // 41: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
-	12, // 42: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
-	59, // 43: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
-	80, // 44: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
-	60, // 45: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
-	61, // 46: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	58, // 47: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
-	11, // 48: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
-	10, // 49: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
-	65, // 50: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
-	66, // 51: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
-	67, // 52: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	64, // 53: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	64, // 54: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	64, // 55: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	64, // 56: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	0,  // 57: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	12, // 58: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
-	7,  // 59: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	7,  // 60: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	80, // 61: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	5,  // 62: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	41, // 63: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	43, // 64: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	45, // 65: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	47, // 66: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	54, // 67: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	56, // 68: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	62, // 69: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	84, // 70: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	68, // 71: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	70, // 72: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
-	72, // 73: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	74, // 74: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	76, // 75: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	78, // 76: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	81, // 77: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	36, // 78: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	18, // 79: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	21, // 80: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	23, // 81: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	26, // 82: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	33, // 83: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	42, // 84: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	44, // 85: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	46, // 86: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	48, // 87: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	55, // 88: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	57, // 89: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	63, // 90: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	85, // 91: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	69, // 92: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	71, // 93: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
-	73, // 94: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	75, // 95: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	77, // 96: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	79, // 97: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	82, // 98: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	40, // 99: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	20, // 100: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	22, // 101: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	24, // 102: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	27, // 103: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	35, // 104: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	84, // [84:105] is the sub-list for method output_type
-	63, // [63:84] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	83, // 8: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
+	84, // 9: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
+	0,  // 10: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
+	1,  // 11: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
+	2,  // 12: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
+	15, // 13: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
+	15, // 14: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
+	16, // 15: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
+	14, // 16: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
+	19, // 17: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
+	25, // 18: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	25, // 19: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	28, // 20: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
+	29, // 21: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
+	31, // 22: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
+	32, // 23: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
+	17, // 24: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
+	30, // 25: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
+	34, // 26: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
+	37, // 27: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
+	38, // 28: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
+	39, // 29: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
+	11, // 30: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
+	6,  // 31: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
+	6,  // 32: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,  // 33: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,  // 34: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
+	51, // 35: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
+	49, // 36: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
+	49, // 37: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
+	50, // 38: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
+	3,  // 39: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
+	4,  // 40: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
+	52, // 41: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
+	53, // 42: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
+	12, // 43: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
+	59, // 44: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
+	80, // 45: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
+	60, // 46: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
+	61, // 47: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
+	58, // 48: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
+	11, // 49: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
+	10, // 50: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
+	65, // 51: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
+	66, // 52: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
+	67, // 53: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
+	64, // 54: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	64, // 55: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	64, // 56: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	64, // 57: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	0,  // 58: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	12, // 59: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
+	7,  // 60: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	7,  // 61: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	80, // 62: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	5,  // 63: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	41, // 64: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	43, // 65: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	45, // 66: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	47, // 67: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	54, // 68: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	56, // 69: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	62, // 70: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	85, // 71: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	68, // 72: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	70, // 73: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
+	72, // 74: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	74, // 75: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	76, // 76: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	78, // 77: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	81, // 78: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	36, // 79: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	18, // 80: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	21, // 81: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	23, // 82: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	26, // 83: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	33, // 84: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	42, // 85: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	44, // 86: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	46, // 87: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	48, // 88: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	55, // 89: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	57, // 90: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	63, // 91: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	86, // 92: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	69, // 93: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	71, // 94: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
+	73, // 95: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	75, // 96: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	77, // 97: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	79, // 98: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	82, // 99: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	40, // 100: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	20, // 101: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	22, // 102: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	24, // 103: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	27, // 104: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	35, // 105: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	85, // [85:106] is the sub-list for method output_type
+	64, // [64:85] is the sub-list for method input_type
+	64, // [64:64] is the sub-list for extension type_name
+	64, // [64:64] is the sub-list for extension extendee
+	0,  // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
@@ -6706,6 +6718,7 @@ func file_mortise_placement_v1_placement_proto_init() {
 	if File_mortise_placement_v1_placement_proto != nil {
 		return
 	}
+	file_mortise_placement_v1_policy_proto_init()
 	file_mortise_placement_v1_quota_proto_init()
 	file_mortise_placement_v1_placement_proto_msgTypes[12].OneofWrappers = []any{}
 	file_mortise_placement_v1_placement_proto_msgTypes[30].OneofWrappers = []any{

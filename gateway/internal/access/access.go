@@ -1,0 +1,150 @@
+package access
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/placement/policy"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+)
+
+// settingsWait bounds the wait for a placement map that is known or likely to be on its way.
+const settingsWait = 2 * time.Second
+
+// Config configures a Guard. All fields except Superusers are required.
+type Config struct {
+	// Superusers are certificate SANs and token hashes that have all verbs whatever the policy says. If there are any,
+	// access control is on even without a policy.
+	Superusers []string
+	// WhyNoMap returns the error that keeps the gateway from fetching a placement map, or nil.
+	WhyNoMap func(context.Context) error
+	// Logger receives audit records regardless of its level.
+	Logger   *slog.Logger
+	Registry prometheus.Registerer
+}
+
+// Guard enforces the access policy on the requests to an api.Service. It is safe for concurrent use.
+type Guard struct {
+	next    api.Service
+	cfg     Config
+	audit   *auditor
+	current atomic.Pointer[snapshot]
+}
+
+// New returns a Guard, which fails closed until the first call of Update (A1). It returns an error if a superuser is
+// malformed.
+func New(next api.Service, cfg Config) (*Guard, error) {
+	first := &snapshot{policy: new(policy.Policy), enforced: len(cfg.Superusers) > 0}
+	first.replaced, first.replace = context.WithCancel(context.Background())
+	var err error
+	if first.superusers, err = policy.Superusers(cfg.Superusers); err != nil {
+		return nil, err
+	}
+	g := &Guard{next: next, cfg: cfg, audit: newAuditor(cfg.Logger, cfg.Registry)}
+	g.current.Store(first)
+	return g, nil
+}
+
+// Update installs the policy of the given settings, which may be nil, and checks all open streams against it. Calls
+// must not be concurrent.
+func (g *Guard) Update(settings *placementv1.Settings) {
+	old := g.current.Load()
+	if old.known && old.settings.GetVersion() == settings.GetVersion() {
+		return
+	}
+	next, err := old.successor(settings, len(g.cfg.Superusers) > 0)
+	if err != nil {
+		g.cfg.Logger.Error("the access policy is invalid; only superusers have access", "err", err)
+	}
+	g.current.Store(next)
+	old.replace()
+	if !old.known || !proto.Equal(old.settings.GetPolicy(), settings.GetPolicy()) {
+		g.cfg.Logger.Info("access policy loaded", "access_control", next.enforced,
+			"identities", len(next.policy.Identities()), "settings_version", settings.GetVersion())
+	}
+}
+
+// HasSettings reports whether Update has been called.
+func (g *Guard) HasSettings() bool { return g.current.Load().known }
+
+// awaitSettings waits briefly for settings with at least the given version, and returns the current snapshot.
+func (g *Guard) awaitSettings(ctx context.Context, version uint64) *snapshot {
+	ctx, cancel := context.WithTimeout(ctx, settingsWait)
+	defer cancel()
+	for {
+		s := g.current.Load()
+		if s.known && s.settings.GetVersion() >= version {
+			return s
+		}
+		select {
+		case <-s.replaced.Done():
+		case <-ctx.Done():
+			return s
+		}
+	}
+}
+
+var errNoMap = failure(codes.Unavailable, reason.NoMap,
+	"this gateway has no placement map yet; if the cluster is new, run mortise server init").Err()
+
+// snapshotFor returns the snapshot that decides a request (A1). Init needs no policy, because it changes nothing in a
+// cluster that can have one.
+func (g *Guard) snapshotFor(ctx context.Context, method api.Method) (*snapshot, error) {
+	if s := g.current.Load(); s.known || method == placementv1.PlacementService_Init_FullMethodName {
+		return s, nil
+	}
+	if !method.IsLockService() {
+		if err := g.cfg.WhyNoMap(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if s := g.awaitSettings(ctx, 0); s.known {
+		return s, nil
+	}
+	return nil, errNoMap
+}
+
+// Call implements api.Service.
+func (g *Guard) Call(
+	ctx context.Context, caller api.Caller, method api.Method, req proto.Message,
+) (api.Response, error) {
+	s, err := g.snapshotFor(ctx, method)
+	if err != nil {
+		return api.Response{}, err
+	}
+	c := call{guard: g, snapshot: s, caller: caller, method: method, req: req}
+	r := methodRules[method]
+	c.principal, err = s.authenticate(ctx, caller.Credential)
+	if err == nil && s.enforced {
+		err = r.check(c.identity, req).Err()
+	}
+	if err != nil {
+		return api.Response{}, g.audit.denied(caller, c.principal, method.Name(), req, err)
+	}
+	if r.audited {
+		return c.serveAudited(ctx, r)
+	}
+	return c.serve(ctx, r)
+}
+
+// AuthorizeMetrics returns nil if the request may read the gateway's metrics. A gateway without a placement map has
+// served no tenant, so its metrics are protected only if it has superusers.
+func (g *Guard) AuthorizeMetrics(r *http.Request) error {
+	s, caller := g.current.Load(), api.HTTPCaller(r)
+	p, err := s.authenticate(r.Context(), caller.Credential)
+	if err == nil {
+		err = readCluster.check(p.identity, nil).Err()
+	}
+	if err != nil {
+		return g.audit.denied(caller, p, "metrics", nil, err)
+	}
+	return nil
+}

@@ -1,0 +1,385 @@
+package access
+
+import (
+	"bytes"
+	"context"
+	"crypto/x509"
+	"encoding/base64"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/placement/policy"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/prototext"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// The tests of this package cover timing and ordering. TestAccess in ops/test/e2e attacks a real cluster.
+
+// service answers calls with a function, and keeps streams open until their context ends.
+type service struct {
+	call func(req proto.Message) api.Response
+}
+
+func (s *service) Call(_ context.Context, c api.Caller, m api.Method, req proto.Message) (api.Response, error) {
+	if c.Credential != (api.Credential{}) {
+		return api.Response{}, status.Error(codes.Internal, "the credential reached the inner service")
+	}
+	if s.call != nil {
+		return s.call(req), nil
+	}
+	return api.Response{Message: m.ResponseType().New().Interface()}, nil
+}
+
+func (*service) Stream(_ api.Caller, _ api.Method, stream grpc.ServerStream) error {
+	<-stream.Context().Done()
+	return nil
+}
+
+type rig struct {
+	*Guard
+	service
+	t       testing.TB
+	log     bytes.Buffer
+	version uint64
+}
+
+func newRig(t testing.TB, superusers ...string) *rig {
+	r := &rig{t: t}
+	var err error
+	r.Guard, err = New(&r.service, Config{
+		Superusers: superusers, WhyNoMap: func(context.Context) error { return nil }, Registry: prometheus.NewRegistry(),
+		Logger: slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: slog.LevelError})),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+func (r *rig) settings(doc string) *placementv1.Settings {
+	s := &placementv1.Settings{Version: r.version, Policy: new(placementv1.Policy)}
+	if err := prototext.Unmarshal([]byte(doc), s.Policy); err != nil {
+		r.t.Fatal(err)
+	}
+	return s
+}
+
+func (r *rig) apply(doc string) {
+	r.version++
+	r.Update(r.settings(doc))
+}
+
+// do calls the method whose request type req has.
+func (r *rig) do(caller api.Caller, req proto.Message) (proto.Message, error) {
+	d := req.ProtoReflect().Descriptor()
+	method := fmt.Sprintf("/%s/%s", d.ParentFile().Services().Get(0).FullName(), d.Name())
+	resp, err := r.Guard.Call(r.t.Context(), caller, api.Method(strings.TrimSuffix(method, "Request")), req)
+	return resp.Message, err
+}
+
+func (r *rig) expect(want codes.Code, caller api.Caller, req proto.Message) {
+	r.t.Helper()
+	if _, err := r.do(caller, req); status.Code(err) != want {
+		r.t.Errorf("%T{%v}: %v, want %v", req, req, err, want)
+	}
+}
+
+type idleStream struct {
+	grpc.ServerStream
+	ctx context.Context
+}
+
+func (s idleStream) Context() context.Context { return s.ctx }
+
+// open starts a stream in a synctest bubble. The result returns its error, or nil while it is open.
+func (r *rig) open(caller api.Caller, method api.Method) func() error {
+	var err error
+	go func() { err = r.Guard.Stream(caller, method, idleStream{ctx: r.t.Context()}) }()
+	synctest.Wait()
+	return func() error {
+		synctest.Wait()
+		return err
+	}
+}
+
+func certified(san string) api.Caller {
+	cert := &x509.Certificate{DNSNames: []string{san}, NotAfter: time.Now().Add(time.Hour)}
+	return api.Caller{Credential: api.Credential{Certificate: cert}}
+}
+
+const secret = "mortise_0123456789abcdef"
+
+var (
+	bearer     = api.Caller{Credential: api.Credential{Authorization: "Bearer " + secret}}
+	secretHash = policy.HashToken(secret).String()
+)
+
+// entry returns an identity that has the certificate of the same name.
+func entry(name, prefix string, verbs ...string) string {
+	return fmt.Sprintf(`identities {name: %q certificates: %[1]q grants {prefix: %q verbs: ["%s"]}} `,
+		name, prefix, strings.Join(verbs, `","`))
+}
+
+func TestEveryOperationHasARule(t *testing.T) {
+	check := func(name any, r rule, req protoreflect.MessageDescriptor) {
+		names := req.Fields().ByName("name") != nil || req.Fields().ByName("prefix") != nil
+		switch {
+		case r.scope == 0:
+			t.Errorf("%s has no rule; add one to rules.go", name)
+		case names && r.scope == authenticated:
+			t.Errorf("the rule of %s ignores the lock name", name)
+		case r.audited && req.Fields().ByName("session_id") != nil:
+			t.Errorf("the audit record of %s would contain a session token", name)
+		}
+	}
+	for _, file := range []protoreflect.FileDescriptor{
+		lockv1.File_mortise_lock_v1_lock_proto, placementv1.File_mortise_placement_v1_placement_proto,
+	} {
+		for i := range file.Services().Len() {
+			s := file.Services().Get(i)
+			for j := range s.Methods().Len() {
+				method := api.Method(fmt.Sprintf("/%s/%s", s.FullName(), s.Methods().Get(j).Name()))
+				check(method, methodRules[method], s.Methods().Get(j).Input())
+			}
+		}
+	}
+	fields := new(lockv1.SessionOp).ProtoReflect().Descriptor().Fields()
+	for i := range fields.Len() {
+		op := new(lockv1.SessionOp)
+		op.ProtoReflect().Mutable(fields.Get(i))
+		r, _ := opRule(op)
+		check(fields.Get(i).FullName(), r, fields.Get(i).Message())
+	}
+	for number, name := range lockv1.FastVerb_name {
+		check(name, fastRules[lockv1.FastVerb(number)], new(lockv1.FastOp).ProtoReflect().Descriptor())
+	}
+	if (rule{}).check(policy.Unrestricted("a"), nil) == nil {
+		t.Error("an operation without a rule is permitted")
+	}
+}
+
+func TestFailsClosed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		describe, initCluster := &lockv1.DescribeRequest{Name: "a/1"}, &placementv1.InitRequest{}
+		open := newRig(t)
+		open.expect(codes.Unavailable, api.Caller{}, describe)
+		open.expect(codes.Unavailable, api.Caller{}, &placementv1.GetMapRequest{})
+		open.expect(codes.OK, api.Caller{}, initCluster)
+		time.AfterFunc(time.Second, func() { open.apply(entry("a", "a/", "read")) })
+		open.expect(codes.Unauthenticated, api.Caller{}, describe) // waits for the policy
+		open.apply(entry("a", "a/", "a verb of a later version"))
+		open.expect(codes.Unauthenticated, certified("a"), describe)
+
+		closed := newRig(t, "root", secretHash)
+		closed.expect(codes.Unauthenticated, certified("a"), initCluster)
+		closed.expect(codes.OK, certified("root"), initCluster)
+		closed.Update(nil)
+		closed.expect(codes.Unauthenticated, api.Caller{}, describe)
+		closed.apply(entry("root", "b/", "read"))
+		closed.expect(codes.OK, certified("root"), describe)
+		closed.expect(codes.OK, bearer, describe)
+	})
+}
+
+func TestNoFallbackFromInvalidCredential(t *testing.T) {
+	r := newRig(t)
+	r.apply(entry("a", "", "read") + `identities {name: "b" anonymous: true grants {prefix: "" verbs: "read"}}` +
+		`identities {name: "c" certificates: "spiffe://td/c" grants {prefix: "" verbs: "read"}}`)
+	describe := &lockv1.DescribeRequest{Name: "x"}
+	r.expect(codes.OK, api.Caller{}, describe)
+	both := certified("a")
+	both.Credential.Authorization = bearer.Credential.Authorization
+	for _, caller := range []api.Caller{bearer, both, certified("unknown"), certified("spiffe://td/c")} {
+		r.expect(codes.Unauthenticated, caller, describe)
+	}
+}
+
+func TestStreamEndsWithItsCredential(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const session = lockv1.LockService_Session_FullMethodName
+		r := newRig(t)
+		r.Update(nil)
+		early, anonymous := r.open(certified("a"), session), r.open(api.Caller{}, session)
+		token := fmt.Sprintf(`identities {name: "t" tokens {hash: %q expires: %q}} `, secretHash,
+			time.Now().Add(time.Minute).Format(time.RFC3339))
+		r.apply(entry("a", "a/", "acquire") + entry("b", "b/", "acquire") + entry("c", "", "read") + token)
+		if status.Code(early()) != codes.Unavailable || reason.FromError(anonymous()) != reason.CredentialMissing {
+			t.Errorf("after the first policy: %v; %v", early(), anonymous())
+		}
+
+		kept, removed, expiring := r.open(certified("a"), session), r.open(certified("b"), session), r.open(bearer, session)
+		watch := r.open(certified("c"), placementv1.PlacementService_WatchMap_FullMethodName)
+		r.apply(entry("a", "other/", "read") + entry("c", "c/", "read") + token)
+		expect := func(when string, want ...string) {
+			t.Helper()
+			var got []string
+			for _, ended := range []func() error{kept, removed, expiring, watch} {
+				got = append(got, reason.FromError(ended()))
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("%s: streams ended with %q, want %q", when, got, want)
+			}
+		}
+		const invalid, expired, denied = reason.CredentialInvalid, reason.CredentialExpired, reason.AccessDenied
+		expect("after the change", "", invalid, "", denied)
+		time.Sleep(time.Minute)
+		expect("at the token's expiry", "", invalid, expired, denied)
+		time.Sleep(time.Hour)
+		expect("after the certificate's expiry", expired, invalid, expired, denied)
+	})
+}
+
+func TestRevokedWhileWaiting(t *testing.T) {
+	r, undone := newRig(t), false
+	r.apply(entry("a", "a/", "acquire"))
+	r.call = func(proto.Message) api.Response {
+		r.apply(entry("a", "b/", "acquire"))
+		return api.Response{Message: &lockv1.AcquireResponse{Granted: true}, Undo: func() { undone = true }}
+	}
+	if r.expect(codes.PermissionDenied, certified("a"), &lockv1.AcquireRequest{Name: "a/1"}); !undone {
+		t.Error("the grant was not cancelled")
+	}
+}
+
+func TestListPagesAcrossPrefixes(t *testing.T) {
+	r := newRig(t)
+	r.apply(`identities {name: "a" certificates: "a" grants {prefix: "b/" verbs: "read"}
+		grants {prefix: "c/" verbs: "read"} grants {prefix: "e/" verbs: "read"} grants {prefix: "d/" verbs: "acquire"}}`)
+	r.call = func(m proto.Message) api.Response {
+		req, page := m.(*lockv1.ListRequest), new(lockv1.ListResponse)
+		after, _ := base64.RawURLEncoding.DecodeString(req.PageToken)
+		for name := range strings.FieldsSeq("a/1 b/1 b/2 b/3 d/1 e/1 e/2 f/1") {
+			if n := len(page.Locks); name <= string(after) || !strings.HasPrefix(name, req.Prefix) {
+				continue
+			} else if n == int(req.GetPageSize()) {
+				page.NextPageToken = base64.RawURLEncoding.EncodeToString([]byte(page.Locks[n-1].Name))
+				break
+			}
+			page.Locks = append(page.Locks, &lockv1.DescribeResponse{Name: name})
+		}
+		return api.Response{Message: page}
+	}
+	for size := uint32(1); size <= 6; size++ {
+		var names []string
+		for req := (&lockv1.ListRequest{PageSize: &size}); ; {
+			m, err := r.do(certified("a"), req)
+			page, _ := m.(*lockv1.ListResponse)
+			if err != nil || len(page.Locks) > int(size) {
+				t.Fatalf("size %d: %v, %v", size, page, err)
+			}
+			for _, l := range page.Locks {
+				names = append(names, l.Name)
+			}
+			if req.PageToken = page.NextPageToken; req.PageToken == "" {
+				break
+			}
+		}
+		if got := strings.Join(names, " "); got != "b/1 b/2 b/3 e/1 e/2" {
+			t.Errorf("size %d: listed %s", size, got)
+		}
+	}
+}
+
+func TestPolicyUpdate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "root")
+		admin := entry("admin", "", "admin")
+		r.apply(admin)
+		update := func(doc string, version *uint64) proto.Message {
+			return &placementv1.UpdateSettingsRequest{Settings: r.settings(doc), ExpectedVersion: version}
+		}
+		r.expect(codes.FailedPrecondition, certified("admin"), update(entry("admin", "a/", "admin"), nil))
+		r.expect(codes.FailedPrecondition, certified("admin"), update(entry("other", "", "admin"), nil))
+		r.expect(codes.OK, certified("root"), update(entry("other", "", "admin"), nil))
+		r.expect(codes.InvalidArgument, certified("admin"), update("", nil))
+
+		// A gateway that lags must not let a removed admin overwrite the policy that removed it.
+		r.expect(codes.Aborted, certified("admin"), update(admin, new(r.version+1)))
+		r.call = func(req proto.Message) api.Response {
+			if v := req.(*placementv1.UpdateSettingsRequest).ExpectedVersion; v == nil || *v != r.version {
+				t.Errorf("the update is not conditional on version %d: %v", r.version, req)
+			}
+			return api.Response{Message: new(placementv1.UpdateSettingsResponse)}
+		}
+		r.expect(codes.OK, certified("admin"), update(admin, nil))
+	})
+}
+
+func TestAudit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t)
+		doc := fmt.Sprintf(`identities {name: "admin" tokens {hash: %q} grants {prefix: "" verbs: "admin"}} `, secretHash)
+		r.apply(doc + entry("a", "a/", "read"))
+		pin := &placementv1.SetPinRequest{Prefix: "a/", Region: "eu", Actor: "mallory", Reason: "latency\nforged"}
+		r.expect(codes.OK, bearer, pin)
+		want := `audit=true action=SetPin identity=admin credential="token ` + secretHash[:15] + `" address=local ` +
+			`object="{\"prefix\":\"a/\",\"region\":\"eu\"}" reason="latency\nforged" result=OK` + "\n"
+		if !strings.HasSuffix(r.log.String(), want) || pin.Actor != "admin" {
+			t.Errorf("actor %q, record:\n%swant:\n%s", pin.Actor, &r.log, want)
+		}
+		r.expect(codes.OK, bearer, &placementv1.UpdateSettingsRequest{Settings: r.settings(doc)})
+		r.expect(codes.InvalidArgument, certified("a"), &lockv1.CancelRequest{SessionId: secret})
+		if log := r.log.String(); strings.Contains(log, secretHash) || strings.Contains(log, secret) {
+			t.Errorf("the log has a secret:\n%s", log)
+		}
+
+		time.Sleep(time.Hour)
+		r.log.Reset()
+		foreign := &lockv1.DescribeRequest{Name: "b/1"}
+		for range 1000 {
+			r.expect(codes.PermissionDenied, certified("a"), foreign)
+		}
+		time.Sleep(denialInterval)
+		r.expect(codes.PermissionDenied, certified("a"), foreign)
+		log := r.log.String()
+		if strings.Count(log, "object=b/1 ") != denialBurst+1 || !strings.HasSuffix(log, " skipped=990\n") {
+			t.Errorf("1,001 denials were recorded as:\n%s", log)
+		}
+	})
+}
+
+// BenchmarkAuthorize measures the checks of one request under a policy of 150 teams.
+func BenchmarkAuthorize(b *testing.B) {
+	r, doc := newRig(b), ""
+	for i := range 150 {
+		doc += entry(fmt.Sprint("team-", i), fmt.Sprint("team-", i, "/"), "acquire", "read")
+	}
+	req, caller := &lockv1.DescribeRequest{Name: "team-149/invoice/55102"}, certified("team-149")
+	r.call = func(proto.Message) api.Response { return api.Response{} }
+	unary := func(b *testing.B) {
+		for b.Loop() {
+			if _, err := r.Guard.Call(b.Context(), caller, lockv1.LockService_Describe_FullMethodName, req); err != nil {
+				b.Fatal(err)
+			}
+		}
+	}
+	r.Update(nil)
+	b.Run("call without policy", unary)
+	r.apply(doc)
+	b.Run("call", unary)
+	b.Run("stream operation", func(b *testing.B) {
+		s := &guardedStream{guard: r.Guard, caller: caller, method: lockv1.LockService_Session_FullMethodName}
+		s.ctx = b.Context()
+		s.verify()
+		op := &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Name: req.Name}}}
+		for b.Loop() {
+			if f := s.checkOp(op); f != nil {
+				b.Fatal(f)
+			}
+		}
+	})
+}

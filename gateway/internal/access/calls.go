@@ -1,0 +1,195 @@
+package access
+
+import (
+	"context"
+	"encoding/base64"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/placement/policy"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// call is a unary call that its rule permits.
+type call struct {
+	principal
+	guard    *Guard
+	snapshot *snapshot
+	caller   api.Caller
+	method   api.Method
+	req      proto.Message
+}
+
+func (c call) serve(ctx context.Context, r rule) (api.Response, error) {
+	if r.handler != nil {
+		return r.handler(c, ctx)
+	}
+	return c.forward(ctx)
+}
+
+func (c call) forward(ctx context.Context) (api.Response, error) {
+	return c.guard.next.Call(ctx, identified(c.caller, c.principal), c.method, c.req)
+}
+
+// identified returns the caller as the inner services see it.
+func identified(caller api.Caller, p principal) api.Caller {
+	caller.Credential, caller.Identity = api.Credential{}, p.identity.Name
+	return caller
+}
+
+// serveAudited serves the call and records its outcome. Under access control the identity replaces the actor that the
+// request claims.
+func (c call) serveAudited(ctx context.Context, r rule) (api.Response, error) {
+	if name := c.identity.Name; name != "" {
+		m := c.req.ProtoReflect()
+		if actor := m.Descriptor().Fields().ByName("actor"); actor != nil {
+			m.Set(actor, protoreflect.ValueOfString(name))
+		}
+		if req, ok := c.req.(*placementv1.UpdateBalanceRequest); ok && req.GetPausedBy() != "" {
+			req.PausedBy = &name
+		}
+	}
+	record := newRecord(c.caller, c.principal, c.method.Name(), c.req) // the service may modify the request
+	resp, err := c.serve(ctx, r)
+	c.guard.audit.completed(record, resp.Message, err)
+	return resp, err
+}
+
+func (c call) deny(err error) (api.Response, error) {
+	return api.Response{}, c.guard.audit.denied(c.caller, c.principal, c.method.Name(), c.req, err)
+}
+
+// acquire checks the call again if the policy changed while it waited, which can take a day.
+func (c call) acquire(ctx context.Context) (api.Response, error) {
+	resp, err := c.forward(ctx)
+	s := c.guard.current.Load()
+	if err != nil || s == c.snapshot || !s.enforced {
+		return resp, err
+	}
+	if c.principal, err = s.authenticate(ctx, c.caller.Credential); err == nil {
+		err = acquireName.check(c.identity, c.req).Err()
+	}
+	if err != nil {
+		resp.Discard()
+		return c.deny(err)
+	}
+	return resp, nil
+}
+
+// release turns a release by token into a forced release if the hold belongs to another identity. The shard checks
+// the owner, atomically with the release.
+func (c call) release(ctx context.Context) (api.Response, error) {
+	req := c.req.(*lockv1.ReleaseRequest)
+	resp, err := c.forward(ctx)
+	if req.SessionId != "" || reason.FromError(err) != reason.NotHolder {
+		return resp, err
+	}
+	if !c.identity.Allows(policy.Force, req.Name) {
+		return c.deny(denial(c.identity, policy.Force,
+			fmt.Sprintf("%q, which it needs to release another identity's hold", req.Name)).Err())
+	}
+	c.method = lockv1.LockService_ForceRelease_FullMethodName
+	c.req = &lockv1.ForceReleaseRequest{Name: req.Name, Token: &req.Token, Reason: "released by name and token"}
+	if _, err := c.serveAudited(ctx, rule{}); err != nil {
+		return api.Response{}, err
+	}
+	return api.Response{Message: &lockv1.ReleaseResponse{}}, nil
+}
+
+// list lists each readable prefix separately. Filtering one wider listing instead would reveal other names through the
+// page tokens and the number of pages.
+func (c call) list(ctx context.Context) (api.Response, error) {
+	req := c.req.(*lockv1.ListRequest)
+	if c.identity.Allows(policy.Read, req.Prefix) {
+		return c.forward(ctx)
+	}
+	size := uint32(core.DefaultPageSize)
+	if req.PageSize != nil {
+		size = *req.PageSize
+	}
+	// A page token is the last name of the previous page. The core validates it and the size.
+	after, _ := base64.RawURLEncoding.DecodeString(req.PageToken)
+	page := new(lockv1.ListResponse)
+	for _, prefix := range c.identity.Prefixes(policy.Read, req.Prefix) {
+		if prefix < string(after) && !strings.HasPrefix(string(after), prefix) {
+			continue
+		}
+		if n := len(page.Locks); n > 0 && n == int(size) {
+			page.NextPageToken = base64.RawURLEncoding.EncodeToString([]byte(page.Locks[n-1].Name))
+			break
+		}
+		c.req = &lockv1.ListRequest{
+			Prefix: prefix, PageToken: req.PageToken, PageSize: new(size - uint32(len(page.Locks))),
+		}
+		resp, err := c.forward(ctx)
+		if err != nil {
+			return api.Response{}, err
+		}
+		part := resp.Message.(*lockv1.ListResponse)
+		page.Locks = append(page.Locks, part.Locks...)
+		page.UnreachableShards = append(page.UnreachableShards, part.UnreachableShards...)
+		if page.NextPageToken = part.NextPageToken; page.NextPageToken != "" {
+			break
+		}
+	}
+	slices.Sort(page.UnreachableShards)
+	page.UnreachableShards = slices.Compact(page.UnreachableShards)
+	return api.Response{Message: page}, nil
+}
+
+// updateSettings checks a new policy, and returns once this gateway enforces the change.
+func (c call) updateSettings(ctx context.Context) (api.Response, error) {
+	req := c.req.(*placementv1.UpdateSettingsRequest)
+	if doc := req.Settings.GetPolicy(); doc != nil {
+		current := c.snapshot.settings
+		if req.ExpectedVersion == nil {
+			req.ExpectedVersion = new(current.GetVersion())
+		}
+		if *req.ExpectedVersion != current.GetVersion() { // A6
+			c.guard.awaitSettings(ctx, *req.ExpectedVersion) // so that a retry succeeds
+			return api.Response{}, status.Error(codes.Aborted,
+				"expected_version is not the version of this gateway's settings; read them again and retry")
+		}
+		policy.RecordWithdrawals(current.GetPolicy(), doc)
+		if err := c.checkLockout(ctx, doc); err != nil {
+			return api.Response{}, err
+		}
+	}
+	dryRun := req.DryRun
+	resp, err := c.forward(ctx)
+	if err == nil && !dryRun {
+		c.guard.awaitSettings(ctx, resp.Message.(*placementv1.UpdateSettingsResponse).Settings.GetVersion())
+	}
+	return resp, err
+}
+
+// checkLockout rejects a policy that its author could not replace with the same credential.
+func (c call) checkLockout(ctx context.Context, doc *placementv1.Policy) error {
+	if proto.Size(doc) == 0 {
+		return status.Error(codes.InvalidArgument,
+			"policy must not be empty; to open the cluster to all clients, grant verbs to an anonymous identity")
+	}
+	next, err := c.snapshot.successor(&placementv1.Settings{Policy: doc}, true)
+	defer next.replace()
+	if err != nil {
+		return status.Error(codes.InvalidArgument, "policy."+err.Error())
+	}
+	p, err := next.authenticate(ctx, c.caller.Credential)
+	if err == nil {
+		err = adminCluster.check(p.identity, nil).Err()
+	}
+	if err != nil {
+		return failure(codes.FailedPrecondition, reason.PolicyLockout, "the policy would lock its author out: "+
+			status.Convert(err).Message()+"; apply it with the credential of an admin of the new policy").Err()
+	}
+	return nil
+}

@@ -1,0 +1,20 @@
+// Package access authenticates, authorizes and audits client requests. It is api.Service middleware, so it covers gRPC
+// and HTTP alike. docs/access.md describes the behaviour for users.
+//
+//   - authenticate.go: from a credential to an identity, under one version of the policy.
+//   - rules.go: the verb that each method and stream operation requires.
+//   - calls.go, redact.go: the calls that need more than that check, and the filtering of responses.
+//   - stream.go: the checks of an open stream.
+//   - audit.go: audit records.
+//
+// # Invariants
+//
+//	A1  Until a node has supplied the policy or confirmed its absence, only Init is served.
+//	A2  Under access control, a method or stream operation without a rule is denied.
+//	A3  A denial depends only on the request and the caller's own grants, so it reveals nothing about locks. The
+//	    exception is the release of another identity's hold on a name that the caller may acquire.
+//	A4  A response that describes the cluster is rebuilt from permitted fields, so that a new field is hidden from
+//	    tenants by default.
+//	A5  A stream has one identity. It ends when its credential no longer yields that identity.
+//	A6  A policy is replaced only by compare-and-set against the version that authorized the caller.
+package access

@@ -1,0 +1,177 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/placement/policy"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/proto"
+)
+
+// The default and the maximum number of rows in a load or usage report.
+const (
+	defaultRows = 20
+	maxRows     = 1000
+)
+
+// forwardRedacted forwards the call, and replaces a successful response with the result of redact.
+func forwardRedacted[R proto.Message](ctx context.Context, c call, redact func(R) R) (api.Response, error) {
+	resp, err := c.forward(ctx)
+	if err == nil {
+		resp.Message = redact(resp.Message.(R))
+	}
+	return resp, err
+}
+
+// withoutPolicy returns m without the access policy. It does not modify m, which the gateway shares.
+func withoutPolicy(m *placementv1.Map) *placementv1.Map {
+	if m.GetSettings().GetPolicy() == nil {
+		return m
+	}
+	m = shallowCopy(m)
+	m.Settings = shallowCopy(m.Settings)
+	m.Settings.Policy = nil
+	return m
+}
+
+func shallowCopy[M proto.Message](m M) M {
+	dst := m.ProtoReflect().New()
+	for field, value := range m.ProtoReflect().Range {
+		dst.Set(field, value)
+	}
+	return dst.Interface().(M)
+}
+
+// getMap is the only call that returns the policy. Without access control it does not, because a policy in the
+// response would be one that this gateway has yet to enforce.
+func (c call) getMap(ctx context.Context) (api.Response, error) {
+	return forwardRedacted(ctx, c, func(r *placementv1.GetMapResponse) *placementv1.GetMapResponse {
+		if !c.identity.Allows(view, "") {
+			r.Map = tenantMap(r.Map, c.identity)
+		} else if !c.snapshot.enforced || !c.identity.Allows(policy.Admin, "") {
+			r.Map = withoutPolicy(r.Map)
+		}
+		return r
+	})
+}
+
+// tenantMap returns the regions of the nodes and shards, and the pins that apply to the identity's names.
+func tenantMap(m *placementv1.Map, id *policy.Identity) *placementv1.Map {
+	out := &placementv1.Map{ClusterId: m.GetClusterId(), Generation: m.GetGeneration()}
+	for _, n := range m.GetNodes() {
+		out.Nodes = append(out.Nodes, &placementv1.Node{Id: n.Id, Name: n.Name, Region: n.Region, Zone: n.Zone})
+	}
+	for _, s := range m.GetShards() {
+		out.Shards = append(out.Shards, &placementv1.Shard{Id: s.Id, Region: s.Region})
+	}
+	for _, pin := range m.GetPins() {
+		if pin = tenantPin(pin, id); pin != nil {
+			out.Pins = append(out.Pins, pin)
+		}
+	}
+	return out
+}
+
+// tenantPin returns a pin within the identity's prefixes, the region of a pin that encloses one of them, or else nil.
+func tenantPin(pin *placementv1.Pin, id *policy.Identity) *placementv1.Pin {
+	switch {
+	case id.Allows(view, pin.GetPrefix()):
+		return pin
+	case len(id.Prefixes(view, pin.GetPrefix())) > 0:
+		return &placementv1.Pin{Prefix: pin.GetPrefix(), Region: pin.GetRegion()}
+	}
+	return nil
+}
+
+func (c call) clusterStatus(ctx context.Context) (api.Response, error) {
+	return forwardRedacted(ctx, c, func(r *placementv1.ClusterStatusResponse) *placementv1.ClusterStatusResponse {
+		r.Map = withoutPolicy(r.Map)
+		return r
+	})
+}
+
+// loads returns only a tenant's own hot names, without their share of the shard's load.
+func (c call) loads(ctx context.Context) (api.Response, error) {
+	if c.identity.Allows(view, "") {
+		return c.forward(ctx)
+	}
+	req := c.req.(*placementv1.LoadsRequest)
+	limit := int(cmp.Or(req.Names, defaultRows))
+	req.Names = max(req.Names, maxRows)
+	return forwardRedacted(ctx, c, func(r *placementv1.LoadsResponse) *placementv1.LoadsResponse {
+		out := new(placementv1.LoadsResponse)
+		for _, n := range r.Names {
+			if len(out.Names) < limit && c.identity.Allows(view, n.Name) {
+				n.Share = 0
+				out.Names = append(out.Names, n)
+			}
+		}
+		return out
+	})
+}
+
+// getUsage returns a tenant's own usage, or that of its prefixes.
+func (c call) getUsage(ctx context.Context) (api.Response, error) {
+	if c.identity.Allows(view, "") {
+		return c.forward(ctx)
+	}
+	req := c.req.(*placementv1.GetUsageRequest)
+	limit, byPrefix := int(cmp.Or(req.Limit, defaultRows)), req.Scope == placementv1.QuotaScope_QUOTA_SCOPE_PREFIX
+	if req.Limit = max(req.Limit, maxRows); !byPrefix {
+		req.Subject = cmp.Or(req.Subject, c.identity.Name)
+	}
+	return forwardRedacted(ctx, c, func(r *placementv1.GetUsageResponse) *placementv1.GetUsageResponse {
+		out := new(placementv1.GetUsageResponse)
+		for _, u := range r.Usage {
+			own := byPrefix && c.identity.Allows(view, u.Subject) || !byPrefix && u.Subject == c.identity.Name
+			if own && len(out.Usage) < limit {
+				out.Usage = append(out.Usage, u)
+			}
+		}
+		return out
+	})
+}
+
+func (c call) listPins(ctx context.Context) (api.Response, error) {
+	if c.identity.Allows(view, "") {
+		return c.forward(ctx)
+	}
+	return forwardRedacted(ctx, c, func(r *placementv1.ListPinsResponse) *placementv1.ListPinsResponse {
+		out := &placementv1.ListPinsResponse{Rtts: r.Rtts}
+		for _, p := range r.Pins {
+			if c.identity.Allows(view, p.Pin.GetPrefix()) {
+				out.Pins = append(out.Pins, p)
+			} else if pin := tenantPin(p.Pin, c.identity); pin != nil {
+				out.Pins = append(out.Pins, &placementv1.PinStatus{Pin: pin})
+			}
+		}
+		out.Callers = visible(r.Callers, c.identity)
+		out.Suggestions = visible(r.Suggestions, c.identity)
+		return out
+	})
+}
+
+// visible removes the rows whose prefix is not entirely within the identity's prefixes.
+func visible[R interface{ GetPrefix() string }](rows []R, id *policy.Identity) []R {
+	return slices.DeleteFunc(rows, func(r R) bool { return !id.Allows(view, r.GetPrefix()) })
+}
+
+// listStrictOnly returns the patterns that can match a name that the identity may acquire.
+func (c call) listStrictOnly(ctx context.Context) (api.Response, error) {
+	return forwardRedacted(ctx, c, func(r *lockv1.ListStrictOnlyResponse) *lockv1.ListStrictOnlyResponse {
+		out := &lockv1.ListStrictOnlyResponse{Version: r.Version}
+		for _, pattern := range r.Patterns {
+			literal, _, wildcard := strings.Cut(pattern, "*")
+			if c.identity.Allows(policy.Acquire, literal) ||
+				wildcard && len(c.identity.Prefixes(policy.Acquire, literal)) > 0 {
+				out.Patterns = append(out.Patterns, pattern)
+			}
+		}
+		return out
+	})
+}

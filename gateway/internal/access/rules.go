@@ -1,0 +1,195 @@
+package access
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/gateway/sessiontoken"
+	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+)
+
+// rule states the permission that a request needs. In addition, a request with a session_id field may name only a
+// session of the caller's identity. The zero rule denies everything (A2).
+type rule struct {
+	verb  policy.Verb
+	scope scope
+	// audited is set for the requests that change the cluster or another identity's locks.
+	audited bool
+	// handler, if set, replaces the plain forwarding of a permitted call.
+	handler func(call, context.Context) (api.Response, error)
+}
+
+// scope selects the names on which a rule's verb is required.
+type scope uint8
+
+const (
+	// authenticated requires no verb.
+	authenticated scope = iota + 1
+	// onName requires the verb on the request's name field, or on all names that start with its prefix field.
+	onName
+	// onSomeName requires the verb on at least one name that starts with the request's prefix field, if it has one.
+	onSomeName
+	// onCluster requires the verb on the empty prefix.
+	onCluster
+)
+
+// view is the verb that reveals placement and load.
+const view = policy.Read | policy.Admin
+
+var (
+	anyIdentity    = rule{scope: authenticated}
+	openSession    = rule{verb: policy.Acquire, scope: onSomeName}
+	acquireName    = rule{verb: policy.Acquire, scope: onName}
+	releaseName    = rule{verb: policy.Release, scope: onName}
+	releaseOrForce = rule{verb: policy.Release | policy.Force, scope: onName}
+	readName       = rule{verb: policy.Read, scope: onName}
+	viewPrefixes   = rule{verb: view, scope: onSomeName}
+	readCluster    = rule{verb: view, scope: onCluster}
+	adminPrefix    = rule{verb: policy.Admin, scope: onName, audited: true}
+	adminCluster   = rule{verb: policy.Admin, scope: onCluster, audited: true}
+)
+
+func (r rule) with(handler func(call, context.Context) (api.Response, error)) rule {
+	r.handler = handler
+	return r
+}
+
+// methodRules has a rule for every method of LockService and PlacementService.
+var methodRules = map[api.Method]rule{
+	lockv1.LockService_Session_FullMethodName:        anyIdentity, // see opRule
+	lockv1.LockService_OpenSession_FullMethodName:    openSession,
+	lockv1.LockService_KeepAlive_FullMethodName:      anyIdentity,
+	lockv1.LockService_CloseSession_FullMethodName:   anyIdentity,
+	lockv1.LockService_Acquire_FullMethodName:        acquireName.with(call.acquire),
+	lockv1.LockService_Extend_FullMethodName:         acquireName,
+	lockv1.LockService_Cancel_FullMethodName:         releaseName,
+	lockv1.LockService_Describe_FullMethodName:       readName,
+	lockv1.LockService_CheckToken_FullMethodName:     readName,
+	lockv1.LockService_ListStrictOnly_FullMethodName: openSession.with(call.listStrictOnly),
+	lockv1.LockService_ListSessions_FullMethodName:   readCluster,
+	lockv1.LockService_RevokeSession_FullMethodName:  adminCluster,
+	lockv1.LockService_ForceRelease_FullMethodName:   {verb: policy.Force, scope: onName, audited: true},
+	lockv1.LockService_List_FullMethodName:           {verb: policy.Read, scope: onSomeName, handler: call.list},
+	lockv1.LockService_Release_FullMethodName:        releaseOrForce.with(call.release),
+
+	placementv1.PlacementService_GetMap_FullMethodName:          viewPrefixes.with(call.getMap),
+	placementv1.PlacementService_Loads_FullMethodName:           viewPrefixes.with(call.loads),
+	placementv1.PlacementService_ListPins_FullMethodName:        viewPrefixes.with(call.listPins),
+	placementv1.PlacementService_GetUsage_FullMethodName:        viewPrefixes.with(call.getUsage),
+	placementv1.PlacementService_WatchMap_FullMethodName:        readCluster, // see guardedStream.SendMsg
+	placementv1.PlacementService_ClusterStatus_FullMethodName:   readCluster.with(call.clusterStatus),
+	placementv1.PlacementService_PlacementStatus_FullMethodName: readCluster,
+	placementv1.PlacementService_SetPin_FullMethodName:          adminPrefix,
+	placementv1.PlacementService_RemovePin_FullMethodName:       adminPrefix,
+	placementv1.PlacementService_Init_FullMethodName:            adminCluster,
+	placementv1.PlacementService_TransferLeader_FullMethodName:  adminCluster,
+	placementv1.PlacementService_SetNodeState_FullMethodName:    adminCluster,
+	placementv1.PlacementService_UpdateBalance_FullMethodName:   adminCluster,
+	placementv1.PlacementService_UpdateSettings_FullMethodName:  adminCluster.with(call.updateSettings),
+	placementv1.PlacementService_MoveReplica_FullMethodName:     adminCluster,
+	placementv1.PlacementService_CancelOperator_FullMethodName:  adminCluster,
+	placementv1.PlacementService_ApplyPlan_FullMethodName:       adminCluster,
+	placementv1.PlacementService_StartMigration_FullMethodName:  adminCluster,
+	placementv1.PlacementService_PromotePin_FullMethodName:      adminCluster,
+	placementv1.PlacementService_RecoverShards_FullMethodName:   adminCluster,
+
+	// A plan changes nothing, but evicts the plans of other admins.
+	placementv1.PlacementService_PlanBalance_FullMethodName: {verb: policy.Admin, scope: onCluster},
+}
+
+// fastRules has a rule for every verb of a FastOp. A fast hold has no owner: its token is a secret of the holder.
+var fastRules = map[fast.Verb]rule{
+	lockv1.FastVerb_FAST_VERB_UNSPECIFIED: acquireName, // rejected by the core
+	fast.Acquire:                          acquireName,
+	fast.Extend:                           acquireName,
+	fast.Release:                          releaseName,
+	fast.Describe:                         readName,
+}
+
+// opRule returns the rule for an operation of a session stream, and the message to check.
+func opRule(op *lockv1.SessionOp) (rule, proto.Message) {
+	switch op := op.GetOp().(type) {
+	case *lockv1.SessionOp_Open:
+		return openSession, op.Open
+	case *lockv1.SessionOp_Resume:
+		return anyIdentity, op.Resume
+	case *lockv1.SessionOp_Acquire:
+		return acquireName, op.Acquire
+	case *lockv1.SessionOp_Cancel:
+		return releaseName, op.Cancel
+	case *lockv1.SessionOp_Release:
+		return releaseName, op.Release
+	case *lockv1.SessionOp_Fast:
+		return fastRules[op.Fast.GetVerb()], op.Fast
+	case *lockv1.SessionOp_Renew, *lockv1.SessionOp_Inventory, *lockv1.SessionOp_Close:
+		return anyIdentity, nil // they concern only the stream's session
+	}
+	return rule{}, nil
+}
+
+// check returns nil if the identity may make the request, which is nil if it has no fields to check.
+func (r rule) check(id *policy.Identity, req proto.Message) *lockv1.Failure {
+	if token := sessionOf(req); token != "" {
+		// The core verifies the token's signature, which covers the ID.
+		session, err := sessiontoken.Public(token)
+		switch {
+		case err != nil:
+			f := failure(codes.InvalidArgument, reason.SessionInvalid, "session_id is "+err.Error())
+			f.Detail.Field = "session_id"
+			return f
+		case session.Owner() != id.Owner && session.Owner() != 0:
+			return failure(codes.PermissionDenied, reason.SessionForeign,
+				fmt.Sprintf("the session was opened by another identity than %s", id.Name))
+		}
+	}
+	switch r.scope {
+	case authenticated:
+		return nil
+	case onName:
+		if name := objectOf(req); !id.Allows(r.verb, name) {
+			return denial(id, r.verb, fmt.Sprintf("%.600q", name))
+		}
+	case onSomeName:
+		if prefix := objectOf(req); len(id.Prefixes(r.verb, prefix)) == 0 {
+			return denial(id, r.verb, fmt.Sprintf("any name that starts with %.600q", prefix))
+		}
+	case onCluster:
+		if !id.Allows(r.verb, "") {
+			return denial(id, r.verb, `the whole cluster (prefix "")`)
+		}
+	default:
+		return failure(codes.PermissionDenied, reason.AccessDenied, "the access policy does not cover this operation")
+	}
+	return nil
+}
+
+func denial(id *policy.Identity, verb policy.Verb, object string) *lockv1.Failure {
+	return failure(codes.PermissionDenied, reason.AccessDenied,
+		fmt.Sprintf("identity %s does not have the verb %v on %s", id.Name, verb, object))
+}
+
+// objectOf returns the name or prefix field of a request, or "".
+func objectOf(req proto.Message) string {
+	switch req := req.(type) {
+	case interface{ GetName() string }:
+		return req.GetName()
+	case interface{ GetPrefix() string }:
+		return req.GetPrefix()
+	}
+	return ""
+}
+
+// sessionOf returns the session token in a request, or "".
+func sessionOf(req proto.Message) string {
+	if req, ok := req.(interface{ GetSessionId() string }); ok {
+		return req.GetSessionId()
+	}
+	return ""
+}

@@ -1,0 +1,123 @@
+package jwtauth
+
+import (
+	"crypto/ed25519"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/coreos/go-oidc/v3/oidc"
+	"github.com/coreos/go-oidc/v3/oidc/oidctest"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+const issuerURL = "https://id.example.org"
+
+// provider is an issuer that is reached without a network, so that tests can use a virtual clock.
+type provider struct {
+	oidctest.Server
+	down     bool
+	requests int
+}
+
+func (p *provider) RoundTrip(r *http.Request) (*http.Response, error) {
+	if p.requests++; p.down {
+		return nil, errors.New("connection refused")
+	}
+	w := httptest.NewRecorder()
+	p.ServeHTTP(w, r)
+	return w.Result(), nil
+}
+
+func key(id string) ed25519.PrivateKey { return ed25519.NewKeyFromSeed(fmt.Appendf(nil, "%32s", id)) }
+
+func (p *provider) publish(id string) {
+	p.PublicKeys = []oidctest.PublicKey{{PublicKey: key(id).Public(), KeyID: id, Algorithm: oidc.EdDSA}}
+}
+
+func setUp() (*provider, Verifier) {
+	p := new(provider)
+	p.SetIssuer(issuerURL)
+	p.publish("k1")
+	v := Verifier{}.With([]*placementv1.Issuer{{Name: "corp", Url: issuerURL, Audience: "mortise"}})
+	v.byURL[issuerURL].client.Transport = guardedTransport{p}
+	return p, v
+}
+
+func claims(issuer, audience string, validity time.Duration) string {
+	return fmt.Sprintf(`{"iss":%q,"aud":%q,"sub":"s","exp":%d}`, issuer, audience, time.Now().Add(validity).Unix())
+}
+
+func sign(keyID, claims string) string {
+	return oidctest.SignIDToken(key(keyID), keyID, oidc.EdDSA, claims)
+}
+
+func TestVerify(t *testing.T) {
+	_, v := setUp()
+	valid := claims(issuerURL, "mortise", time.Hour)
+	if got, err := v.Verify(t.Context(), sign("k1", valid)); err != nil || got.Issuer != "corp" || got.Subject != "s" {
+		t.Fatalf("valid token: %+v, %v", got, err)
+	}
+	encode := func(s string) string { return base64.RawURLEncoding.EncodeToString([]byte(s)) }
+	for name, token := range map[string]string{
+		"expired":        sign("k1", claims(issuerURL, "mortise", -time.Second)),
+		"no expiry":      sign("k1", strings.Replace(valid, "exp", "other", 1)),
+		"other audience": sign("k1", claims(issuerURL, "other", time.Hour)),
+		"other issuer":   sign("k1", claims(issuerURL+".evil", "mortise", time.Hour)),
+		"unknown key":    sign("k2", valid),
+		"forged key ID":  oidctest.SignIDToken(key("k2"), "k1", oidc.EdDSA, valid),
+		"unsigned":       encode(`{"alg":"none"}`) + "." + encode(valid) + ".",
+		"public key as HMAC secret": oidctest.SignIDToken([]byte(key("k1").Public().(ed25519.PublicKey)), "k1", "HS256",
+			valid),
+	} {
+		if _, err := v.Verify(t.Context(), token); err == nil || errors.Is(err, ErrUnavailable) {
+			t.Errorf("%s: %v, want a permanent error", name, err)
+		}
+	}
+}
+
+func TestKeyCache(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, v := setUp()
+		verify := func(keyID string) error {
+			_, err := v.Verify(t.Context(), sign(keyID, claims(issuerURL, "mortise", time.Hour)))
+			return err
+		}
+		p.down = true
+		if err := verify("k1"); !errors.Is(err, ErrUnavailable) {
+			t.Fatalf("without keys: %v", err)
+		}
+		p.down, p.requests = false, 0
+		time.Sleep(minFetchInterval)
+		for i := range 100 {
+			_ = verify(fmt.Sprint("unknown", i))
+		}
+		if p.requests != 2 {
+			t.Errorf("100 unknown key IDs caused %d requests, want one for discovery and one for the keys", p.requests)
+		}
+
+		p.down = true
+		time.Sleep(2 * maxKeyAge)
+		if err := verify("k1"); err != nil {
+			t.Errorf("known key while the issuer is down: %v", err)
+		}
+
+		p.down = false
+		p.publish("k2")
+		time.Sleep(minFetchInterval)
+		if verify("k1") == nil {
+			t.Error("a withdrawn key is still trusted")
+		}
+		p.publish("k3")
+		time.Sleep(minFetchInterval)
+		if err := verify("k3"); err != nil {
+			t.Errorf("new key: %v", err)
+		}
+	})
+}

@@ -1,0 +1,163 @@
+package jwtauth
+
+import (
+	"context"
+	"crypto"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/coreos/go-oidc/v3/oidc"
+	"github.com/go-jose/go-jose/v4"
+	"github.com/mortise-lock/mortise/placement/policy"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+const (
+	// maxKeyAge is the age at which keys are fetched again. They stay in use until a fetch succeeds.
+	maxKeyAge = 5 * time.Minute
+	// minFetchInterval bounds the requests that tokens with unknown key IDs cause.
+	minFetchInterval = 2 * time.Second
+	fetchTimeout     = 5 * time.Second
+	// refreshWait is how long a token with a known key waits for the refresh of old keys. It is below the SDK's
+	// shortest dial timeout, so a slow issuer does not disturb reconnects.
+	refreshWait      = 200 * time.Millisecond
+	maxResponseBytes = 1 << 20
+)
+
+// keyCache holds the signing keys of one issuer.
+type keyCache struct {
+	issuer *placementv1.Issuer
+	client *http.Client
+
+	mu        sync.Mutex
+	keys      []jose.JSONWebKey
+	fetchedAt time.Time     // of keys
+	triedAt   time.Time     // the end of the last fetch
+	err       error         // of the last fetch
+	fetching  chan struct{} // closed when the fetch in flight ends; nil if there is none
+}
+
+func newKeyCache(issuer *placementv1.Issuer) *keyCache {
+	t := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true}
+	if issuer.Ca != "" {
+		t.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool()}
+		t.TLSClientConfig.RootCAs.AppendCertsFromPEM([]byte(issuer.Ca)) // validated with the policy
+	}
+	return &keyCache{issuer: issuer, client: &http.Client{Transport: guardedTransport{t}}}
+}
+
+// get returns the keys with the given ID, or all keys for an empty ID. It fails only if there is no such key and the
+// issuer did not respond.
+func (c *keyCache) get(ctx context.Context, keyID string) ([]crypto.PublicKey, error) {
+	c.mu.Lock()
+	known, stale := len(c.find(keyID)) > 0, time.Since(c.fetchedAt) > maxKeyAge
+	if (!known || stale) && c.fetching == nil && time.Since(c.triedAt) >= minFetchInterval {
+		c.fetching = make(chan struct{})
+		go c.refresh()
+	}
+	fetching := c.fetching
+	c.mu.Unlock()
+
+	if fetching != nil && (!known || stale) {
+		var giveUp <-chan time.Time
+		if known {
+			giveUp = time.After(refreshWait)
+		}
+		select {
+		case <-fetching:
+		case <-giveUp:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if keys := c.find(keyID); len(keys) > 0 {
+		return keys, nil
+	}
+	return nil, c.err
+}
+
+// find requires mu.
+func (c *keyCache) find(keyID string) (keys []crypto.PublicKey) {
+	for _, k := range c.keys {
+		if keyID == "" || k.KeyID == keyID {
+			keys = append(keys, k.Key)
+		}
+	}
+	return keys
+}
+
+func (c *keyCache) refresh() {
+	ctx, cancel := context.WithTimeout(context.Background(), fetchTimeout)
+	defer cancel()
+	keys, err := c.fetch(ctx)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.triedAt, c.err = time.Now(), err; err == nil {
+		c.keys, c.fetchedAt = keys, c.triedAt
+	}
+	close(c.fetching)
+	c.fetching = nil
+}
+
+// fetch discovers and reads the issuer's key set.
+func (c *keyCache) fetch(ctx context.Context) ([]jose.JSONWebKey, error) {
+	provider, err := oidc.NewProvider(oidc.ClientContext(ctx, c.client), c.issuer.Url)
+	if err != nil {
+		return nil, err
+	}
+	var discovery struct {
+		URL string `json:"jwks_uri"`
+	}
+	if err := provider.Claims(&discovery); err != nil {
+		return nil, err
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, discovery.URL, nil)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := c.client.Do(req)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	var set struct {
+		Keys []json.RawMessage `json:"keys"`
+	}
+	if err := json.NewDecoder(resp.Body).Decode(&set); err != nil || resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("%s returned no key set (status %s)", discovery.URL, resp.Status)
+	}
+	var keys []jose.JSONWebKey
+	for _, raw := range set.Keys {
+		var k jose.JSONWebKey // a key of an unsupported type must not invalidate the others
+		if k.UnmarshalJSON(raw) == nil && k.IsPublic() && k.Use != "enc" {
+			keys = append(keys, k)
+		}
+	}
+	return keys, nil
+}
+
+// guardedTransport bounds responses, and keeps discovery and redirects from leading to plaintext URLs.
+type guardedTransport struct{ next http.RoundTripper }
+
+func (t guardedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	if !policy.IsSecureURL(req.URL.String()) {
+		return nil, errors.New("the URL must use https")
+	}
+	resp, err := t.next.RoundTrip(req)
+	if err == nil {
+		resp.Body = struct {
+			io.Reader
+			io.Closer
+		}{io.LimitReader(resp.Body, maxResponseBytes), resp.Body}
+	}
+	return resp, err
+}

@@ -1,0 +1,353 @@
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/httpjson"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/pki"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/proto/rpc"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/dynamicpb"
+)
+
+var (
+	// public lists the gRPC services and HTTP paths that need no credential.
+	public = []string{
+		"grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection",
+		"/livez", "/readyz",
+	}
+	// unnamed lists the operations that name no lock and are open to tenants. They must not reveal a foreign prefix.
+	unnamed = []string{
+		"OpenSession", "KeepAlive", "CloseSession", "OpenOp", "ResumeOp", "RenewOp", "InventoryOp", "CloseOp",
+		"ListStrictOnly", "GetMap", "Loads", "ListPins", "GetUsage",
+	}
+)
+
+// handshakeFailed stands for the reason of a request whose TLS connection was rejected.
+const handshakeFailed = "HANDSHAKE_FAILED"
+
+// attacker is a client that tries an operation on the lock of the identity ledger.
+type attacker struct {
+	name   string
+	tls    *tls.Config
+	bearer string
+	// fields are the values of the request's fields, by name.
+	fields map[string]any
+	// session and stream are the tokens of a unary and a stream session.
+	session, stream string
+	// reason is that of the expected rejection.
+	reason string
+
+	conn *grpc.ClientConn
+}
+
+// request returns the values of a's fields that the message has.
+func (a *attacker) request(d protoreflect.MessageDescriptor) map[string]any {
+	values := map[string]any{}
+	for name, v := range a.fields {
+		f := d.Fields().ByName(protoreflect.Name(name))
+		if _, isText := v.(string); f != nil && isText == (f.Kind() == protoreflect.StringKind) {
+			values[name] = v
+		}
+	}
+	if d.Fields().ByName("session_id") != nil {
+		values["session_id"] = a.session
+	}
+	return values
+}
+
+func (a *attacker) fill(m protoreflect.Message) {
+	for name, v := range a.request(m.Descriptor()) {
+		m.Set(m.Descriptor().Fields().ByName(protoreflect.Name(name)), protoreflect.ValueOf(v))
+	}
+}
+
+func (a *attacker) context(t *testing.T) context.Context {
+	if a.bearer == "" {
+		return within(t, 20*time.Second)
+	}
+	return metadata.AppendToOutgoingContext(within(t, 20*time.Second), "authorization", "Bearer "+a.bearer)
+}
+
+// judge checks the outcome of one operation: the reason of its rejection, or "" and the response.
+func (a *attacker) judge(t *testing.T, via, op, got, response string) {
+	t.Helper()
+	want := a.reason
+	if want == reason.AccessDenied && slices.Contains(unnamed, op) {
+		want = ""
+	}
+	if got != want || want == "" && strings.Contains(response, "ledger") {
+		t.Errorf("%s: %s %s: reason %q, want %q: %s", a.name, via, op, got, want, response)
+	}
+}
+
+func reasonOf(err error) string {
+	if r := reason.FromError(err); r != "" || err == nil {
+		return r
+	}
+	if status.Code(err) == codes.Unavailable {
+		return handshakeFailed
+	}
+	return err.Error()
+}
+
+// invoke sends one request to a unary or streaming method, and returns the first response.
+func (a *attacker) invoke(t *testing.T, m protoreflect.MethodDescriptor) (proto.Message, error) {
+	req, resp := dynamicpb.NewMessage(m.Input()), dynamicpb.NewMessage(m.Output())
+	a.fill(req)
+	ctx, cancel := context.WithCancel(a.context(t))
+	defer cancel()
+	s, err := a.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true},
+		fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name()))
+	if err != nil {
+		return nil, err
+	}
+	_, _ = s.SendMsg(req), s.CloseSend() // RecvMsg returns the error
+	return resp, s.RecvMsg(resp)
+}
+
+// streamOp sends an operation on a resumed session stream, and returns the events up to the first failure.
+func (a *attacker) streamOp(t *testing.T, op *lockv1.SessionOp, streamGen uint64) (events string, _ error) {
+	s, err := lockv1.NewLockServiceClient(a.conn).Session(a.context(t))
+	if err != nil {
+		return "", err
+	}
+	ops := []*lockv1.SessionOp{
+		{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.stream, StreamGen: streamGen}}},
+		{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: 1}}},
+		op,
+	}
+	if op.GetOpen() != nil {
+		ops = ops[2:]
+	} else if op.GetResume() != nil || op.GetRenew() != nil {
+		ops = ops[:2]
+	}
+	_, _ = s.Send(&lockv1.SessionRequest{Ops: ops}), s.CloseSend() // Recv returns the error
+	for {
+		frame, err := s.Recv()
+		if errors.Is(err, io.EOF) {
+			return events, nil
+		} else if err != nil {
+			return events, err
+		}
+		events += frame.String()
+		for _, e := range frame.Events {
+			for _, v := range e.ProtoReflect().Range {
+				if e, ok := v.Message().Interface().(interface{ GetFailure() *lockv1.Failure }); ok && e.GetFailure() != nil {
+					return events, e.GetFailure().Err()
+				}
+			}
+		}
+	}
+}
+
+// route requests an HTTP path. req is nil for a path that is no call.
+func (a *attacker) route(t *testing.T, method, address string, req protoreflect.MessageDescriptor) (got, body string) {
+	var payload []byte
+	if req != nil && method == http.MethodPost {
+		payload = must(json.Marshal(a.request(req)))(t)
+	} else if req != nil {
+		query := url.Values{}
+		for name, v := range a.request(req) {
+			query.Set(name, fmt.Sprint(v))
+		}
+		address += "?" + query.Encode()
+	}
+	r := must(http.NewRequestWithContext(a.context(t), method, address, bytes.NewReader(payload)))(t)
+	r.Header.Set("Content-Type", "application/json")
+	if a.bearer != "" {
+		r.Header.Set("Authorization", "Bearer "+a.bearer)
+	}
+	resp, err := (&http.Transport{TLSClientConfig: a.tls, DisableKeepAlives: true}).RoundTrip(r)
+	if err != nil {
+		return handshakeFailed, err.Error()
+	}
+	defer resp.Body.Close()
+	content := must(io.ReadAll(resp.Body))(t)
+	var failure struct{ Error struct{ Reason string } }
+	if resp.StatusCode != http.StatusOK && json.Unmarshal(content, &failure) != nil {
+		return resp.Status, string(content)
+	}
+	return failure.Error.Reason, string(content)
+}
+
+// servedMethods returns the methods of the services that a gateway reports by reflection, except the public ones.
+func servedMethods(t *testing.T, conn *grpc.ClientConn) (methods []protoreflect.MethodDescriptor) {
+	s := must(reflectionpb.NewServerReflectionClient(conn).ServerReflectionInfo(t.Context()))(t)
+	_ = s.Send(&reflectionpb.ServerReflectionRequest{
+		MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{},
+	}) // Recv returns the error
+	for _, service := range must(s.Recv())(t).GetListServicesResponse().GetService() {
+		if !slices.Contains(public, service.Name) {
+			d := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(service.Name)))(t)
+			methods = append(methods, methodsOf(d.(protoreflect.ServiceDescriptor))...)
+		}
+	}
+	return methods
+}
+
+func methodsOf(s protoreflect.ServiceDescriptor) (methods []protoreflect.MethodDescriptor) {
+	for i := range s.Methods().Len() {
+		methods = append(methods, s.Methods().Get(i))
+	}
+	return methods
+}
+
+// streamOps returns an operation of every kind, and of every verb if the kind has verbs. Close is last.
+func (a *attacker) streamOps() (ops []*lockv1.SessionOp) {
+	kinds := new(lockv1.SessionOp).ProtoReflect().Descriptor().Fields()
+	for i := range kinds.Len() {
+		op := new(lockv1.SessionOp)
+		m := op.ProtoReflect().Mutable(kinds.Get(i)).Message()
+		a.fill(m)
+		verb := m.Descriptor().Fields().ByName("verb")
+		for j := 1; verb != nil && j < verb.Enum().Values().Len(); j++ {
+			m.Set(verb, protoreflect.ValueOfEnum(verb.Enum().Values().Get(j).Number()))
+			ops = slices.Insert(ops, 0, proto.CloneOf(op))
+		}
+		if op.GetClose() != nil {
+			ops = append(ops, op)
+		} else if verb == nil {
+			ops = slices.Insert(ops, 0, op)
+		}
+	}
+	return ops
+}
+
+// openStreamSession returns the token of a new stream session, and closes its stream.
+func openStreamSession(t *testing.T, client lockv1.LockServiceClient) string {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	s := must(client.Session(ctx))(t)
+	_ = s.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{
+		{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "c"}}},
+	}}) // Recv returns the error
+	return must(s.Recv())(t).Events[0].GetOpened().GetSessionId()
+}
+
+func openUnarySession(t *testing.T, client lockv1.LockServiceClient) string {
+	req := &lockv1.OpenSessionRequest{Client: "c", TtlMs: new(uint64(600_000))}
+	return must(client.OpenSession(t.Context(), req))(t).SessionId
+}
+
+// attackSurface tries every RPC, stream operation and HTTP route against a lock of the identity ledger.
+func (c *tenantCluster) attackSurface(t *testing.T) {
+	const name = "ledger/victim"
+	ledger, payouts := c.locks(ledgerCert), c.locks("payouts")
+	victim := openUnarySession(t, ledger)
+	token := must(ledger.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: victim, Name: name}))(t).Token
+	holder := must(ledger.Describe(t.Context(), &lockv1.DescribeRequest{Name: name}))(t).Holders[0]
+	fields := map[string]any{
+		"name": name, "prefix": "ledger/", "token": token, "id": holder.Session, "seq": uint64(1),
+		"request_id": strings.Repeat("1", 32), "client": "c", "reason": "attack", "actor": "root",
+		"scope": placementv1.QuotaScope_QUOTA_SCOPE_PREFIX.Number(),
+	}
+	noCert, foreignCA := c.tlsWith(t, nil, ""), must(pki.NewCA("test CA", time.Hour))(t)
+	attackers := []*attacker{
+		{name: "anonymous", tls: noCert, reason: reason.CredentialMissing},
+		{name: "foreign CA", tls: c.tlsWith(t, foreignCA, "root"), reason: handshakeFailed},
+		{name: "unknown certificate", tls: c.tlsWith(t, c.CA, "stranger"), reason: reason.CredentialInvalid},
+		{name: "unknown token", tls: noCert, bearer: payoutsToken + "x", reason: reason.CredentialInvalid},
+		{name: "expired token", tls: noCert, bearer: expiredToken, reason: reason.CredentialExpired},
+		{name: "expired JWT", tls: noCert, bearer: c.jwt("root", time.Now().Add(-time.Second)),
+			reason: reason.CredentialExpired},
+		{name: "foreign prefix", tls: noCert, bearer: payoutsToken, reason: reason.AccessDenied},
+		// This attacker has every verb, so it tries only the operations that take a session.
+		{name: "foreign session", tls: c.tlsWith(t, c.CA, "root"), reason: reason.SessionForeign},
+	}
+	methods := servedMethods(t, c.DialAs("", c.GRPC))
+	var tried [3]int
+	for _, a := range attackers {
+		a.conn = must(rpc.DialGateway(c.GRPC, a.tls))(t)
+		defer a.conn.Close()
+		a.fields, a.session, a.stream = fields, victim, openStreamSession(t, ledger)
+		ownSession := func() {
+			if a.reason == reason.AccessDenied {
+				a.session, a.stream = openUnarySession(t, payouts), openStreamSession(t, payouts)
+			}
+		}
+		skip := func(req protoreflect.MessageDescriptor) bool {
+			return a.reason == reason.SessionForeign && (req == nil || req.Fields().ByName("session_id") == nil)
+		}
+		inputs := map[string]protoreflect.MessageDescriptor{}
+		for _, m := range methods {
+			op := string(m.Name())
+			if inputs[op] = m.Input(); op != "Session" && !skip(m.Input()) {
+				ownSession()
+				resp, err := a.invoke(t, m)
+				a.judge(t, "RPC", op, reasonOf(err), fmt.Sprint(resp, err))
+				tried[0]++
+			}
+		}
+		for route, method := range httpjson.Routes() {
+			op := path.Base(route)
+			if skip(inputs[op]) {
+				continue
+			}
+			ownSession()
+			got, body := a.route(t, method, c.URL(c.HTTP, route), inputs[op])
+			if !slices.Contains(public, route) || a.reason == handshakeFailed {
+				a.judge(t, "HTTP", op, got, body)
+			} else if got != "" {
+				t.Errorf("%s: public route %s: %s", a.name, route, body)
+			}
+			tried[1]++
+		}
+		ownSession()
+		for i, op := range a.streamOps() {
+			if op.GetOpen() == nil || a.reason != reason.SessionForeign {
+				kind := op.ProtoReflect().WhichOneof(op.ProtoReflect().Descriptor().Oneofs().Get(0)).Message().Name()
+				events, err := a.streamOp(t, op, uint64(i+2))
+				a.judge(t, "stream", string(kind), reasonOf(err), fmt.Sprint(events, err))
+				tried[2]++
+			}
+		}
+	}
+
+	// A client certificate does not reach the internal services, at either port.
+	root, services := c.tlsWith(t, c.CA, "root"), nodev1.File_mortise_node_v1_node_proto.Services()
+	for address, want := range map[string]codes.Code{c.GRPC: codes.Unimplemented, c.Servers[0].Listen: codes.Unavailable} {
+		a := attacker{conn: must(rpc.DialGateway(address, root))(t)}
+		defer a.conn.Close()
+		for i := range services.Len() {
+			for _, m := range methodsOf(services.Get(i)) {
+				if _, err := a.invoke(t, m); status.Code(err) != want {
+					t.Errorf("%s at %s: %v, want %v", m.FullName(), address, err, want)
+				}
+			}
+		}
+	}
+
+	alive := must(ledger.KeepAlive(t.Context(), &lockv1.KeepAliveRequest{
+		SessionId: victim, Holds: []*lockv1.HoldRef{{Name: name, Token: token}},
+	}))(t)
+	if !alive.Renewed {
+		t.Errorf("the victim lost its lock: %v", alive)
+	}
+	figure(t, "%d attackers made %d RPCs (%d methods), %d HTTP requests and %d stream operations",
+		len(attackers), tried[0], len(methods), tried[1], tried[2])
+}

@@ -1,0 +1,75 @@
+package mortise
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"net/url"
+	"os"
+	"strings"
+	"sync"
+
+	"google.golang.org/grpc/credentials"
+)
+
+// BearerToken returns a value for Config.Credentials that sends a fixed token: a static token from "mortise policy
+// token", or a JWT. Tokens are sent only over TLS or to a loopback endpoint; other requests fail with [ErrDenied].
+func BearerToken(token string) credentials.PerRPCCredentials {
+	return BearerTokenFunc(func(context.Context) (string, error) { return token, nil })
+}
+
+// BearerTokenFile is like [BearerToken], but reads the token from a file for every new stream and call, so that another
+// process can refresh it. While the file is missing or empty, the last token is used.
+func BearerTokenFile(path string) credentials.PerRPCCredentials {
+	var mu sync.Mutex
+	var last string
+	return BearerTokenFunc(func(context.Context) (string, error) {
+		content, err := os.ReadFile(path)
+		mu.Lock()
+		defer mu.Unlock()
+		if token := strings.TrimSpace(string(content)); err == nil && token != "" {
+			last = token
+		}
+		if last != "" {
+			return last, nil
+		}
+		return "", err
+	})
+}
+
+// BearerTokenFunc is like [BearerToken], but calls a function for every new stream and call. The function must be safe
+// for concurrent use, and should cache its token.
+//
+// When a token expires, the gateway ends the stream and the session resumes with the function's current token. No lock
+// is lost if the function starts to return the new token before the old one expires.
+type BearerTokenFunc func(context.Context) (token string, err error)
+
+// GetRequestMetadata implements [credentials.PerRPCCredentials].
+func (f BearerTokenFunc) GetRequestMetadata(ctx context.Context, uri ...string) (map[string]string, error) {
+	info, _ := credentials.RequestInfoFromContext(ctx)
+	if _, secure := info.AuthInfo.(credentials.TLSInfo); !secure && (len(uri) == 0 || !isLoopbackURL(uri[0])) {
+		return nil, errors.New("a bearer token requires TLS, unless the endpoint is on loopback")
+	}
+	token, err := f(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("get the bearer token: %w", err)
+	}
+	if token == "" || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }) {
+		return nil, errors.New("the bearer token must be printable ASCII without spaces, and not empty")
+	}
+	return map[string]string{"authorization": "Bearer " + token}, nil
+}
+
+// RequireTransportSecurity implements [credentials.PerRPCCredentials]. It returns false, because GetRequestMetadata
+// applies a rule that exempts loopback.
+func (BearerTokenFunc) RequireTransportSecurity() bool { return false }
+
+func isLoopbackURL(s string) bool {
+	u, err := url.Parse(s)
+	if err != nil {
+		return false
+	}
+	addr, _ := netip.ParseAddr(u.Hostname())
+	return addr.IsLoopback() || u.Hostname() == "localhost"
+}
