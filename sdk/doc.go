@@ -13,6 +13,8 @@
 // [Grant.Context] is cancelled with a [*LostError] as its cause. A lost lock is never reacquired
 // automatically.
 //
+// For a cluster with TLS, set [Config.TLSFiles], or start from [ConfigFromEnv].
+//
 // # Choosing a method
 //
 //   - Mutex: [Client.Lock], [Client.TryLock] or [Client.Do].
