@@ -151,14 +151,16 @@ $(BIN)/.buf $(BIN)/.lint: $(BIN)/.%: ops/tools/%/go.mod ops/tools/%/go.sum
 	cd ops/tools/$* && GOBIN=$(BIN) go install tool
 	@touch $@
 
-# PostgreSQL is for the tests of sdk/fence; the race detector needs a C
-# compiler. Installed packages are left unchanged.
+# PostgreSQL is for the tests of sdk/fence and Redis for those of the fast tier; the race detector needs a C compiler.
+# The tests start their own servers, so no system service is left running. redis-server also acts as Sentinel.
+# Installed packages are left unchanged.
 .PHONY: deps
 deps: ## Install the Debian packages that the tests need, if they are missing; without root, list them
 	@need=""; \
 	command -v postgres >/dev/null || ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || need="$$need postgresql"; \
 	command -v ip >/dev/null && command -v tc >/dev/null || need="$$need iproute2"; \
 	command -v mkfs.ext4 >/dev/null || [ -x /sbin/mkfs.ext4 ] || need="$$need e2fsprogs"; \
+	command -v redis-server >/dev/null || need="$$need redis-server"; \
 	command -v python3 >/dev/null || need="$$need python3"; \
 	command -v gcc >/dev/null || need="$$need gcc libc6-dev"; \
 	if [ -z "$$need" ]; then exit 0; fi; \
@@ -170,7 +172,8 @@ deps: ## Install the Debian packages that the tests need, if they are missing; w
 	case "$$need" in *postgresql*) \
 	  apt-get install -q -y --no-install-recommends postgresql-common; \
 	  sed -i -E 's/^#? *create_main_cluster.*/create_main_cluster = false/' /etc/postgresql-common/createcluster.conf;; esac; \
-	apt-get install -q -y --no-install-recommends $$need
+	apt-get install -q -y --no-install-recommends $$need; \
+	case "$$need" in *redis-server*) invoke-rc.d redis-server stop; update-rc.d redis-server disable;; esac
 
 .PHONY: clean
 clean: ## Remove build outputs and cached tools

@@ -28,6 +28,7 @@ func (l *loop) shedFast(f *lockv1.SessionRequest, out *clientOutbox) {
 	rejection, events := core.LimitReached("queued_fast_ops", maxInboxFastOps), make([]*lockv1.SessionEvent, 0, n)
 	for _, op := range f.Ops {
 		if isFast(op) {
+			l.g.metrics.tiers.countFast(&core.FastOutcome{Verb: op.GetFast().Verb, Failure: rejection})
 			events = append(events, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Fast{
 				Fast: &lockv1.FastEvent{Id: op.GetFast().Id, Failure: rejection}}})
 		}

@@ -116,6 +116,8 @@ type Gateway struct {
 	clients clientTable
 	calls   callTable
 
+	fastNames *fastNames
+
 	ready atomic.Bool
 	state atomic.Pointer[loopState]
 	maps  mapCache
@@ -152,11 +154,12 @@ func New(cfg Config) (*Gateway, error) {
 
 		ExternalFast: cfg.FastBackend != nil,
 	})
-	g.loop, g.grants = newLoop(g), newGrantStats()
+	g.loop, g.fastNames = newLoop(g), newFastNames()
 	g.maps.changed = make(chan struct{})
 	g.conns.g = g
 	g.state.Store(&loopState{})
 	g.metrics = newMetrics(g, cfg.Registry)
+	g.grants = newGrantStats(g.metrics.tiers.strictGrants)
 	g.service = newService(g)
 	grpcConns, httpConns := connlimit.New(cfg.MaxConns, g.log), connlimit.New(cfg.MaxHTTPConns, g.log)
 	var err error
@@ -261,6 +264,7 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	loopDone := make(chan struct{})
 	go func() { defer close(loopDone); g.loop.run(stop) }()
 	g.work.Go(g.followMap)
+	g.work.Go(g.reportFastNames)
 	errs := make(chan error, 2)
 	if g.lis != nil {
 		go func() { errs <- g.server.Serve(g.lis) }()

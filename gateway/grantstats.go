@@ -7,6 +7,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/placement/locality"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/prometheus/client_golang/prometheus"
 )
 
 const (
@@ -29,6 +30,8 @@ type grantStats struct {
 	// sent is a ring of recent acquires, indexed by the low bits of the request ID.
 	sent  []sentAcquire
 	nodes map[uint64]*nodeReport
+	// seconds also receives every latency.
+	seconds prometheus.Observer
 }
 
 // sentAcquire is an acquire that awaits its first response.
@@ -44,9 +47,10 @@ type nodeReport struct {
 	byPrefix map[string]*nodev1.CallerSample // index of samples
 }
 
-func newGrantStats() *grantStats {
+func newGrantStats(seconds prometheus.Observer) *grantStats {
 	return &grantStats{
 		pins: locality.NewPins(nil), sent: make([]sentAcquire, maxTrackedRequests), nodes: map[uint64]*nodeReport{},
+		seconds: seconds,
 	}
 }
 
@@ -100,6 +104,7 @@ func (g *grantStats) count(n *nodeReport, name string, latency time.Duration) {
 		s = &nodev1.CallerSample{Prefix: strings.Clone(prefix), LatencyBuckets: make([]uint64, locality.Buckets)}
 		n.byPrefix[s.Prefix], n.samples = s, append(n.samples, s)
 	}
+	g.seconds.Observe(latency.Seconds())
 	s.Acquires++
 	s.LatencyBuckets[locality.BucketOf(latency)]++
 	s.LatencySumUs += uint64(latency / time.Microsecond)

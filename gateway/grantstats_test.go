@@ -10,6 +10,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/prometheus/client_golang/prometheus"
 )
 
 // traffic drives a grantStats as the loop does.
@@ -20,7 +21,7 @@ type traffic struct {
 }
 
 func newTraffic(pins ...*placementv1.Pin) *traffic {
-	tr := &traffic{grantStats: newGrantStats()}
+	tr := &traffic{grantStats: newGrantStats(prometheus.ObserverFunc(func(float64) {}))}
 	tr.observe([]core.Input{{Kind: core.MapUpdate, Map: &placementv1.Map{Pins: pins}}}, nil, 0)
 	return tr
 }

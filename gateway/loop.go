@@ -105,6 +105,8 @@ func (l *loop) run(stop <-chan struct{}) {
 		}
 		l.g.dispatch(&out, now)
 		l.g.grants.observe(batch, out.Nodes, now)
+		l.g.metrics.tiers.observeFast(out.FastOutcomes)
+		l.g.fastNames.observe(out.FastOutcomes, now)
 		clear(batch)
 		out.Reset()
 

@@ -19,6 +19,7 @@ type metrics struct {
 	batch       prometheus.Histogram
 	ops         [numOps]prometheus.Counter
 	events      [numEvents]prometheus.Counter
+	tiers       *tierMetrics
 }
 
 var opNames = [...]string{
@@ -47,6 +48,7 @@ func newMetrics(g *Gateway, reg *prometheus.Registry) *metrics {
 		batch: prometheus.NewHistogram(prometheus.HistogramOpts{Name: "mortise_gateway_loop_batch",
 			Help:    "Inputs processed per iteration of the event loop.",
 			Buckets: prometheus.ExponentialBuckets(1, 4, 8)}),
+		tiers: newTierMetrics(reg),
 	}
 	ops := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "mortise_gateway_stream_ops_total",
 		Help: "Operations received on session streams."}, []string{"op"})

@@ -15,6 +15,6 @@ func (b backend) listStrictOnly() (api.Response, error) {
 		return api.Response{}, reason.Error(codes.Unavailable, reason.NoMap, noMapText)
 	}
 	return api.Response{Message: &lockv1.ListStrictOnlyResponse{
-		Patterns: m.Settings.GetStrictOnly().GetPatterns(), Version: m.Settings.GetVersion(),
+		Patterns: m.Settings.GetStrictOnly().GetPatterns(), Version: m.Generation,
 	}}, nil
 }

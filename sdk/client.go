@@ -31,6 +31,8 @@ type clientState struct {
 	cfg  Config
 	log  *slog.Logger
 	pool *pool
+	// strictOnly is nil unless Config.FastBackend is set.
+	strictOnly *strictOnlyCache
 
 	mu             sync.Mutex
 	defaultSession *Session
@@ -57,6 +59,9 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	cfg.Endpoints, cfg.DialOptions = endpoints, slices.Clone(cfg.DialOptions)
 	c := &Client{ns: cfg.Namespace,
 		clientState: &clientState{cfg: cfg, log: cfg.Logger, pool: newPool(cfg), sessions: map[*Session]struct{}{}}}
+	if cfg.FastBackend != nil {
+		c.strictOnly = newStrictOnlyCache(c.listStrictOnly, cfg.rand)
+	}
 	if _, err := c.session(); err != nil {
 		return nil, err
 	}
@@ -82,6 +87,9 @@ func (c *Client) Close(ctx context.Context) error {
 		wg.Go(func() { errs[i] = s.Close(ctx) })
 	}
 	wg.Wait()
+	if c.strictOnly != nil {
+		c.strictOnly.close()
+	}
 	c.pool.close()
 	return errors.Join(errs...)
 }

@@ -68,7 +68,11 @@ type Config struct {
 	// Retry configures the backoff after transient rejections.
 	Retry RetryPolicy
 	// FastBackend, if set, stores this client's [Fast] locks directly, bypassing the gateways. All users of a lock name
-	// must use the same store. The client does not close it. Default: the backend of the gateways.
+	// must use the same store. The client does not close it. Package redislock provides one.
+	//
+	// The client then enforces the cluster's strict-only patterns itself. It refreshes them about every 5 s, keeps its
+	// copy while the gateways are unreachable, and grants no fast lock before it has one. No other server-side limit
+	// or policy applies. Default: the backend of the gateways.
 	FastBackend fast.Backend
 	// Logger receives stream failures (Debug), grants and releases (Info), late renewals and lost locks
 	// (Warn), and rejected sessions (Error). Default: no logging.

@@ -14,6 +14,7 @@ func TestDependencies(t *testing.T) {
 		"github.com/mortise-lock/mortise/proto/reason":       "error reason codes",
 		"github.com/mortise-lock/mortise/proto/fast":         "the backend interface of the fast tier",
 		"github.com/mortise-lock/mortise/proto/rpc":          "dial options",
+		"github.com/mortise-lock/mortise/proto/strictonly":   "name patterns, for an external fast backend",
 		"github.com/mortise-lock/mortise/proto/bootclock":    "the lease clock",
 		"google.golang.org/grpc":                             "the transport",
 		"google.golang.org/protobuf":                         "the encoding",

@@ -27,7 +27,8 @@
 //
 // A [Fast] lock is exclusive, has its own TTL ([WithLockTTL]) and is not fenced. A failover or a migration drops it,
 // and another client can acquire it before the holder's next renewal reports the loss. Lock waits by polling, so
-// waiters are not ordered. A strict acquire never falls back to the fast tier.
+// waiters are not ordered. A strict acquire never falls back to the fast tier. Names that an admin has made
+// strict-only fail with [ErrStrictOnly]. Package redislock lets fast locks bypass the gateways.
 //
 // # Fencing
 //

@@ -33,6 +33,9 @@ var (
 	ErrUnknown = errors.New("mortise: outcome unknown")
 	// ErrInvalid means that a name, option or configuration is invalid. Retrying cannot succeed.
 	ErrInvalid = errors.New("mortise: invalid argument")
+	// ErrStrictOnly means that the name matches a strict-only pattern of the cluster, and so cannot be acquired in the
+	// [Fast] tier.
+	ErrStrictOnly = errors.New("mortise: name is strict-only")
 	// ErrWrongCluster means that every endpoint belongs to a cluster other than the client's. See
 	// Config.ClusterID.
 	ErrWrongCluster = errors.New("mortise: wrong cluster")
@@ -98,6 +101,8 @@ const (
 	LostReleasedByToken = LostReason(core.LostReleasedByToken)
 	// LostSession means that the server permanently rejected the session. [Session.Err] has the details.
 	LostSession = LostReason(core.LostSession)
+	// LostStrictOnly means that an admin barred the name of a [Fast] lock from that tier while it was held.
+	LostStrictOnly = LostReason(core.LostStrictOnly)
 )
 
 // String returns a human-readable description, whose wording may change between releases.
@@ -191,6 +196,8 @@ func failureError(f *lockv1.Failure) error {
 			e.kind = ErrNotHeld
 		case reason.SessionEnded, reason.SessionInvalid:
 			e.kind = ErrSessionEnded
+		case reason.StrictOnly:
+			e.kind = ErrStrictOnly
 		case reason.WrongCluster:
 			e.kind = ErrWrongCluster
 		}

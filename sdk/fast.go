@@ -52,6 +52,11 @@ func (t *fastTier) do(ctx context.Context, op fast.Op) (fast.Result, error) {
 	if t.external == nil {
 		return t.stream.Do(ctx, op)
 	}
+	if op.Holds() {
+		if err := t.s.c.strictOnly.check(ctx, op.Name); err != nil {
+			return fast.Result{}, err
+		}
+	}
 	result, err := t.external.Do(ctx, op)
 	if err != nil {
 		err = failureError(fast.BackendFailure(err))

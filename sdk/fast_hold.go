@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/proto/fast"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 )
 
@@ -90,6 +91,11 @@ func (h *fastHold) renew() {
 			if lost := h.lose(core.Loss{Reason: core.LostExpired}); lost != nil {
 				h.logLost(lost)
 			}
+		case Reason(err) == reason.StrictOnly:
+			if lost := h.lose(core.Loss{Reason: core.LostStrictOnly}); lost != nil {
+				h.logLost(lost)
+			}
+			h.abandon()
 		case err == nil:
 			h.ownDeadline.Store(int64(h.leaseEnd(sentAt)))
 			h.renewAt(h.renewalTime(sentAt))

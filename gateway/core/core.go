@@ -105,6 +105,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 			c.handleNodeFrame(n, in.Response)
 		}
 	case MapUpdate:
+		c.fast.updateMap(in.Map)
 		c.routes.UpdateMap(in.Map, in.Router)
 	case Shutdown:
 		c.stopping = true

@@ -10,6 +10,8 @@ import (
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/strictonly"
 )
 
 const (
@@ -28,6 +30,8 @@ type fastTable struct {
 	ops      int                // incomplete
 	external map[uint64]*fastOp // by FastCall.ID
 	lastID   uint64
+	// placement is the newest placement map, or nil. It has the strict-only patterns.
+	placement *placementv1.Map
 }
 
 // fastOp is a fast operation in progress. It runs to completion even if its client has disconnected.
@@ -35,6 +39,7 @@ type fastOp struct {
 	route.Request
 	table   *fastTable
 	msg     nodev1.Fast
+	started Time
 	timeout timer.Timer
 	done    func(*lockv1.FastEvent) // nil once called
 }
@@ -42,11 +47,11 @@ type fastOp struct {
 // start executes op and calls done with the result, at once if the operation is rejected. done may modify the result.
 func (t *fastTable) start(op fast.Op, done func(*lockv1.FastEvent)) {
 	if f := t.admit(op); f != nil {
-		done(&lockv1.FastEvent{Failure: f})
+		t.reject(op.Verb, f, done)
 		return
 	}
 	t.ops++
-	o := &fastOp{table: t, done: done,
+	o := &fastOp{table: t, done: done, started: t.now(),
 		msg: nodev1.Fast{Verb: op.Verb, Name: op.Name, Token: op.Token, TtlMs: millis(op.TTL), Client: op.Client}}
 	if t.cfg.ExternalFast {
 		t.lastID++
@@ -73,6 +78,9 @@ func (t *fastTable) admit(op fast.Op) *lockv1.Failure {
 			return f
 		}
 	}
+	if f := t.checkStrictOnly(op); f != nil {
+		return f
+	}
 	if limit := fastLimit(op.Verb, maxFastOps); t.ops >= limit {
 		return LimitReached("fast_ops", limit)
 	}
@@ -80,6 +88,29 @@ func (t *fastTable) admit(op fast.Op) *lockv1.Failure {
 		return t.routes.ShedFast(op.Name)
 	}
 	return nil
+}
+
+func (t *fastTable) reject(verb fast.Verb, f *lockv1.Failure, done func(*lockv1.FastEvent)) {
+	t.out.FastOutcomes = append(t.out.FastOutcomes, FastOutcome{Verb: verb, Failure: f})
+	done(&lockv1.FastEvent{Failure: f})
+}
+
+func (t *fastTable) updateMap(m *placementv1.Map) {
+	if m.GetGeneration() > t.placement.GetGeneration() {
+		t.placement = m
+	}
+}
+
+// checkStrictOnly rejects an operation that would start or prolong the hold of a strict-only name. Without a map the
+// patterns are unknown, so it rejects every name.
+func (t *fastTable) checkStrictOnly(op fast.Op) *lockv1.Failure {
+	switch {
+	case !op.Holds():
+		return nil
+	case t.placement == nil:
+		return route.NoMap()
+	}
+	return strictonly.Check(t.placement.Settings.GetStrictOnly().GetPatterns(), op.Name)
 }
 
 // fastLimit returns the part of a limit on incomplete operations that applies to a verb.
@@ -146,6 +177,9 @@ func (o *fastOp) complete(result *lockv1.FastEvent) {
 	}
 	o.table.ops--
 	o.table.timers.Stop(&o.timeout)
+	o.table.out.FastOutcomes = append(o.table.out.FastOutcomes, FastOutcome{
+		Verb: o.msg.Verb, Name: o.msg.Name, OK: result.Ok, Failure: result.Failure, Latency: o.table.now() - o.started,
+	})
 	done(result)
 }
 
@@ -166,7 +200,7 @@ func (t *fastTable) serveStream(st *stream, op *lockv1.FastOp) {
 		}
 	}
 	if f != nil {
-		done(&lockv1.FastEvent{Failure: f})
+		t.reject(op.GetVerb(), f, done)
 		return
 	}
 	t.start(fast.Op{Verb: op.GetVerb(), Name: op.GetName(), Token: op.GetToken(), TTL: ttl, Client: st.sess.client},

@@ -96,6 +96,19 @@ type Output struct {
 	Results []CallResult
 	Logs    []LogRecord
 	Fast    []FastCall
+	// FastOutcomes is for statistics only.
+	FastOutcomes []FastOutcome
+}
+
+// FastOutcome describes a finished operation of the fast tier.
+type FastOutcome struct {
+	// Verb may be invalid if Failure is set.
+	Verb fast.Verb
+	// Name and Latency are zero if the gateway rejected the operation without passing it to the backend.
+	Name    string
+	Latency time.Duration
+	OK      bool
+	Failure *lockv1.Failure
 }
 
 // FastCall is an operation for the external backend of the fast tier. The caller must report its result or its failure
@@ -137,8 +150,10 @@ func (o *Output) Reset() {
 	clear(o.Results)
 	clear(o.Logs)
 	clear(o.Fast)
+	clear(o.FastOutcomes)
 	*o = Output{Output: route.Output{Nodes: o.Nodes[:0], DropNodes: o.DropNodes[:0]},
-		Streams: o.Streams[:0], Results: o.Results[:0], Logs: o.Logs[:0], Fast: o.Fast[:0]}
+		Streams: o.Streams[:0], Results: o.Results[:0], Logs: o.Logs[:0], Fast: o.Fast[:0],
+		FastOutcomes: o.FastOutcomes[:0]}
 }
 
 // TokenSigner signs and verifies session tokens.

@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"time"
@@ -28,15 +29,31 @@ func decodeReport(r *nodev1.LoadResponse) load.Report {
 			CompletedBelow: s.CompletedBelow, Holds: s.Holds,
 			Busy: load.Busy{Window: time.Duration(s.WindowMs) * time.Millisecond, Counted: s.WindowAcquires},
 		}
-		for _, b := range s.HotNames {
-			out.Leads[i].Busiest = append(out.Leads[i].Busiest, sketch.Item{
-				Name: b.Name, Count: b.Count, Error: b.ErrorBound,
-			})
-		}
+		out.Leads[i].Busiest = decodeHotNames(s.HotNames)
 	}
 	out.Overloaded = r.Overloaded
 	decodeCallers(&out, r)
 	return out
+}
+
+func decodeHotNames(names []*nodev1.HotName) (items []sketch.Item) {
+	for _, n := range names {
+		items = append(items, sketch.Item{Name: n.Name, Count: n.Count, Error: n.ErrorBound})
+	}
+	return items
+}
+
+// ReportFastNames records a gateway's hottest fast locks for Loads.
+func (d *Driver) ReportFastNames(
+	_ context.Context, q *nodev1.ReportFastNamesRequest,
+) (*nodev1.ReportFastNamesResponse, error) {
+	return &nodev1.ReportFastNamesResponse{}, d.withTerm(func(lt *leaderTerm) error {
+		lt.fastNames.Add(d.env.Now(), q.Process, load.FastReport{
+			Busiest: decodeHotNames(q.Names), MaxUnlisted: q.MaxUnlisted,
+			Window: time.Duration(q.WindowMs) * time.Millisecond,
+		})
+		return nil
+	})
 }
 
 func encodeCounters(c load.Counters) *nodev1.LoadCounters {

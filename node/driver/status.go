@@ -122,9 +122,10 @@ func ratesOf(r load.Rates) *placementv1.Rates {
 
 // Loads returns the request rates of all nodes and shards, and the hottest names.
 func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *placementv1.LoadsResponse, err error) {
+	limit := int(min(cmp.Or(q.Names, defaultHotNames), maxHotNames))
 	err = d.withTerm(func(lt *leaderTerm) error {
 		now := d.env.Now()
-		r = new(placementv1.LoadsResponse)
+		r = &placementv1.LoadsResponse{FastNames: lt.fastNames.Top(now, limit)}
 		for _, n := range lt.ctl.Map.Nodes {
 			l := lt.ctl.Loads.Node(n.Id)
 			if now-l.LastReport >= load.HeartbeatTimeout {
@@ -163,7 +164,6 @@ func (d *Driver) Loads(_ context.Context, q *placementv1.LoadsRequest) (r *place
 	slices.SortFunc(r.Names, func(a, b *placementv1.NameLoad) int {
 		return cmp.Or(cmp.Compare(b.Rate, a.Rate), cmp.Compare(a.Name, b.Name))
 	})
-	limit := int(min(cmp.Or(q.Names, defaultHotNames), maxHotNames))
 	r.Names = r.Names[:min(limit, len(r.Names))]
 	return r, nil
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/placement/controller"
 	"github.com/mortise-lock/mortise/placement/executor"
+	"github.com/mortise-lock/mortise/placement/load"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/status"
@@ -27,6 +28,8 @@ type leaderTerm struct {
 
 	events []*placementv1.PlacementEvent
 	plans  []savedPlan
+
+	fastNames load.FastNames
 }
 
 // step runs the controller, starts the calls that it requests, and returns the maximum delay until the next step.

@@ -30,6 +30,7 @@ type nodeSample struct {
 type workerSample struct {
 	worker.Counters
 	replicas, sessions, holds, waits, stateBytes, logBytes, pauses uint64
+	fastLocks, fastBytes                                           int
 }
 
 func newMetrics(n *Node) *metrics {
@@ -66,6 +67,7 @@ func (m *metrics) sample() {
 
 func sampleWorker(w *worker.Worker, pauses uint64) workerSample {
 	s := workerSample{Counters: w.Counters(), sessions: uint64(w.Sessions()), pauses: pauses}
+	s.fastLocks, s.fastBytes = w.FastLocks()
 	for _, id := range w.Shards() {
 		x, _ := w.Status(id)
 		s.replicas++
@@ -180,7 +182,11 @@ var workerMetrics = []metricDef[workerSample]{
 		func(s *workerSample) uint64 { return s.replicas }},
 	{"sessions", "Sessions registered in any shard on this node.",
 		func(s *workerSample) uint64 { return s.sessions }},
-	{"holds", "Holds in the shards that this node leads.",
+	{"fast_locks", "Fast locks in the shards that this node leads; 0 with the Redis backend.",
+		func(s *workerSample) uint64 { return uint64(s.fastLocks) }},
+	{"fast_lock_bytes", "Memory used by fast locks.",
+		func(s *workerSample) uint64 { return uint64(s.fastBytes) }},
+	{"holds", "Strict holds in the shards that this node leads.",
 		func(s *workerSample) uint64 { return s.holds }},
 	{"waits", "Waits in the shards that this node leads.",
 		func(s *workerSample) uint64 { return s.waits }},

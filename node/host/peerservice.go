@@ -60,6 +60,17 @@ func (s peerService) Bootstrap(ctx context.Context, q *nodev1.BootstrapRequest) 
 	return &nodev1.BootstrapResponse{}, nil
 }
 
+// ReportFastNames implements PeerService.
+func (s peerService) ReportFastNames(
+	ctx context.Context, q *nodev1.ReportFastNamesRequest,
+) (*nodev1.ReportFastNamesResponse, error) {
+	if _, err := s.authorize(q.ClusterId); err != nil {
+		return nil, err
+	}
+	return callMetaLeader(ctx, s.n, q, (*driver.Driver).ReportFastNames, nodev1.NewPeerServiceClient,
+		nodev1.PeerServiceClient.ReportFastNames)
+}
+
 // Join implements PeerService.
 func (s peerService) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.JoinResponse, error) {
 	if s.n.member.Load() == nil {

@@ -128,6 +128,9 @@ func (w *Worker) Counters() Counters { return w.counters }
 // Sessions is the number of sessions registered in any shard hosted here.
 func (w *Worker) Sessions() int { return len(w.sessions) }
 
+// FastLocks returns the number and the memory of the fast locks in the shards led here.
+func (w *Worker) FastLocks() (locks, bytes int) { return w.fastBudget.Locks, w.fastBudget.Bytes }
+
 // Hash returns a replica's applied index and the hash of its state. It takes time linear in the size of the state.
 func (w *Worker) Hash(id shard.ID) (applied, hash uint64, ok bool) {
 	if r := w.byShard[id]; r != nil {

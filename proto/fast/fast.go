@@ -39,7 +39,7 @@ type Op struct {
 	Verb Verb
 	// Name is the full lock name.
 	Name string
-	// Token identifies the hold: 1 to 2^53-1. A backend ignores it for Describe.
+	// Token identifies the hold: 1 to 2^53-1. It is optional for Describe.
 	Token uint64
 	// TTL is a whole number of milliseconds from MinTTL to MaxTTL. Only Acquire and Extend use it.
 	TTL time.Duration
@@ -47,12 +47,15 @@ type Op struct {
 	Client string
 }
 
+// Holds reports whether op starts or prolongs a hold. Strict-only patterns apply to these operations.
+func (op Op) Holds() bool { return op.Verb == Acquire || op.Verb == Extend }
+
 // Result is the outcome of an Op.
 type Result struct {
 	// OK is defined with each verb.
 	OK bool
 	// Holder describes the current hold after a Describe with OK or an Acquire without, and is nil otherwise. A backend
-	// leaves the fields that it does not know zero.
+	// leaves the fields that it does not know zero, and need not report a token other than Op.Token.
 	Holder *lockv1.Holder
 }
 

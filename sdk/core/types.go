@@ -135,6 +135,7 @@ const (
 	LostRevoked
 	LostReleasedByToken
 	LostSession
+	LostStrictOnly
 )
 
 var lostReasonText = [...]string{
@@ -147,6 +148,7 @@ var lostReasonText = [...]string{
 	LostRevoked:         "session revoked by an admin",
 	LostReleasedByToken: "released by another client using its fencing token",
 	LostSession:         "session rejected by the server",
+	LostStrictOnly:      "the name became strict-only",
 }
 
 // String returns a description for error messages.

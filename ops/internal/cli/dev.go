@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -30,12 +31,13 @@ type devFlags struct {
 	data       string
 	grpc, http string
 	strictOnly []string
+	redis      config.Redis // --redis sets only the primaries
 	// Whether each flag was set explicitly.
 	nodesSet, shardsSet, regionsSet bool
 }
 
 func newDev(a *app) *cobra.Command {
-	f := &devFlags{}
+	f := &devFlags{redis: config.Default().Redis}
 	c := &cobra.Command{
 		Use:   "dev",
 		Short: "Run a local cluster for development",
@@ -75,6 +77,8 @@ client in another region, use a gateway from 'mortise node ls'.
 	fl.StringVar(&f.data, "data", "", "data directory (default: a temporary directory, removed on exit)")
 	fl.StringVar(&f.grpc, "grpc", defaultEndpoint, "gRPC listen address; must be loopback")
 	fl.StringVar(&f.http, "http", "127.0.0.1:7421", "HTTP/JSON listen address; must be loopback")
+	fl.StringSliceVar(&f.redis.Primaries, "redis", nil,
+		"keep fast locks in these running Redis primaries, host:port (default: in the nodes' memory)")
 	fl.StringSliceVar(&f.strictOnly, "strict-only", nil,
 		"add patterns of names that cannot use the fast tier, such as 'ledger/*'; see 'mortise strict-only'")
 	return c
@@ -105,6 +109,12 @@ func (f *devFlags) check() error {
 		return usagef("mortise dev --grpc "+defaultEndpoint, notLoopbackFormat, "--grpc", f.grpc)
 	case !onLoopback(f.http):
 		return usagef("mortise dev --http 127.0.0.1:7421", notLoopbackFormat, "--http", f.http)
+	}
+	for i, address := range f.redis.Primaries {
+		if !isHostPort(address) || slices.Contains(f.redis.Primaries[:i], address) {
+			return usagef("mortise dev --redis 127.0.0.1:6379",
+				"--redis must be distinct host:port addresses, got %q", address)
+		}
 	}
 	return checkPatterns(f.strictOnly)
 }

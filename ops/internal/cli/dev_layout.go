@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
@@ -141,6 +142,14 @@ func (f *devFlags) matchExisting(nodes []*devNode) error {
 			f.nodes, f.data, len(nodes)/len(regions), f.perRegionSuffix())
 	}
 	f.nodes = len(nodes) / len(regions)
+	redis := nodes[0].loaded.Redis
+	if given := f.redis.Primaries; len(given) > 0 &&
+		!slices.Equal(slices.Sorted(slices.Values(given)), slices.Sorted(slices.Values(redis.Primaries))) {
+		return usagef("mortise dev --data "+f.data,
+			"--redis is %s, but the cluster in %s has %s; omit --redis or use another directory",
+			formatList(given), f.data, cmp.Or(strings.Join(redis.Primaries, ","), "the embedded backend"))
+	}
+	f.redis = redis
 	return nil
 }
 
@@ -152,6 +161,9 @@ func (f *devFlags) node(i int) *devNode {
 
 // writeConfig saves c to file and loads it back as a server would.
 func (f *devFlags) writeConfig(file string, c config.Config) (*config.Loaded, error) {
+	if len(f.redis.Primaries) > 0 {
+		c.Redis = f.redis // all gateways must use the same backend
+	}
 	b, err := config.Write(c)
 	if err == nil {
 		err = os.WriteFile(file, b, 0o600)

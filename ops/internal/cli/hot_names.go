@@ -1,15 +1,18 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -18,7 +21,9 @@ import (
 
 // hotName is the JSON output for a frequently acquired lock.
 type hotName struct {
-	Name  string `json:"name"`
+	Name string `json:"name"`
+	// Tier is strict or fast. A fast lock has only its name and rates.
+	Tier  string `json:"tier"`
 	Shard uint32 `json:"shard"`
 	// Leader names the shard's leader, or is empty if it is unknown.
 	Leader string `json:"leader"`
@@ -110,6 +115,7 @@ type hotNameList struct {
 
 func newHotNames(a *app) *cobra.Command {
 	var limit uint32
+	var tier tierFlag
 	c := &cobra.Command{
 		Use:   "names",
 		Short: "List the most frequently acquired locks",
@@ -123,6 +129,9 @@ lists all locks in use.
   SHARE          the lock's share of its shard's acquires
   HINT           a suggested remedy
 
+Fast locks have only rates, in which every retry of a waiting client counts.
+Clients that use Redis directly are not counted.
+
 Replacing one lock by N finer-grained locks allows N concurrent holders. That is
 safe only if each protected resource always maps to the same lock name.
 ` + exitCodesHelp(69),
@@ -130,6 +139,8 @@ safe only if each protected resource always maps to the same lock name.
 	}
 	a.outputFlags(c)
 	hotLimit(c, &limit)
+	tier.add(c)
+	c.Flag("tier").Usage, c.Flag("tier").DefValue = "list only strict or only fast locks", ""
 	c.RunE = func(cmd *cobra.Command, _ []string) error {
 		if err := checkHotLimit(cmd, limit); err != nil {
 			return err
@@ -145,24 +156,56 @@ safe only if each protected resource always maps to the same lock name.
 			}
 		}
 		rows := []hotName{}
-		var table [][]string
+		if cmd.Flags().Changed("tier") {
+			keepTier(r, tier.Tier)
+		}
 		waiters, err := a.waiters(cmd.Context(), r.Names)
 		if err != nil {
 			return err
 		}
 		for i, n := range r.Names {
-			h := hotName{n.Name, n.Shard, leaders[n.Shard], n.Rate, n.ErrorBound, waiters[i], n.Share, nameHint(m, n)}
-			rows = append(rows, h)
-			waits := "-"
-			if h.Waiters >= 0 {
-				waits = fmt.Sprint(h.Waiters)
-			}
-			table = append(table, []string{
-				h.Name, fmt.Sprint(h.Shard), orDash(h.Leader), formatRate(h.AcquiresPerS), formatRate(h.ErrorBoundPerS),
-				waits, fmt.Sprintf("%.0f%%", 100*h.Share), orDash(h.Hint),
+			rows = append(rows, hotName{
+				n.Name, mortise.Strict.String(), n.Shard, leaders[n.Shard], n.Rate, n.ErrorBound, waiters[i], n.Share,
+				nameHint(m, n),
 			})
 		}
-		return a.print(hotNameList{Names: rows}, "NAME SHARD LEADER ACQUIRES/S MAX-OVERCOUNT WAITERS SHARE HINT", table)
+		for _, n := range r.FastNames {
+			rows = append(rows, hotName{
+				Name: n.Name, Tier: mortise.Fast.String(), Waiters: -1,
+				AcquiresPerS: n.Rate, ErrorBoundPerS: n.ErrorBound,
+			})
+		}
+		slices.SortStableFunc(rows, func(a, b hotName) int { return cmp.Compare(b.AcquiresPerS, a.AcquiresPerS) })
+		rows = rows[:min(int(limit), len(rows))]
+		var table [][]string
+		for _, h := range rows {
+			table = append(table, h.cells())
+		}
+		return a.print(hotNameList{Names: rows},
+			"NAME TIER SHARD LEADER ACQUIRES/S MAX-OVERCOUNT WAITERS SHARE HINT", table)
 	}
 	return a.watchable(c)
+}
+
+// keepTier removes the names of the other tier from r.
+func keepTier(r *placementv1.LoadsResponse, tier mortise.Tier) {
+	if tier == mortise.Fast {
+		r.Names = nil
+	} else {
+		r.FastNames = nil
+	}
+}
+
+func (h hotName) cells() []string {
+	shard, share, waiters := "-", "-", "-"
+	if h.Tier == mortise.Strict.String() {
+		shard, share = fmt.Sprint(h.Shard), fmt.Sprintf("%.0f%%", 100*h.Share)
+	}
+	if h.Waiters >= 0 {
+		waiters = fmt.Sprint(h.Waiters)
+	}
+	return []string{
+		h.Name, h.Tier, shard, orDash(h.Leader), formatRate(h.AcquiresPerS), formatRate(h.ErrorBoundPerS),
+		waiters, share, orDash(h.Hint),
+	}
 }

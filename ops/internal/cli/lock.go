@@ -318,6 +318,8 @@ func (a *app) sdkError(err error, f *acquireFlags, name string, healthErr error)
 		e.Kind, e.Next = Usage, "mortise help names" // the flags are already validated, so the name is at fault
 	case errors.Is(err, mortise.ErrWrongCluster):
 		e.Next = wrongClusterHint
+	case errors.Is(err, mortise.ErrStrictOnly):
+		e.Kind, e.Next = Denied, "omit --tier fast, or see mortise strict-only ls"
 	case errors.Is(err, mortise.ErrDenied), errors.Is(err, mortise.ErrQuota):
 		e.Kind = Denied
 	case errors.Is(err, mortise.ErrUnavailable):

@@ -292,6 +292,7 @@ func (f *fakePlacement) Loads(_ context.Context, q *placementv1.LoadsRequest) (*
 			{Name: "jobs", Shard: 1, Rate: 1300, ErrorBound: 20, Share: 0.93}, {Name: "a/7", Shard: 2, Rate: 180,
 				ErrorBound: 10, Share: 0.4}, {Name: "a/8", Shard: 2, Rate: 9, Share: 0.04},
 		},
+		FastNames: []*placementv1.NameLoad{{Name: "cache/home", Rate: 700, ErrorBound: 5}},
 	}
 	r.Names = r.Names[:min(int(q.Names), len(r.Names))]
 	return r, nil

@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/mortise-lock/mortise/sdk/redislock"
 	"go.yaml.in/yaml/v3"
 )
 
@@ -36,6 +37,8 @@ type Loaded struct {
 	Config
 	// Key is the cluster's key, read and decoded.
 	Key []byte
+	// RedisClient is the redis section with its files read. Its Primaries are empty for the embedded backend.
+	RedisClient redislock.Config
 	// Origin maps each explicitly set key to its source: "file:line", an environment variable or a flag.
 	Origin map[string]string
 }

@@ -56,6 +56,10 @@ type Config struct {
 	// The client-facing API.
 	Gateway Gateway `yaml:"gateway"`
 
+	// Redis as the backend of the fast tier. By default, fast locks are kept in the memory of the shards' leaders. All
+	// gateways must have the same `redis.primaries`, or their fast locks do not exclude each other.
+	Redis Redis `yaml:"redis"`
+
 	// An optional HTTP listen address, host:port, that serves only /metrics, /livez and /readyz. A gateway
 	// also serves these on `gateway.http`.
 	MetricsListen string `yaml:"metrics_listen"`
@@ -127,6 +131,54 @@ type Gateway struct {
 	Seeds []string `yaml:"seeds"`
 }
 
+// Redis configures the gateway's connections to Redis.
+type Redis struct {
+	// The addresses, host:port, of independent Redis primaries; with `redis.sentinels`, the names under which they are
+	// monitored. Lock names are spread over them by a hash of these strings, so their spelling matters, but not their
+	// order. An empty list selects the embedded backend.
+	Primaries []string `yaml:"primaries"`
+
+	// The addresses, host:port, of Redis Sentinels that monitor all of `redis.primaries`.
+	Sentinels []string `yaml:"sentinels"`
+
+	// The ACL user of the primaries. Empty selects the default user.
+	Username string `yaml:"username"`
+
+	// A file that contains the password of the primaries. It is read once, at startup.
+	PasswordFile string `yaml:"password_file"`
+
+	// The ACL user of the Sentinels.
+	SentinelUsername string `yaml:"sentinel_username"`
+
+	// A file that contains the password of the Sentinels.
+	SentinelPasswordFile string `yaml:"sentinel_password_file"`
+
+	// The database number, 0 to 1,000,000.
+	DB int `yaml:"db"`
+
+	// Whether the connections to the primaries and the Sentinels use TLS.
+	TLS bool `yaml:"tls"`
+
+	// A PEM file with the CAs that sign the certificates of Redis. Defaults to the system's CAs.
+	CAFile string `yaml:"ca_file"`
+
+	// A PEM file with a client certificate, if Redis requires one. It is read once, at startup.
+	CertFile string `yaml:"cert_file"`
+
+	// A PEM file with the private key of `redis.cert_file`.
+	KeyFile string `yaml:"key_file"`
+
+	// The name to verify in the certificates of Redis. Defaults to the host of each address.
+	ServerName string `yaml:"server_name"`
+
+	// The timeout of one operation in milliseconds, 1 to 2,000. After a timeout, operations on that primary fail
+	// immediately until it responds again.
+	TimeoutMS int `yaml:"timeout_ms"`
+
+	// Maximum connections to each primary, and so its operations in flight, 1 to 10,000.
+	PoolSize int `yaml:"pool_size"`
+}
+
 // Log configures logging.
 type Log struct {
 	// `debug`, `info`, `warn` or `error`.
@@ -168,6 +220,7 @@ func Default() Config {
 		Listen:  "127.0.0.1:7422",
 		Gossip:  Gossip{Listen: "127.0.0.1:7423"},
 		Gateway: Gateway{Enabled: true, GRPC: "127.0.0.1:7420", HTTP: "127.0.0.1:7421"},
+		Redis:   Redis{TimeoutMS: 500, PoolSize: 64},
 		Log:     Log{Level: "info", Format: "text"},
 		Limits: Limits{
 			Streams: 20_000, StreamOps: 65_536, Calls: 20_000, UnarySessions: 100_000, Ops: 262_144, AddressShare: 50,

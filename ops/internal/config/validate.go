@@ -51,6 +51,7 @@ func (l *loader) check() {
 		l.checkNode()
 	}
 	l.checkListeners()
+	l.loadRedis()
 	for i, h := range c.HTTPHosts {
 		if slices.ContainsFunc(strings.Split(h, "."), func(part string) bool { return !IsLabel(part) }) {
 			l.errorAtSetting("http_hosts",

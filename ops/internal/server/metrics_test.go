@@ -34,6 +34,9 @@ var labels = map[string]string{
 	"code":          "the 17 codes of gRPC, such as `OK` and `Unavailable`",
 	"op":            "the kinds of operations on a session stream, 8 and `unknown`",
 	"event":         "the kinds of events on a session stream, 14 and `unknown`",
+	"result":        "`ok`, `conflict` (held by another token, or free), `strict_only`, `rejected` or `failed`",
+	"tier":          "`strict` or `fast`",
+	"verb":          "`acquire`, `extend`, `release`, `describe` or `unknown`",
 	"version":       "the one version of the process",
 }
 

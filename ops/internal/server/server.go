@@ -21,6 +21,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/internal/gctuner"
+	"github.com/mortise-lock/mortise/sdk/redislock"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 )
@@ -30,7 +31,8 @@ type Server struct {
 	log     *slog.Logger
 	node    *host.Node // nil for a standalone gateway
 	gateway *gateway.Gateway
-	http    []*http.Server // metrics_listen and pprof_listen
+	redis   *redislock.Backend // nil for the embedded backend
+	http    []*http.Server     // metrics_listen and pprof_listen
 	fatal   chan error
 	served  chan error // results of the serving goroutines
 	running int
@@ -192,6 +194,12 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		g.Seeds = []string{s.node.Address()}
 	}
 	if c.Gateway.Enabled {
+		if len(c.RedisClient.Primaries) > 0 {
+			if s.redis, err = openRedis(c.RedisClient, g.Logger); err != nil {
+				return err
+			}
+			g.FastBackend = s.redis
+		}
 		if s.gateway, err = gateway.New(g); err != nil {
 			return err
 		}
@@ -290,6 +298,9 @@ func (s *Server) Stop(ctx context.Context) error {
 	for ; s.running > 0; s.running-- {
 		errs = append(errs, <-s.served)
 	}
+	if s.redis != nil {
+		errs = append(errs, s.redis.Close())
+	}
 	return errors.Join(errs...)
 }
 
@@ -303,5 +314,8 @@ func (s *Server) abandon() {
 	}
 	if s.node != nil {
 		_ = s.node.Kill()
+	}
+	if s.redis != nil {
+		_ = s.redis.Close()
 	}
 }

@@ -44,7 +44,7 @@ func TestStatusIsTruthful(t *testing.T) {
 	o.do("shard isolate busy --yes --wait 2m", "")
 	release(t, lock(t, client, "busy", time.Minute))
 	isolated := len(c.Status().Map.Shards) - 1
-	if out := await(cli("hot names"), fmt.Sprintf("busy +%d ", isolated)); strings.Count(out, "busy") != 1 {
+	if out := await(cli("hot names"), fmt.Sprintf("busy +strict +%d ", isolated)); strings.Count(out, "busy") != 1 {
 		t.Errorf("the isolated name is listed more than once:\n%s", out)
 	}
 	if err := client.Close(t.Context()); err != nil {

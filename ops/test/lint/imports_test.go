@@ -22,7 +22,7 @@ var importRules = map[string]importRule{
 	"placement": {[]string{"proto", "shard"}, "planning must not depend on how nodes and gateways execute a plan"},
 	"node":      {[]string{"proto", "shard", "placement"}, "a node must not depend on its clients"},
 	"gateway": {
-		[]string{"proto", "shard", "placement", "sdk/redislock"},
+		[]string{"proto", "shard", "placement"},
 		"a gateway reaches nodes only through RPCs, so that it can run standalone",
 	},
 	"sdk": {[]string{"proto"}, "applications must not link the server"},
@@ -65,15 +65,34 @@ var sdkModules = map[string]string{
 	"golang.org/x/text":                         "required by x/net",
 }
 
+// redisModules are the further dependencies of sdk/redislock, which no other package of the SDK may import.
+var redisModules = map[string]string{
+	"github.com/redis/go-redis/v9": "the Redis client",
+	"github.com/cespare/xxhash/v2": "the choice of a primary; also required by go-redis",
+	"go.uber.org/atomic":           "required by go-redis",
+}
+
 func TestSDKFootprint(t *testing.T) {
-	for _, p := range goList(t, "-deps", "./sdk/...") {
+	const redislock = module + "/sdk/redislock"
+	args := []string{"-deps"}
+	for _, p := range goList(t, "./sdk/...") {
+		if p.ImportPath != redislock {
+			args = append(args, p.ImportPath)
+		}
+	}
+	checkModules(t, "the SDK", goList(t, args...), sdkModules, nil)
+	checkModules(t, "sdk/redislock", goList(t, "-deps", redislock), sdkModules, redisModules)
+}
+
+// checkModules requires every external package in deps to belong to a module in one of the allowlists.
+func checkModules(t *testing.T, importer string, deps []goPackage, allowed, alsoAllowed map[string]string) {
+	for _, p := range deps {
 		if p.Standard || p.Module == nil || p.Module.Path == module {
 			continue
 		}
-		if _, ok := sdkModules[p.Module.Path]; !ok {
-			t.Errorf("the SDK imports %s of module %s, which every application would inherit: remove the import, or "+
-				"justify it in sdkModules",
-				p.ImportPath, p.Module.Path)
+		if allowed[p.Module.Path] == "" && alsoAllowed[p.Module.Path] == "" {
+			t.Errorf("%s imports %s of module %s, which applications would inherit: remove the import, or justify it "+
+				"in the allowlist", importer, p.ImportPath, p.Module.Path)
 		}
 	}
 }

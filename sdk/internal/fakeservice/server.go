@@ -161,3 +161,8 @@ func (g *Gateway) CheckToken(_ context.Context, r *lockv1.CheckTokenRequest) (c 
 	g.Service.With(func(m *Model, _ Time) { c = &lockv1.CheckTokenResponse{Current: m.Current(r.Name, r.Token)} })
 	return c, nil
 }
+
+// ListStrictOnly implements lockv1.LockServiceServer. There are no patterns.
+func (*Gateway) ListStrictOnly(context.Context, *lockv1.ListStrictOnlyRequest) (*lockv1.ListStrictOnlyResponse, error) {
+	return &lockv1.ListStrictOnlyResponse{}, nil
+}

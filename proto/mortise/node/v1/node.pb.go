@@ -5689,6 +5689,121 @@ func (x *HotName) GetErrorBound() uint64 {
 	return 0
 }
 
+// ReportFastNamesRequest replaces the previous report of the same gateway.
+type ReportFastNamesRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// Identifies the gateway's process.
+	Process uint64 `protobuf:"fixed64,2,opt,name=process,proto3" json:"process,omitempty"`
+	// Up to 64 locks with the most fast acquires in the last window_ms. No other lock had more than max_unlisted.
+	Names         []*HotName `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
+	WindowMs      uint64     `protobuf:"varint,4,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
+	MaxUnlisted   uint64     `protobuf:"varint,5,opt,name=max_unlisted,json=maxUnlisted,proto3" json:"max_unlisted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportFastNamesRequest) Reset() {
+	*x = ReportFastNamesRequest{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportFastNamesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportFastNamesRequest) ProtoMessage() {}
+
+func (x *ReportFastNamesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportFastNamesRequest.ProtoReflect.Descriptor instead.
+func (*ReportFastNamesRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+}
+
+func (x *ReportFastNamesRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *ReportFastNamesRequest) GetProcess() uint64 {
+	if x != nil {
+		return x.Process
+	}
+	return 0
+}
+
+func (x *ReportFastNamesRequest) GetNames() []*HotName {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *ReportFastNamesRequest) GetWindowMs() uint64 {
+	if x != nil {
+		return x.WindowMs
+	}
+	return 0
+}
+
+func (x *ReportFastNamesRequest) GetMaxUnlisted() uint64 {
+	if x != nil {
+		return x.MaxUnlisted
+	}
+	return 0
+}
+
+type ReportFastNamesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportFastNamesResponse) Reset() {
+	*x = ReportFastNamesResponse{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportFastNamesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportFastNamesResponse) ProtoMessage() {}
+
+func (x *ReportFastNamesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportFastNamesResponse.ProtoReflect.Descriptor instead.
+func (*ReportFastNamesResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+}
+
 type JoinRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -5709,7 +5824,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5721,7 +5836,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5734,7 +5849,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -5811,7 +5926,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5823,7 +5938,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5836,7 +5951,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -5867,7 +5982,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5879,7 +5994,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5892,7 +6007,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *InitPlan) GetMap() *v11.Map {
@@ -6367,7 +6482,15 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x1f\n" +
 	"\verror_bound\x18\x03 \x01(\x04R\n" +
-	"errorBound\"\x85\x02\n" +
+	"errorBound\"\xc1\x01\n" +
+	"\x16ReportFastNamesRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
+	"\aprocess\x18\x02 \x01(\x06R\aprocess\x12.\n" +
+	"\x05names\x18\x03 \x03(\v2\x18.mortise.node.v1.HotNameR\x05names\x12\x1b\n" +
+	"\twindow_ms\x18\x04 \x01(\x04R\bwindowMs\x12!\n" +
+	"\fmax_unlisted\x18\x05 \x01(\x04R\vmaxUnlisted\"\x19\n" +
+	"\x17ReportFastNamesResponse\"\x85\x02\n" +
 	"\vJoinRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -6394,7 +6517,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x12LINK_OP_DEACTIVATE\x10\x03\x12\x12\n" +
 	"\x0eLINK_OP_REMOVE\x10\x042b\n" +
 	"\vNodeService\x12S\n" +
-	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x012\xdf\a\n" +
+	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x012\xc5\b\n" +
 	"\vPeerService\x12G\n" +
 	"\x04Raft\x12\x1c.mortise.node.v1.RaftRequest\x1a\x1d.mortise.node.v1.RaftResponse(\x010\x01\x12Q\n" +
 	"\bSnapshot\x12 .mortise.node.v1.SnapshotRequest\x1a!.mortise.node.v1.SnapshotResponse(\x01\x12R\n" +
@@ -6409,7 +6532,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"CountNames\x12\".mortise.node.v1.CountNamesRequest\x1a#.mortise.node.v1.CountNamesResponse\x12^\n" +
 	"\rMigrationStep\x12%.mortise.node.v1.MigrationStepRequest\x1a&.mortise.node.v1.MigrationStepResponse\x12C\n" +
 	"\x04Load\x12\x1c.mortise.node.v1.LoadRequest\x1a\x1d.mortise.node.v1.LoadResponse\x12C\n" +
-	"\x04Join\x12\x1c.mortise.node.v1.JoinRequest\x1a\x1d.mortise.node.v1.JoinResponseB>Z<github.com/mortise-lock/mortise/proto/mortise/node/v1;nodev1b\x06proto3"
+	"\x04Join\x12\x1c.mortise.node.v1.JoinRequest\x1a\x1d.mortise.node.v1.JoinResponse\x12d\n" +
+	"\x0fReportFastNames\x12'.mortise.node.v1.ReportFastNamesRequest\x1a(.mortise.node.v1.ReportFastNamesResponseB>Z<github.com/mortise-lock/mortise/proto/mortise/node/v1;nodev1b\x06proto3"
 
 var (
 	file_mortise_node_v1_node_proto_rawDescOnce sync.Once
@@ -6424,7 +6548,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(LinkOp)(0),                       // 0: mortise.node.v1.LinkOp
 	(*ExchangeRequest)(nil),           // 1: mortise.node.v1.ExchangeRequest
@@ -6499,32 +6623,34 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*ShardLoadReport)(nil),           // 70: mortise.node.v1.ShardLoadReport
 	(*CallerCount)(nil),               // 71: mortise.node.v1.CallerCount
 	(*HotName)(nil),                   // 72: mortise.node.v1.HotName
-	(*JoinRequest)(nil),               // 73: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),              // 74: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                  // 75: mortise.node.v1.InitPlan
-	(v1.FastVerb)(0),                  // 76: mortise.lock.v1.FastVerb
-	(v1.Mode)(0),                      // 77: mortise.lock.v1.Mode
-	(v1.LostReason)(0),                // 78: mortise.lock.v1.LostReason
-	(*v1.Failure)(nil),                // 79: mortise.lock.v1.Failure
-	(*v1.DescribeResponse)(nil),       // 80: mortise.lock.v1.DescribeResponse
-	(*v1.InventoryEvent)(nil),         // 81: mortise.lock.v1.InventoryEvent
-	(*v1.CheckTokenResponse)(nil),     // 82: mortise.lock.v1.CheckTokenResponse
-	(*v1.ForceReleaseResponse)(nil),   // 83: mortise.lock.v1.ForceReleaseResponse
-	(*v1.FastEvent)(nil),              // 84: mortise.lock.v1.FastEvent
-	(*v1.LostHold)(nil),               // 85: mortise.lock.v1.LostHold
-	(*v1.GrantedEvent)(nil),           // 86: mortise.lock.v1.GrantedEvent
-	(*v1.WaitingEvent)(nil),           // 87: mortise.lock.v1.WaitingEvent
-	(*v1.EndedEvent)(nil),             // 88: mortise.lock.v1.EndedEvent
-	(*v11.Selector)(nil),              // 89: mortise.placement.v1.Selector
-	(*v1.KnownEpoch)(nil),             // 90: mortise.lock.v1.KnownEpoch
-	(*v1.EpochEvent)(nil),             // 91: mortise.lock.v1.EpochEvent
-	(*v1.RenewAck)(nil),               // 92: mortise.lock.v1.RenewAck
-	(*v1.LostEvent)(nil),              // 93: mortise.lock.v1.LostEvent
-	(*v1.RegistrationEndedEvent)(nil), // 94: mortise.lock.v1.RegistrationEndedEvent
-	(*v11.Map)(nil),                   // 95: mortise.placement.v1.Map
-	(*v11.NodeStatus)(nil),            // 96: mortise.placement.v1.NodeStatus
-	(*v11.Replica)(nil),               // 97: mortise.placement.v1.Replica
-	(*v11.Migration)(nil),             // 98: mortise.placement.v1.Migration
+	(*ReportFastNamesRequest)(nil),    // 73: mortise.node.v1.ReportFastNamesRequest
+	(*ReportFastNamesResponse)(nil),   // 74: mortise.node.v1.ReportFastNamesResponse
+	(*JoinRequest)(nil),               // 75: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),              // 76: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                  // 77: mortise.node.v1.InitPlan
+	(v1.FastVerb)(0),                  // 78: mortise.lock.v1.FastVerb
+	(v1.Mode)(0),                      // 79: mortise.lock.v1.Mode
+	(v1.LostReason)(0),                // 80: mortise.lock.v1.LostReason
+	(*v1.Failure)(nil),                // 81: mortise.lock.v1.Failure
+	(*v1.DescribeResponse)(nil),       // 82: mortise.lock.v1.DescribeResponse
+	(*v1.InventoryEvent)(nil),         // 83: mortise.lock.v1.InventoryEvent
+	(*v1.CheckTokenResponse)(nil),     // 84: mortise.lock.v1.CheckTokenResponse
+	(*v1.ForceReleaseResponse)(nil),   // 85: mortise.lock.v1.ForceReleaseResponse
+	(*v1.FastEvent)(nil),              // 86: mortise.lock.v1.FastEvent
+	(*v1.LostHold)(nil),               // 87: mortise.lock.v1.LostHold
+	(*v1.GrantedEvent)(nil),           // 88: mortise.lock.v1.GrantedEvent
+	(*v1.WaitingEvent)(nil),           // 89: mortise.lock.v1.WaitingEvent
+	(*v1.EndedEvent)(nil),             // 90: mortise.lock.v1.EndedEvent
+	(*v11.Selector)(nil),              // 91: mortise.placement.v1.Selector
+	(*v1.KnownEpoch)(nil),             // 92: mortise.lock.v1.KnownEpoch
+	(*v1.EpochEvent)(nil),             // 93: mortise.lock.v1.EpochEvent
+	(*v1.RenewAck)(nil),               // 94: mortise.lock.v1.RenewAck
+	(*v1.LostEvent)(nil),              // 95: mortise.lock.v1.LostEvent
+	(*v1.RegistrationEndedEvent)(nil), // 96: mortise.lock.v1.RegistrationEndedEvent
+	(*v11.Map)(nil),                   // 97: mortise.placement.v1.Map
+	(*v11.NodeStatus)(nil),            // 98: mortise.placement.v1.NodeStatus
+	(*v11.Replica)(nil),               // 99: mortise.placement.v1.Replica
+	(*v11.Migration)(nil),             // 100: mortise.placement.v1.Migration
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	6,   // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
@@ -6549,103 +6675,106 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	29,  // 19: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
 	32,  // 20: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
 	7,   // 21: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
-	76,  // 22: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	78,  // 22: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
 	8,   // 23: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
 	5,   // 24: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	77,  // 25: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	79,  // 25: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
 	8,   // 26: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
 	5,   // 27: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
 	8,   // 28: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
 	5,   // 29: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	78,  // 30: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	79,  // 31: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	80,  // 30: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	81,  // 31: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
 	4,   // 32: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
 	24,  // 33: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
 	25,  // 34: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
 	22,  // 35: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	80,  // 36: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	82,  // 36: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
 	26,  // 37: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	81,  // 38: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	83,  // 38: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
 	27,  // 39: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	82,  // 40: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	83,  // 41: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	84,  // 40: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	85,  // 41: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
 	36,  // 42: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
 	23,  // 43: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
 	30,  // 44: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
 	34,  // 45: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
-	84,  // 46: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
-	85,  // 47: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	86,  // 48: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	87,  // 49: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	88,  // 50: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	80,  // 51: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	89,  // 52: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	86,  // 46: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
+	87,  // 47: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	88,  // 48: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	89,  // 49: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	90,  // 50: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	82,  // 51: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	91,  // 52: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
 	35,  // 53: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
 	4,   // 54: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	78,  // 55: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	85,  // 56: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
-	90,  // 57: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
+	80,  // 55: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	87,  // 56: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
+	92,  // 57: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
 	28,  // 58: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	91,  // 59: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
+	93,  // 59: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
 	31,  // 60: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
 	33,  // 61: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
 	0,   // 62: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
 	37,  // 63: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
 	39,  // 64: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	90,  // 65: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	92,  // 66: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
+	92,  // 65: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	94,  // 66: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
 	4,   // 67: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	93,  // 68: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	94,  // 69: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	95,  // 68: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	96,  // 69: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
 	42,  // 70: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
 	44,  // 71: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
 	47,  // 72: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	95,  // 73: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	96,  // 74: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	97,  // 75: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	97,  // 73: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	98,  // 74: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	99,  // 75: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
 	59,  // 76: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	98,  // 77: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	89,  // 78: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	89,  // 79: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	100, // 77: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	91,  // 78: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	91,  // 79: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
 	69,  // 80: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
 	70,  // 81: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
 	68,  // 82: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
 	71,  // 83: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
 	69,  // 84: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
 	72,  // 85: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	95,  // 86: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	95,  // 87: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	1,   // 88: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	43,  // 89: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	46,  // 90: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	49,  // 91: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	51,  // 92: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	53,  // 93: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	55,  // 94: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	57,  // 95: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	60,  // 96: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	62,  // 97: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	64,  // 98: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	66,  // 99: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	73,  // 100: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	3,   // 101: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	45,  // 102: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	48,  // 103: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	50,  // 104: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	52,  // 105: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	54,  // 106: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	56,  // 107: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	58,  // 108: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	61,  // 109: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	63,  // 110: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	65,  // 111: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	67,  // 112: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	74,  // 113: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	101, // [101:114] is the sub-list for method output_type
-	88,  // [88:101] is the sub-list for method input_type
-	88,  // [88:88] is the sub-list for extension type_name
-	88,  // [88:88] is the sub-list for extension extendee
-	0,   // [0:88] is the sub-list for field type_name
+	72,  // 86: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
+	97,  // 87: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	97,  // 88: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	1,   // 89: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	43,  // 90: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	46,  // 91: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	49,  // 92: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	51,  // 93: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	53,  // 94: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	55,  // 95: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
+	57,  // 96: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	60,  // 97: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	62,  // 98: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	64,  // 99: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	66,  // 100: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	75,  // 101: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	73,  // 102: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
+	3,   // 103: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	45,  // 104: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	48,  // 105: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	50,  // 106: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	52,  // 107: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	54,  // 108: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	56,  // 109: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
+	58,  // 110: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	61,  // 111: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	63,  // 112: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	65,  // 113: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	67,  // 114: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	76,  // 115: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	74,  // 116: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
+	103, // [103:117] is the sub-list for method output_type
+	89,  // [89:103] is the sub-list for method input_type
+	89,  // [89:89] is the sub-list for extension type_name
+	89,  // [89:89] is the sub-list for extension extendee
+	0,   // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -6702,7 +6831,7 @@ func file_mortise_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   75,
+			NumMessages:   77,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

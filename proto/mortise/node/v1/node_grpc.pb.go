@@ -129,18 +129,19 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	PeerService_Raft_FullMethodName           = "/mortise.node.v1.PeerService/Raft"
-	PeerService_Snapshot_FullMethodName       = "/mortise.node.v1.PeerService/Snapshot"
-	PeerService_Bootstrap_FullMethodName      = "/mortise.node.v1.PeerService/Bootstrap"
-	PeerService_Status_FullMethodName         = "/mortise.node.v1.PeerService/Status"
-	PeerService_Identify_FullMethodName       = "/mortise.node.v1.PeerService/Identify"
-	PeerService_Report_FullMethodName         = "/mortise.node.v1.PeerService/Report"
-	PeerService_SetMembers_FullMethodName     = "/mortise.node.v1.PeerService/SetMembers"
-	PeerService_DriveMigration_FullMethodName = "/mortise.node.v1.PeerService/DriveMigration"
-	PeerService_CountNames_FullMethodName     = "/mortise.node.v1.PeerService/CountNames"
-	PeerService_MigrationStep_FullMethodName  = "/mortise.node.v1.PeerService/MigrationStep"
-	PeerService_Load_FullMethodName           = "/mortise.node.v1.PeerService/Load"
-	PeerService_Join_FullMethodName           = "/mortise.node.v1.PeerService/Join"
+	PeerService_Raft_FullMethodName            = "/mortise.node.v1.PeerService/Raft"
+	PeerService_Snapshot_FullMethodName        = "/mortise.node.v1.PeerService/Snapshot"
+	PeerService_Bootstrap_FullMethodName       = "/mortise.node.v1.PeerService/Bootstrap"
+	PeerService_Status_FullMethodName          = "/mortise.node.v1.PeerService/Status"
+	PeerService_Identify_FullMethodName        = "/mortise.node.v1.PeerService/Identify"
+	PeerService_Report_FullMethodName          = "/mortise.node.v1.PeerService/Report"
+	PeerService_SetMembers_FullMethodName      = "/mortise.node.v1.PeerService/SetMembers"
+	PeerService_DriveMigration_FullMethodName  = "/mortise.node.v1.PeerService/DriveMigration"
+	PeerService_CountNames_FullMethodName      = "/mortise.node.v1.PeerService/CountNames"
+	PeerService_MigrationStep_FullMethodName   = "/mortise.node.v1.PeerService/MigrationStep"
+	PeerService_Load_FullMethodName            = "/mortise.node.v1.PeerService/Load"
+	PeerService_Join_FullMethodName            = "/mortise.node.v1.PeerService/Join"
+	PeerService_ReportFastNames_FullMethodName = "/mortise.node.v1.PeerService/ReportFastNames"
 )
 
 // PeerServiceClient is the client API for PeerService service.
@@ -186,6 +187,9 @@ type PeerServiceClient interface {
 	// leader. Retries with the same nonce return the same node ID. INVALID_ARGUMENT describes the setting that
 	// prevents the join.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
+	// ReportFastNames passes a gateway's hottest fast locks to the placement driver. Gateways count them because no
+	// node sees the operations on an external backend.
+	ReportFastNames(ctx context.Context, in *ReportFastNamesRequest, opts ...grpc.CallOption) (*ReportFastNamesResponse, error)
 }
 
 type peerServiceClient struct {
@@ -322,6 +326,16 @@ func (c *peerServiceClient) Join(ctx context.Context, in *JoinRequest, opts ...g
 	return out, nil
 }
 
+func (c *peerServiceClient) ReportFastNames(ctx context.Context, in *ReportFastNamesRequest, opts ...grpc.CallOption) (*ReportFastNamesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReportFastNamesResponse)
+	err := c.cc.Invoke(ctx, PeerService_ReportFastNames_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PeerServiceServer is the server API for PeerService service.
 // All implementations must embed UnimplementedPeerServiceServer
 // for forward compatibility.
@@ -365,6 +379,9 @@ type PeerServiceServer interface {
 	// leader. Retries with the same nonce return the same node ID. INVALID_ARGUMENT describes the setting that
 	// prevents the join.
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
+	// ReportFastNames passes a gateway's hottest fast locks to the placement driver. Gateways count them because no
+	// node sees the operations on an external backend.
+	ReportFastNames(context.Context, *ReportFastNamesRequest) (*ReportFastNamesResponse, error)
 	mustEmbedUnimplementedPeerServiceServer()
 }
 
@@ -410,6 +427,9 @@ func (UnimplementedPeerServiceServer) Load(context.Context, *LoadRequest) (*Load
 }
 func (UnimplementedPeerServiceServer) Join(context.Context, *JoinRequest) (*JoinResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Join not implemented")
+}
+func (UnimplementedPeerServiceServer) ReportFastNames(context.Context, *ReportFastNamesRequest) (*ReportFastNamesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportFastNames not implemented")
 }
 func (UnimplementedPeerServiceServer) mustEmbedUnimplementedPeerServiceServer() {}
 func (UnimplementedPeerServiceServer) testEmbeddedByValue()                     {}
@@ -626,6 +646,24 @@ func _PeerService_Join_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PeerService_ReportFastNames_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportFastNamesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).ReportFastNames(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_ReportFastNames_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).ReportFastNames(ctx, req.(*ReportFastNamesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // PeerService_ServiceDesc is the grpc.ServiceDesc for PeerService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -672,6 +710,10 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Join",
 			Handler:    _PeerService_Join_Handler,
+		},
+		{
+			MethodName: "ReportFastNames",
+			Handler:    _PeerService_ReportFastNames_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -4590,7 +4590,7 @@ func (x *NodePlacement) GetDown() bool {
 
 type LoadsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of hot locks to return: at most 1,000, default 20.
+	// The number of hot locks to return for each tier: at most 1,000, default 20.
 	Names         uint32 `protobuf:"varint,1,opt,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4638,8 +4638,11 @@ type LoadsResponse struct {
 	// Sorted by ID.
 	Nodes  []*NodeLoad  `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Shards []*ShardLoad `protobuf:"bytes,2,rep,name=shards,proto3" json:"shards,omitempty"`
-	// Busiest first.
-	Names         []*NameLoad `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
+	// The hottest strict locks, busiest first.
+	Names []*NameLoad `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
+	// The same for the fast tier, counted at the gateways. Every attempt of a waiting client counts. Only name, rate and
+	// error_bound are set.
+	FastNames     []*NameLoad `protobuf:"bytes,4,rep,name=fast_names,json=fastNames,proto3" json:"fast_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4691,6 +4694,13 @@ func (x *LoadsResponse) GetShards() []*ShardLoad {
 func (x *LoadsResponse) GetNames() []*NameLoad {
 	if x != nil {
 		return x.Names
+	}
+	return nil
+}
+
+func (x *LoadsResponse) GetFastNames() []*NameLoad {
+	if x != nil {
+		return x.FastNames
 	}
 	return nil
 }
@@ -6289,11 +6299,13 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\runsafe_reason\x18\b \x01(\tR\funsafeReason\x12\x12\n" +
 	"\x04down\x18\t \x01(\bR\x04down\"$\n" +
 	"\fLoadsRequest\x12\x14\n" +
-	"\x05names\x18\x01 \x01(\rR\x05names\"\xb4\x01\n" +
+	"\x05names\x18\x01 \x01(\rR\x05names\"\xf3\x01\n" +
 	"\rLoadsResponse\x124\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x1e.mortise.placement.v1.NodeLoadR\x05nodes\x127\n" +
 	"\x06shards\x18\x02 \x03(\v2\x1f.mortise.placement.v1.ShardLoadR\x06shards\x124\n" +
-	"\x05names\x18\x03 \x03(\v2\x1e.mortise.placement.v1.NameLoadR\x05names\"k\n" +
+	"\x05names\x18\x03 \x03(\v2\x1e.mortise.placement.v1.NameLoadR\x05names\x12=\n" +
+	"\n" +
+	"fast_names\x18\x04 \x03(\v2\x1e.mortise.placement.v1.NameLoadR\tfastNames\"k\n" +
 	"\x05Rates\x12\x1a\n" +
 	"\bcommands\x18\x01 \x01(\x01R\bcommands\x12\x1a\n" +
 	"\bacquires\x18\x02 \x01(\x01R\bacquires\x12\x14\n" +
@@ -6596,61 +6608,62 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	65, // 49: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
 	66, // 50: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
 	67, // 51: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	64, // 52: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	64, // 53: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	64, // 54: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	64, // 55: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	0,  // 56: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	12, // 57: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
-	7,  // 58: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	7,  // 59: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	80, // 60: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	5,  // 61: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	41, // 62: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	43, // 63: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	45, // 64: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	47, // 65: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	54, // 66: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	56, // 67: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	62, // 68: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	68, // 69: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	70, // 70: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
-	72, // 71: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	74, // 72: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	76, // 73: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	78, // 74: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	81, // 75: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	36, // 76: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	18, // 77: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	21, // 78: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	23, // 79: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	26, // 80: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	33, // 81: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	42, // 82: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	44, // 83: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	46, // 84: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	48, // 85: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	55, // 86: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	57, // 87: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	63, // 88: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	69, // 89: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	71, // 90: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
-	73, // 91: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	75, // 92: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	77, // 93: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	79, // 94: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	82, // 95: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	40, // 96: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	20, // 97: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	22, // 98: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	24, // 99: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	27, // 100: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	35, // 101: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	82, // [82:102] is the sub-list for method output_type
-	62, // [62:82] is the sub-list for method input_type
-	62, // [62:62] is the sub-list for extension type_name
-	62, // [62:62] is the sub-list for extension extendee
-	0,  // [0:62] is the sub-list for field type_name
+	67, // 52: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
+	64, // 53: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	64, // 54: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	64, // 55: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	64, // 56: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	0,  // 57: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	12, // 58: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
+	7,  // 59: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	7,  // 60: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	80, // 61: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	5,  // 62: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	41, // 63: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	43, // 64: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	45, // 65: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	47, // 66: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	54, // 67: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	56, // 68: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	62, // 69: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	68, // 70: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	70, // 71: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
+	72, // 72: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	74, // 73: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	76, // 74: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	78, // 75: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	81, // 76: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	36, // 77: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	18, // 78: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	21, // 79: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	23, // 80: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	26, // 81: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	33, // 82: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	42, // 83: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	44, // 84: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	46, // 85: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	48, // 86: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	55, // 87: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	57, // 88: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	63, // 89: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	69, // 90: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	71, // 91: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
+	73, // 92: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	75, // 93: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	77, // 94: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	79, // 95: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	82, // 96: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	40, // 97: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	20, // 98: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	22, // 99: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	24, // 100: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	27, // 101: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	35, // 102: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	83, // [83:103] is the sub-list for method output_type
+	63, // [63:83] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }

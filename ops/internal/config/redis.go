@@ -1,0 +1,102 @@
+package config
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mortise-lock/mortise/sdk/redislock"
+)
+
+// loadRedis validates the redis section and reads its files into RedisClient.
+func (l *loader) loadRedis() {
+	c := &l.Redis
+	if len(c.Primaries) == 0 {
+		defaults := Default()
+		for _, f := range fields() {
+			if strings.HasPrefix(f.path, "redis.") && fmt.Sprint(f.get(&l.Config)) != fmt.Sprint(f.get(&defaults)) {
+				l.errorAtSetting(f.path, "%s requires redis.primaries", f.path)
+			}
+		}
+		return
+	}
+	for i, p := range c.Primaries {
+		switch name := fmt.Sprintf("redis.primaries[%d]", i); {
+		case slices.Contains(c.Primaries[:i], p):
+			l.errorAtSetting("redis.primaries", "redis.primaries lists %s twice", p)
+		case len(c.Sentinels) == 0:
+			l.checkAddress(name, "redis.primaries", p)
+		case p == "" || strings.Contains(p, " "):
+			l.errorAtSetting("redis.primaries", "%s must be a name that the Sentinels monitor, got %q", name, p)
+		}
+	}
+	for i, a := range c.Sentinels {
+		l.checkAddress(fmt.Sprintf("redis.sentinels[%d]", i), "redis.sentinels", a)
+	}
+	if c.DB < 0 || c.DB > 1_000_000 {
+		l.errorAtSetting("redis.db", "redis.db must be 0 to 1000000, got %d", c.DB)
+	}
+	l.checkLimit("redis.timeout_ms", c.TimeoutMS, 2000)
+	l.checkLimit("redis.pool_size", c.PoolSize, 10_000)
+	l.RedisClient = redislock.Config{
+		Primaries: c.Primaries, Sentinels: c.Sentinels, DB: c.DB, TLS: l.loadRedisTLS(),
+		Username: c.Username, Password: l.readPassword("redis.password_file", &c.PasswordFile),
+		SentinelUsername: c.SentinelUsername,
+		SentinelPassword: l.readPassword("redis.sentinel_password_file", &c.SentinelPasswordFile),
+		Timeout:          time.Duration(c.TimeoutMS) * time.Millisecond, PoolSize: c.PoolSize,
+	}
+}
+
+// readPassword resolves the file of a setting and returns its content without the final newline.
+func (l *loader) readPassword(path string, file *string) string {
+	return strings.TrimRight(string(l.readSetting(path, file)), "\r\n")
+}
+
+// readSetting resolves the file of a setting and returns its content, or nil if it is unset or unusable.
+func (l *loader) readSetting(path string, file *string) []byte {
+	if *file = l.resolvePath(path, *file); *file == "" {
+		return nil
+	}
+	b, err := os.ReadFile(*file)
+	switch {
+	case err != nil:
+		l.errorAtSetting(path, "cannot read %s: %v", path, err)
+	case len(b) == 0:
+		l.errorAtSetting(path, "%s is an empty file (%s)", path, *file)
+	default:
+		return b
+	}
+	return nil
+}
+
+func (l *loader) loadRedisTLS() *tls.Config {
+	c := &l.Redis
+	if !c.TLS {
+		if c.CAFile+c.CertFile+c.KeyFile+c.ServerName != "" {
+			l.errorAtSetting("redis.tls", "redis.ca_file, cert_file, key_file and server_name require redis.tls: true")
+		}
+		return nil
+	}
+	config := &tls.Config{ServerName: c.ServerName, MinVersion: tls.VersionTLS12}
+	if ca := l.readSetting("redis.ca_file", &c.CAFile); ca != nil {
+		if config.RootCAs = x509.NewCertPool(); !config.RootCAs.AppendCertsFromPEM(ca) {
+			l.errorAtSetting("redis.ca_file", "redis.ca_file must contain a PEM certificate (%s)", c.CAFile)
+		}
+	}
+	if (c.CertFile == "") != (c.KeyFile == "") {
+		l.errorAtSetting("redis.cert_file", "redis.cert_file and redis.key_file must be set together")
+	}
+	cert, key := l.readSetting("redis.cert_file", &c.CertFile), l.readSetting("redis.key_file", &c.KeyFile)
+	if cert != nil && key != nil {
+		pair, err := tls.X509KeyPair(cert, key)
+		if err != nil {
+			l.errorAtSetting("redis.cert_file", "redis.cert_file and redis.key_file are not a key pair: %v", err)
+		}
+		config.Certificates = []tls.Certificate{pair}
+	}
+	return config
+}

@@ -1,0 +1,87 @@
+package mortise
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/strictonly"
+)
+
+// strictOnlyRefresh is the mean time between two fetches of the patterns, and the timeout of one.
+const strictOnlyRefresh = 5 * time.Second
+
+// strictOnlyCache enforces the cluster's strict-only patterns on the fast locks that bypass the gateways. It is safe
+// for concurrent use.
+type strictOnlyCache struct {
+	// latest is the newest response, or nil before the first. It never expires, so that fast locks outlive an outage of
+	// the cluster.
+	latest atomic.Pointer[lockv1.ListStrictOnlyResponse]
+	// failure is the error of the last failed fetch.
+	failure atomic.Pointer[error]
+	// attempted is closed when the first fetch has ended, with latest or failure set.
+	attempted chan struct{}
+	close     context.CancelFunc
+}
+
+// newStrictOnlyCache calls fetch periodically until the cache is closed. fetch should retry until its context ends.
+func newStrictOnlyCache(
+	fetch func(context.Context) (*lockv1.ListStrictOnlyResponse, error), random func() uint64,
+) *strictOnlyCache {
+	ctx, cancel := context.WithCancel(context.Background())
+	c := &strictOnlyCache{attempted: make(chan struct{}), close: cancel}
+	go func() {
+		for first := true; first || ctx.Err() == nil; first = false {
+			// The interval includes the fetch, so that a client without patterns tries almost continuously.
+			next := time.After(strictOnlyRefresh*4/5 + time.Duration(random()%uint64(strictOnlyRefresh*2/5)))
+			c.refresh(ctx, fetch)
+			if first {
+				close(c.attempted)
+			}
+			select {
+			case <-ctx.Done():
+			case <-next:
+			}
+		}
+	}()
+	return c
+}
+
+func (c *strictOnlyCache) refresh(
+	ctx context.Context, fetch func(context.Context) (*lockv1.ListStrictOnlyResponse, error),
+) {
+	ctx, cancel := context.WithTimeout(ctx, strictOnlyRefresh)
+	defer cancel()
+	if r, err := fetch(ctx); err != nil {
+		c.failure.Store(&err)
+	} else if r.Version >= c.latest.Load().GetVersion() { // another gateway may have an older map
+		c.latest.Store(r)
+	}
+}
+
+// check returns nil if name may be held in the fast tier. It waits for the first fetch, and fails if no fetch has
+// succeeded.
+func (c *strictOnlyCache) check(ctx context.Context, name string) error {
+	const unknown = "the strict-only patterns have not been fetched from a gateway yet"
+	if c.latest.Load() == nil {
+		select {
+		case <-c.attempted:
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %s", ErrUnavailable, unknown)
+		}
+	}
+	if r := c.latest.Load(); r != nil {
+		return failureError(strictonly.Check(r.Patterns, name))
+	}
+	return fmt.Errorf("mortise: %s: %w", unknown, *c.failure.Load())
+}
+
+func (c *clientState) listStrictOnly(ctx context.Context) (r *lockv1.ListStrictOnlyResponse, err error) {
+	err = c.unary(ctx, func(ctx context.Context, api lockv1.LockServiceClient) (err error) {
+		r, err = api.ListStrictOnly(ctx, &lockv1.ListStrictOnlyRequest{})
+		return err
+	})
+	return r, err
+}
