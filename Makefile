@@ -138,6 +138,10 @@ sim-scale: ## Run the simulated scale scenarios whose names begin with RUN (all)
 bench: build ## Load an endpoint (ENDPOINTS, default 127.0.0.1:7420) and print pairs/s and latencies; ARGS are passed on
 	bin/mortise bench pairs --endpoints $${ENDPOINTS:-127.0.0.1:7420} $(ARGS)
 
+.PHONY: bench-fast
+bench-fast: ## Compare the backends of the fast tier with a plain go-redis client, at 64 workers (40 s)
+	$(MAKE) fleet RUN=FastBackends
+
 .PHONY: tools
 tools: $(BIN)/.tools $(BIN)/.buf $(BIN)/.lint ## Build the pinned tools into .cache/bin
 

@@ -3,6 +3,8 @@ package bench
 import (
 	"io"
 	"time"
+
+	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
 // MinNameBytes leaves room for the prefix and the counters that make lock names unique.
@@ -17,7 +19,7 @@ type Config struct {
 	NameBytes int           // length of every lock name, at least MinNameBytes
 	Locks     int           // long-lived locks that Fill acquires
 	InFlight  int           // concurrent acquires during Fill, at least Processes
-	// MaxPending caps the acquire+release pairs in flight under a fixed-rate load. Pairs that fall due while
+	// MaxPending caps the pairs of each tier that are in flight under a fixed-rate load. Pairs that fall due while
 	// the cap is reached are dropped. It must be at least Processes.
 	MaxPending int
 	// Timeout is the deadline of one acquire+release pair, counted from its scheduled start.
@@ -28,8 +30,11 @@ type Config struct {
 	Progress io.Writer `json:"-"`
 }
 
-// FleetRate is the number of acquire+release pairs per second in the fleet workload.
+// FleetRate is the number of strict acquire+release pairs per second in the fleet workload.
 const FleetRate = 2700
+
+// MixFastRate returns the rate of fast pairs that makes them 70% of all pairs.
+func MixFastRate(strictRate int) int { return strictRate * 7 / 3 }
 
 // FleetConfig returns the clients of the fleet workload, the size that Mortise is designed for. Endpoints is unset.
 func FleetConfig() Config {
@@ -45,13 +50,16 @@ func FleetConfig() Config {
 	}
 }
 
-// Load describes one phase of acquire+release pairs. With neither Rate nor Workers, the clients only renew leases.
+// Load describes one phase of acquire+release pairs. Without a rate or Workers, the clients only renew leases.
 type Load struct {
 	Duration time.Duration
-	// Rate is the number of pairs per second of an open loop, each on a fresh name. It is ignored if Workers is set.
-	Rate int
+	// Rate and FastRate are the strict and the fast pairs per second of an open loop, each pair on a fresh name. They
+	// are ignored if Workers is set.
+	Rate, FastRate int
 	// Workers is the size of a closed loop: each worker starts a pair when its previous pair has finished.
 	Workers int
 	// Names is the number of private names that each worker cycles through. With 0, all workers contend for one name.
 	Names int
+	// Tier is the tier of the workers' locks.
+	Tier mortise.Tier
 }

@@ -73,7 +73,7 @@ func (f *Fleet) Run(ctx context.Context, name string, load Load) (Result, error)
 }
 
 func (f *Fleet) runPhase(ctx context.Context, ph phase) (Result, error) {
-	total, recent := newTally(), newTally()
+	total, recent := newTallies(), newTallies()
 	var lastProgress time.Duration
 	for req := (request{Start: &ph}); ; req = (request{Stop: ctx.Err() != nil}) {
 		reports := make([]report, len(f.processes))
@@ -100,7 +100,7 @@ func (f *Fleet) runPhase(ctx context.Context, ph phase) (Result, error) {
 		}
 		if interval := elapsed - lastProgress; f.progress != nil && interval >= progressInterval {
 			fmt.Fprintf(f.progress, "%s %v: %v\n", ph.Name, elapsed.Round(time.Second), recent.result(interval, held))
-			recent, lastProgress = newTally(), elapsed
+			recent, lastProgress = newTallies(), elapsed
 		}
 	}
 }

@@ -36,10 +36,10 @@ type generator struct {
 	clients []*mortise.Client
 	serial  atomic.Int64 // counter that makes lock names unique
 	// rejections is not guarded by mu: waiting for mu in a stream's receiver would delay its renewals.
-	rejections atomic.Int64
+	rejections [numTiers]atomic.Int64
 
 	mu         sync.Mutex
-	tally      *tally // measurements since the last report
+	tallies    tallies // measurements since the last report
 	held       []*mortise.Grant
 	start, end time.Time     // of the phase; end is zero while it runs
 	cpu        time.Duration // process CPU time that has been accounted for
@@ -79,7 +79,10 @@ func (g *generator) run(ctx context.Context, ph phase) {
 	case ph.Load.Workers > 0:
 		g.closedLoop(ctx, ph.Load)
 	default:
-		g.openLoop(ctx, ph.Load)
+		var wg sync.WaitGroup
+		wg.Go(func() { g.openLoop(ctx, mortise.Fast, ph.Load.FastRate, ph.Load.Duration) })
+		g.openLoop(ctx, mortise.Strict, ph.Load.Rate, ph.Load.Duration)
+		wg.Wait()
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -128,7 +131,7 @@ func (g *generator) hold(ctx context.Context) bool {
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.recordLocked(latency, err)
+	g.recordLocked(mortise.Strict, latency, err)
 	if err == nil {
 		g.held = append(g.held, grant)
 	}
@@ -137,13 +140,13 @@ func (g *generator) hold(ctx context.Context) bool {
 
 // openLoop starts pairs on a fixed schedule, in which the processes take turns. Goroutines are reused, because growing
 // a new stack for each pair is a significant part of its cost.
-func (g *generator) openLoop(ctx context.Context, load Load) {
+func (g *generator) openLoop(ctx context.Context, tier mortise.Tier, rate int, duration time.Duration) {
 	start := time.Now()
 	idle := make(chan time.Time)
 	var wg sync.WaitGroup
 	workers := 0
-	for n := int64(g.Index); float64(n) < float64(load.Rate)*load.Duration.Seconds(); n += int64(g.Processes) {
-		due := start.Add(time.Duration(float64(n) / float64(load.Rate) * float64(time.Second)))
+	for n := int64(g.Index); float64(n) < float64(rate)*duration.Seconds(); n += int64(g.Processes) {
+		due := start.Add(time.Duration(float64(n) / float64(rate) * float64(time.Second)))
 		if !sleep(ctx, time.Until(due)) {
 			break
 		}
@@ -153,18 +156,18 @@ func (g *generator) openLoop(ctx context.Context, load Load) {
 		default:
 		}
 		if workers == g.share(g.MaxPending) {
-			g.count(Counts{Offered: 1, Dropped: 1})
+			g.count(tier, Counts{Offered: 1, Dropped: 1})
 			continue
 		}
 		workers++
 		wg.Go(func() {
 			for due, ok := due, true; ok; due, ok = <-idle {
 				c, name := g.fresh(1)
-				g.pair(ctx, c, name, due)
+				g.pair(ctx, c, tier, name, due)
 			}
 		})
 	}
-	sleep(ctx, load.Duration-time.Since(start))
+	sleep(ctx, duration-time.Since(start))
 	close(idle)
 	wg.Wait()
 }
@@ -180,7 +183,7 @@ func (g *generator) closedLoop(ctx context.Context, load Load) {
 				if load.Names > 0 {
 					suffix = fmt.Sprintf("%d/%d/%d", g.Index, i, n%load.Names)
 				}
-				if g.pair(ctx, g.clients[i%len(g.clients)], g.name(suffix), time.Now()) {
+				if g.pair(ctx, g.clients[i%len(g.clients)], load.Tier, g.name(suffix), time.Now()) {
 					completed[i]++
 				} else {
 					sleep(ctx, failureBackoff)
@@ -191,14 +194,16 @@ func (g *generator) closedLoop(ctx context.Context, load Load) {
 	wg.Wait()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.tally.perWorker = completed
+	g.tallies.byTier[load.Tier].perWorker = completed
 }
 
+var tierOptions = [numTiers][]mortise.AcquireOption{mortise.Fast: {mortise.WithTier(mortise.Fast)}}
+
 // pair acquires and releases one lock and reports whether both succeeded.
-func (g *generator) pair(ctx context.Context, c *mortise.Client, name string, due time.Time) bool {
+func (g *generator) pair(ctx context.Context, c *mortise.Client, tier mortise.Tier, name string, due time.Time) bool {
 	ctx, cancel := context.WithDeadline(ctx, due.Add(g.Timeout))
 	defer cancel()
-	grant, err := c.Lock(ctx, name)
+	grant, err := c.Lock(ctx, name, tierOptions[tier]...)
 	acquired := time.Now()
 	if err == nil {
 		err = grant.Release(ctx)
@@ -207,32 +212,35 @@ func (g *generator) pair(ctx context.Context, c *mortise.Client, name string, du
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.recordLocked(acquired.Sub(due), err)
+	g.recordLocked(tier, acquired.Sub(due), err)
 	if grant != nil {
-		observe(g.tally.release, released.Sub(acquired))
+		observe(g.tallies.byTier[tier].release, released.Sub(acquired))
 	}
 	return err == nil
 }
 
 // recordLocked counts a finished operation, unless an interruption of the phase cut it short.
-func (g *generator) recordLocked(acquireLatency time.Duration, err error) {
+func (g *generator) recordLocked(tier mortise.Tier, acquireLatency time.Duration, err error) {
+	t := g.tallies.byTier[tier]
 	switch {
 	case err == nil:
-		g.tally.add(Counts{Offered: 1, Completed: 1})
+		t.add(Counts{Offered: 1, Completed: 1})
+	case errors.Is(err, mortise.ErrNotHeld) && tier == mortise.Fast: // any leader transfer may drop a fast lock
+		t.add(Counts{Offered: 1, Completed: 1, Lost: 1})
 	case errors.Is(err, mortise.ErrNotHeld):
-		g.tally.add(Counts{Offered: 1, Failed: 1, Lost: 1, FirstError: err.Error()})
+		t.add(Counts{Offered: 1, Failed: 1, Lost: 1, FirstError: err.Error()})
 	case errors.Is(err, context.Canceled):
 		return
 	default:
-		g.tally.add(Counts{Offered: 1, Failed: 1, FirstError: err.Error()})
+		t.add(Counts{Offered: 1, Failed: 1, FirstError: err.Error()})
 	}
-	observe(g.tally.acquire, acquireLatency)
+	observe(t.acquire, acquireLatency)
 }
 
-func (g *generator) count(c Counts) {
+func (g *generator) count(tier mortise.Tier, c Counts) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.tally.add(c)
+	g.tallies.byTier[tier].add(c)
 }
 
 // sampleHeld detects a mass loss during a phase. Checking every grant each second would cost more than the load, so
@@ -255,10 +263,7 @@ func (g *generator) sweepHeldLocked() {
 		if err == nil {
 			return false
 		}
-		g.tally.Lost++
-		if g.tally.FirstError == "" {
-			g.tally.FirstError = err.Error()
-		}
+		g.tallies.byTier[mortise.Strict].add(Counts{Lost: 1, FirstError: err.Error()})
 		return true
 	})
 }
@@ -271,7 +276,7 @@ func (g *generator) resetClocks() {
 
 func (g *generator) chargeCPULocked() {
 	now := cpuTime()
-	g.tally.cpu += now - g.cpu
+	g.tallies.cpu += now - g.cpu
 	g.cpu = now
 }
 
@@ -284,13 +289,13 @@ func (g *generator) report(done bool) report {
 		end = time.Now()
 		g.chargeCPULocked()
 	}
-	t := g.tally
-	t.Rejections += int(g.rejections.Swap(0))
-	g.tally = newTally()
-	return report{
-		Counts: t.Counts, Acquire: t.acquire.Export(), Release: t.release.Export(), PerWorker: t.perWorker, CPU: t.cpu,
-		Held: len(g.held), Elapsed: end.Sub(g.start), Done: done,
+	r := report{CPU: g.tallies.cpu, Held: len(g.held), Elapsed: end.Sub(g.start), Done: done}
+	for tier, t := range g.tallies.byTier {
+		t.Rejections += int(g.rejections[tier].Swap(0))
+		r.Tiers[tier] = tierReport{t.Counts, t.acquire.Export(), t.release.Export(), t.perWorker}
 	}
+	g.tallies = newTallies()
+	return r
 }
 
 // intercept counts rejections on the wire, because the SDK retries them without informing its caller.
@@ -317,7 +322,9 @@ func (s *countingStream) RecvMsg(m any) error {
 	response, _ := m.(*lockv1.SessionResponse)
 	for _, e := range response.GetEvents() {
 		if codes.Code(e.GetEnded().GetFailure().GetCode()) == codes.ResourceExhausted {
-			s.generator.rejections.Add(1)
+			s.generator.rejections[mortise.Strict].Add(1)
+		} else if codes.Code(e.GetFast().GetFailure().GetCode()) == codes.ResourceExhausted {
+			s.generator.rejections[mortise.Fast].Add(1)
 		}
 	}
 	return nil

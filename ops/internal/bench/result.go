@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/HdrHistogram/hdrhistogram-go"
+	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
 // Counts tallies the operations of a phase: acquires in a fill, acquire+release pairs otherwise. Offered equals
@@ -43,7 +44,7 @@ type Latency struct {
 	Max float64 `json:"max_ms"`
 }
 
-// Result is the measurement of one phase.
+// Result is the measurement of one phase. Except for Fast, its operations are those of the strict tier.
 type Result struct {
 	Counts
 	// Seconds runs from the start of the phase until its last operation has finished.
@@ -59,24 +60,58 @@ type Result struct {
 	Fairness float64 `json:"fairness,omitempty"`
 	// ClientCores is the CPU time of all load processes per second.
 	ClientCores float64 `json:"client_cores"`
+	// Fast is the same measurement for the fast tier, or nil if the phase offered no fast pair. A fast lock that is
+	// dropped before its release counts as both completed and lost.
+	Fast *Result `json:"fast,omitempty"`
 }
 
 // String formats the result as one line.
 func (r Result) String() string {
-	return fmt.Sprintf(
+	text := fmt.Sprintf(
 		"%.0f/s, acquire p50 %.1f ms, p99 %.1f ms; %d held, %d lost, %d rejections, %d failed, %d dropped",
 		r.PerSecond, r.Acquire.P50, r.Acquire.P99, r.Held, r.Lost, r.Rejections, r.Failed, r.Dropped)
+	if f := r.Fast; f != nil {
+		text += fmt.Sprintf("; fast: %.0f/s, p50 %.1f ms, p99 %.1f ms; %d lost, %d rejections, %d failed, %d dropped",
+			f.PerSecond, f.Acquire.P50, f.Acquire.P99, f.Lost, f.Rejections, f.Failed, f.Dropped)
+	}
+	return text
 }
 
 // maxLatency is the range of the histograms. Longer latencies are recorded as maxLatency.
 const maxLatency = time.Hour
 
-// tally accumulates measurements. Its histograms are in microseconds.
+// numTiers is the size of the arrays that a mortise.Tier indexes.
+const numTiers = 2
+
+// tallies accumulates the measurements of both tiers.
+type tallies struct {
+	byTier [numTiers]*tally
+	cpu    time.Duration
+}
+
+func newTallies() tallies { return tallies{byTier: [numTiers]*tally{newTally(), newTally()}} }
+
+func (t *tallies) merge(r report) {
+	for tier, x := range t.byTier {
+		x.merge(r.Tiers[tier])
+	}
+	t.cpu += r.CPU
+}
+
+func (t *tallies) result(elapsed time.Duration, held int) Result {
+	r := t.byTier[mortise.Strict].result(elapsed, t.cpu)
+	r.Held = held
+	if fast := t.byTier[mortise.Fast]; fast.Offered > 0 {
+		r.Fast = new(fast.result(elapsed, t.cpu))
+	}
+	return r
+}
+
+// tally accumulates the measurements of one tier. Its histograms are in microseconds.
 type tally struct {
 	Counts
 	acquire, release *hdrhistogram.Histogram
 	perWorker        []int
-	cpu              time.Duration
 }
 
 func newTally() *tally {
@@ -90,25 +125,23 @@ func observe(h *hdrhistogram.Histogram, d time.Duration) {
 	_ = h.RecordValue(min(d, maxLatency).Microseconds()) // fails only for a value out of range
 }
 
-func (t *tally) merge(r report) {
+func (t *tally) merge(r tierReport) {
 	t.add(r.Counts)
 	t.acquire.Merge(hdrhistogram.Import(r.Acquire))
 	t.release.Merge(hdrhistogram.Import(r.Release))
 	t.perWorker = append(t.perWorker, r.PerWorker...)
-	t.cpu += r.CPU
 }
 
-func (t *tally) result(elapsed time.Duration, held int) Result {
+func (t *tally) result(elapsed, cpu time.Duration) Result {
 	seconds := max(elapsed, time.Millisecond).Seconds()
 	return Result{
 		Counts:      t.Counts,
 		Seconds:     seconds,
 		PerSecond:   float64(t.Completed) / seconds,
-		Held:        held,
 		Acquire:     summarize(t.acquire),
 		Release:     summarize(t.release),
 		Fairness:    jainIndex(t.perWorker),
-		ClientCores: t.cpu.Seconds() / seconds,
+		ClientCores: cpu.Seconds() / seconds,
 	}
 }
 

@@ -43,15 +43,19 @@ type request struct {
 
 type report struct {
 	// Measurements since the previous report.
-	Counts           Counts
-	Acquire, Release *hdrhistogram.Snapshot
-	PerWorker        []int
-	CPU              time.Duration
+	Tiers [numTiers]tierReport
+	CPU   time.Duration
 
 	// Current state.
 	Held    int
 	Elapsed time.Duration // since the start of the phase; constant after its last operation
 	Done    bool
+}
+
+type tierReport struct {
+	Counts           Counts
+	Acquire, Release *hdrhistogram.Snapshot
+	PerWorker        []int
 }
 
 // Serve runs one load process of a Fleet. It closes its sessions and returns when its input ends, or at the
@@ -63,7 +67,7 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 		return fmt.Errorf("reading the configuration: %w", err)
 	}
 	gctuner.Start()
-	g := &generator{assignment: a, tally: newTally()}
+	g := &generator{assignment: a, tallies: newTallies()}
 	defer g.close()
 	if err := g.connect(ctx); err != nil {
 		return err

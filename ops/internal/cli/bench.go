@@ -21,8 +21,8 @@ const benchResultsHelp = `
 Progress goes to standard error and the result to standard output, also after Ctrl-C.
 All locks are named bench/... and are freed at the end. REJECTIONS counts acquires that
 the cluster rejected for load, including those that succeeded on a retry. Elections
-are new Raft terms, planned leader transfers included. The exit code is 80 if a lock
-was lost, and 1 if an operation failed or was dropped.
+are new Raft terms, planned leader transfers included. The exit code is 80 if a strict
+lock was lost, and 1 if an operation failed or was dropped.
 `
 
 func newBench(a *app) *cobra.Command {
@@ -39,6 +39,7 @@ func newBenchFleet(a *app) *cobra.Command {
 		Short: "Hold many locks from many clients, and offer a fixed rate of requests",
 		Long: example(`
 			mortise bench fleet --clients 100 --locks 50000 --rate 500 --duration 1m
+			mortise bench fleet --mix                    # 70% of the pairs in the fast tier
 			mortise bench fleet -o json`) +
 			`Checks whether a cluster can carry a fleet of clients. They first acquire --locks
 long-lived locks, then start --rate acquire+release pairs per second on fresh names,
@@ -47,11 +48,18 @@ each pair. The defaults need several gigabytes of memory and can saturate a clus
 ` + benchResultsHelp + exitCodesHelp(69, 80),
 	}
 	b.addFlags(c)
-	c.Flags().IntVar(&b.load.Rate, "rate", bench.FleetRate, "pairs per second; 0 only holds the locks")
+	c.Flags().IntVar(&b.load.Rate, "rate", bench.FleetRate, "strict pairs per second; 0 only holds the locks")
+	c.Flags().IntVar(&b.load.FastRate, "fast-rate", 0, "additional pairs per second in the fast tier")
+	mix := c.Flags().Bool("mix", false, "add 7 fast pairs for every 3 strict ones: 18,000 operations/s by default")
+	c.MarkFlagsMutuallyExclusive("mix", "fast-rate")
 	c.Flags().IntVar(&b.cfg.MaxPending, "max-pending", b.cfg.MaxPending,
-		"pairs in flight at which new ones are dropped")
+		"pairs in flight per tier at which new ones are dropped")
 	c.RunE = func(cmd *cobra.Command, _ []string) error {
-		return b.run(cmd, flagAtLeast("rate", b.load.Rate, 0), flagAtLeast("max-pending", b.cfg.MaxPending, 1))
+		if *mix {
+			b.load.FastRate = bench.MixFastRate(b.load.Rate)
+		}
+		return b.run(cmd, flagAtLeast("rate", b.load.Rate, 0), flagAtLeast("fast-rate", b.load.FastRate, 0),
+			flagAtLeast("max-pending", b.cfg.MaxPending, 1))
 	}
 	return c
 }
@@ -64,7 +72,8 @@ func newBenchPairs(a *app) *cobra.Command {
 		Short: "Acquire and release locks as fast as the cluster responds",
 		Long: example(`
 			mortise bench pairs --clients 1 --workers 1  # latency of a single caller
-			mortise bench pairs --workers 16 --names 0   # one contended lock`) +
+			mortise bench pairs --workers 16 --names 0   # one contended lock
+			mortise bench pairs --workers 64 --tier fast`) +
 			`Measures throughput. Each worker starts an acquire+release pair when its previous pair
 has finished. Fairness is Jain's index of the pairs per worker; 1 is perfectly even.
 ` + benchResultsHelp + exitCodesHelp(69, 80),
@@ -73,7 +82,10 @@ has finished. Fairness is Jain's index of the pairs per worker; 1 is perfectly e
 	c.Flags().IntVar(&b.load.Workers, "workers", 256, "concurrent callers, spread over the clients")
 	c.Flags().IntVar(&b.load.Names, "names", 1000, "private names per worker; with 0, all contend for one name")
 	c.Flags().DurationVar(&b.warmUp, "warm-up", 2*time.Second, "length of the load before the measurement")
+	var tier tierFlag
+	tier.add(c)
 	c.RunE = func(cmd *cobra.Command, _ []string) error {
+		b.load.Tier = tier.Tier
 		return b.run(cmd, flagAtLeast("workers", b.load.Workers, 1), flagAtLeast("names", b.load.Names, 0),
 			flagAtLeast("warm-up", b.warmUp, 0))
 	}
@@ -109,13 +121,15 @@ type benchmark struct {
 // benchReport is the documented JSON of a bench command.
 type benchReport struct {
 	Phases []benchPhase `json:"phases"`
-	Lost   int          `json:"lost"`
+	// Lost counts only strict locks.
+	Lost int `json:"lost"`
 	// Elections is null if the cluster's status was unavailable after the run.
 	Elections *uint64 `json:"elections"`
 }
 
 type benchPhase struct {
 	Name string `json:"name"`
+	Tier string `json:"tier"`
 	bench.Result
 }
 
@@ -234,8 +248,17 @@ func (b *benchmark) measure(ctx context.Context) (report benchReport, err error)
 	return report, err
 }
 
+// add appends one entry for each tier that the phase used. An idle phase counts as strict.
 func (r *benchReport) add(name string, result bench.Result) {
-	r.Phases = append(r.Phases, benchPhase{name, result})
+	fast := result.Fast
+	result.Fast = nil
+	if fast == nil || result.Offered+result.Held+result.Lost > 0 {
+		r.Phases = append(r.Phases, benchPhase{name, mortise.Strict.String(), result})
+	}
+	if fast != nil {
+		fast.Held = result.Held
+		r.Phases = append(r.Phases, benchPhase{name, mortise.Fast.String(), *fast})
+	}
 	r.Lost += result.Lost
 }
 
@@ -262,12 +285,12 @@ func (b *benchmark) printReport(r benchReport) error {
 	var rows [][]string
 	for _, p := range r.Phases {
 		rows = append(rows, []string{
-			p.Name, fmt.Sprintf("%.1fs", p.Seconds), fmt.Sprint(p.Completed), fmt.Sprintf("%.0f", p.PerSecond),
+			p.Name, p.Tier, fmt.Sprintf("%.1fs", p.Seconds), fmt.Sprint(p.Completed), fmt.Sprintf("%.0f", p.PerSecond),
 			fmt.Sprintf("%.1fms", p.Acquire.P50), fmt.Sprintf("%.1fms", p.Acquire.P99),
 			fmt.Sprint(p.Rejections), fmt.Sprint(p.Failed), fmt.Sprint(p.Dropped), fmt.Sprint(p.Lost),
 		})
 	}
-	err := b.print(r, "PHASE TIME COMPLETED PER-S ACQUIRE-P50 ACQUIRE-P99 REJECTIONS FAILED DROPPED LOST", rows)
+	err := b.print(r, "PHASE TIER TIME COMPLETED PER-S ACQUIRE-P50 ACQUIRE-P99 REJECTIONS FAILED DROPPED LOST", rows)
 	if err != nil || b.output == "json" {
 		return err
 	}

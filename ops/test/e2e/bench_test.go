@@ -71,6 +71,20 @@ func TestBench(t *testing.T) {
 			}
 		}
 	})
+	run("Mix", func(t *testing.T) {
+		out := startBench(t, c, "fleet --mix --locks 0 --rate 60 --duration 500ms").wait(t, 0)
+		if p := out.Phases; len(p) != 2 || p[0].Completed != 30 || p[1].Completed != 70 || p[1].Acquire.P99 == 0 {
+			t.Errorf("got %+v, want 30 strict and 70 fast pairs", out)
+		}
+	})
+	run("FastPairs", func(t *testing.T) {
+		const releases = `mortise_gateway_fast_ops_total{result="ok",verb="release"}`
+		before := cluster.Metric(t, c.HTTP, releases)
+		r := startBench(t, c, "pairs --tier fast --workers 2 --warm-up 0s --duration 300ms").wait(t, 0).Phases[0]
+		if served := cluster.Metric(t, c.HTTP, releases) - before; r.Completed == 0 || served < float64(r.Completed)-2 {
+			t.Errorf("%d pairs, of which the gateway served %v in the fast tier", r.Completed, served)
+		}
+	})
 	run("ContendedPairs", func(t *testing.T) {
 		r := startBench(t, c, "pairs --workers 3 --names 0 --warm-up 0s --duration 1s").wait(t, 0).Phases[0]
 		if r.Completed == 0 || r.Fairness < 0.33 || r.Fairness > 1 {

@@ -98,10 +98,15 @@ func (f *fleetCluster) fill(t *testing.T, cfg bench.Config) {
 	f.checkNoLoss(t, r)
 }
 
-// offer starts acquire+release pairs at the given rate per second, for the given duration.
+// offer starts strict acquire+release pairs at the given rate per second, for the given duration.
 func (f *fleetCluster) offer(t *testing.T, name string, rate int, duration time.Duration) bench.Result {
 	t.Helper()
-	r, err := f.fleet.Run(t.Context(), name, bench.Load{Rate: rate, Duration: duration})
+	return f.run(t, name, bench.Load{Rate: rate, Duration: duration})
+}
+
+func (f *fleetCluster) run(t *testing.T, name string, load bench.Load) bench.Result {
+	t.Helper()
+	r, err := f.fleet.Run(t.Context(), name, load)
 	f.report(t, name, r, err)
 	return r
 }
