@@ -121,6 +121,8 @@ type Gateway struct {
 	clients clientTable
 	calls   callTable
 
+	fastNames *fastNames
+
 	ready atomic.Bool
 	state atomic.Pointer[loopState]
 	maps  mapCache
@@ -157,12 +159,13 @@ func New(cfg Config) (*Gateway, error) {
 
 		ExternalFast: cfg.FastBackend != nil,
 	})
-	g.loop, g.grants = newLoop(g), newGrantStats()
+	g.loop, g.fastNames = newLoop(g), newFastNames()
 	g.maps.changed = make(chan struct{})
 	g.conns.g = g
 	g.state.Store(&loopState{})
 	g.metrics = newMetrics(g, cfg.Registry)
 	g.quotas = quota.NewEnforcer(quota.Config{Tokens: g.tokens, Dial: g.conns.nodeClient, Registry: cfg.Registry})
+	g.grants = newGrantStats(g.metrics.tiers.strictGrants)
 	var err error
 	if g.service, g.guard, err = newService(g); err != nil {
 		return nil, fmt.Errorf("gateway: superusers: %w", err)
@@ -274,6 +277,7 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	go func() { defer close(loopDone); g.loop.run(stop) }()
 	g.work.Go(g.followMap)
 	g.work.Go(func() { g.quotas.Run(g.ctx) })
+	g.work.Go(g.reportFastNames)
 	errs := make(chan error, 2)
 	if g.lis != nil {
 		go func() { errs <- g.server.Serve(g.lis) }()

@@ -108,6 +108,19 @@ type Output struct {
 	Streams []StreamSend
 	Results []CallResult
 	Fast    []FastCall
+	// FastOutcomes is for statistics only.
+	FastOutcomes []FastOutcome
+}
+
+// FastOutcome describes a finished operation of the fast tier.
+type FastOutcome struct {
+	// Verb may be invalid if Failure is set.
+	Verb fast.Verb
+	// Name and Latency are zero if the gateway rejected the operation without passing it to the backend.
+	Name    string
+	Latency time.Duration
+	OK      bool
+	Failure *lockv1.Failure
 }
 
 // FastCall is an operation for the external backend of the fast tier. The caller must report its result or its failure
@@ -140,8 +153,10 @@ func (o *Output) Reset() {
 	clear(o.Streams)
 	clear(o.Results)
 	clear(o.Fast)
+	clear(o.FastOutcomes)
 	*o = Output{Output: route.Output{Nodes: o.Nodes[:0], DropNodes: o.DropNodes[:0]},
-		Streams: o.Streams[:0], Results: o.Results[:0], Fast: o.Fast[:0]}
+		Streams: o.Streams[:0], Results: o.Results[:0], Fast: o.Fast[:0],
+		FastOutcomes: o.FastOutcomes[:0]}
 }
 
 // TokenSigner signs and verifies session tokens.

@@ -111,6 +111,11 @@ func (c call) loads(ctx context.Context) (api.Response, error) {
 				out.Names = append(out.Names, n)
 			}
 		}
+		for _, n := range r.FastNames {
+			if len(out.FastNames) < limit && c.identity.Allows(view, n.Name) {
+				out.FastNames = append(out.FastNames, n)
+			}
+		}
 		return out
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/sdk/redislock"
 	"go.yaml.in/yaml/v3"
 )
 
@@ -34,6 +35,8 @@ type Loaded struct {
 	Config
 	// Keys are the cluster keys at the time of loading.
 	Keys clusterkey.Keys
+	// RedisClient is the redis section with its files read. Its Primaries are empty for the embedded backend.
+	RedisClient redislock.Config
 	// Origin maps each explicitly set key to its source: "file:line", an environment variable or a flag.
 	Origin map[string]string
 }

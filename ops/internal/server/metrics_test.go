@@ -39,6 +39,9 @@ var labels = map[string]string{
 	"setting":       "`tls` and `cluster_key_file`",
 	"key_id":        "the IDs of the loaded cluster keys, 4 at most",
 	"key_role":      "`staged`, `primary` and `retired`",
+	"result":        "`ok`, `conflict` (held by another token, or free), `strict_only`, `rejected` or `failed`",
+	"tier":          "`strict` or `fast`",
+	"verb":          "`acquire`, `extend`, `release`, `describe` or `unknown`",
 	"version":       "the one version of the process",
 }
 

@@ -6201,6 +6201,121 @@ func (x *HotName) GetRejectedRate() float64 {
 	return 0
 }
 
+// ReportFastNamesRequest replaces the previous report of the same gateway.
+type ReportFastNamesRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// Identifies the gateway's process.
+	Process uint64 `protobuf:"fixed64,2,opt,name=process,proto3" json:"process,omitempty"`
+	// Up to 64 locks with the most fast acquires in the last window_ms. No other lock had more than max_unlisted.
+	Names         []*HotName `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
+	WindowMs      uint64     `protobuf:"varint,4,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
+	MaxUnlisted   uint64     `protobuf:"varint,5,opt,name=max_unlisted,json=maxUnlisted,proto3" json:"max_unlisted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportFastNamesRequest) Reset() {
+	*x = ReportFastNamesRequest{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportFastNamesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportFastNamesRequest) ProtoMessage() {}
+
+func (x *ReportFastNamesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportFastNamesRequest.ProtoReflect.Descriptor instead.
+func (*ReportFastNamesRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
+}
+
+func (x *ReportFastNamesRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *ReportFastNamesRequest) GetProcess() uint64 {
+	if x != nil {
+		return x.Process
+	}
+	return 0
+}
+
+func (x *ReportFastNamesRequest) GetNames() []*HotName {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *ReportFastNamesRequest) GetWindowMs() uint64 {
+	if x != nil {
+		return x.WindowMs
+	}
+	return 0
+}
+
+func (x *ReportFastNamesRequest) GetMaxUnlisted() uint64 {
+	if x != nil {
+		return x.MaxUnlisted
+	}
+	return 0
+}
+
+type ReportFastNamesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportFastNamesResponse) Reset() {
+	*x = ReportFastNamesResponse{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportFastNamesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportFastNamesResponse) ProtoMessage() {}
+
+func (x *ReportFastNamesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportFastNamesResponse.ProtoReflect.Descriptor instead.
+func (*ReportFastNamesResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
+}
+
 type JoinRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -6221,7 +6336,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6233,7 +6348,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6246,7 +6361,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -6323,7 +6438,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6335,7 +6450,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6348,7 +6463,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -6379,7 +6494,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6391,7 +6506,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6404,7 +6519,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *InitPlan) GetMap() *v11.Map {
@@ -6925,7 +7040,15 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x0ebusiest_client\x182 \x01(\tR\rbusiestClient\x12 \n" +
 	"\fmean_wait_us\x183 \x01(\x04R\n" +
 	"meanWaitUs\x12#\n" +
-	"\rrejected_rate\x184 \x01(\x01R\frejectedRate\"\x85\x02\n" +
+	"\rrejected_rate\x184 \x01(\x01R\frejectedRate\"\xc1\x01\n" +
+	"\x16ReportFastNamesRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
+	"\aprocess\x18\x02 \x01(\x06R\aprocess\x12.\n" +
+	"\x05names\x18\x03 \x03(\v2\x18.mortise.node.v1.HotNameR\x05names\x12\x1b\n" +
+	"\twindow_ms\x18\x04 \x01(\x04R\bwindowMs\x12!\n" +
+	"\fmax_unlisted\x18\x05 \x01(\x04R\vmaxUnlisted\"\x19\n" +
+	"\x17ReportFastNamesResponse\"\x85\x02\n" +
 	"\vJoinRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -6953,7 +7076,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x0eLINK_OP_REMOVE\x10\x042\xb6\x01\n" +
 	"\vNodeService\x12S\n" +
 	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x01\x12R\n" +
-	"\tSyncUsage\x12!.mortise.node.v1.SyncUsageRequest\x1a\".mortise.node.v1.SyncUsageResponse2\xdf\a\n" +
+	"\tSyncUsage\x12!.mortise.node.v1.SyncUsageRequest\x1a\".mortise.node.v1.SyncUsageResponse2\xc5\b\n" +
 	"\vPeerService\x12G\n" +
 	"\x04Raft\x12\x1c.mortise.node.v1.RaftRequest\x1a\x1d.mortise.node.v1.RaftResponse(\x010\x01\x12Q\n" +
 	"\bSnapshot\x12 .mortise.node.v1.SnapshotRequest\x1a!.mortise.node.v1.SnapshotResponse(\x01\x12R\n" +
@@ -6968,7 +7091,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"CountNames\x12\".mortise.node.v1.CountNamesRequest\x1a#.mortise.node.v1.CountNamesResponse\x12^\n" +
 	"\rMigrationStep\x12%.mortise.node.v1.MigrationStepRequest\x1a&.mortise.node.v1.MigrationStepResponse\x12C\n" +
 	"\x04Load\x12\x1c.mortise.node.v1.LoadRequest\x1a\x1d.mortise.node.v1.LoadResponse\x12C\n" +
-	"\x04Join\x12\x1c.mortise.node.v1.JoinRequest\x1a\x1d.mortise.node.v1.JoinResponseB>Z<github.com/mortise-lock/mortise/proto/mortise/node/v1;nodev1b\x06proto3"
+	"\x04Join\x12\x1c.mortise.node.v1.JoinRequest\x1a\x1d.mortise.node.v1.JoinResponse\x12d\n" +
+	"\x0fReportFastNames\x12'.mortise.node.v1.ReportFastNamesRequest\x1a(.mortise.node.v1.ReportFastNamesResponseB>Z<github.com/mortise-lock/mortise/proto/mortise/node/v1;nodev1b\x06proto3"
 
 var (
 	file_mortise_node_v1_node_proto_rawDescOnce sync.Once
@@ -6983,7 +7107,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(LinkOp)(0),                       // 0: mortise.node.v1.LinkOp
 	(*ExchangeRequest)(nil),           // 1: mortise.node.v1.ExchangeRequest
@@ -7064,33 +7188,35 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*ShardLoadReport)(nil),           // 76: mortise.node.v1.ShardLoadReport
 	(*CallerCount)(nil),               // 77: mortise.node.v1.CallerCount
 	(*HotName)(nil),                   // 78: mortise.node.v1.HotName
-	(*JoinRequest)(nil),               // 79: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),              // 80: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                  // 81: mortise.node.v1.InitPlan
-	(*v1.Failure)(nil),                // 82: mortise.lock.v1.Failure
-	(v1.FastVerb)(0),                  // 83: mortise.lock.v1.FastVerb
-	(v1.Mode)(0),                      // 84: mortise.lock.v1.Mode
-	(v1.LostReason)(0),                // 85: mortise.lock.v1.LostReason
-	(*v1.DescribeResponse)(nil),       // 86: mortise.lock.v1.DescribeResponse
-	(*v1.InventoryEvent)(nil),         // 87: mortise.lock.v1.InventoryEvent
-	(*v1.CheckTokenResponse)(nil),     // 88: mortise.lock.v1.CheckTokenResponse
-	(*v1.ForceReleaseResponse)(nil),   // 89: mortise.lock.v1.ForceReleaseResponse
-	(*v1.FastEvent)(nil),              // 90: mortise.lock.v1.FastEvent
-	(*v1.LostHold)(nil),               // 91: mortise.lock.v1.LostHold
-	(*v1.GrantedEvent)(nil),           // 92: mortise.lock.v1.GrantedEvent
-	(*v1.WaitingEvent)(nil),           // 93: mortise.lock.v1.WaitingEvent
-	(*v1.EndedEvent)(nil),             // 94: mortise.lock.v1.EndedEvent
-	(*v11.Selector)(nil),              // 95: mortise.placement.v1.Selector
-	(*v1.KnownEpoch)(nil),             // 96: mortise.lock.v1.KnownEpoch
-	(*v1.EpochEvent)(nil),             // 97: mortise.lock.v1.EpochEvent
-	(*v1.RenewAck)(nil),               // 98: mortise.lock.v1.RenewAck
-	(*v1.LostEvent)(nil),              // 99: mortise.lock.v1.LostEvent
-	(*v1.RegistrationEndedEvent)(nil), // 100: mortise.lock.v1.RegistrationEndedEvent
-	(v11.QuotaScope)(0),               // 101: mortise.placement.v1.QuotaScope
-	(*v11.Map)(nil),                   // 102: mortise.placement.v1.Map
-	(*v11.NodeStatus)(nil),            // 103: mortise.placement.v1.NodeStatus
-	(*v11.Replica)(nil),               // 104: mortise.placement.v1.Replica
-	(*v11.Migration)(nil),             // 105: mortise.placement.v1.Migration
+	(*ReportFastNamesRequest)(nil),    // 79: mortise.node.v1.ReportFastNamesRequest
+	(*ReportFastNamesResponse)(nil),   // 80: mortise.node.v1.ReportFastNamesResponse
+	(*JoinRequest)(nil),               // 81: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),              // 82: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                  // 83: mortise.node.v1.InitPlan
+	(*v1.Failure)(nil),                // 84: mortise.lock.v1.Failure
+	(v1.FastVerb)(0),                  // 85: mortise.lock.v1.FastVerb
+	(v1.Mode)(0),                      // 86: mortise.lock.v1.Mode
+	(v1.LostReason)(0),                // 87: mortise.lock.v1.LostReason
+	(*v1.DescribeResponse)(nil),       // 88: mortise.lock.v1.DescribeResponse
+	(*v1.InventoryEvent)(nil),         // 89: mortise.lock.v1.InventoryEvent
+	(*v1.CheckTokenResponse)(nil),     // 90: mortise.lock.v1.CheckTokenResponse
+	(*v1.ForceReleaseResponse)(nil),   // 91: mortise.lock.v1.ForceReleaseResponse
+	(*v1.FastEvent)(nil),              // 92: mortise.lock.v1.FastEvent
+	(*v1.LostHold)(nil),               // 93: mortise.lock.v1.LostHold
+	(*v1.GrantedEvent)(nil),           // 94: mortise.lock.v1.GrantedEvent
+	(*v1.WaitingEvent)(nil),           // 95: mortise.lock.v1.WaitingEvent
+	(*v1.EndedEvent)(nil),             // 96: mortise.lock.v1.EndedEvent
+	(*v11.Selector)(nil),              // 97: mortise.placement.v1.Selector
+	(*v1.KnownEpoch)(nil),             // 98: mortise.lock.v1.KnownEpoch
+	(*v1.EpochEvent)(nil),             // 99: mortise.lock.v1.EpochEvent
+	(*v1.RenewAck)(nil),               // 100: mortise.lock.v1.RenewAck
+	(*v1.LostEvent)(nil),              // 101: mortise.lock.v1.LostEvent
+	(*v1.RegistrationEndedEvent)(nil), // 102: mortise.lock.v1.RegistrationEndedEvent
+	(v11.QuotaScope)(0),               // 103: mortise.placement.v1.QuotaScope
+	(*v11.Map)(nil),                   // 104: mortise.placement.v1.Map
+	(*v11.NodeStatus)(nil),            // 105: mortise.placement.v1.NodeStatus
+	(*v11.Replica)(nil),               // 106: mortise.placement.v1.Replica
+	(*v11.Migration)(nil),             // 107: mortise.placement.v1.Migration
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	6,   // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
@@ -7100,7 +7226,7 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	40,  // 4: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
 	41,  // 5: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
 	4,   // 6: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	82,  // 7: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	84,  // 7: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
 	9,   // 8: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
 	10,  // 9: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
 	11,  // 10: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
@@ -7116,56 +7242,56 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	29,  // 20: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
 	32,  // 21: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
 	7,   // 22: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
-	83,  // 23: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	85,  // 23: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
 	8,   // 24: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
 	5,   // 25: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	84,  // 26: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	86,  // 26: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
 	8,   // 27: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
 	5,   // 28: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
 	8,   // 29: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
 	5,   // 30: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	85,  // 31: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	82,  // 32: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	87,  // 31: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	84,  // 32: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
 	4,   // 33: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
 	24,  // 34: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
 	25,  // 35: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
 	22,  // 36: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	86,  // 37: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	88,  // 37: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
 	26,  // 38: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	87,  // 39: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	89,  // 39: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
 	27,  // 40: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	88,  // 41: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	89,  // 42: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	90,  // 41: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	91,  // 42: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
 	36,  // 43: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
 	23,  // 44: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
 	30,  // 45: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
 	34,  // 46: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
-	90,  // 47: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
-	91,  // 48: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	92,  // 49: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	93,  // 50: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	94,  // 51: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	86,  // 52: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	95,  // 53: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	92,  // 47: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
+	93,  // 48: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	94,  // 49: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	95,  // 50: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	96,  // 51: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	88,  // 52: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	97,  // 53: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
 	35,  // 54: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
 	4,   // 55: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	85,  // 56: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	91,  // 57: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
-	96,  // 58: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
+	87,  // 56: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	93,  // 57: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
+	98,  // 58: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
 	28,  // 59: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	97,  // 60: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
+	99,  // 60: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
 	31,  // 61: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
 	33,  // 62: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
 	0,   // 63: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
 	37,  // 64: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
 	39,  // 65: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	96,  // 66: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	98,  // 67: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
+	98,  // 66: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	100, // 67: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
 	4,   // 68: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	99,  // 69: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	100, // 70: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	101, // 69: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	102, // 70: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
 	42,  // 71: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	101, // 72: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	103, // 72: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
 	45,  // 73: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
 	46,  // 74: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
 	43,  // 75: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
@@ -7175,54 +7301,57 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	46,  // 79: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
 	50,  // 80: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
 	53,  // 81: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	102, // 82: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	103, // 83: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	104, // 84: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	104, // 82: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	105, // 83: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	106, // 84: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
 	65,  // 85: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	105, // 86: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	95,  // 87: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	95,  // 88: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	107, // 86: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	97,  // 87: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	97,  // 88: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
 	75,  // 89: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
 	76,  // 90: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
 	74,  // 91: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
 	77,  // 92: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
 	75,  // 93: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
 	78,  // 94: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	102, // 95: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	102, // 96: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	1,   // 97: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	44,  // 98: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	49,  // 99: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	52,  // 100: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	55,  // 101: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	57,  // 102: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	59,  // 103: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	61,  // 104: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	63,  // 105: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	66,  // 106: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	68,  // 107: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	70,  // 108: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	72,  // 109: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	79,  // 110: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	3,   // 111: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	47,  // 112: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	51,  // 113: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	54,  // 114: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	56,  // 115: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	58,  // 116: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	60,  // 117: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	62,  // 118: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	64,  // 119: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	67,  // 120: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	69,  // 121: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	71,  // 122: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	73,  // 123: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	80,  // 124: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	111, // [111:125] is the sub-list for method output_type
-	97,  // [97:111] is the sub-list for method input_type
-	97,  // [97:97] is the sub-list for extension type_name
-	97,  // [97:97] is the sub-list for extension extendee
-	0,   // [0:97] is the sub-list for field type_name
+	78,  // 95: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
+	104, // 96: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	104, // 97: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	1,   // 98: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	44,  // 99: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	49,  // 100: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	52,  // 101: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	55,  // 102: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	57,  // 103: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	59,  // 104: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	61,  // 105: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
+	63,  // 106: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	66,  // 107: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	68,  // 108: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	70,  // 109: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	72,  // 110: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	81,  // 111: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	79,  // 112: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
+	3,   // 113: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	47,  // 114: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	51,  // 115: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	54,  // 116: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	56,  // 117: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	58,  // 118: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	60,  // 119: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	62,  // 120: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
+	64,  // 121: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	67,  // 122: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	69,  // 123: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	71,  // 124: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	73,  // 125: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	82,  // 126: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	80,  // 127: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
+	113, // [113:128] is the sub-list for method output_type
+	98,  // [98:113] is the sub-list for method input_type
+	98,  // [98:98] is the sub-list for extension type_name
+	98,  // [98:98] is the sub-list for extension extendee
+	0,   // [0:98] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -7279,7 +7408,7 @@ func file_mortise_node_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   81,
+			NumMessages:   83,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -4607,7 +4607,7 @@ func (x *NodePlacement) GetDown() bool {
 
 type LoadsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of hot locks to return: at most 1,000, default 20.
+	// The number of hot locks to return for each tier: at most 1,000, default 20.
 	Names         uint32 `protobuf:"varint,1,opt,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4655,8 +4655,11 @@ type LoadsResponse struct {
 	// Sorted by ID.
 	Nodes  []*NodeLoad  `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Shards []*ShardLoad `protobuf:"bytes,2,rep,name=shards,proto3" json:"shards,omitempty"`
-	// Busiest first.
-	Names         []*NameLoad `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
+	// The hottest strict locks, busiest first.
+	Names []*NameLoad `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
+	// The same for the fast tier, counted at the gateways. Every attempt of a waiting client counts. Only name, rate and
+	// error_bound are set.
+	FastNames     []*NameLoad `protobuf:"bytes,4,rep,name=fast_names,json=fastNames,proto3" json:"fast_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4708,6 +4711,13 @@ func (x *LoadsResponse) GetShards() []*ShardLoad {
 func (x *LoadsResponse) GetNames() []*NameLoad {
 	if x != nil {
 		return x.Names
+	}
+	return nil
+}
+
+func (x *LoadsResponse) GetFastNames() []*NameLoad {
+	if x != nil {
+		return x.FastNames
 	}
 	return nil
 }
@@ -6336,11 +6346,13 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\runsafe_reason\x18\b \x01(\tR\funsafeReason\x12\x12\n" +
 	"\x04down\x18\t \x01(\bR\x04down\"$\n" +
 	"\fLoadsRequest\x12\x14\n" +
-	"\x05names\x18\x01 \x01(\rR\x05names\"\xb4\x01\n" +
+	"\x05names\x18\x01 \x01(\rR\x05names\"\xf3\x01\n" +
 	"\rLoadsResponse\x124\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x1e.mortise.placement.v1.NodeLoadR\x05nodes\x127\n" +
 	"\x06shards\x18\x02 \x03(\v2\x1f.mortise.placement.v1.ShardLoadR\x06shards\x124\n" +
-	"\x05names\x18\x03 \x03(\v2\x1e.mortise.placement.v1.NameLoadR\x05names\"k\n" +
+	"\x05names\x18\x03 \x03(\v2\x1e.mortise.placement.v1.NameLoadR\x05names\x12=\n" +
+	"\n" +
+	"fast_names\x18\x04 \x03(\v2\x1e.mortise.placement.v1.NameLoadR\tfastNames\"k\n" +
 	"\x05Rates\x12\x1a\n" +
 	"\bcommands\x18\x01 \x01(\x01R\bcommands\x12\x1a\n" +
 	"\bacquires\x18\x02 \x01(\x01R\bacquires\x12\x14\n" +
@@ -6654,63 +6666,64 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	65, // 51: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
 	66, // 52: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
 	67, // 53: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	64, // 54: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	64, // 55: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	64, // 56: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	64, // 57: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	0,  // 58: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	12, // 59: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
-	7,  // 60: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	7,  // 61: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	80, // 62: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	5,  // 63: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	41, // 64: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	43, // 65: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	45, // 66: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	47, // 67: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	54, // 68: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	56, // 69: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	62, // 70: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	85, // 71: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	68, // 72: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	70, // 73: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
-	72, // 74: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	74, // 75: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	76, // 76: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	78, // 77: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	81, // 78: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	36, // 79: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	18, // 80: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	21, // 81: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	23, // 82: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	26, // 83: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	33, // 84: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	42, // 85: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	44, // 86: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	46, // 87: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	48, // 88: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	55, // 89: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	57, // 90: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	63, // 91: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	86, // 92: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	69, // 93: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	71, // 94: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
-	73, // 95: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	75, // 96: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	77, // 97: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	79, // 98: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	82, // 99: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	40, // 100: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	20, // 101: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	22, // 102: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	24, // 103: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	27, // 104: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	35, // 105: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	85, // [85:106] is the sub-list for method output_type
-	64, // [64:85] is the sub-list for method input_type
-	64, // [64:64] is the sub-list for extension type_name
-	64, // [64:64] is the sub-list for extension extendee
-	0,  // [0:64] is the sub-list for field type_name
+	67, // 54: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
+	64, // 55: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	64, // 56: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	64, // 57: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	64, // 58: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	0,  // 59: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	12, // 60: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
+	7,  // 61: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	7,  // 62: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	80, // 63: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	5,  // 64: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	41, // 65: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	43, // 66: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	45, // 67: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	47, // 68: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	54, // 69: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	56, // 70: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	62, // 71: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	85, // 72: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	68, // 73: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	70, // 74: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
+	72, // 75: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	74, // 76: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	76, // 77: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	78, // 78: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	81, // 79: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	36, // 80: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	18, // 81: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	21, // 82: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	23, // 83: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	26, // 84: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	33, // 85: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	42, // 86: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	44, // 87: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	46, // 88: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	48, // 89: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	55, // 90: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	57, // 91: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	63, // 92: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	86, // 93: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	69, // 94: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	71, // 95: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
+	73, // 96: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	75, // 97: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	77, // 98: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	79, // 99: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	82, // 100: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	40, // 101: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	20, // 102: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	22, // 103: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	24, // 104: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	27, // 105: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	35, // 106: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	86, // [86:107] is the sub-list for method output_type
+	65, // [65:86] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
