@@ -46,6 +46,8 @@ type Config struct {
 	Driver bool
 	// ReplaceAfter is the downtime after which a node's replicas are replaced [production default].
 	ReplaceAfter Time
+	// OverQuota is the fraction of stream operations that a gateway treats as over quota.
+	OverQuota float64
 	// CallLoss is the fraction of the placement driver's RPCs that are lost or delayed.
 	CallLoss float64
 	// StepLoss is the fraction of MigrationStep RPCs between shards that are lost, delayed or duplicated.

@@ -7,6 +7,7 @@ import (
 	gwcore "github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
@@ -230,8 +231,24 @@ func (st *gwStream) connected(*conn) {}
 
 func (st *gwStream) received(_ *conn, body any) {
 	if st.g.streams[st.id] == st {
-		st.g.post(gwcore.Input{Kind: gwcore.StreamFrame, Stream: st.id, Frame: body.(*lockv1.SessionRequest)})
+		f := body.(*lockv1.SessionRequest)
+		st.g.post(gwcore.Input{Kind: gwcore.StreamFrame, Stream: st.id, Frame: f, Rejections: st.g.overQuota(f.Ops)})
 	}
+}
+
+// overQuota stands in for the quota middleware. It rejects operations at random, which must break no promise.
+func (g *gateway) overQuota(ops []*lockv1.SessionOp) []*lockv1.Failure {
+	if g.w.cfg.OverQuota == 0 {
+		return nil
+	}
+	rejections := make([]*lockv1.Failure, len(ops))
+	for i, op := range ops {
+		limited := op.GetAcquire() != nil || op.GetCancel() != nil || op.GetRelease() != nil || op.GetRenew() != nil
+		if limited && g.w.rng.Float64() < g.w.cfg.OverQuota {
+			rejections[i] = quota.Exceeded(quota.Subject{Scope: quota.Client}, quota.Limits{}, quota.Rate, 20*ms)
+		}
+	}
+	return rejections
 }
 
 func (st *gwStream) ended(*conn, *lockv1.Failure) { st.forget() }

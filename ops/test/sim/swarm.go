@@ -139,6 +139,9 @@ func Swarm(seed uint64) Config {
 	if tiers := rand.New(rand.NewPCG(seed, 0x66617374)); tiers.IntN(4) > 0 {
 		c.Load.Fast = 0.05 + 0.45*tiers.Float64()
 	}
+	if quotas := rand.New(rand.NewPCG(seed, 0x71756f7461)); quotas.IntN(5) == 0 {
+		c.OverQuota = 0.3 * quotas.Float64()
+	}
 	return c
 }
 
