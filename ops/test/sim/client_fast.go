@@ -27,8 +27,9 @@ func (c *Client) randomFastOp(l *Load) {
 		ttl: w.between(200, 4000) * ms, unary: w.chance(l.Unary)}
 	if strict := w.store[h.name]; strict != 0 && w.chance(0.1) {
 		h.token = strict // the checks of the strict tier detect any effect on that hold
-		h.send(pick(w, []fast.Verb{fast.Extend, fast.Release}), func(ok bool) {
-			if ok {
+		verb := pick(w, []fast.Verb{fast.Extend, fast.Release})
+		h.send(verb, func(ok bool) {
+			if ok && verb == fast.Extend { // a release that the gateway had to resend always reports success
 				w.violate("fast", "an operation with a strict token succeeded on "+h.name)
 			}
 		})
