@@ -81,7 +81,8 @@ func (b backend) lockCall(
 	if grant, ok := msg.(*lockv1.AcquireResponse); ok && grant.Granted {
 		grant.LeaseUntilUnixMs = arrived.UnixMilli() + int64(grant.LeaseForMs)
 		if in.GeneratedID {
-			resp.Undo = func() { b.g.loop.post(core.Input{Kind: core.CallUndelivered, Caller: in.Caller, Request: req}) }
+			undelivered := core.Input{Kind: core.CallUndelivered, Caller: in.Caller, Request: req}
+			resp.Undo = func() { b.g.loop.post(undelivered) }
 		}
 	}
 	return resp, nil

@@ -147,6 +147,9 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 				return g, nil
 			}
 			mayHold, again = true, true
+			if t.ctx.Err() != nil {
+				return nil, context.Cause(t.ctx)
+			}
 			last = fmt.Errorf("%w: the grant of %q arrived after its TTL of %v", ErrUnavailable, name, op.TTL)
 		}
 		if !again && ctx.Err() == nil {

@@ -101,7 +101,8 @@ func testTiersAreIndependent(t *testing.T, c *cluster.Cluster) {
 		t.Errorf("fast: fenced %v, token %d; strict: fenced %v, token %d",
 			quick.Fenced(), quick.Token(), strict.Fenced(), strict.Token())
 	}
-	if err := (fence.Table{Dialect: fence.SQLite}).Tx(t.Context(), nil, quick, nil); !errors.Is(err, fence.ErrUnfenced) {
+	table := fence.Table{Dialect: fence.SQLite}
+	if err := table.Tx(t.Context(), nil, quick, nil); !errors.Is(err, fence.ErrUnfenced) {
 		t.Errorf("fence.Tx with a fast grant: %v", err)
 	}
 	for method, body := range map[string]object{
