@@ -9,6 +9,8 @@
 //	{"error":{"code":"FAILED_PRECONDITION","message":"…","field":"token",
 //		"reason":"TOKEN_NOT_CURRENT","retry_after_ms":0}}
 //
+// The error for an exceeded limit also has "limit_name" and "limit_value".
+//
 // wait_ms is at most 30,000, and a call takes at most wait_ms plus 5 s. An Acquire without a request_id is
 // cancelled if the client disconnects before any byte of the response is written.
 package httpjson
@@ -244,6 +246,8 @@ type errorBody struct {
 		// Reason is ErrorDetail.reason, or the code if the error has no detail.
 		Reason       string `json:"reason"`
 		RetryAfterMS uint64 `json:"retry_after_ms"`
+		LimitName    string `json:"limit_name,omitempty"`
+		LimitValue   uint64 `json:"limit_value,omitempty"`
 	} `json:"error"`
 }
 
@@ -278,6 +282,7 @@ func writeErrorStatus(w http.ResponseWriter, code int, err error) {
 	for _, d := range st.Details() {
 		if d, ok := d.(*lockv1.ErrorDetail); ok {
 			body.Error.Field, body.Error.RetryAfterMS = d.Field, d.RetryAfterMs
+			body.Error.LimitName, body.Error.LimitValue = d.LimitName, d.LimitValue
 			body.Error.Reason = cmp.Or(d.Reason, name)
 			if d.RetryAfterMs > 0 {
 				w.Header().Set("Retry-After", strconv.FormatUint((d.RetryAfterMs+999)/1000, 10))

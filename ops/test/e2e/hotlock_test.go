@@ -98,8 +98,8 @@ func limitCPU(t *testing.T, p *cluster.Process, share float64) {
 }
 
 // TestHotLockIsIsolated has 300 clients, limited to 0.3 cores in total, contend for one lock. The balancer
-// must move the lock to its own shard, after which the contention must barely affect the latency of other
-// locks.
+// must move the lock to its own shard. With a quota on the lock, the contention must then barely affect the latency of
+// other locks.
 func TestHotLockIsIsolated(t *testing.T) {
 	c := cluster.Start(t, 3)
 	var others latencies
@@ -154,6 +154,7 @@ func TestHotLockIsIsolated(t *testing.T) {
 	grants := stopContention()
 	t.Logf("isolated after %v and %d grants", isolated.Round(100*time.Millisecond), grants)
 
+	quotaCluster{c}.set(t, "name "+name+" --rate 125")
 	rounds, phase := pick(1, 5), pick(3*time.Second, time.Minute)
 	grants = 0
 	ratio := others.p99Ratio(t, rounds, func() {

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"net/http"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -405,6 +407,19 @@ func (c quotaCluster) testUpkeep(t *testing.T) {
 		return err
 	})
 	flood("invalid releases", func(int) error { return release(0, 1) })
+	flood("HTTP calls", func(int) error {
+		r, err := http.Post("http://"+c.Servers[0].HTTP+"/v1/LockService/OpenSession", "application/json",
+			strings.NewReader(`{"client":"upkeep"}`))
+		if err != nil {
+			return err
+		}
+		defer r.Body.Close()
+		if body, _ := io.ReadAll(r.Body); r.StatusCode == http.StatusTooManyRequests &&
+			strings.Contains(string(body), `"limit_name":"client_rate"`) && r.Header.Get("Retry-After") != "" {
+			return reason.Error(codes.ResourceExhausted, reason.QuotaExceeded, "")
+		}
+		return nil
+	})
 	for i := range 5 {
 		if err := keepAlive(i); err != nil {
 			t.Errorf("renewal %d: %v", i, err)
@@ -423,8 +438,9 @@ func (c quotaCluster) testUpkeep(t *testing.T) {
 
 // Memory and metric series stay bounded although every lock, prefix and client has a new name and a quota.
 func (c quotaCluster) testManyNames(t *testing.T) {
-	c.set(t, "client many-* --rate 1000 --holds 10 --sessions 10")
-	n := int64(pick(2000, 1_000_000))
+	c.set(t, "client many-* --rate 1000 --holds 1000 --sessions 10")
+	const batch = 100 // one client in a batch takes the locks for all, which saves most of the commits
+	n := int64(pick(8000, 1_000_000))
 	var next atomic.Int64
 	use := func(until int64) {
 		var wg sync.WaitGroup
@@ -432,7 +448,11 @@ func (c quotaCluster) testManyNames(t *testing.T) {
 			locks := c.locks(t, i)
 			wg.Go(func() {
 				for k := next.Add(1); k <= until; k = next.Add(1) {
-					if err := useOnce(t.Context(), locks, fmt.Sprint("many-", k)); err != nil {
+					names := 0
+					if k%batch == 0 {
+						names = batch
+					}
+					if err := useOnce(t.Context(), locks, fmt.Sprint("many-", k), names); err != nil {
 						t.Error(err)
 						return
 					}
@@ -466,21 +486,30 @@ func (c quotaCluster) testManyNames(t *testing.T) {
 	}
 }
 
-// useOnce opens a session under a new client name, takes a lock under a new prefix, and closes the session.
-func useOnce(ctx context.Context, locks lockv1.LockServiceClient, name string) error {
+// useOnce opens a session under a new client name and closes it. In between, it takes the given number of locks, each
+// under a new prefix.
+func useOnce(ctx context.Context, locks lockv1.LockServiceClient, client string, names int) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s, err := openStream(ctx, locks, name)
-	if err != nil {
+	s, err := openStream(ctx, locks, client)
+	if err != nil || names == 0 {
 		return err
 	}
+	frame := new(lockv1.SessionRequest)
+	for i := range names {
+		frame.Ops = append(frame.Ops, acquireOp(uint64(i+1), fmt.Sprint(client, "-", i, "/lock")))
+	}
 	closeOp := &lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{AllListed: true}}}
-	for _, op := range []*lockv1.SessionOp{acquireOp(1, name+"/lock"), closeOp} {
-		if err := s.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{op}}); err != nil {
+	for _, frame := range []*lockv1.SessionRequest{frame, {Ops: []*lockv1.SessionOp{closeOp}}} {
+		if err := s.Send(frame); err != nil {
 			return err
 		}
-		if _, err := s.Recv(); err != nil {
-			return err
+		for events := 0; events < len(frame.Ops); {
+			r, err := s.Recv()
+			if err != nil {
+				return err
+			}
+			events += len(r.Events)
 		}
 	}
 	return nil
