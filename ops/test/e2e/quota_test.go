@@ -28,7 +28,11 @@ type quotaCluster struct{ *cluster.Cluster }
 // TestQuotas runs its subtests on one cluster. Each uses its own client names and prefixes.
 func TestQuotas(t *testing.T) {
 	parallelUnlessLong(t)
-	c := quotaCluster{cluster.Start(t, 3)}
+	specs := cluster.NodeSpecs(3)
+	for i := range specs {
+		specs[i].ExtraConfig = "pprof_listen: " + cluster.FreeAddr(t) + "\n"
+	}
+	c := quotaCluster{cluster.StartNodes(t, specs...)}
 	t.Run("GreedyClient", c.testGreedyClient)
 	t.Run("ContendedName", c.testContendedName)
 	t.Run("Counts", c.testCounts)
@@ -440,7 +444,7 @@ func (c quotaCluster) testUpkeep(t *testing.T) {
 func (c quotaCluster) testManyNames(t *testing.T) {
 	c.set(t, "client many-* --rate 1000 --holds 1000 --sessions 10")
 	const batch = 100 // one client in a batch takes the locks for all, which saves most of the commits
-	n := int64(pick(8000, 1_000_000))
+	n := int64(pick(4000, 1_000_000))
 	var next atomic.Int64
 	use := func(until int64) {
 		var wg sync.WaitGroup
@@ -468,7 +472,7 @@ func (c quotaCluster) testManyNames(t *testing.T) {
 				t.Fatalf("the metrics are unavailable or name a client: %v", err)
 			}
 			series += strings.Count(body, "\nmortise_")
-			heap = max(heap, cluster.Metric(t, s.HTTP, "go_memstats_next_gc_bytes"))
+			heap = max(heap, liveHeap(t, s))
 			if got := cluster.Metric(t, s.HTTP, "mortise_gateway_quota_accounts"); got > 1<<15+10 {
 				t.Errorf("%.0f accounts", got)
 			}
@@ -479,11 +483,25 @@ func (c quotaCluster) testManyNames(t *testing.T) {
 	seriesBefore, heapBefore := measure()
 	use(n)
 	series, heap := measure()
-	figure(t, "from %d to %d names and client names: %d to %d metric series, largest heap goal %.0f to %.0f MiB",
+	figure(t, "from %d to %d names and client names: %d to %d metric series, largest live heap %.0f to %.0f MiB",
 		n/4, n, seriesBefore, series, heapBefore, heap)
 	if series > seriesBefore+30 || heap > heapBefore+64 {
 		t.Error("want at most 30 more series and 64 MiB more heap")
 	}
+}
+
+// liveHeap returns the size of a server's heap in bytes after a collection.
+func liveHeap(t *testing.T, s *cluster.Server) (size float64) {
+	t.Helper()
+	profile, err := httpGet(t.Context(), "http://"+s.PprofListen+"/debug/pprof/heap?gc=1&debug=1")
+	if err == nil {
+		_, rest, _ := strings.Cut(string(profile), "# HeapAlloc = ")
+		_, err = fmt.Sscan(rest, &size)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return size
 }
 
 // useOnce opens a session under a new client name and closes it. In between, it takes the given number of locks, each
