@@ -2,7 +2,6 @@ package redislock
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strconv"
 
@@ -44,7 +43,7 @@ func execute(ctx context.Context, c *redis.Client, op fast.Op) (fast.Result, err
 	switch op.Verb {
 	case fast.Acquire:
 		// A plain SET is cheaper than a script, and suffices for a free lock.
-		if err := c.Do(ctx, "SET", op.Name, token, "NX", "PX", ttl).Err(); !errors.Is(err, redis.Nil) {
+		if err := c.Do(ctx, "SET", op.Name, token, "NX", "PX", ttl).Err(); !isNilReply(err) {
 			return fast.Result{OK: err == nil}, err
 		}
 		if ok, err := acquireScript.Run(ctx, c, []string{op.Name}, token, ttl).Bool(); ok || err != nil {
@@ -60,7 +59,7 @@ func execute(ctx context.Context, c *redis.Client, op fast.Op) (fast.Result, err
 	case fast.Describe:
 		value, err := c.Get(ctx, op.Name).Result()
 		switch {
-		case errors.Is(err, redis.Nil):
+		case isNilReply(err):
 			return fast.Result{}, nil
 		case err != nil && !redis.HasErrorPrefix(err, "WRONGTYPE"):
 			return fast.Result{}, err
@@ -71,6 +70,9 @@ func execute(ctx context.Context, c *redis.Client, op fast.Op) (fast.Result, err
 	}
 	return fast.Result{}, fmt.Errorf("unknown verb %d", op.Verb)
 }
+
+// isNilReply must not unwrap err: a dial error wraps redis.Nil if the Sentinels do not know the primary.
+func isNilReply(err error) bool { return err == redis.Nil }
 
 func holder(token uint64) *lockv1.Holder {
 	return &lockv1.Holder{Token: token, Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}

@@ -73,7 +73,7 @@ func responded(err error) bool {
 		return true
 	}
 	_, isReply := errors.AsType[redis.Error](err)
-	return isReply
+	return isReply && !errors.Is(err, redis.Nil)
 }
 
 // ended also compares the deadline, because a socket can time out before the context's timer fires.
@@ -82,9 +82,12 @@ func ended(ctx context.Context) bool {
 	return ctx.Err() != nil || ok && !time.Now().Before(deadline)
 }
 
-// explain replaces the various timeout errors of go-redis, for a command that began at start.
+// explain replaces the obscure errors of go-redis, for a command that began at start and had no response.
 func (p *primary) explain(err error, start time.Time) error {
-	if time.Since(start) >= p.timeout {
+	switch {
+	case errors.Is(err, redis.Nil):
+		return errors.New("no Sentinel monitors a primary of that name")
+	case time.Since(start) >= p.timeout:
 		return fmt.Errorf("no response within %v", p.timeout)
 	}
 	return err

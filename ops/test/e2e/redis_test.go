@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 
 	foreign "github.com/bsm/redislock"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	mortise "github.com/mortise-lock/mortise/sdk"
@@ -44,6 +46,23 @@ func TestRedisBackend(t *testing.T) {
 	t.Run("ReportsByTier", r.testReportsByTier)
 	t.Run("WrongPassword", r.testWrongPassword)
 	t.Run("DeadPrimary", r.testDeadPrimary)
+}
+
+func TestRedisSentinelErrors(t *testing.T) {
+	parallelUnlessLong(t)
+	g := cluster.StartSentinelGroup(t)
+	for want, change := range map[string]func(*redislock.Config){
+		"no Sentinel monitors": func(c *redislock.Config) { c.Primaries = []string{"unknown"} },
+		"WRONGPASS":            func(c *redislock.Config) { c.SentinelPassword = "wrong" },
+		"unknown authority":    func(c *redislock.Config) { c.TLS = new(tls.Config) },
+	} {
+		cfg := g.Config
+		change(&cfg)
+		_, err := openRedis(t, cfg).Do(t.Context(), fast.Op{Verb: fast.Describe, Name: "x"})
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
 }
 
 func (r *redisCluster) testStrictOnlyCalls(t *testing.T) {
