@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os/exec"
 	"slices"
 	"sync"
 	"testing"
@@ -29,19 +30,48 @@ func TestFleetMix(t *testing.T) {
 	f.checkStableLeaders(t)
 }
 
-// TestFleetFastFlood offers 16 times the fast rate of the mix, from the clients that hold 60,000 strict locks.
+// TestFleetFastFlood offers 16 times the fast rate of the mix while 60,000 strict locks are held.
 func TestFleetFastFlood(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	cfg := bench.FleetConfig()
 	cfg.Locks, cfg.Timeout = 60_000, 2*time.Second
 	f.fill(t, cfg)
-	rate := scaled(bench.FleetRate)
-	f.checkNoLoss(t, f.runMix(t, "flood", rate, scaled(100_000), fleetDuration(time.Minute)))
-	f.checkStableLeaders(t)
-	r := f.runMix(t, "recovered", rate/2, rate/2, 5*time.Second)
-	if r.Completed != r.Offered || r.Fast.Completed != r.Fast.Offered || r.Lost > 0 {
-		t.Errorf("the cluster has not recovered: %v", r)
+	rate, flood, duration := scaled(bench.FleetRate), scaled(100_000), fleetDuration(time.Minute)
+	check := func(t *testing.T, r bench.Result) {
+		f.checkNoLoss(t, r)
+		f.checkStableLeaders(t)
+		r = f.runMix(t, "recovered", rate/2, rate/2, 5*time.Second)
+		if r.Completed != r.Offered || r.Fast.Completed != r.Fast.Offered || r.Lost > 0 {
+			t.Errorf("the cluster has not recovered: %v", r)
+		}
 	}
+
+	t.Run("OtherClients", func(t *testing.T) {
+		cfg := f.cfg
+		cfg.Clients, cfg.Locks, cfg.Progress, cfg.ProfileDir = 64, 0, nil, ""
+		flooders, err := bench.Start(cfg, func() *exec.Cmd {
+			return exec.Command(cluster.Binary, "bench", "load-process")
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var flooded bench.Result
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			flooded, err = flooders.Run(t.Context(), "flood", bench.Load{FastRate: flood, Duration: duration})
+			err = errors.Join(err, flooders.Close())
+		})
+		defer wg.Wait()
+		r := f.offer(t, "strict", rate, duration)
+		wg.Wait()
+		f.report(t, "flood", flooded, err)
+		if flooded.Fast == nil || flooded.Fast.Completed == 0 {
+			t.Error("no fast pair completed")
+		}
+		check(t, r)
+	})
+	// Here the flood also competes with the renewals inside each client's process and stream.
+	t.Run("SameClients", func(t *testing.T) { check(t, f.runMix(t, "flood", rate, flood, duration)) })
 }
 
 // runMix offers pairs in both tiers, and requires some fast ones to complete.
