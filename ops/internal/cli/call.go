@@ -78,7 +78,7 @@ func responseRank(err error) int {
 	switch c := status.Code(err); {
 	case c == codes.DeadlineExceeded:
 		return rankTimeout
-	case reason.FromError(err) == reason.WrongCluster:
+	case reason.FromError(err) == reason.WrongCluster, reason.FromError(err) == reason.FastBackend:
 		return rankUnavailable
 	case c != codes.Unavailable:
 		return rankDefinitive

@@ -236,6 +236,9 @@ func fromRPC(err error, op string, endpoints []string) error {
 	if reason.FromError(err) == reason.WrongCluster {
 		e.Next = wrongClusterHint
 	}
+	if reason.FromError(err) == reason.FastBackend { // its text resembles a failure to reach the gateway
+		e.Err, e.Next = fmt.Errorf("%s: %s", op, s.Message()), fastBackendHint
+	}
 	if tokenNotCurrent(err) {
 		e.Next = "mortise lock show " + op[strings.LastIndex(op, " ")+1:]
 	}
@@ -243,5 +246,7 @@ func fromRPC(err error, op string, endpoints []string) error {
 }
 
 const credentialHint = "pass a valid credential with --cert-file and --key-file, or --auth-token-file"
+
+const fastBackendHint = "check that Redis primary, and the redis section of the gateway's configuration"
 
 const wrongClusterHint = "set --endpoints to a gateway of the expected cluster"

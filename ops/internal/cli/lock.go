@@ -315,6 +315,8 @@ func (a *app) sdkError(err error, f *acquireFlags, name string, healthErr error)
 		e.Next = wrongClusterHint
 	case mortise.Reason(err) == reason.QuotaExceeded:
 		e.Kind, e.Next = Denied, "mortise quota ls"
+	case mortise.Reason(err) == reason.FastBackend:
+		e.Kind, e.Err, e.Next = Unreachable, fmt.Errorf("lock %s: %s", name, sdkText(err)), fastBackendHint
 	case errors.Is(err, mortise.ErrStrictOnly):
 		e.Kind, e.Next = Denied, "omit --tier fast, or see mortise strict-only ls"
 	case errors.Is(err, mortise.ErrDenied), errors.Is(err, mortise.ErrQuota):

@@ -235,6 +235,13 @@ func (r *redisCluster) testDeadPrimary(t *testing.T) {
 			release(t, tryFast(t, c, served))
 			release(t, lock(t, c, lost, 30*time.Second))
 		}
+		for _, command := range [][]string{{"show", lost}, {"run", "--try", lost, "--", "true"}} {
+			_, errs, status := cluster.CLI(t, []string{"MORTISE_ENDPOINTS=" + r.GRPC},
+				append([]string{"lock", command[0], "--tier", "fast"}, command[1:]...)...)
+			if status != 69 || !strings.Contains(errs, dead.Addr) || strings.Contains(errs, r.GRPC) {
+				t.Errorf("lock %s must blame the primary, not the gateway: status %d: %s", command[0], status, errs)
+			}
+		}
 		fault.repair()
 		for path, c := range r.clients {
 			cluster.Eventually(t, 30*time.Second, path+" to use the primary again", func() error {
