@@ -103,7 +103,7 @@ func (g *Gateway) followMap() {
 		} else if !errors.Is(err, os.ErrNotExist) {
 			g.log.Warn("failed to read the cached placement map", "path", g.cfg.MapPath, "err", err)
 		}
-		saved := g.generation()
+		saved, _ := g.maps.get()
 		g.work.Go(func() { g.persistMap(saved) })
 	}
 	logged := ""
@@ -195,26 +195,26 @@ func (g *Gateway) watchMap(addr string) error {
 	}
 }
 
-// persistMap writes new maps to MapPath, at most once a second because migrations change the map much more
-// often. saved is the generation already on disk.
-func (g *Gateway) persistMap(saved uint64) {
+// persistMap writes new maps to MapPath, at most once a second because migrations change the map much more often. New
+// settings are written at once, so that a restart does not undo a revocation that its nodes have yet to store.
+// saved is the map already on disk, or nil.
+func (g *Gateway) persistMap(saved *placementv1.Map) {
+	var pause <-chan time.Time
 	for {
 		m, changed := g.maps.get()
-		if m.GetGeneration() > saved {
+		if m.GetGeneration() > saved.GetGeneration() &&
+			(pause == nil || m.Settings.GetVersion() != saved.GetSettings().GetVersion()) {
 			if err := writeMap(g.cfg.MapPath, m); err != nil {
 				g.log.Warn("failed to cache the placement map", "path", g.cfg.MapPath, "err", err)
 			}
-			saved = m.Generation
-			select {
-			case <-g.ctx.Done():
-			case <-time.After(time.Second):
-			}
-			continue
+			saved, pause = m, time.After(time.Second)
 		}
 		select {
 		case <-g.ctx.Done():
 			return
 		case <-changed:
+		case <-pause:
+			pause = nil
 		}
 	}
 }
@@ -231,7 +231,7 @@ func readMap(path string) (*placementv1.Map, error) {
 	return m, nil
 }
 
-// writeMap replaces the file atomically. The map is only a routing hint, so the file is not synced.
+// writeMap replaces the file atomically. The nodes store the map durably, so the file is not synced.
 func writeMap(path string, m *placementv1.Map) error {
 	b, err := proto.Marshal(m)
 	if err != nil {

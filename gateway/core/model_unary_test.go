@@ -64,7 +64,8 @@ func (s *modelShard) updateLinks(q *nodev1.UpdateLinks) *nodev1.Response {
 
 // openAt opens a unary session whose home is the given shard.
 func (w *sim) openAt(home uint32) string {
-	id := Identity{Session: shard.NewSessionID(0, w.core.cfg.Random(), w.core.cfg.Random()), TTL: DefaultTTL, Client: "c"}
+	session := shard.NewSessionID(0, w.core.cfg.Random(), w.core.cfg.Random())
+	id := Identity{Session: session, TTL: DefaultTTL, Client: "c"}
 	q := &nodev1.Register{SessionId: id.Session[:], Home: true}
 	resp := w.shards[home-1].apply(&nodev1.Request{Op: &nodev1.Request_Register{Register: q}})
 	id.Home = Home{shard.ID(home), resp.GetRegister().Registration}

@@ -107,7 +107,7 @@ func (h TokenHash) String() string { return hashPrefix + hex.EncodeToString(h[:]
 // Abbreviated returns the start of String, which identifies a token in logs.
 func (h TokenHash) Abbreviated() string { return hashPrefix + hex.EncodeToString(h[:4]) }
 
-// maxWithdrawn bounds Identity.withdrawn.
+// maxWithdrawn bounds Identity.withdrawn, except that one change can withdraw more.
 const maxWithdrawn = 16
 
 // RecordWithdrawals sets Identity.withdrawn in next, the successor of previous. Without it, a holder could not release
@@ -120,9 +120,10 @@ func RecordWithdrawals(previous, next *placementv1.Policy) {
 	for _, id := range next.GetIdentities() {
 		id.Withdrawn = nil
 		covered := acquirePrefixes(id)
-		for _, prefix := range append(acquirePrefixes(before[id.Name]), before[id.Name].GetWithdrawn()...) {
+		granted := acquirePrefixes(before[id.Name])
+		for i, prefix := range slices.Concat(granted, before[id.Name].GetWithdrawn()) {
 			covers := func(p string) bool { return strings.HasPrefix(prefix, p) }
-			if len(id.Withdrawn) < maxWithdrawn && !slices.ContainsFunc(covered, covers) {
+			if (i < len(granted) || len(id.Withdrawn) < maxWithdrawn) && !slices.ContainsFunc(covered, covers) {
 				id.Withdrawn, covered = append(id.Withdrawn, prefix), append(covered, prefix)
 			}
 		}

@@ -124,7 +124,8 @@ func TestRecordWithdrawals(t *testing.T) {
 	for _, step := range []struct{ prefix, want string }{
 		{"a/", ""}, {"b/", "a/"}, {"b/", "a/"}, {"b/x/", "b/ a/"}, {"a/", "b/x/ b/"}, {"", ""},
 	} {
-		next := parse(t, `identities {name: "a" withdrawn: "forged/" grants {verbs: "acquire" prefix: "`+step.prefix+`"}}`)
+		next := parse(t, `identities {name: "a" withdrawn: "forged/"
+			grants {verbs: "acquire" prefix: "`+step.prefix+`"}}`)
 		RecordWithdrawals(previous, next)
 		if got := strings.Join(next.Identities[0].Withdrawn, " "); got != step.want {
 			t.Errorf("after granting %q: withdrawn %q, want %q", step.prefix, got, step.want)

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// settingsWait bounds the wait for a placement map that is known or likely to be on its way.
+// settingsWait bounds the wait for the first placement map, or for a newer one that has been committed.
 const settingsWait = 2 * time.Second
 
 // Config configures a Guard. All fields except Superusers are required.
@@ -57,7 +57,7 @@ func New(next api.Service, cfg Config) (*Guard, error) {
 // must not be concurrent.
 func (g *Guard) Update(settings *placementv1.Settings) {
 	old := g.current.Load()
-	if old.known && old.settings.GetVersion() == settings.GetVersion() {
+	if old.known && proto.Equal(old.settings, settings) {
 		return
 	}
 	next, err := old.successor(settings, len(g.cfg.Superusers) > 0)
@@ -128,9 +128,6 @@ func (g *Guard) Call(
 	}
 	if err != nil {
 		return api.Response{}, g.audit.denied(caller, c.principal, method.Name(), req, err)
-	}
-	if r.audited {
-		return c.serveAudited(ctx, r)
 	}
 	return c.serve(ctx, r)
 }

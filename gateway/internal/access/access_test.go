@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -29,14 +30,18 @@ import (
 
 // The tests of this package cover timing and ordering. TestAccess in ops/test/e2e attacks a real cluster.
 
-// service answers calls with a function, and keeps streams open until their context ends.
+// service answers calls with a function, and keeps streams and waiting acquires open until their context ends.
 type service struct {
 	call func(req proto.Message) api.Response
 }
 
-func (s *service) Call(_ context.Context, c api.Caller, m api.Method, req proto.Message) (api.Response, error) {
+func (s *service) Call(ctx context.Context, c api.Caller, m api.Method, req proto.Message) (api.Response, error) {
 	if c.Credential != (api.Credential{}) {
 		return api.Response{}, status.Error(codes.Internal, "the credential reached the inner service")
+	}
+	if req, ok := req.(*lockv1.AcquireRequest); ok && req.GetWaitMs() > 0 {
+		<-ctx.Done()
+		return api.Response{}, ctx.Err()
 	}
 	if s.call != nil {
 		return s.call(req), nil
@@ -61,8 +66,9 @@ func newRig(t testing.TB, superusers ...string) *rig {
 	r := &rig{t: t}
 	var err error
 	r.Guard, err = New(&r.service, Config{
-		Superusers: superusers, WhyNoMap: func(context.Context) error { return nil }, Registry: prometheus.NewRegistry(),
-		Logger: slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: slog.LevelError})),
+		Superusers: superusers, WhyNoMap: func(context.Context) error { return nil },
+		Registry: prometheus.NewRegistry(),
+		Logger:   slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: slog.LevelError})),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -105,13 +111,22 @@ type idleStream struct {
 
 func (s idleStream) Context() context.Context { return s.ctx }
 
-// open starts a stream in a synctest bubble. The result returns its error, or nil while it is open.
 func (r *rig) open(caller api.Caller, method api.Method) func() error {
-	var err error
-	go func() { err = r.Guard.Stream(caller, method, idleStream{ctx: r.t.Context()}) }()
+	return background(func() error { return r.Guard.Stream(caller, method, idleStream{ctx: r.t.Context()}) })
+}
+
+// background runs f in a synctest bubble until it blocks. The result returns f's error, or nil while f is blocked.
+func background(f func() error) func() error {
+	var result atomic.Value
+	go func() {
+		if err := f(); err != nil {
+			result.Store(err)
+		}
+	}()
 	synctest.Wait()
 	return func() error {
 		synctest.Wait()
+		err, _ := result.Load().(error)
 		return err
 	}
 }
@@ -221,7 +236,8 @@ func TestStreamEndsWithItsCredential(t *testing.T) {
 			t.Errorf("after the first policy: %v; %v", early(), anonymous())
 		}
 
-		kept, removed, expiring := r.open(certified("a"), session), r.open(certified("b"), session), r.open(bearer, session)
+		kept, removed := r.open(certified("a"), session), r.open(certified("b"), session)
+		expiring := r.open(bearer, session)
 		watch := r.open(certified("c"), placementv1.PlacementService_WatchMap_FullMethodName)
 		r.apply(entry("a", "other/", "read") + entry("c", "c/", "read") + token)
 		expect := func(when string, want ...string) {
@@ -244,21 +260,47 @@ func TestStreamEndsWithItsCredential(t *testing.T) {
 }
 
 func TestRevokedWhileWaiting(t *testing.T) {
-	r, undone := newRig(t), false
-	r.apply(entry("a", "a/", "acquire"))
-	r.call = func(proto.Message) api.Response {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t)
+		r.apply(entry("a", "a/", "acquire"))
+		ended := background(func() error {
+			_, err := r.do(certified("a"), &lockv1.AcquireRequest{Name: "a/1", WaitMs: new(uint64(1))})
+			return err
+		})
 		r.apply(entry("a", "b/", "acquire"))
-		return api.Response{Message: &lockv1.AcquireResponse{Granted: true}, Undo: func() { undone = true }}
-	}
-	if r.expect(codes.PermissionDenied, certified("a"), &lockv1.AcquireRequest{Name: "a/1"}); !undone {
-		t.Error("the grant was not cancelled")
-	}
+		time.Sleep(2 * time.Hour)
+		if err := ended(); err != nil {
+			t.Fatalf("after a withdrawn grant and the certificate's expiry: %v", err)
+		}
+		r.apply(entry("b", "b/", "acquire"))
+		if err := ended(); status.Code(err) != codes.Unavailable {
+			t.Errorf("after the removal of the identity: %v", err)
+		}
+	})
+}
+
+func TestTenantAdminRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t)
+		r.apply(entry("a", "a/", "read", "force") + entry("b", "a/", "force") + entry("all", "", "force"))
+		force := &lockv1.ForceReleaseRequest{Name: "a/1"}
+		for range tenantAdminBurst {
+			r.expect(codes.OK, certified("a"), force)
+			r.expect(codes.OK, certified("all"), force)
+		}
+		r.expect(codes.ResourceExhausted, certified("a"), force)
+		r.expect(codes.ResourceExhausted, certified("a"), &placementv1.LoadsRequest{})
+		r.expect(codes.OK, certified("a"), &lockv1.DescribeRequest{Name: "a/1"})
+		r.expect(codes.OK, certified("b"), force)
+		r.expect(codes.OK, certified("all"), force)
+	})
 }
 
 func TestListPagesAcrossPrefixes(t *testing.T) {
 	r := newRig(t)
 	r.apply(`identities {name: "a" certificates: "a" grants {prefix: "b/" verbs: "read"}
-		grants {prefix: "c/" verbs: "read"} grants {prefix: "e/" verbs: "read"} grants {prefix: "d/" verbs: "acquire"}}`)
+		grants {prefix: "c/" verbs: "read"} grants {prefix: "e/" verbs: "read"}
+		grants {prefix: "d/" verbs: "acquire"}}`)
 	r.call = func(m proto.Message) api.Response {
 		req, page := m.(*lockv1.ListRequest), new(lockv1.ListResponse)
 		after, _ := base64.RawURLEncoding.DecodeString(req.PageToken)
@@ -322,7 +364,8 @@ func TestPolicyUpdate(t *testing.T) {
 func TestAudit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
-		doc := fmt.Sprintf(`identities {name: "admin" tokens {hash: %q} grants {prefix: "" verbs: "admin"}} `, secretHash)
+		doc := fmt.Sprintf(`identities {name: "admin" tokens {hash: %q} grants {prefix: "" verbs: "admin"}} `,
+			secretHash)
 		r.apply(doc + entry("a", "a/", "read"))
 		pin := &placementv1.SetPinRequest{Prefix: "a/", Region: "eu", Actor: "mallory", Reason: "latency\nforged"}
 		r.expect(codes.OK, bearer, pin)
@@ -362,7 +405,8 @@ func BenchmarkAuthorize(b *testing.B) {
 	r.call = func(proto.Message) api.Response { return api.Response{} }
 	unary := func(b *testing.B) {
 		for b.Loop() {
-			if _, err := r.Guard.Call(b.Context(), caller, lockv1.LockService_Describe_FullMethodName, req); err != nil {
+			_, err := r.Guard.Call(b.Context(), caller, lockv1.LockService_Describe_FullMethodName, req)
+			if err != nil {
 				b.Fatal(err)
 			}
 		}
@@ -372,9 +416,8 @@ func BenchmarkAuthorize(b *testing.B) {
 	r.apply(doc)
 	b.Run("call", unary)
 	b.Run("stream operation", func(b *testing.B) {
-		s := &guardedStream{guard: r.Guard, caller: caller, method: lockv1.LockService_Session_FullMethodName}
-		s.ctx = b.Context()
-		s.verify()
+		s := &guardedStream{watch: &watch{guard: r.Guard, caller: caller, rule: anyIdentity}}
+		s.start(b.Context())
 		op := &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Name: req.Name}}}
 		for b.Loop() {
 			if f := s.checkOp(op); f != nil {

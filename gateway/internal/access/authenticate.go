@@ -6,14 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/internal/jwtauth"
 	"github.com/mortise-lock/mortise/placement/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
@@ -26,40 +24,6 @@ const (
 	recheckInterval = time.Minute
 	maxCachedJWTs   = 1 << 14
 )
-
-// snapshot is the access configuration under one version of the cluster's settings. Only its JWT cache is mutable.
-type snapshot struct {
-	known      bool // a node has supplied the settings
-	enforced   bool // there is a policy or a superuser
-	settings   *placementv1.Settings
-	policy     *policy.Policy // empty if the settings have none, or an invalid one
-	superusers *policy.Policy
-	issuers    jwtauth.Verifier
-	// replaced ends when a newer snapshot has been installed.
-	replaced context.Context
-	replace  context.CancelFunc
-
-	mu   sync.Mutex
-	jwts map[policy.TokenHash]principal
-}
-
-// successor returns the snapshot for other settings. If their policy is invalid, it has no identities.
-func (s *snapshot) successor(settings *placementv1.Settings, hasSuperusers bool) (*snapshot, error) {
-	doc := settings.GetPolicy()
-	next := &snapshot{
-		known: true, enforced: doc != nil || hasSuperusers, settings: settings, policy: new(policy.Policy),
-		superusers: s.superusers,
-	}
-	next.replaced, next.replace = context.WithCancel(context.Background())
-	if doc == nil {
-		return next, nil
-	}
-	compiled, err := policy.Compile(doc)
-	if err == nil {
-		next.policy, next.issuers = compiled, s.issuers.With(doc.Issuers)
-	}
-	return next, err
-}
 
 // principal is the result of authentication.
 type principal struct {

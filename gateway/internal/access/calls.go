@@ -30,6 +30,18 @@ type call struct {
 }
 
 func (c call) serve(ctx context.Context, r rule) (api.Response, error) {
+	// Quotas cover neither of these kinds of call, and they load the audit log and the meta shard's leader.
+	if (r.audited || !c.method.IsLockService()) && !c.identity.Allows(r.verb, "") &&
+		!c.snapshot.tenantLimiter(c.identity).Allow() {
+		return c.deny(core.LimitReached("tenant_admin_rate", tenantAdminRate).Err())
+	}
+	if r.audited {
+		return c.handleAudited(ctx, r)
+	}
+	return c.handle(ctx, r)
+}
+
+func (c call) handle(ctx context.Context, r rule) (api.Response, error) {
 	if r.handler != nil {
 		return r.handler(c, ctx)
 	}
@@ -46,9 +58,9 @@ func identified(caller api.Caller, p principal) api.Caller {
 	return caller
 }
 
-// serveAudited serves the call and records its outcome. Under access control the identity replaces the actor that the
+// handleAudited handles the call and records its outcome. Under access control the identity replaces the actor that the
 // request claims.
-func (c call) serveAudited(ctx context.Context, r rule) (api.Response, error) {
+func (c call) handleAudited(ctx context.Context, r rule) (api.Response, error) {
 	if name := c.identity.Name; name != "" {
 		m := c.req.ProtoReflect()
 		if actor := m.Descriptor().Fields().ByName("actor"); actor != nil {
@@ -59,7 +71,7 @@ func (c call) serveAudited(ctx context.Context, r rule) (api.Response, error) {
 		}
 	}
 	record := newRecord(c.caller, c.principal, c.method.Name(), c.req) // the service may modify the request
-	resp, err := c.serve(ctx, r)
+	resp, err := c.handle(ctx, r)
 	c.guard.audit.completed(record, resp.Message, err)
 	return resp, err
 }
@@ -68,21 +80,22 @@ func (c call) deny(err error) (api.Response, error) {
 	return api.Response{}, c.guard.audit.denied(c.caller, c.principal, c.method.Name(), c.req, err)
 }
 
-// acquire checks the call again if the policy changed while it waited, which can take a day.
+// acquire ends a waiting acquire whose credential is removed from the policy, because the call would keep its session
+// alive for up to a day. The effect is that of a disconnect, so the error must not suggest that the acquire has ended.
 func (c call) acquire(ctx context.Context) (api.Response, error) {
-	resp, err := c.forward(ctx)
-	s := c.guard.current.Load()
-	if err != nil || s == c.snapshot || !s.enforced {
-		return resp, err
+	if !c.snapshot.enforced || c.req.(*lockv1.AcquireRequest).GetWaitMs() == 0 {
+		return c.forward(ctx)
 	}
-	if c.principal, err = s.authenticate(ctx, c.caller.Credential); err == nil {
-		err = acquireName.check(c.identity, c.req).Err()
+	w := &watch{guard: c.guard, caller: c.caller, method: c.method, rule: anyIdentity, ignoreExpiry: true}
+	w.principal.Store(new(c.principal))
+	w.start(ctx)
+	defer w.cancel()
+	resp, err := c.forward(w.ctx)
+	if cause := w.err(); err != nil && cause != nil {
+		err = status.Errorf(codes.Unavailable, "the wait was interrupted: %s; retry or cancel the acquire if it has a "+
+			"request_id", status.Convert(cause).Message())
 	}
-	if err != nil {
-		resp.Discard()
-		return c.deny(err)
-	}
-	return resp, nil
+	return resp, err
 }
 
 // release turns a release by token into a forced release if the hold belongs to another identity. The shard checks
@@ -99,7 +112,7 @@ func (c call) release(ctx context.Context) (api.Response, error) {
 	}
 	c.method = lockv1.LockService_ForceRelease_FullMethodName
 	c.req = &lockv1.ForceReleaseRequest{Name: req.Name, Token: &req.Token, Reason: "released by name and token"}
-	if _, err := c.serveAudited(ctx, rule{}); err != nil {
+	if _, err := c.serve(ctx, forceName); err != nil {
 		return api.Response{}, err
 	}
 	return api.Response{Message: &lockv1.ReleaseResponse{}}, nil

@@ -1,10 +1,10 @@
 // Package access authenticates, authorizes and audits client requests. It is api.Service middleware, so it covers gRPC
 // and HTTP alike. docs/access.md describes the behaviour for users.
 //
-//   - authenticate.go: from a credential to an identity, under one version of the policy.
+//   - snapshot.go, authenticate.go: one version of the policy, and the way from a credential to an identity.
 //   - rules.go: the verb that each method and stream operation requires.
 //   - calls.go, redact.go: the calls that need more than that check, and the filtering of responses.
-//   - stream.go: the checks of an open stream.
+//   - stream.go, watch.go: the checks of an open stream or a waiting call.
 //   - audit.go: audit records.
 //
 // # Invariants

@@ -104,19 +104,16 @@ func (c call) loads(ctx context.Context) (api.Response, error) {
 	limit := int(cmp.Or(req.Names, defaultRows))
 	req.Names = max(req.Names, maxRows)
 	return forwardRedacted(ctx, c, func(r *placementv1.LoadsResponse) *placementv1.LoadsResponse {
-		out := new(placementv1.LoadsResponse)
-		for _, n := range r.Names {
-			if len(out.Names) < limit && c.identity.Allows(view, n.Name) {
-				n.Share = 0
-				out.Names = append(out.Names, n)
+		own := func(names []*placementv1.NameLoad) (out []*placementv1.NameLoad) {
+			for _, n := range names {
+				if len(out) < limit && c.identity.Allows(view, n.Name) {
+					n.Share = 0
+					out = append(out, n)
+				}
 			}
+			return out
 		}
-		for _, n := range r.FastNames {
-			if len(out.FastNames) < limit && c.identity.Allows(view, n.Name) {
-				out.FastNames = append(out.FastNames, n)
-			}
-		}
-		return out
+		return &placementv1.LoadsResponse{Names: own(r.Names), FastNames: own(r.FastNames)}
 	})
 }
 

@@ -49,6 +49,7 @@ var (
 	acquireName    = rule{verb: policy.Acquire, scope: onName}
 	releaseName    = rule{verb: policy.Release, scope: onName}
 	releaseOrForce = rule{verb: policy.Release | policy.Force, scope: onName}
+	forceName      = rule{verb: policy.Force, scope: onName, audited: true}
 	readName       = rule{verb: policy.Read, scope: onName}
 	viewPrefixes   = rule{verb: view, scope: onSomeName}
 	readCluster    = rule{verb: view, scope: onCluster}
@@ -75,7 +76,7 @@ var methodRules = map[api.Method]rule{
 	lockv1.LockService_ListStrictOnly_FullMethodName: openSession.with(call.listStrictOnly),
 	lockv1.LockService_ListSessions_FullMethodName:   readCluster,
 	lockv1.LockService_RevokeSession_FullMethodName:  adminCluster,
-	lockv1.LockService_ForceRelease_FullMethodName:   {verb: policy.Force, scope: onName, audited: true},
+	lockv1.LockService_ForceRelease_FullMethodName:   forceName,
 	lockv1.LockService_List_FullMethodName:           {verb: policy.Read, scope: onSomeName, handler: call.list},
 	lockv1.LockService_Release_FullMethodName:        releaseOrForce.with(call.release),
 

@@ -123,7 +123,8 @@ func (a *app) replacePolicy(ctx context.Context, shown, doc *placementv1.Policy,
 		func(s *placementv1.Settings) (*placementv1.Settings, error) {
 			if now := s.GetPolicy(); !proto.Equal(now, shown) && !proto.Equal(policy.AsWritten(now), doc) {
 				return nil, &Error{
-					Err: errors.New("policy apply: another admin has just changed the policy"), Next: "mortise policy show",
+					Err:  errors.New("policy apply: another admin has just changed the policy"),
+					Next: "mortise policy show",
 				}
 			}
 			return &placementv1.Settings{Policy: doc}, nil

@@ -91,7 +91,8 @@ func diffPolicies(from, to *placementv1.Policy) (removed, added []string) {
 	removed, added = only(before, after), only(after, before)
 	order := func(doc, other *placementv1.Policy) (names []string) {
 		for _, id := range doc.GetIdentities() {
-			if slices.ContainsFunc(other.GetIdentities(), func(o *placementv1.Identity) bool { return o.Name == id.Name }) {
+			same := func(o *placementv1.Identity) bool { return o.Name == id.Name }
+			if slices.ContainsFunc(other.GetIdentities(), same) {
 				names = append(names, id.Name)
 			}
 		}

@@ -30,6 +30,7 @@ var rewrite = flag.Bool("rewrite", false, "rewrite the tables in docs/metrics.md
 // as lock names must never be labels.
 var labels = map[string]string{
 	"caller_region": "the regions in the configurations of gateways, 64 at most; the rest is `other`",
+	"reason":        "the reasons of [access control](access.md#credentials), such as `ACCESS_DENIED`; 8 at most",
 	"limit":         "the scope and limit of a [quota](quotas.md), such as `client_rate`; 13 at most",
 	"method":        "the methods of the services in `proto/`, such as `Acquire`",
 	"code":          "the 17 codes of gRPC, such as `OK` and `Unavailable`",

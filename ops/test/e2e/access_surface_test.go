@@ -157,7 +157,8 @@ func (a *attacker) streamOp(t *testing.T, op *lockv1.SessionOp, streamGen uint64
 		events += frame.String()
 		for _, e := range frame.Events {
 			for _, v := range e.ProtoReflect().Range {
-				if e, ok := v.Message().Interface().(interface{ GetFailure() *lockv1.Failure }); ok && e.GetFailure() != nil {
+				e, ok := v.Message().Interface().(interface{ GetFailure() *lockv1.Failure })
+				if ok && e.GetFailure() != nil {
 					return events, e.GetFailure().Err()
 				}
 			}
@@ -330,7 +331,9 @@ func (c *tenantCluster) attackSurface(t *testing.T) {
 
 	// A client certificate does not reach the internal services, at either port.
 	root, services := c.tlsWith(t, c.CA, "root"), nodev1.File_mortise_node_v1_node_proto.Services()
-	for address, want := range map[string]codes.Code{c.GRPC: codes.Unimplemented, c.Servers[0].Listen: codes.Unavailable} {
+	for address, want := range map[string]codes.Code{
+		c.GRPC: codes.Unimplemented, c.Servers[0].Listen: codes.Unavailable,
+	} {
 		a := attacker{conn: must(rpc.DialGateway(address, root))(t)}
 		defer a.conn.Close()
 		for i := range services.Len() {

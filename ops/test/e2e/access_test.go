@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -43,7 +44,8 @@ func TestAccess(t *testing.T) {
 func (c *tenantCluster) bootstrap(t *testing.T) {
 	cluster.Eventually(t, time.Minute, "the denial of an early init", func() error {
 		api := placementv1.NewPlacementServiceClient(c.DialAs("payouts", c.GRPC))
-		if _, err := api.Init(t.Context(), &placementv1.InitRequest{}); reason.FromError(err) != reason.CredentialInvalid {
+		_, err := api.Init(t.Context(), &placementv1.InitRequest{})
+		if reason.FromError(err) != reason.CredentialInvalid {
 			return fmt.Errorf("got %w", err)
 		}
 		return nil
@@ -67,7 +69,7 @@ func (c *tenantCluster) bootstrap(t *testing.T) {
 func (c *tenantCluster) listings(t *testing.T) {
 	c.cli(t, "root", "pin set ledger/ main --yes", 0, "")
 	c.cli(t, "payouts", "pin set payouts/ main --yes --reason own", 0, "")
-	c.cli(t, "root", "strict-only add ledger/* payouts/* --yes", 0, "")
+	c.cli(t, "root", "strict-only add ledger/tx/* payouts/tx/* --yes", 0, "")
 	c.awaitLog(t, "action=SetPin identity=payouts", "address=127.0.0.1", "reason=own result=OK")
 	payouts, ledger := c.sdk(t, "payouts", nil, 0), c.sdk(t, ledgerCert, nil, 0)
 	lock(t, ledger, "ledger/held", time.Minute)
@@ -82,9 +84,13 @@ func (c *tenantCluster) listings(t *testing.T) {
 	cluster.Eventually(t, time.Minute, "hot names", func() error {
 		release(t, lock(t, ledger, "ledger/hot", time.Minute))
 		release(t, lock(t, payouts, "payouts/hot", time.Minute))
+		release(t, must(ledger.Lock(t.Context(), "ledger/fast", mortise.WithTier(mortise.Fast)))(t))
+		release(t, must(payouts.Lock(t.Context(), "payouts/fast", mortise.WithTier(mortise.Fast)))(t))
 		r, err := loads.Loads(t.Context(), &placementv1.LoadsRequest{})
-		if !strings.Contains(r.String(), "ledger/hot") || !strings.Contains(r.String(), "payouts/hot") {
-			return errors.Join(errors.New(r.String()), err)
+		for _, name := range []string{"ledger/hot", "payouts/hot", "ledger/fast", "payouts/fast"} {
+			if !strings.Contains(r.String(), name) {
+				return errors.Join(errors.New(r.String()), err)
+			}
 		}
 		return nil
 	})
@@ -98,7 +104,7 @@ func (c *tenantCluster) listings(t *testing.T) {
 		return nil
 	})
 	for line, want := range map[string]string{
-		"hot clients": "payouts", "hot prefixes": "payouts/",
+		"hot names -o json": "payouts/fast", "hot clients": "payouts", "hot prefixes": "payouts/",
 		"lock ls": "shared/held", "hot names": "payouts/hot", "pin ls": "payouts/", "lock show payouts/held": "client",
 	} {
 		if out := c.cli(t, "payouts", line, 0, want); strings.Contains(out, "ledger") {
@@ -106,7 +112,7 @@ func (c *tenantCluster) listings(t *testing.T) {
 		}
 	}
 	patterns := must(c.locks("payouts").ListStrictOnly(t.Context(), &lockv1.ListStrictOnlyRequest{}))(t).Patterns
-	if fmt.Sprint(patterns) != "[payouts/*]" {
+	if fmt.Sprint(patterns) != "[payouts/tx/*]" {
 		t.Errorf("strict-only patterns of payouts: %q", patterns)
 	}
 	c.cli(t, "nobody", "lock run x -- true", 77, "does not have the verb acquire")
@@ -246,6 +252,13 @@ func (c *tenantCluster) noSecretInLog(t *testing.T) {
 
 // metaShardDown restarts a gateway while the meta shard has no quorum.
 func (c *tenantCluster) metaShardDown(t *testing.T) {
+	cluster.Eventually(t, time.Minute, "the cached policy", func() error {
+		cached, err := os.ReadFile(filepath.Join(c.Servers[0].DataDir, "gateway-map"))
+		if err == nil && !strings.Contains(string(cached), "monitoring") {
+			return errors.New("it is that of the lock-out")
+		}
+		return err
+	})
 	c.Kill(c.Servers...)
 	c.Launch(c.Servers[0])
 	cluster.Eventually(t, time.Minute, "the gateway", func() error {
