@@ -102,7 +102,7 @@ func startOne(t *testing.T) (*Server, *grpc.ClientConn) {
 }
 
 // until polls ok for up to 20 seconds.
-func until(t *testing.T, condition string, ok func() bool) {
+func until(t testing.TB, condition string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
