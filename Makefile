@@ -96,7 +96,7 @@ fuzz: ## Run every fuzz target for FUZZTIME (20s each)
 	@git grep -hoE --untracked -l '^func Fuzz' -- '*_test.go' | while read -r f; do \
 	  grep -oE '^func Fuzz[A-Za-z0-9_]*' "$$f" | while read -r _ name; do \
 	    echo "== $$name in $$(dirname "$$f")"; \
-	    go test -run '^$$' -fuzz "^$$name\$$" -fuzztime $(FUZZTIME) "./$$(dirname "$$f")" </dev/null; \
+	    go test -run '^$$' -fuzz "^$$name\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 10x "./$$(dirname "$$f")" </dev/null; \
 	  done; \
 	done
 
@@ -141,6 +141,11 @@ bench: build ## Load an endpoint (ENDPOINTS, default 127.0.0.1:7420) and print p
 .PHONY: bench-fast
 bench-fast: ## Compare the backends of the fast tier with a plain go-redis client, at 64 workers (40 s)
 	$(MAKE) fleet RUN=FastBackends
+
+.PHONY: security-cost
+security-cost: build ## Compare throughput with and without TLS and a policy; ARGS are passed on to mortise bench pairs
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/test/e2e -run '^TestSecurityCost$$' \
+	  -args -security-cost '--workers 256 --duration 10s $(ARGS)'
 
 .PHONY: tools
 tools: $(BIN)/.tools $(BIN)/.buf $(BIN)/.lint ## Build the pinned tools into .cache/bin

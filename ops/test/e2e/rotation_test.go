@@ -21,8 +21,8 @@ import (
 
 const rotationTTL = 5 * time.Second
 
-// TestRotation replaces the leaf certificates, the CA and the cluster key under load. Afterwards every session must
-// resume at a restarted gateway, which proves that clients have the new credentials.
+// TestRotation replaces the leaf certificates, the CA and the cluster key under the load of a tenant. Afterwards
+// every session must resume at a restarted gateway, which proves that clients have the new credentials.
 func TestRotation(t *testing.T) {
 	for name, nodeDown := range map[string]bool{"AllUp": false, "NodeDown": true} {
 		t.Run(name, func(t *testing.T) {
@@ -38,13 +38,16 @@ func testRotation(t *testing.T, nodeDown bool) {
 		specs[i].ExtraConfig = "log: {level: debug}\n" // for checkNoSecrets
 	}
 	c := cluster.StartSecure(t, specs...)
+	applyPolicy(t, c, `identities:
+- {name: admin, certificates: [admin], grants: [{prefix: "", verbs: [read, admin]}]}
+- {name: team, certificates: [team, former], grants: [{prefix: team/, verbs: [acquire, read]}]}`)
 	r := &rotation{t: t, c: c, servers: c.Servers}
 	r.rememberSecrets()
 	l := startLoad(t, loadSpec{
 		clients: pick(12, 200), ttl: rotationTTL, think: 20 * time.Millisecond, names: 4, contested: 2,
-		timeout: 20 * time.Second, tls: c.ClientFiles(cluster.Admin),
+		timeout: 20 * time.Second, prefix: "team/load", tls: c.ClientFiles("team"),
 	}, c.Endpoints()...)
-	held := l.acquireMany(200, func(i int) string { return fmt.Sprint("held/", i) })
+	held := l.acquireMany(200, func(i int) string { return fmt.Sprint("team/held/", i) })
 	unary := startUnaryHolder(t, c)
 	oldToken, oldClient := unary.token(), mortise.Config{Endpoints: c.Endpoints(), TLSFiles: c.ClientFiles("former")}
 
@@ -70,14 +73,14 @@ func testRotation(t *testing.T, nodeDown bool) {
 	}
 	r.waitHealthy()
 
-	_, err := lockv1.NewLockServiceClient(c.DialAs(cluster.Admin, c.GRPC)).KeepAlive(t.Context(),
+	_, err := lockv1.NewLockServiceClient(c.DialAs("team", c.GRPC)).KeepAlive(t.Context(),
 		&lockv1.KeepAliveRequest{SessionId: oldToken})
 	if reason.FromError(err) != reason.SessionInvalid {
 		t.Errorf("a session token of the removed key: got %v, want %s", err, reason.SessionInvalid)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
-	if _, err := openWith(t, oldClient).Describe(ctx, "held/0"); err == nil {
+	if _, err := openWith(t, oldClient).Describe(ctx, "team/held/0"); err == nil {
 		t.Error("a client certificate of the removed CA is accepted")
 	}
 	for _, s := range c.Servers {
@@ -164,6 +167,7 @@ func (r *rotation) rejectInvalidFiles() {
 func (r *rotation) replaceLeaves() {
 	r.reload(func(s *cluster.Server) { r.c.IssueNode(s.Name) })
 	r.c.IssueClient(cluster.Admin)
+	r.c.IssueClient("team")
 	r.waitMetric(`mortise_reload_failed{.*} 1`, false)
 }
 
@@ -271,16 +275,16 @@ func (u *unaryHolder) token() string {
 }
 
 func startUnaryHolder(t *testing.T, c *cluster.Cluster) *unaryHolder {
-	first := lockv1.NewLockServiceClient(c.DialAs(cluster.Admin, c.GRPC))
+	first := lockv1.NewLockServiceClient(c.DialAs("team", c.GRPC))
 	s, err := first.OpenSession(t.Context(), &lockv1.OpenSessionRequest{Client: "unary", TtlMs: new(uint64(10_000))})
 	if err != nil {
 		t.Fatal(err)
 	}
-	g, err := first.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: s.SessionId, Name: "unary"})
+	g, err := first.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: s.SessionId, Name: "team/unary"})
 	if err != nil || !g.Granted {
 		t.Fatalf("acquire: %v, %v", g, err)
 	}
-	u, files := &unaryHolder{session: s.SessionId}, c.ClientFiles(cluster.Admin)
+	u, files := &unaryHolder{session: s.SessionId}, c.ClientFiles("team")
 	renew := func(addr string) error {
 		config, err := files.Load()
 		if err != nil {
@@ -314,8 +318,8 @@ func startUnaryHolder(t *testing.T, c *cluster.Cluster) *unaryHolder {
 	u.stop = func() {
 		cancel()
 		wg.Wait()
-		_, err := lockv1.NewLockServiceClient(c.DialAs(cluster.Admin, c.GRPC)).Release(t.Context(),
-			&lockv1.ReleaseRequest{SessionId: u.token(), Name: "unary", Token: g.Token})
+		_, err := lockv1.NewLockServiceClient(c.DialAs("team", c.GRPC)).Release(t.Context(),
+			&lockv1.ReleaseRequest{SessionId: u.token(), Name: "team/unary", Token: g.Token})
 		if err != nil {
 			t.Errorf("the unary session lost its lock: %v", err)
 		}
