@@ -34,7 +34,9 @@ func TestFleetMix(t *testing.T) {
 func TestFleetFastFlood(t *testing.T) {
 	f := startFleetCluster(t, 3)
 	cfg := bench.FleetConfig()
-	cfg.Locks, cfg.Timeout = 60_000, 2*time.Second
+	// The holders must stay healthy. With the default MaxPending, their load processes would have so many runnable
+	// goroutines that they go unresponsive for longer than a TTL, whatever the servers do.
+	cfg.Locks, cfg.Timeout, cfg.MaxPending = 60_000, 2*time.Second, 8192
 	f.fill(t, cfg)
 	rate, flood, duration := scaled(bench.FleetRate), scaled(100_000), fleetDuration(time.Minute)
 	check := func(t *testing.T, r bench.Result) {
@@ -49,6 +51,7 @@ func TestFleetFastFlood(t *testing.T) {
 	t.Run("OtherClients", func(t *testing.T) {
 		cfg := f.cfg
 		cfg.Clients, cfg.Locks, cfg.Progress, cfg.ProfileDir = 64, 0, nil, ""
+		cfg.MaxPending = bench.FleetConfig().MaxPending
 		flooders, err := bench.Start(cfg, func() *exec.Cmd {
 			return exec.Command(cluster.Binary, "bench", "load-process")
 		})
