@@ -52,7 +52,7 @@ func shallowCopy[M proto.Message](m M) M {
 func (c call) getMap(ctx context.Context) (api.Response, error) {
 	return forwardRedacted(ctx, c, func(r *placementv1.GetMapResponse) *placementv1.GetMapResponse {
 		if !c.identity.Allows(view, "") {
-			r.Map = tenantMap(r.Map, c.identity)
+			r.Map, r.Restricted = tenantMap(r.Map, c.identity), true
 		} else if !c.snapshot.enforced || !c.identity.Allows(policy.Admin, "") {
 			r.Map = withoutPolicy(r.Map)
 		}

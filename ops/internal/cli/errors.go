@@ -219,7 +219,7 @@ func fromRPC(err error, op string, endpoints []string) error {
 	case codes.Unauthenticated:
 		e.Kind, e.Next = Denied, credentialHint
 	case codes.PermissionDenied:
-		e.Kind, e.Next = Denied, "ask an admin to grant the verb; see mortise help policy"
+		e.Kind, e.Next = Denied, grantHint
 	case codes.ResourceExhausted:
 		e.Kind = Denied
 	case codes.InvalidArgument:
@@ -245,7 +245,10 @@ func fromRPC(err error, op string, endpoints []string) error {
 	return e
 }
 
-const credentialHint = "pass a valid credential with --cert-file and --key-file, or --auth-token-file"
+const (
+	credentialHint = "pass a valid credential with --cert-file and --key-file, or --auth-token-file"
+	grantHint      = "ask an admin to grant the verb; see mortise help policy"
+)
 
 const fastBackendHint = "check that Redis primary, and the redis section of the gateway's configuration"
 

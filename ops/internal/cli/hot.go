@@ -45,16 +45,17 @@ func (r ratesRow) cells() []string {
 	return []string{formatRate(r.Commands), formatRate(r.Acquires), formatRate(r.Waits), fmt.Sprintf("%.0f", r.Bytes)}
 }
 
-// loads fetches load statistics, including the given number of hottest locks, and the placement map.
+// loads fetches load statistics, including the given number of hottest locks, and then the placement map with
+// getMap.
 func (a *app) loads(
-	ctx context.Context, op string, names uint32,
+	ctx context.Context, op string, names uint32, getMap func(context.Context, string) (*placementv1.Map, error),
 ) (*placementv1.LoadsResponse, *placementv1.Map, error) {
 	r, err := callPlacement(ctx, a, op, &placementv1.LoadsRequest{Names: names},
 		placementv1.PlacementServiceClient.Loads)
 	if err != nil {
 		return nil, nil, err
 	}
-	m, err := a.placementMap(ctx, op)
+	m, err := getMap(ctx, op)
 	return r, m, err
 }
 

@@ -154,7 +154,7 @@ safe only if each protected resource always maps to the same lock name.
 		if err := checkHotLimit(cmd, limit); err != nil {
 			return err
 		}
-		r, m, err := a.loads(cmd.Context(), "hot names", limit)
+		r, m, err := a.loads(cmd.Context(), "hot names", limit, a.visibleMap)
 		if err != nil {
 			return err
 		}

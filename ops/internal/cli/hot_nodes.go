@@ -52,7 +52,7 @@ mean get a hint.
 	}
 	a.outputFlags(c)
 	c.RunE = func(cmd *cobra.Command, _ []string) error {
-		r, m, err := a.loads(cmd.Context(), "hot nodes", 1)
+		r, m, err := a.loads(cmd.Context(), "hot nodes", 1, a.placementMap)
 		if err != nil {
 			return err
 		}

@@ -71,7 +71,7 @@ splitting the shard. The balancer splits shards that stay hot automatically.
 		if err := checkHotLimit(cmd, limit); err != nil {
 			return err
 		}
-		r, m, err := a.loads(cmd.Context(), "hot shards", 1000)
+		r, m, err := a.loads(cmd.Context(), "hot shards", 1000, a.placementMap)
 		if err != nil {
 			return err
 		}

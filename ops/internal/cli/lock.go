@@ -319,7 +319,11 @@ func (a *app) sdkError(err error, f *acquireFlags, name string, healthErr error)
 		e.Kind, e.Err, e.Next = Unreachable, fmt.Errorf("lock %s: %s", name, sdkText(err)), fastBackendHint
 	case errors.Is(err, mortise.ErrStrictOnly):
 		e.Kind, e.Next = Denied, "omit --tier fast, or see mortise strict-only ls"
-	case errors.Is(err, mortise.ErrDenied), errors.Is(err, mortise.ErrQuota):
+	case mortise.Reason(err) == reason.AccessDenied:
+		e.Kind, e.Next = Denied, grantHint
+	case errors.Is(err, mortise.ErrDenied):
+		e.Kind, e.Next = Denied, credentialHint
+	case errors.Is(err, mortise.ErrQuota):
 		e.Kind = Denied
 	case errors.Is(err, mortise.ErrUnavailable):
 		detail := strings.TrimPrefix(strings.TrimPrefix(sdkText(err), sdkText(mortise.ErrUnavailable)), ": ")

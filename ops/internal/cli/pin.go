@@ -195,7 +195,7 @@ func (p *pinCommand) waitMigrated(ctx context.Context, op, prefix string) error 
 
 // pinnedPrefixes completes prefixes that have a pin.
 func (a *app) pinnedPrefixes(ctx context.Context, _ string) (all []string, err error) {
-	m, err := a.placementMap(ctx, "pin ls")
+	m, err := a.visibleMap(ctx, "pin ls")
 	for _, p := range m.GetPins() {
 		if p.Prefix != "" { // shells cannot complete an empty word
 			all = append(all, p.Prefix)

@@ -58,7 +58,7 @@ func (a *app) pins(ctx context.Context, op string) (*placementv1.ListPinsRespons
 // cachedPins returns the pins in a gateway's cached map, without traffic statistics. It works while the meta
 // shard has no quorum.
 func (a *app) cachedPins(ctx context.Context) (*placementv1.ListPinsResponse, error) {
-	m, err := a.placementMap(ctx, "pin ls")
+	m, err := a.visibleMap(ctx, "pin ls")
 	r := new(placementv1.ListPinsResponse)
 	for _, p := range m.GetPins() {
 		r.Pins = append(r.Pins, &placementv1.PinStatus{Pin: p, MisplacedShards: misplacedShards(m, p.Prefix)})

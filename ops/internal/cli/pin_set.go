@@ -48,7 +48,7 @@ hour.
 			return err
 		}
 		op := "pin set " + shellQuote(prefix) + " " + shellQuote(region)
-		m, err := a.placementMap(cmd.Context(), op)
+		m, err := a.visibleMap(cmd.Context(), op)
 		if err != nil {
 			return err
 		}
@@ -96,7 +96,7 @@ be removed.
 	c.RunE = func(cmd *cobra.Command, args []string) error {
 		prefix := args[0]
 		op := "pin rm " + shellQuote(prefix)
-		m, err := a.placementMap(cmd.Context(), op)
+		m, err := a.visibleMap(cmd.Context(), op)
 		if err != nil {
 			return err
 		}

@@ -63,14 +63,31 @@ func (a *app) placement(ctx context.Context, op string) (placementState, error) 
 	}
 }
 
+// placementMap returns the whole placement map. It fails for a tenant, whose part would look like an empty cluster.
 func (a *app) placementMap(ctx context.Context, op string) (*placementv1.Map, error) {
+	r, err := a.getMap(ctx, op)
+	if r.GetRestricted() {
+		return nil, &Error{
+			Kind: Denied, Err: fmt.Errorf(`%s requires a grant on the whole cluster (prefix "")`, op), Next: grantHint,
+		}
+	}
+	return r.GetMap(), err
+}
+
+// visibleMap is like placementMap, but returns a tenant's part of the map: regions, and the pins of its prefixes.
+func (a *app) visibleMap(ctx context.Context, op string) (*placementv1.Map, error) {
+	r, err := a.getMap(ctx, op)
+	return r.GetMap(), err
+}
+
+func (a *app) getMap(ctx context.Context, op string) (*placementv1.GetMapResponse, error) {
 	r, err := call(ctx, a, op, func(ctx context.Context, cc *grpc.ClientConn) (*placementv1.GetMapResponse, error) {
 		return placementv1.NewPlacementServiceClient(cc).GetMap(ctx, &placementv1.GetMapRequest{Latest: true})
 	})
 	if r.GetPossiblyStale() {
 		a.logf("the meta shard's leader is unreachable; map generation %d may be out of date", r.Map.GetGeneration())
 	}
-	return r.GetMap(), err
+	return r, err
 }
 
 // nodeNamed looks up a node by name, then by ID. It returns nil if neither matches.

@@ -21,7 +21,7 @@ func regionsOf(m *placementv1.Map) (all []string) {
 
 // regions completes region names.
 func (a *app) regions(ctx context.Context, _ string) ([]string, error) {
-	m, err := a.placementMap(ctx, "node ls")
+	m, err := a.visibleMap(ctx, "node ls")
 	return regionsOf(m), err
 }
 

@@ -115,6 +115,7 @@ func (c *tenantCluster) listings(t *testing.T) {
 	if fmt.Sprint(patterns) != "[payouts/tx/*]" {
 		t.Errorf("strict-only patterns of payouts: %q", patterns)
 	}
+	c.cli(t, "payouts", "shard map", 77, "requires a grant on the whole cluster")
 	c.cli(t, "nobody", "lock run x -- true", 77, "does not have the verb acquire")
 	c.cli(t, "", "lock ls", 77, "requires a client certificate or a bearer token")
 

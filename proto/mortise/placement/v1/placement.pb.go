@@ -3118,6 +3118,9 @@ type GetMapResponse struct {
 	Map   *Map                   `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
 	// The latest map was requested, but this is a local copy.
 	PossiblyStale bool `protobuf:"varint,2,opt,name=possibly_stale,json=possiblyStale,proto3" json:"possibly_stale,omitempty"`
+	// The caller may read only some prefixes, so the map has only the regions of nodes and shards, and the pins of those
+	// prefixes.
+	Restricted    bool `protobuf:"varint,40,opt,name=restricted,proto3" json:"restricted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3162,6 +3165,13 @@ func (x *GetMapResponse) GetMap() *Map {
 func (x *GetMapResponse) GetPossiblyStale() bool {
 	if x != nil {
 		return x.PossiblyStale
+	}
+	return false
+}
+
+func (x *GetMapResponse) GetRestricted() bool {
+	if x != nil {
+		return x.Restricted
 	}
 	return false
 }
@@ -6203,10 +6213,13 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\fInitResponse\x12+\n" +
 	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\"'\n" +
 	"\rGetMapRequest\x12\x16\n" +
-	"\x06latest\x18\x01 \x01(\bR\x06latest\"d\n" +
+	"\x06latest\x18\x01 \x01(\bR\x06latest\"\x84\x01\n" +
 	"\x0eGetMapResponse\x12+\n" +
 	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\x12%\n" +
-	"\x0epossibly_stale\x18\x02 \x01(\bR\rpossiblyStale\"<\n" +
+	"\x0epossibly_stale\x18\x02 \x01(\bR\rpossiblyStale\x12\x1e\n" +
+	"\n" +
+	"restricted\x18( \x01(\bR\n" +
+	"restricted\"<\n" +
 	"\x0fWatchMapRequest\x12)\n" +
 	"\x10after_generation\x18\x01 \x01(\x04R\x0fafterGeneration\"?\n" +
 	"\x10WatchMapResponse\x12+\n" +
