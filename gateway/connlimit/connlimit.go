@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
@@ -36,6 +37,9 @@ const (
 	warnInterval = time.Minute
 	// maxServiceStreams bounds the health watches and reflection streams of one connection.
 	maxServiceStreams = 16
+	// serviceCallRate and serviceCallBurst bound the health and reflection calls of one connection. They need no
+	// credential, and gRPC keeps each response until the client reads it.
+	serviceCallRate, serviceCallBurst = 10, 100
 )
 
 // Limiter limits one listener. The server must report requests through ConnState or ServerOptions. Safe for
@@ -56,8 +60,9 @@ type conn struct {
 	tcp            *net.TCPConn
 	inFlight       int
 	serviceStreams int
-	used           bool      // a request has arrived
-	idleSince      time.Time // in the future during flushGrace
+	serviceCalls   *rate.Limiter // nil until the first
+	used           bool          // a request has arrived
+	idleSince      time.Time     // in the future during flushGrace
 }
 
 func (c *conn) closed() bool {
@@ -169,13 +174,16 @@ func (l *Limiter) ServerOptions() []grpc.ServerOption {
 			l.addInFlight(p.Addr, delta, flushGrace)
 		}
 	}
-	unary := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
+	unary := func(ctx context.Context, req any, info *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
+		if isService(info.FullMethod) && !l.allowServiceCall(ctx) {
+			return nil, errServiceCallRate
+		}
 		add(ctx, 1)
 		defer add(ctx, -1)
 		return h(ctx, req)
 	}
 	stream := func(srv any, s grpc.ServerStream, info *grpc.StreamServerInfo, h grpc.StreamHandler) error {
-		if strings.HasPrefix(info.FullMethod, "/grpc.") {
+		if isService(info.FullMethod) {
 			return l.serviceStream(srv, s, h)
 		}
 		add(s.Context(), 1)
@@ -185,9 +193,33 @@ func (l *Limiter) ServerOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(unary), grpc.ChainStreamInterceptor(stream)}
 }
 
+// isService reports whether a method belongs to one of gRPC's own services.
+func isService(method string) bool { return strings.HasPrefix(method, "/grpc.") }
+
+// An error has no message body, so gRPC sends it regardless of flow control.
+var errServiceCallRate = status.Errorf(codes.ResourceExhausted,
+	"a connection may make at most %d health and reflection calls per second", serviceCallRate)
+
+func (l *Limiter) allowServiceCall(ctx context.Context) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p, ok := peer.FromContext(ctx)
+	if !ok || l.conns[p.Addr] == nil {
+		return true
+	}
+	c := l.conns[p.Addr]
+	if c.serviceCalls == nil {
+		c.serviceCalls = rate.NewLimiter(serviceCallRate, serviceCallBurst)
+	}
+	return c.serviceCalls.Allow()
+}
+
 // serviceStream runs a stream of one of gRPC's own services. These need no credentials and never end, and no other
 // limit counts them, so they do not protect their connection from eviction.
 func (l *Limiter) serviceStream(srv any, s grpc.ServerStream, h grpc.StreamHandler) error {
+	if !l.allowServiceCall(s.Context()) {
+		return errServiceCallRate
+	}
 	add := func(delta int) (open int) {
 		l.mu.Lock()
 		defer l.mu.Unlock()

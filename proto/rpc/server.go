@@ -6,14 +6,32 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 )
 
 // maxHeaderBytes bounds the metadata of a call. The default is 16 MiB.
 const maxHeaderBytes = 64 << 10
+
+// maxHeaders bounds the metadata values of a client's call. HPACK repeats a header in one byte, whereas each value
+// takes at least 16 bytes for as long as gRPC keeps the call.
+const maxHeaders = 128
+
+func checkHeaderCount(md metadata.MD) error {
+	n := 0
+	for _, values := range md {
+		n += len(values)
+	}
+	if n > maxHeaders {
+		return status.Errorf(codes.ResourceExhausted, "a call must have at most %d headers", maxHeaders)
+	}
+	return nil
+}
 
 // NewNodeServer returns the server for a node's internal listener. A nil config means plaintext.
 func NewNodeServer(config *tls.Config) *grpc.Server {

@@ -124,4 +124,8 @@ func TestRequestBounds(t *testing.T) {
 	if err := send(ctx, 0, nil); status.Code(err) == codes.OK {
 		t.Error("oversized headers were accepted")
 	}
+	ctx = metadata.NewOutgoingContext(t.Context(), metadata.MD{"padding": make([]string, maxHeaders+1)})
+	if err := send(ctx, 0, nil); status.Code(err) != codes.ResourceExhausted {
+		t.Errorf("too many headers: got %v", err)
+	}
 }

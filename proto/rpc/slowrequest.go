@@ -30,7 +30,10 @@ func (r *requestTimer) options() []grpc.ServerOption {
 	}
 }
 
-func (r *requestTimer) start(ctx context.Context, _ *tap.Info) (context.Context, error) {
+func (r *requestTimer) start(ctx context.Context, info *tap.Info) (context.Context, error) {
+	if err := checkHeaderCount(info.Header); err != nil { // a server has only one tap handle
+		return ctx, err
+	}
 	timeout := requestTimeout
 	if r.unreceived.Add(1) > maxUnreceived {
 		timeout = shortRequestTimeout
