@@ -68,8 +68,8 @@ type Config struct {
 	Logger   *slog.Logger
 	Registry *prometheus.Registry
 	Limits   core.Limits
-	// AddressShare is the percentage of Limits.Streams and Limits.Calls that one client IP address may use.
-	// The default is 50.
+	// AddressShare is the percentage of Limits.Streams and Limits.Calls that one identity may use, or without access
+	// control one client IP address. The default is 50.
 	AddressShare int
 	// FastBackend, if set, stores fast locks instead of the shards' leaders. All gateways must use the same store.
 	FastBackend fast.Backend

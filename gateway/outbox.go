@@ -38,7 +38,7 @@ type clientOutbox struct {
 	failure  *lockv1.Failure
 	wake     chan struct{}
 	slow     chan struct{} // signalled when the backlog exceeds its limits
-	throttle fastThrottle
+	throttle throttle
 }
 
 func newClientOutbox() *clientOutbox {
@@ -88,8 +88,8 @@ func (o *clientOutbox) put(s *core.StreamSend) {
 	o.events = append(o.events, s.Events...)
 	for _, e := range s.Events {
 		o.bytes += eventSize(e)
-		o.throttle.observe(e)
 	}
+	o.throttle.observe(s)
 	o.time, o.pending = s.Time, true
 	if s.End {
 		o.end, o.failure = true, s.Failure

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"strconv"
@@ -58,11 +59,15 @@ func (t *clientTable) deliver(g *Gateway, s *core.StreamSend) {
 }
 
 // frameMemory estimates the decoded size of a frame. An empty message takes two bytes on the wire but a whole struct
-// in memory.
+// in memory. A requested inventory counts as a message, for the time that it takes in the event loop.
 func frameMemory(f *lockv1.SessionRequest) int {
 	messages := len(f.Ops)
 	for _, op := range f.Ops {
 		messages += len(op.GetRenew().GetKnown())
+		if inventory := op.GetInventory(); inventory != nil {
+			const allShards = 1024 // an estimate
+			messages += cmp.Or(len(inventory.Shards), allShards) + len(inventory.Since)
+		}
 	}
 	return proto.Size(f) + 64*messages
 }

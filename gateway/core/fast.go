@@ -196,6 +196,10 @@ func (t *fastTable) serveStream(st *stream, op *lockv1.FastOp, rejection *lockv1
 		if !st.dropped {
 			result.Id = id
 			st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Fast{Fast: result}})
+			needsHold := op.GetVerb() == fast.Extend || op.GetVerb() == fast.Release
+			if needsHold && !result.Ok && result.Failure == nil {
+				st.frame().FastMisses++
+			}
 			st.checkDrained()
 		}
 	}

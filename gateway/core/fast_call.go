@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
@@ -91,7 +90,7 @@ func failureUnlessHeld(e *lockv1.FastEvent) *lockv1.Failure {
 }
 
 // acquireOp validates a unary acquire. The token is a hash of the request's identity, so that a retry at any gateway
-// finds its own hold.
+// finds its own hold. The hash is keyed through a session token, because a request ID may be predictable.
 func (t *fastTable) acquireOp(r *lockv1.AcquireRequest, caller string) (fast.Op, *lockv1.Failure) {
 	id, badSession := Identity{Client: caller}, (*lockv1.Failure)(nil)
 	if r.SessionId != "" {
@@ -110,7 +109,7 @@ func (t *fastTable) acquireOp(r *lockv1.AcquireRequest, caller string) (fast.Op,
 	case r.Poll:
 		return fast.Op{}, invalid("poll", "is for the strict tier only; fast locks have no queue")
 	}
-	sum := sha256.Sum256(slices.Concat(id.Session[:], requestID, []byte(id.Client)))
+	sum := sha256.Sum256(append(requestID, t.cfg.Tokens.Mint(id)...))
 	return fast.Op{Verb: fast.Acquire, Name: r.Name, Token: fast.NewToken(binary.BigEndian.Uint64(sum[:])), TTL: ttl,
 		Client: id.Client}, nil
 }

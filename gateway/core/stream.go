@@ -216,6 +216,16 @@ func (st *stream) checkFrame(f *lockv1.SessionRequest) *lockv1.Failure {
 		return fail(codes.InvalidArgument, reason.FrameTooLarge, "ops", "must be at most 1024 in a frame",
 			fmt.Sprintf("a frame must have at most %d ops (has %d)", MaxFrameOps, len(f.Ops)))
 	}
+	// A shard ID is one byte on the wire, so a frame could otherwise occupy the event loop for a long time.
+	shards, entries := len(st.routes.Shards), 0
+	for _, op := range f.Ops {
+		if inventory := op.GetInventory(); inventory != nil {
+			entries += cmp.Or(len(inventory.Shards), shards)
+		}
+	}
+	if limit := 2*shards + maxUnknownShards; entries > limit {
+		return LimitReached("inventory_entries", limit)
+	}
 	return nil
 }
 

@@ -3,6 +3,7 @@ package core
 import (
 	"cmp"
 	"fmt"
+	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
@@ -11,6 +12,9 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
+// minRefreshInterval spaces out the duplicates of one acquire that the middleware has rejected. Each is a log command.
+const minRefreshInterval = 500 * time.Millisecond
+
 // streamOp is an operation of a stream session.
 type streamOp struct {
 	op
@@ -18,6 +22,7 @@ type streamOp struct {
 	seq    uint64 // of the acquire that the operation starts, cancels or releases
 	// waitReported suppresses duplicate WaitingEvents when the gateway resends an acquire.
 	waitReported bool
+	nextRefresh  Time // see minRefreshInterval
 }
 
 func (st *stream) acquire(a *lockv1.AcquireOp, rejection *lockv1.Failure) {
@@ -33,8 +38,10 @@ func (st *stream) acquire(a *lockv1.AcquireOp, rejection *lockv1.Failure) {
 		f = fail(codes.InvalidArgument, reason.SeqReused, "seq", "must not be used for two acquires",
 			fmt.Sprintf("seq %d is in use for an acquire of another name or mode", a.Seq))
 	case existing != nil: // a duplicate: report the acquire's state again
-		existing.waitReported = false
-		existing.RefreshWait()
+		if existing.waitReported = false; rejection == nil || st.now() >= existing.nextRefresh {
+			existing.nextRefresh = st.now() + minRefreshInterval
+			existing.RefreshWait()
+		}
 		return
 	case rejection != nil && !a.Resent:
 		f = rejection

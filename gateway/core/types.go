@@ -138,6 +138,8 @@ type StreamSend struct {
 	Events  []*lockv1.SessionEvent
 	End     bool
 	Failure *lockv1.Failure
+	// FastMisses counts the events that report an extend or release whose token was not current.
+	FastMisses int
 }
 
 // CallResult is the result of a unary call.

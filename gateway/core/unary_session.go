@@ -1,6 +1,7 @@
 package core
 
 import (
+	"container/list"
 	"slices"
 	"time"
 
@@ -12,10 +13,14 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
+// maxEvictionScan bounds the busy sessions that one call skips to find an idle one.
+const maxEvictionScan = 256
+
 // unaryTable holds the unary sessions that recently used this gateway.
 type unaryTable struct {
 	*env
 	sessions          map[shard.SessionID]*unarySession
+	byUse             list.List                   // of the *unarySession in sessions, least recently used first
 	acquires          map[acquireKey]*acquireCall // in progress
 	backgroundCancels int                         // cancels that outlive their calls (G8)
 }
@@ -32,6 +37,7 @@ type unarySession struct {
 	acquires   []*acquireCall // in progress
 	opCalls    int            // Release and Cancel calls in progress
 	evictTimer timer.Timer
+	use        *list.Element // in table.byUse
 
 	// renewTimer schedules renewals on behalf of waiting acquires. No such renewal starts before nextRenewal.
 	renewTimer  timer.Timer
@@ -103,20 +109,35 @@ func (t *unaryTable) verifyUnary(token string) (Identity, *lockv1.Failure) {
 func (t *unaryTable) session(id Identity) (*unarySession, *lockv1.Failure) {
 	s := t.sessions[id.Session]
 	if s == nil {
-		if len(t.sessions) >= t.cfg.Limits.UnarySessions {
+		if len(t.sessions) >= t.cfg.Limits.UnarySessions && !t.makeRoom() {
 			return nil, LimitReached("unary_sessions", t.cfg.Limits.UnarySessions)
 		}
 		s = &unarySession{
 			env: t.env, table: t, home: id.Home, session: session{id: id.Session, ttl: id.TTL, client: id.Client},
 		}
 		s.renewTimer.Fire, s.evictTimer.Fire = s.renewWhileWaiting, s.evictIfIdle
-		t.sessions[id.Session] = s
+		t.sessions[id.Session], s.use = s, t.byUse.PushBack(s)
 	}
 	s.postponeEviction()
 	return s, nil
 }
 
-func (s *unarySession) postponeEviction() { s.timers.After(&s.evictTimer, max(2*s.ttl, time.Minute)) }
+// makeRoom evicts the least recently used idle session, if it finds one. The tokens of ended sessions stay valid and
+// count against no quota, so one client could otherwise keep the cache full.
+func (t *unaryTable) makeRoom() bool {
+	before := len(t.sessions)
+	for range min(before, maxEvictionScan) {
+		if t.byUse.Front().Value.(*unarySession).evictIfIdle(); len(t.sessions) < before {
+			return true
+		}
+	}
+	return false
+}
+
+func (s *unarySession) postponeEviction() {
+	s.table.byUse.MoveToBack(s.use)
+	s.timers.After(&s.evictTimer, max(2*s.ttl, time.Minute))
+}
 
 // evictIfIdle drops the cached session unless it has a call or an operation in progress.
 func (s *unarySession) evictIfIdle() {
@@ -127,6 +148,8 @@ func (s *unarySession) evictIfIdle() {
 		return
 	}
 	s.discard()
+	s.timers.Stop(&s.evictTimer)
+	s.table.byUse.Remove(s.use)
 	delete(s.table.sessions, s.id)
 }
 

@@ -205,9 +205,11 @@ func (p *proposer) delayEnqueues() bool {
 	return true
 }
 
-// hasPending reports whether an acquire with the command's registration and ID is admitted but not applied.
+// hasPending reports whether an acquire with the command's registration, ID and name is admitted but not applied.
 func (p *proposer) hasPending(c *shard.Command) bool {
-	same := func(o op) bool { return o.kind == shard.KindAcquire && o.reg == c.Registration && o.acq == c.Acquire }
+	same := func(o op) bool {
+		return o.kind == shard.KindAcquire && o.reg == c.Registration && o.acq == c.Acquire && o.name == c.Name
+	}
 	for i := range p.queue {
 		if same(p.queue[i].op) {
 			return true

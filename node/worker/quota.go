@@ -14,6 +14,21 @@ import (
 // One account may have 1/registrationShare of a shard's registrations.
 const registrationShare = 4
 
+// exemptionPace is the rate at which a client that is over quota may repeat a command on one hold or wait. Retries
+// after a failover stay far below it. Without a bound, one hold would let a client write to the log at any rate.
+var exemptionPace = quota.Pace{Cost: time.Second / 2, Burst: 20}
+
+// exemption identifies the commands that share an exemptionPace. It includes the sender, so that no other client can
+// use up the holder's allowance.
+type exemption struct {
+	kind    shard.Kind
+	name    string
+	reg     shard.Registration
+	owner   shard.Owner
+	acquire shard.AcquireID // of an acquire or cancel
+	token   shard.Token     // of a release
+}
+
 func (w *Worker) setQuotas(t *quota.Table) {
 	if t == nil {
 		return
@@ -44,18 +59,36 @@ func (l *leader) checkQuotas(c *shard.Command, overQuota *lockv1.Failure) *lockv
 		}
 		f = l.checkNameQuota(c)
 	}
-	if f == nil || l.mayConcernHold(c) {
+	if f == nil || l.mayConcernHold(c) && (overQuota == nil || l.takeExemption(c)) {
 		return nil
 	}
 	detail.recordRejection()
 	return f
 }
 
+// takeExemption reports whether a command that is over quota is within exemptionPace. Commands on a migrating lock or
+// at a new leader are not counted, because the gateway repeats them until the shard can serve them.
+func (l *leader) takeExemption(c *shard.Command) bool {
+	if !l.servesLocally(c.Name) {
+		return true
+	}
+	key := exemption{kind: c.Kind, name: c.Name, reg: c.Registration, owner: c.Owner, token: c.Token}
+	if c.Kind != shard.KindRelease { // a release is exempt whatever its ID
+		key.acquire = c.Acquire
+	}
+	return l.w.exemptions.Take(time.Duration(l.w.now), key, exemptionPace) == 0
+}
+
+func (l *leader) servesLocally(name string) bool {
+	place, _ := l.r.m.Locate(name)
+	return l.ready && place == shard.LocationLocal
+}
+
 // mayConcernHold reports whether an acquire, cancel or release may refer to an existing hold or wait, here or in the
 // destination of a migration. No quota rejects such a command, so a failover costs no waiter its queue position.
 func (l *leader) mayConcernHold(c *shard.Command) bool {
 	m := l.r.m
-	if place, _ := m.Locate(c.Name); !l.ready || place != shard.LocationLocal {
+	if !l.servesLocally(c.Name) {
 		return true
 	}
 	if c.Kind == shard.KindRelease {

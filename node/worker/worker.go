@@ -39,6 +39,7 @@ type Worker struct {
 	quotas *quota.Table
 	// The tiers' locks are independent. Buckets are keyed by name, since a client could craft a hash collision.
 	nameRates, fastNameRates quota.Buckets[string]
+	exemptions               quota.Buckets[exemption]
 
 	admission admission
 	renewals  renewalTable

@@ -22,8 +22,10 @@ type Kind uint8
 
 // The values of Kind.
 const (
-	// Operation is an acquire or a read.
+	// Operation is an acquire.
 	Operation Kind = iota
+	// Read is charged only to the client. A prefix's readers may be other tenants, who must not use up its rate.
+	Read
 	// Open opens a session.
 	Open
 	// Upkeep is a cancel, a release, or a renewal beyond the protocol's rate. The caller must not let the rejection
@@ -121,7 +123,11 @@ func (m *Meter) match(client, name string) []*account {
 // Admit charges a request to all its quotas, or returns its rejection and charges none. counted reports whether a quota
 // limits the holds or waiters that the request concerns; otherwise the caller need not call Adjust for it.
 func (m *Meter) Admit(now time.Duration, r *Request) (rejection *lockv1.Failure, counted bool) {
-	accounts := m.match(r.Client, r.Name)
+	charged := r.Name
+	if r.Kind == Read {
+		charged = ""
+	}
+	accounts := m.match(r.Client, charged)
 	for _, a := range accounts {
 		if counted = counted || a.limits.countsLocks(); rejection == nil {
 			rejection = a.check(now, r)

@@ -15,8 +15,9 @@ import (
 const DefaultAddressShare = 50
 
 // PerAddress limits each client IP address, across all its connections, to a percentage of the gateway's concurrent
-// session streams and LockService calls. Excess requests fail with RESOURCE_EXHAUSTED. Clients behind a proxy share one
-// quota. PlacementService and callers without an address are exempt.
+// session streams and LockService calls. Excess requests fail with RESOURCE_EXHAUSTED. Under access control the
+// identity replaces the address, because a tenant can have many addresses, or share one with other tenants.
+// PlacementService and callers with neither are exempt.
 func PerAddress(next api.Service, limits core.Limits, percent int) api.Service {
 	return &perAddress{
 		next:       next,
@@ -34,17 +35,33 @@ type perAddress struct {
 	inUse map[resource]int // has no zero entries
 }
 
-// resource identifies one counter of one address.
+// resource identifies one counter of one identity or address.
 type resource struct {
-	addr      netip.Addr
-	limitName string // reported in ErrorDetail.limit_name
+	kind     string // "calls" or "streams"
+	identity string
+	addr     netip.Addr
+}
+
+// resourceOf returns the counter that a request uses, or false if the request is exempt.
+func resourceOf(kind string, caller api.Caller, method api.Method) (resource, bool) {
+	if caller.Identity != "" {
+		return resource{kind: kind, identity: caller.Identity}, method.IsLockService()
+	}
+	return resource{kind: kind, addr: caller.Addr}, caller.Addr.IsValid() && method.IsLockService()
+}
+
+// limitName returns the value of ErrorDetail.limit_name.
+func (r resource) limitName() string {
+	if r.identity != "" {
+		return r.kind + "_per_identity"
+	}
+	return r.kind + "_per_address"
 }
 
 func (q *perAddress) Call(
 	ctx context.Context, caller api.Caller, method api.Method, req proto.Message,
 ) (api.Response, error) {
-	if caller.Addr.IsValid() && method.IsLockService() {
-		r := resource{caller.Addr, "calls_per_address"}
+	if r, ok := resourceOf("calls", caller, method); ok {
 		if err := q.acquire(r, core.CallLimit(req, q.maxCalls)); err != nil {
 			return api.Response{}, err
 		}
@@ -54,8 +71,7 @@ func (q *perAddress) Call(
 }
 
 func (q *perAddress) Stream(caller api.Caller, method api.Method, stream grpc.ServerStream) error {
-	if caller.Addr.IsValid() && method.IsLockService() {
-		r := resource{caller.Addr, "streams_per_address"}
+	if r, ok := resourceOf("streams", caller, method); ok {
 		if err := q.acquire(r, q.maxStreams); err != nil {
 			return err
 		}
@@ -68,7 +84,7 @@ func (q *perAddress) acquire(r resource, limit int) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.inUse[r] >= limit {
-		return core.LimitReached(r.limitName, limit).Err()
+		return core.LimitReached(r.limitName(), limit).Err()
 	}
 	q.inUse[r]++
 	return nil

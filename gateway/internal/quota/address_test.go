@@ -35,6 +35,7 @@ func TestPerAddress(t *testing.T) {
 		backend := make(blockingService)
 		q := PerAddress(backend, core.Limits{Streams: 10, Calls: 20}, 50)
 		a, b := api.Caller{Addr: netip.MustParseAddr("10.0.0.1")}, api.Caller{Addr: netip.MustParseAddr("10.0.0.2")}
+		as := func(identity string, c api.Caller) api.Caller { return api.Caller{Identity: identity, Addr: c.Addr} }
 		// Admitted requests stay in flight during the later cases.
 		for _, c := range []struct {
 			caller    api.Caller
@@ -46,6 +47,9 @@ func TestPerAddress(t *testing.T) {
 		}{
 			{a, lockv1.LockService_Session_FullMethodName, nil, 5, "streams_per_address", 5},
 			{b, lockv1.LockService_Session_FullMethodName, nil, 5, "streams_per_address", 5},
+			{as("x", a), lockv1.LockService_Session_FullMethodName, nil, 5, "streams_per_identity", 5},
+			{as("x", b), lockv1.LockService_Session_FullMethodName, nil, 0, "streams_per_identity", 5},
+			{as("y", a), lockv1.LockService_Session_FullMethodName, nil, 5, "streams_per_identity", 5},
 			// The last tenth is reserved for calls that renew or release.
 			{a, lockv1.LockService_Acquire_FullMethodName, &lockv1.AcquireRequest{}, 9, "calls_per_address", 9},
 			{a, lockv1.LockService_KeepAlive_FullMethodName, &lockv1.KeepAliveRequest{}, 1, "calls_per_address", 10},

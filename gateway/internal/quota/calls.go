@@ -88,7 +88,7 @@ func (c call) run(ctx context.Context) (api.Response, error) {
 	case *lockv1.ListStrictOnlyRequest: // served from the gateway's map
 	default:
 		if c.method.IsLockService() {
-			read := quota.Request{Client: c.caller.String()}
+			read := quota.Request{Kind: quota.Read, Client: c.caller.String()}
 			if named, ok := r.(interface{ GetName() string }); ok {
 				read.Name = lockName(named.GetName())
 			}
@@ -98,7 +98,14 @@ func (c call) run(ctx context.Context) (api.Response, error) {
 	if f != nil {
 		return api.Response{}, f.Err()
 	}
-	return c.forward(ctx, nil)
+	resp, err := c.forward(ctx, nil)
+	switch c.req.(type) {
+	case *lockv1.KeepAliveRequest, *lockv1.ExtendRequest, *lockv1.ReleaseRequest:
+		if err != nil { // it passed on the assumption that its session or hold is live
+			c.countUpkeep(c.caller.String(), false)
+		}
+	}
+	return resp, err
 }
 
 func (c call) open(ctx context.Context, s session) (api.Response, error) {
@@ -146,7 +153,7 @@ func (c call) free(ctx context.Context, token, name string) (api.Response, error
 	f, counted := c.admit(&r)
 	resp, err := c.forward(ctx, f)
 	if _, isRelease := c.req.(*lockv1.ReleaseRequest); err != nil {
-		c.countFailedUpkeep(r.Client, reason.FromError(err) == reason.QuotaExceeded)
+		c.countUpkeep(r.Client, reason.FromError(err) == reason.QuotaExceeded)
 	} else if counted && isRelease {
 		c.adjust(r.Client, r.Name, quota.Counts{Holds: -1})
 	}

@@ -132,9 +132,9 @@ func (e *Enforcer) sessionOf(caller api.Caller, token string) session {
 	return session{client: caller.String()}
 }
 
-// lockName returns name, or "" if it is too long to be valid, so that no report retains it.
+// lockName returns name, or "" if it is invalid, so that no report retains or displays it.
 func lockName(name string) string {
-	if len(name) > shard.MaxName {
+	if shard.ValidateName(name) != nil {
 		return ""
 	}
 	return name
@@ -178,8 +178,8 @@ func (e *Enforcer) adjust(client, name string, change quota.Counts) {
 	e.meter.Adjust(client, name, change)
 }
 
-// countFailedUpkeep adds a failed cancel or release to the traffic reports.
-func (e *Enforcer) countFailedUpkeep(client string, overQuota bool) {
+// countUpkeep adds a request that Meter.Admit does not count, such as a failed release, to the traffic reports.
+func (e *Enforcer) countUpkeep(client string, overQuota bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.meter.Count(client, "", overQuota)

@@ -22,6 +22,8 @@ func (e *Enforcer) admitFast(client string, op *lockv1.FastOp) *lockv1.Failure {
 		return e.admitRenewal(session{client, min(ttl, core.MinTTL), renewalKey{name: r.Name, token: op.GetToken()}})
 	case fast.Acquire:
 		r.TTL = ttl
+	default:
+		r.Kind = quota.Read
 	}
 	f, _ := e.admit(&r)
 	return f

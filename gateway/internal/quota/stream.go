@@ -6,6 +6,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/placement/quota"
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc"
@@ -34,6 +35,8 @@ type stream struct {
 	ended bool
 	// pending has the incomplete acquires and releases on whose locks a quota limits holds or waiters.
 	pending map[pendingKey]pendingOp
+	// describes is the number of fast describes whose result might be mistaken for a failed extend or release.
+	describes int
 }
 
 type pendingKey struct {
@@ -74,9 +77,15 @@ func (st *stream) filter(op *lockv1.SessionOp) *lockv1.Failure {
 		f, _ := st.e.admit(&r)
 		return f
 	case *lockv1.SessionOp_Fast:
-		return st.e.admitFast(st.sess.client, o.Fast)
+		f := st.e.admitFast(st.sess.client, o.Fast)
+		if f == nil && o.Fast.GetVerb() == fast.Describe {
+			st.describes++
+		}
+		return f
+	case *lockv1.SessionOp_Inventory: // never rejected, because leases depend on it
+		st.e.countUpkeep(st.sess.client, false)
 	}
-	return nil // leases depend on inventories, which the core coalesces
+	return nil
 }
 
 // begin handles the first operation. A resume is never rejected, because the session may hold locks. The core ends the
@@ -95,6 +104,8 @@ func (st *stream) begin(op *lockv1.SessionOp) *lockv1.Failure {
 		if f, _ := st.e.meter.Admit(st.e.now(), &r); f != nil {
 			return f
 		}
+	} else {
+		st.e.meter.Count(s.client, "", false)
 	}
 	if !st.ended { // the reader goroutine can outlive the handler
 		st.sess = s
@@ -151,9 +162,20 @@ func (st *stream) observe(event *lockv1.SessionEvent) {
 			st.e.adjust(st.sess.client, op.name, quota.Counts{Holds: -1})
 		}
 	case *lockv1.SessionEvent_Fast:
-		st.e.countRejection(e.Fast.Failure.GetDetail())
+		st.fastEnded(e.Fast)
 	case *lockv1.SessionEvent_Failed:
 		st.e.countRejection(e.Failed.Failure.GetDetail())
+	}
+}
+
+// fastEnded adds an extend or release with a wrong token to the traffic reports, since no quota rejects it.
+func (st *stream) fastEnded(e *lockv1.FastEvent) {
+	st.e.countRejection(e.Failure.GetDetail())
+	switch notHeld := !e.Ok && e.Holder == nil && e.Failure == nil; {
+	case st.describes > 0 && (notHeld || e.Ok && e.Holder != nil):
+		st.describes--
+	case notHeld:
+		st.e.countUpkeep(st.sess.client, false)
 	}
 }
 
@@ -173,7 +195,7 @@ func (st *stream) acquireEnded(seq uint64, granted bool) {
 func (st *stream) upkeepEnded(f *lockv1.Failure) bool {
 	if f != nil {
 		st.e.countRejection(f.Detail)
-		st.e.countFailedUpkeep(st.sess.client, reason.Of(f) == reason.QuotaExceeded)
+		st.e.countUpkeep(st.sess.client, reason.Of(f) == reason.QuotaExceeded)
 	}
 	return f == nil
 }

@@ -260,8 +260,8 @@ type Limits struct {
 	// rejected.
 	Ops int `yaml:"ops"`
 
-	// The percentage of the stream and call limits that one client address may use, 1 to 100. Set it to 100
-	// behind a proxy, where all clients share an address.
+	// The percentage of the stream and call limits that one identity may use, or without access control one client
+	// address, 1 to 100. Set it to 100 if all clients have the same one, such as the address of a proxy.
 	AddressShare int `yaml:"address_share"`
 }
 

@@ -1,0 +1,247 @@
+package e2e
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/placement/quota"
+	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+)
+
+const hostilePolicy = `
+identities:
+  - name: victim
+    certificates: [victim]
+    grants:
+      - {prefix: victim/, verbs: [acquire, read]}
+      - {prefix: shared/, verbs: [acquire]}
+  - name: hostile
+    certificates: [hostile]
+    grants:
+      - {prefix: hostile, verbs: [acquire, read]}
+      - {prefix: shared/, verbs: [acquire]}
+      - {prefix: victim/, verbs: [read]}
+`
+
+const hostileCachedSessions = 20
+
+// hostileCluster is a node with two tenants.
+type hostileCluster struct {
+	tenantCluster
+	hostile, victim lockv1.LockServiceClient
+}
+
+// TestHostileTenant uses only permitted operations to evade a quota or to harm another tenant.
+func TestHostileTenant(t *testing.T) {
+	parallelUnlessLong(t)
+	c := new(hostileCluster)
+	c.Cluster = cluster.StartSecure(t, cluster.NodeSpec{Name: "n1", ExtraConfig: fmt.Sprintf(
+		"auth: {superusers: [%s]}\nlimits: {unary_sessions: %d}\n", cluster.Admin, hostileCachedSessions)})
+	c.apply(t, cluster.Admin, hostilePolicy)
+	c.hostile, c.victim = c.locks("hostile"), c.locks("victim")
+	t.Run("computes a fast token", c.computeFastToken)
+	t.Run("reads a prefix with a quota", c.floodReads)
+	t.Run("injects into reports", c.injectPrefix)
+	t.Run("lists a million shards", c.floodInventory)
+	t.Run("releases fast locks that do not exist", c.floodFastMisses)
+	t.Run("floods health checks anonymously", c.floodHealthChecks)
+	t.Run("fills the session cache", c.fillSessionCache)
+	t.Run("writes to the log over quota", c.floodLog)
+}
+
+// rawStream is a session stream that ignores the protocol's rates. It is valid for 30 s, since it echoes no time.
+type rawStream struct {
+	lockv1.LockService_SessionClient
+	t *testing.T
+}
+
+func (c *hostileCluster) stream(t *testing.T) rawStream {
+	return rawStream{must(openStream(t.Context(), c.hostile, "hostile"))(t), t}
+}
+
+func (s rawStream) send(op *lockv1.SessionOp) {
+	s.t.Helper()
+	if err := s.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{op}}); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// do sends an operation and returns the next event.
+func (s rawStream) do(op *lockv1.SessionOp) *lockv1.SessionEvent {
+	s.t.Helper()
+	s.send(op)
+	for {
+		if r := must(s.Recv())(s.t); len(r.Events) > 0 {
+			return r.Events[0]
+		}
+	}
+}
+
+// Request IDs are often derived from a job's ID, and a rejected acquire names the holder.
+func (c *hostileCluster) computeFastToken(t *testing.T) {
+	id := bytes.Repeat([]byte{1}, 16)
+	req := &lockv1.AcquireRequest{Name: "shared/job", Tier: lockv1.Tier_TIER_FAST, RequestId: fmt.Sprintf("%x", id)}
+	grant := must(c.victim.Acquire(t.Context(), req))(t)
+	holder := must(c.hostile.Acquire(t.Context(), req))(t).Holders[0].Client
+	sum := sha256.Sum256(slices.Concat(make([]byte, 16), id, []byte(holder)))
+	_, err := c.hostile.Release(t.Context(), &lockv1.ReleaseRequest{
+		Name: req.Name, Tier: req.Tier, Token: fast.NewToken(binary.BigEndian.Uint64(sum[:])),
+	})
+	if reason.FromError(err) != reason.TokenNotCurrent {
+		t.Errorf("release with a computed token: %v", err)
+	}
+	if retry := must(c.victim.Acquire(t.Context(), req))(t); retry.Token != grant.Token {
+		t.Errorf("a retry got %v, want token %d", retry, grant.Token)
+	}
+}
+
+func (c *hostileCluster) floodReads(t *testing.T) {
+	session := must(c.victim.OpenSession(t.Context(), &lockv1.OpenSessionRequest{Client: "victim"}))(t).SessionId
+	c.cli(t, cluster.Admin, "quota set --yes prefix victim/ --rate 1 --burst 5", 0, "")
+	s := c.stream(t)
+	for range 20 {
+		_, _ = c.hostile.Describe(t.Context(), &lockv1.DescribeRequest{Name: "victim/1"})
+		s.do(&lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{Fast: &lockv1.FastOp{Verb: fast.Describe, Name: "victim/1"}}})
+	}
+	for range 3 {
+		must(c.victim.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: session, Name: "victim/1"}))(t)
+	}
+}
+
+func (c *hostileCluster) injectPrefix(t *testing.T) {
+	cluster.Eventually(t, time.Minute, "hot prefixes", func() error {
+		for _, name := range []string{"hostile\x1b[2J/1", "hostile-valid/1"} {
+			_, _ = c.hostile.Describe(t.Context(), &lockv1.DescribeRequest{Name: name})
+		}
+		out := c.cli(t, cluster.Admin, "hot prefixes", 0, "")
+		if strings.Contains(out, "[2J") {
+			t.Fatalf("the report has an invalid name: %q", out)
+		} else if !strings.Contains(out, "hostile-valid/") {
+			return fmt.Errorf("got %s", out)
+		}
+		return nil
+	})
+}
+
+// Each entry is one byte on the wire, and is processed on the event loop that all clients share.
+func (c *hostileCluster) floodInventory(t *testing.T) {
+	op := &lockv1.InventoryOp{Shards: slices.Repeat([]uint32{1}, 1_000_000)}
+	e := c.stream(t).do(&lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: op}})
+	if e.GetFailed().GetFailure().GetDetail().GetLimitName() != "inventory_entries" {
+		t.Errorf("got %v", e)
+	}
+}
+
+// No quota rejects a fast release, so the stream's reader must slow down. The bound holds on a machine of any speed.
+func (c *hostileCluster) floodFastMisses(t *testing.T) {
+	const frames, perFrame, allowedRate, allowedBurst = 16, 1000, 5000, 4096
+	op := &lockv1.SessionOp_Fast{Fast: &lockv1.FastOp{Verb: fast.Release, Name: "hostile/1", Token: 1}}
+	frame := &lockv1.SessionRequest{Ops: slices.Repeat([]*lockv1.SessionOp{{Op: op}}, perFrame)}
+	s, started := c.stream(t), time.Now()
+	for range frames {
+		if err := s.Send(frame); err != nil {
+			t.Fatal(err)
+		}
+		for n := 0; n < perFrame; {
+			n += len(must(s.Recv())(t).Events)
+		}
+	}
+	if took := time.Since(started); frames*perFrame > allowedBurst+2*perFrame+allowedRate*took.Seconds() {
+		t.Errorf("%d invalid releases took only %v", frames*perFrame, took)
+	}
+	reports := placementv1.NewPlacementServiceClient(c.DialAs(cluster.Admin, c.GRPC))
+	cluster.Eventually(t, 5*time.Second, "the flood in the report", func() error {
+		r, err := reports.GetUsage(t.Context(), &placementv1.GetUsageRequest{Scope: quota.Client, Subject: "hostile"})
+		if err != nil || r.Usage[0].Rate < 200 {
+			return fmt.Errorf("got %v, %w", r, err)
+		}
+		return nil
+	})
+}
+
+// A client that does not read would leave each response in the gateway's memory.
+func (c *hostileCluster) floodHealthChecks(t *testing.T) {
+	health, started, served := healthpb.NewHealthClient(c.DialAs("", c.GRPC)), time.Now(), 0.0
+	for range 300 {
+		if _, err := health.Check(t.Context(), &healthpb.HealthCheckRequest{}); err == nil {
+			served++
+		}
+	}
+	if took := time.Since(started); served < 100 || served > 100+10*took.Seconds() {
+		t.Errorf("%.0f health checks were served in %v", served, took)
+	}
+}
+
+// The tenant never has more than one live session, so no quota on sessions would apply.
+func (c *hostileCluster) fillSessionCache(t *testing.T) {
+	open := func(locks lockv1.LockServiceClient) string {
+		req := &lockv1.OpenSessionRequest{Client: "c", TtlMs: new(uint64(600_000))}
+		return must(locks.OpenSession(t.Context(), req))(t).SessionId
+	}
+	acquire := func(session, name string) uint64 {
+		return must(c.victim.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: session, Name: name}))(t).Token
+	}
+	earlier := open(c.victim)
+	token := acquire(earlier, "shared/earlier")
+	for range 2 * hostileCachedSessions {
+		session := open(c.hostile)
+		must(c.hostile.CloseSession(t.Context(), &lockv1.CloseSessionRequest{SessionId: session}))(t)
+		_, _ = c.hostile.KeepAlive(t.Context(), &lockv1.KeepAliveRequest{SessionId: session})
+	}
+	acquire(open(c.victim), "shared/later")
+	renewal := &lockv1.KeepAliveRequest{
+		SessionId: earlier, Holds: []*lockv1.HoldRef{{Name: "shared/earlier", Token: token}},
+	}
+	if r := must(c.victim.KeepAlive(t.Context(), renewal))(t); !r.Renewed {
+		t.Errorf("renewal of an evicted session: %v", r)
+	}
+}
+
+// floodLog repeats the operations that a quota spares because they concern a hold or wait.
+func (c *hostileCluster) floodLog(t *testing.T) {
+	const repeats = 300
+	s := c.stream(t)
+	token := s.do(acquireOp(1, "hostile/1")).GetGranted().GetToken()
+	resent, wait := acquireOp(1, "hostile/1"), acquireOp(2, "hostile/1")
+	resent.GetAcquire().Resent, wait.GetAcquire().WaitMs = true, new(uint64(600_000))
+	s.do(wait)
+	c.cli(t, cluster.Admin, "quota set --yes client hostile --rate 1", 0, "")
+	commands := func() (n float64) {
+		time.Sleep(time.Second) // the metric lags
+		_, body, err := c.Get(c.Servers[0].HTTP, "/metrics")
+		_, body, _ = strings.Cut(must(body, err)(t), "\nmortise_node_commands_total ")
+		must(fmt.Sscan(body, &n))(t)
+		return n
+	}
+	release := &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: 99, Name: "hostile/1", Token: token}}
+	before := commands()
+	flood := func(desc string, send func()) {
+		started := time.Now()
+		for range repeats {
+			send()
+		}
+		after := commands()
+		if got, limit := after-before, 40+4*time.Since(started).Seconds(); got > limit {
+			t.Errorf("%d %s at a quota of 1/s made %.0f log commands, want at most %.0f", repeats, desc, got, limit)
+		}
+		before = after
+	}
+	flood("releases with a wrong seq", func() { s.do(&lockv1.SessionOp{Op: release}) })
+	flood("resent acquires of a hold", func() { s.do(resent) })
+	flood("duplicates of a wait", func() {
+		s.send(wait)
+		time.Sleep(3 * time.Millisecond)
+	})
+	must(c.hostile.Release(t.Context(), &lockv1.ReleaseRequest{Name: "hostile/1", Token: token}))(t)
+}
