@@ -2,6 +2,7 @@ package core
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -12,7 +13,8 @@ import (
 // Frame handles a response frame. Frames of any stream but the current one are ignored.
 func (s *Session) Frame(now Time, id StreamID, f *lockv1.SessionResponse, out *Output) {
 	s.tick(now, out)
-	if s.closed || s.conn.cur == nil || s.conn.cur.id != id {
+	if s.closed || s.conn.cur == nil || s.conn.cur.id != id ||
+		len(f.Events) > 0 && !slices.ContainsFunc(f.Events, showsProgress) {
 		s.finish(out)
 		return
 	}
@@ -28,6 +30,14 @@ func (s *Session) Frame(now Time, id StreamID, f *lockv1.SessionResponse, out *O
 	}
 	s.tick(now, out)
 	s.finish(out)
+}
+
+// showsProgress reports whether e is a reason to wait longer for an ack before a failover. A gateway that is cut off
+// from the nodes still responds to fast operations, with failures or with results from Redis. Shedding does count,
+// because the ack of an overloaded gateway arrives sooner than that of a resumed stream.
+func showsProgress(e *lockv1.SessionEvent) bool {
+	f := e.GetFast()
+	return f == nil || f.Failure == nil && !f.External || codes.Code(f.Failure.GetCode()) == codes.ResourceExhausted
 }
 
 func (s *Session) handleEvent(e *lockv1.SessionEvent, now Time, out *Output) {

@@ -240,3 +240,23 @@ func TestPausedAcquiresThatTimeOut(t *testing.T) {
 		t.Errorf("got %d queued acquires and %d results, want 1 and 0", len(r.s.retries.queue), len(r.out.Results))
 	}
 }
+
+// The session must leave a gateway that is cut off from the nodes in time, but wait for one that is only slow.
+func TestFastResponsesAndFailover(t *testing.T) {
+	wait, leave := []string{"renew 3"}, []string{"dial 1", "renew 3"}
+	for e, want := range map[*lockv1.FastEvent][]string{
+		{Ok: true}: wait,
+		{Failure: &lockv1.Failure{Code: int32(codes.ResourceExhausted)}}: wait,
+		{Ok: true, External: true}:                                       leave,
+		{Failure: &lockv1.Failure{Code: int32(codes.Unavailable)}}:       leave,
+	} {
+		t.Run(e.String(), func(t *testing.T) {
+			r := newHarness(t)
+			r.renewed(1, nil)
+			r.tick(ttl/3, "renew 2")
+			r.now += time.Second
+			r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Fast{Fast: e}})
+			r.tick(ttl/3-time.Second, want...)
+		})
+	}
+}

@@ -46,6 +46,8 @@ type fastBackend struct {
 	*cluster.Cluster
 	// direct is the clients' Config.FastBackend, or nil.
 	direct fast.Backend
+	// external is set if the gateway uses Redis.
+	external bool
 	// prepareFailover returns a lock name, and a function that makes the backend lose that lock if it is acquired
 	// between the two calls. The gateway at Cluster.GRPC survives.
 	prepareFailover func(*testing.T) (name string, failover func())
@@ -63,7 +65,7 @@ func startEmbedded(t *testing.T) *fastBackend {
 func startRedisThroughGateway(t *testing.T) *fastBackend {
 	g := cluster.StartSentinelGroup(t)
 	c := cluster.StartNodes(t, cluster.NodeSpec{Name: "n1", ExtraConfig: g.ServerConfig})
-	return &fastBackend{Cluster: c, prepareFailover: sentinelFailover(g)}
+	return &fastBackend{Cluster: c, external: true, prepareFailover: sentinelFailover(g)}
 }
 
 func startDirectRedis(t *testing.T) *fastBackend {
@@ -261,6 +263,9 @@ func (b *fastBackend) do(t *testing.T, op fast.Op) bool {
 		frame, err = stream.Recv()
 		for _, e := range frame.GetEvents() {
 			if e := e.GetFast(); e != nil && e.Failure == nil {
+				if e.External != b.external {
+					t.Errorf("%v: want external %t", e, b.external)
+				}
 				return e.Ok
 			} else if e != nil {
 				err = e.Failure.Err()

@@ -1959,7 +1959,9 @@ type FastEvent struct {
 	// The token suffices to release the lock, so it is 0 unless it equals FastOp.token.
 	Holder *Holder `protobuf:"bytes,3,opt,name=holder,proto3" json:"holder,omitempty"`
 	// If set, the other results are unset. With UNAVAILABLE the operation may have been applied.
-	Failure       *Failure `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
+	Failure *Failure `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
+	// Set if the result is from Redis. It then does not show that the gateway can reach the nodes.
+	External      bool `protobuf:"varint,5,opt,name=external,proto3" json:"external,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2020,6 +2022,13 @@ func (x *FastEvent) GetFailure() *Failure {
 		return x.Failure
 	}
 	return nil
+}
+
+func (x *FastEvent) GetExternal() bool {
+	if x != nil {
+		return x.External
+	}
+	return false
 }
 
 // OpenedEvent is the response to OpenOp.
@@ -5552,12 +5561,13 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x06failed\x18\x0e \x01(\v2\x1c.mortise.lock.v1.FailedEventH\x00R\x06failed\x12I\n" +
 	"\rsession_token\x18\x1e \x01(\v2\".mortise.lock.v1.SessionTokenEventH\x00R\fsessionToken\x120\n" +
 	"\x04fast\x18\x0f \x01(\v2\x1a.mortise.lock.v1.FastEventH\x00R\x04fastB\a\n" +
-	"\x05event\"\x90\x01\n" +
+	"\x05event\"\xac\x01\n" +
 	"\tFastEvent\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x0e\n" +
 	"\x02ok\x18\x02 \x01(\bR\x02ok\x12/\n" +
 	"\x06holder\x18\x03 \x01(\v2\x17.mortise.lock.v1.HolderR\x06holder\x122\n" +
-	"\afailure\x18\x04 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"C\n" +
+	"\afailure\x18\x04 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\x12\x1a\n" +
+	"\bexternal\x18\x05 \x01(\bR\bexternal\"C\n" +
 	"\vOpenedEvent\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x15\n" +
