@@ -75,8 +75,9 @@ type Config struct {
 	// must use the same store. The client does not close it. Package redislock provides one.
 	//
 	// The client then enforces the cluster's strict-only patterns itself. It refreshes them about every 5 s, keeps its
-	// copy while the gateways are unreachable, and grants no fast lock before it has one. No other server-side limit
-	// or policy applies. Default: the backend of the gateways.
+	// copy while the gateways are unreachable, and grants no fast lock before it has one. Under access control it sees
+	// only the patterns for the names that it may acquire, and rejects other names with [ErrDenied]. No other
+	// server-side limit or policy applies. Default: the backend of the gateways.
 	FastBackend fast.Backend
 	// Logger receives stream failures (Debug), grants and releases (Info), late renewals, lost locks and invalid
 	// TLSFiles (Warn), and rejected sessions (Error). Default: no logging.

@@ -3,6 +3,8 @@ package mortise
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -72,10 +74,16 @@ func (c *strictOnlyCache) check(ctx context.Context, name string) error {
 			return fmt.Errorf("%w: %s", ErrUnavailable, unknown)
 		}
 	}
-	if r := c.latest.Load(); r != nil {
-		return failureError(strictonly.Check(r.Patterns, name))
+	r := c.latest.Load()
+	if r == nil {
+		return fmt.Errorf("mortise: %s: %w", unknown, *c.failure.Load())
 	}
-	return fmt.Errorf("mortise: %s: %w", unknown, *c.failure.Load())
+	covers := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
+	if len(r.Prefixes) > 0 && !slices.ContainsFunc(r.Prefixes, covers) {
+		return fmt.Errorf("%w: this identity does not have the verb acquire on %q, so it cannot check whether the "+
+			"name is strict-only", ErrDenied, name)
+	}
+	return failureError(strictonly.Check(r.Patterns, name))
 }
 
 func (c *clientState) listStrictOnly(ctx context.Context) (r *lockv1.ListStrictOnlyResponse, err error) {

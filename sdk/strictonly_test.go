@@ -48,5 +48,9 @@ func TestStrictOnlyCache(t *testing.T) {
 
 		serve(&lockv1.ListStrictOnlyResponse{Version: 6})
 		expect("after a removal", "ledger/1", nil)
+
+		serve(&lockv1.ListStrictOnlyResponse{Version: 7, Prefixes: []string{"cache/", "jobs/"}})
+		expect("under an access policy", "jobs/1", nil)
+		expect("under an access policy", "ledger/1", ErrDenied)
 	})
 }

@@ -163,10 +163,11 @@ func visible[R interface{ GetPrefix() string }](rows []R, id *policy.Identity) [
 	return slices.DeleteFunc(rows, func(r R) bool { return !id.Allows(view, r.GetPrefix()) })
 }
 
-// listStrictOnly returns the patterns that can match a name that the identity may acquire.
+// listStrictOnly returns the patterns that can match a name that the identity may acquire. It adds the
+// identity's prefixes, so that a direct Redis client rejects the names whose patterns it cannot see.
 func (c call) listStrictOnly(ctx context.Context) (api.Response, error) {
 	return forwardRedacted(ctx, c, func(r *lockv1.ListStrictOnlyResponse) *lockv1.ListStrictOnlyResponse {
-		out := &lockv1.ListStrictOnlyResponse{Version: r.Version}
+		out := &lockv1.ListStrictOnlyResponse{Version: r.Version, Prefixes: c.identity.Prefixes(policy.Acquire, "")}
 		for _, pattern := range r.Patterns {
 			literal, _, wildcard := strings.Cut(pattern, "*")
 			if c.identity.Allows(policy.Acquire, literal) ||

@@ -15,6 +15,7 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	mortise "github.com/mortise-lock/mortise/sdk"
+	"github.com/mortise-lock/mortise/sdk/redislock"
 )
 
 // TestAccess follows one secure cluster from before its initialisation to the loss of its meta shard.
@@ -111,11 +112,16 @@ func (c *tenantCluster) listings(t *testing.T) {
 			t.Errorf("mortise %s reveals a foreign prefix:\n%s", line, out)
 		}
 	}
-	patterns := must(c.locks("payouts").ListStrictOnly(t.Context(), &lockv1.ListStrictOnlyRequest{}))(t).Patterns
-	if fmt.Sprint(patterns) != "[payouts/tx/*]" {
-		t.Errorf("strict-only patterns of payouts: %q", patterns)
+	patterns := must(c.locks("payouts").ListStrictOnly(t.Context(), &lockv1.ListStrictOnlyRequest{}))(t)
+	if fmt.Sprint(patterns.Patterns) != "[payouts/tx/*]" || strings.Contains(patterns.String(), "ledger") {
+		t.Errorf("strict-only patterns of payouts: %v", patterns)
 	}
 	c.cli(t, "payouts", "shard map", 77, "requires a grant on the whole cluster")
+	// A direct Redis client cannot see the pattern ledger/*, and must not take that as permission.
+	direct := openWith(t, mortise.Config{Endpoints: []string{c.GRPC}, TLSFiles: c.ClientFiles("payouts"),
+		FastBackend: openRedis(t, redislock.Config{Primaries: []string{cluster.FreeAddr(t)}})})
+	expectRefusal(t, direct, "ledger/1", mortise.ErrDenied)
+	expectRefusal(t, direct, "payouts/tx/1", mortise.ErrStrictOnly)
 	c.cli(t, "nobody", "lock run x -- true", 77, "does not have the verb acquire")
 	c.cli(t, "", "lock ls", 77, "requires a client certificate or a bearer token")
 

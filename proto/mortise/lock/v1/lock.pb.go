@@ -4931,7 +4931,10 @@ type ListStrictOnlyResponse struct {
 	// A pattern matches a whole name, and * matches any bytes, including slashes.
 	Patterns []string `protobuf:"bytes,1,rep,name=patterns,proto3" json:"patterns,omitempty"`
 	// Increases with every change. Of two responses, the one with the higher version is newer.
-	Version       uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	Version uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	// If not empty, the caller may acquire only names with these prefixes, and patterns for other names are omitted. A
+	// client that enforces the patterns itself must then reject all other names.
+	Prefixes      []string `protobuf:"bytes,3,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4978,6 +4981,13 @@ func (x *ListStrictOnlyResponse) GetVersion() uint64 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *ListStrictOnlyResponse) GetPrefixes() []string {
+	if x != nil {
+		return x.Prefixes
+	}
+	return nil
 }
 
 type ForceReleaseRequest struct {
@@ -5787,10 +5797,11 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x04tier\x18\x03 \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tier\".\n" +
 	"\x12CheckTokenResponse\x12\x18\n" +
 	"\acurrent\x18\x01 \x01(\bR\acurrent\"\x17\n" +
-	"\x15ListStrictOnlyRequest\"N\n" +
+	"\x15ListStrictOnlyRequest\"j\n" +
 	"\x16ListStrictOnlyResponse\x12\x1a\n" +
 	"\bpatterns\x18\x01 \x03(\tR\bpatterns\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"f\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x1a\n" +
+	"\bprefixes\x18\x03 \x03(\tR\bprefixes\"f\n" +
 	"\x13ForceReleaseRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\x05token\x18\x02 \x01(\x04H\x00R\x05token\x88\x01\x01\x12\x16\n" +
