@@ -44,7 +44,7 @@ func (t *fastTier) hold(op fast.Op, sentAt time.Duration, set *acquireSettings) 
 		return nil
 	}
 	if t.s.logging(slog.LevelInfo) {
-		t.s.c.log.Info("lock granted", "lock", h.name, "token", int64(h.token), "tier", "fast")
+		t.s.c.log.Info("lock granted", "lock", h.name, "tier", "fast") // the token would let a reader release it
 	}
 	return &h.Grant
 }
@@ -149,7 +149,7 @@ func (h *fastHold) release(ctx context.Context) error {
 		case !result.OK && !ambiguous:
 			e.releaseErr = fmt.Errorf("%w: the fast lock %q was dropped before its release", ErrNotHeld, h.name)
 		case h.s.logging(slog.LevelInfo):
-			h.s.c.log.Info("lock released", "lock", h.name, "token", int64(h.token), "tier", "fast")
+			h.s.c.log.Info("lock released", "lock", h.name, "tier", "fast")
 		}
 	})
 	return e.releaseErr

@@ -3,6 +3,9 @@ package mortise
 import (
 	"context"
 	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -171,6 +174,26 @@ func TestFastGrants(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The token alone releases a fast lock.
+func TestFastTokenIsNotLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		cluster := newTestCluster(t, "g1:1")
+		cfg := cluster.config(Config{Endpoints: []string{"g1:1"}, FastBackend: &memoryBackend{}})
+		cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		c, err := Open(t.Context(), cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer cluster.close(c)
+		g, err := c.TryLock(t.Context(), "x", WithTier(Fast))
+		token := fmt.Sprint(must(t, g, err).Token())
+		if synctest.Wait(); !strings.Contains(log.String(), "lock granted") || strings.Contains(log.String(), token) {
+			t.Errorf("token %s, log:\n%s", token, &log)
+		}
+	})
 }
 
 // A fast acquire through an unreachable gateway fails like a strict one, and a strict acquire never uses the backend.
