@@ -35,6 +35,8 @@ func (r *replica) admitFast(s StreamID, req *nodev1.Request, queued Time) {
 	switch f := checkFast(req.GetFast()); {
 	case f != nil:
 		r.w.reject(s, req.Id, f, nil)
+	case r.leader != nil && !r.leader.ready && r.leader.reads.pending() >= r.w.cfg.Limits.Reads/2:
+		r.w.shedFast(s, req) // the rest of the queue is reserved for strict reads
 	case !r.readyLeader():
 		// A new leader knows which names it owns only once its first entry has applied.
 		r.admitRead(readItem{stream: s, req: req})

@@ -137,3 +137,26 @@ func TestFastBacklogDoesNotDelayStrictWork(t *testing.T) {
 		t.Error("shedding fast acquires marked the node as overloaded")
 	}
 }
+
+// A gateway sends its parked fast operations to a new leader at once, together with the strict sessions' requests.
+func TestFastOperationsLeaveRoomForReadsAtNewLeader(t *testing.T) {
+	s := newSim(t, 67, 3, 1)
+	n := s.waitLeader(1)
+	n.w.cfg.Limits.Reads, n.w.byShard[1].leader.ready = 8, false
+	var ids []uint64
+	for range 2 * n.w.cfg.Limits.Reads {
+		ids = append(ids, s.send(n, 9, 1, fastReq(fast.Extend, "x", 1)))
+	}
+	read := s.send(n, 9, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: "x"}}})
+	s.run(10 * milli)
+	n.w.byShard[1].leader.ready = true
+	s.run(second)
+	if r := s.responses[read][0]; r.Failure != nil || n.w.Counters().Rejected != 0 {
+		t.Fatalf("strict read: %v; %d rejections marked the node as overloaded", r, n.w.Counters().Rejected)
+	}
+	// A gateway responds to SHARD_OVERLOADED by suspending all requests to the shard.
+	first, last := s.responses[ids[0]][0], s.responses[ids[len(ids)-1]][0]
+	if first.Failure != nil || reason.Of(last.Failure) != reason.Overloaded {
+		t.Errorf("first fast operation: %v; last: %v, want OVERLOADED", first, last)
+	}
+}
