@@ -102,6 +102,46 @@ func TestFastOpsAreBounded(t *testing.T) {
 	w.checkNoLeaks(t)
 }
 
+// A shard without a leader must not use up the limit that its names share with those of healthy shards.
+func TestFastAcquiresWithoutLeaderAreBounded(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	c := w.open(1)
+	w.step(Input{Kind: NodeDown, Node: w.nodes[0].id})
+	var f *lockv1.Failure
+	for f == nil {
+		f = c.sendFast(&lockv1.FastOp{Verb: fast.Acquire, Name: "x", Token: 1})
+	}
+	if parked := w.core.Stats().FastOps; reason.Of(f) != reason.NoLeader || parked != 256 {
+		t.Errorf("%d acquires are parked, then %v", parked, f)
+	}
+}
+
+func TestFastCallsLeaveRoomForStrictCalls(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.core = New(Config{Tokens: plainSessions{}, Random: w.rng.Uint64, Limits: Limits{Calls: 10}})
+	w.boot()
+	var id CallID
+	for _, step := range []struct {
+		request any
+		want    int // calls in progress
+	}{
+		{&lockv1.AcquireRequest{Name: "x", Tier: lockv1.Tier_TIER_FAST, RequestId: hexID(1)}, 5},
+		{&lockv1.ExtendRequest{Name: "x", Token: 1}, 7},
+		{&lockv1.ReleaseRequest{Name: "x", Token: 1, Tier: lockv1.Tier_TIER_FAST}, 7},
+		{&lockv1.DescribeRequest{Name: "x"}, 9},
+		{&lockv1.ReleaseRequest{Name: "x", Token: 1}, 10},
+	} {
+		for range 10 {
+			id++
+			w.step(Input{Kind: CallStarted, Call: id, Caller: "c", Request: step.request})
+		}
+		if got := w.core.Stats().Calls; got != step.want {
+			t.Fatalf("%T %v: %d calls in progress, want %d", step.request, step.request, got, step.want)
+		}
+	}
+}
+
 // A grant that its caller can neither receive nor recover is released.
 func TestFastGrantAfterDisconnect(t *testing.T) {
 	for _, generatedID := range []bool{true, false} {
