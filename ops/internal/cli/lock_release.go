@@ -49,7 +49,8 @@ with audit=true.
 		}
 		if len(r.Holders) == 0 {
 			return &Error{
-				Kind: NotFound, Err: fmt.Errorf("lock %s is not held", name), Next: "mortise lock show " + name,
+				Kind: NotFound, Next: "mortise lock show " + name,
+				Err: fmt.Errorf("lock %s is not held in the strict tier; fast locks cannot be force-released", name),
 			}
 		}
 		plan := "this will force-release " + name + ", held by"

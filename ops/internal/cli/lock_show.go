@@ -229,7 +229,7 @@ With --tier fast, shows the fast lock of that name. That read is not linearizabl
 			err = a.print(nil, "POSITION WAITER MODE PERMITS WAITING SESSION", rows)
 		}
 		if err == nil && len(r.Holders) == 0 && r.Waiters == 0 && r.DelayedMS == 0 {
-			return &Error{Kind: NotFound, Err: fmt.Errorf("lock %s is free", r.Name)}
+			return &Error{Kind: NotFound, Err: fmt.Errorf("lock %s is free in the %v tier", r.Name, tier.Tier)}
 		}
 		return err
 	}

@@ -90,7 +90,8 @@ func testFastCLI(t *testing.T, c *cluster.Cluster) {
 	tryFast(t, open(t, "rival", time.Minute, c.GRPC), "cli")
 	expect(75, "rival", run...)
 	expect(0, "rival", "lock", "show", "--tier", "fast", "cli")
-	expect(66, "is free", "lock", "show", "cli")
+	expect(66, "is free in the strict tier", "lock", "show", "cli")
+	expect(66, "fast locks cannot be", "lock", "release", "--force", "--reason", "test", "--yes", "cli")
 	expect(2, "require the strict tier", "lock", "hold", "--tier", "fast", "--shared", "cli")
 }
 
