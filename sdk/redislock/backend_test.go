@@ -60,3 +60,10 @@ func TestInvalidConfig(t *testing.T) {
 		}
 	}
 }
+
+func TestErrorOmitsPasswordOfURL(t *testing.T) {
+	_, err := New(Config{Primaries: []string{"redis://:secret@r:6379"}})
+	if err == nil || strings.Contains(err.Error(), "secret") {
+		t.Errorf("got %v", err)
+	}
+}

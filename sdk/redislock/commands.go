@@ -10,8 +10,7 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// The scripts take the lock name as their key, then the token and the TTL in milliseconds. They read with pcall, which
-// yields a table instead of failing if the key is not a string.
+// The scripts take the lock name as their key, then the token and the TTL in milliseconds.
 var (
 	acquireScript = redis.NewScript(`
 if redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) then
@@ -20,19 +19,21 @@ end` + extendSource)
 
 	extendScript = redis.NewScript(extendSource)
 
-	releaseScript = redis.NewScript(`
-if redis.pcall('GET', KEYS[1]) ~= ARGV[1] then
-	return 0
-end
+	releaseScript = redis.NewScript(requireHold + `
 return redis.call('DEL', KEYS[1])`)
 )
 
-// extendSource never shortens the expiry, because a delayed request could then end a lease that a later one granted.
-const extendSource = `
-if redis.pcall('GET', KEYS[1]) ~= ARGV[1] then
+// requireHold returns 0 unless the key is a lock with the token. A key without an expiry is an application's data, even
+// if its value equals the token. pcall yields a table instead of failing if the key is not a string.
+const requireHold = `
+local ttl = redis.call('PTTL', KEYS[1])
+if ttl < 0 or redis.pcall('GET', KEYS[1]) ~= ARGV[1] then
 	return 0
-end
-if redis.call('PTTL', KEYS[1]) < tonumber(ARGV[2]) then
+end`
+
+// extendSource never shortens the expiry, because a delayed request could then end a lease that a later one granted.
+const extendSource = requireHold + `
+if ttl < tonumber(ARGV[2]) then
 	redis.call('PEXPIRE', KEYS[1], ARGV[2])
 end
 return 1`

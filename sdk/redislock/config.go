@@ -46,6 +46,9 @@ type Config struct {
 
 // validate returns an error that lists every invalid field.
 func (c *Config) validate() error {
+	if strings.Contains(fmt.Sprint(c.Primaries, c.Sentinels), "@") { // the errors below would print the password
+		return errors.New("addresses must not be URLs or contain credentials; use Username and Password")
+	}
 	var errs []error
 	bad := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	if len(c.Primaries) == 0 {

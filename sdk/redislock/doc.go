@@ -7,7 +7,8 @@
 // A lock is a string key. The key is the full lock name, the value is the hold's token in decimal, and the expiry is
 // the TTL. An acquire is SET NX PX; scripts extend or delete the key only if it has the token. This is the
 // single-instance scheme of the Redis documentation, so these locks and those of other libraries that follow it exclude
-// each other. A key of any other type or value counts as held by an unknown holder, and is never modified.
+// each other. A key of any other type or value, or without an expiry, counts as held by an unknown holder, and is never
+// modified.
 //
 // # Primaries
 //

@@ -24,6 +24,11 @@ func (l *loader) loadRedis() {
 		}
 		return
 	}
+	if strings.Contains(fmt.Sprint(c.Primaries, c.Sentinels), "@") { // the errors below would print the password
+		l.errorAtSetting("redis.primaries", "redis.primaries and redis.sentinels must not contain URLs or credentials; "+
+			"use redis.username and redis.password_file")
+		return
+	}
 	for i, p := range c.Primaries {
 		switch name := fmt.Sprintf("redis.primaries[%d]", i); {
 		case slices.Contains(c.Primaries[:i], p):
@@ -40,7 +45,8 @@ func (l *loader) loadRedis() {
 	if c.DB < 0 || c.DB > 1_000_000 {
 		l.errorAtSetting("redis.db", "redis.db must be 0 to 1000000, got %d", c.DB)
 	}
-	l.checkLimit("redis.timeout_ms", c.TimeoutMS, 2000)
+	// A gateway abandons an operation after 2 s. A timeout that is not well below that would never mark a primary down.
+	l.checkLimit("redis.timeout_ms", c.TimeoutMS, 1500)
 	l.checkLimit("redis.pool_size", c.PoolSize, 10_000)
 	l.RedisClient = redislock.Config{
 		Primaries: c.Primaries, Sentinels: c.Sentinels, DB: c.DB, TLS: l.loadRedisTLS(),

@@ -225,7 +225,7 @@ type Redis struct {
 	// The name to verify in the certificates of Redis. Defaults to the host of each address.
 	ServerName string `yaml:"server_name"`
 
-	// The timeout of one operation in milliseconds, 1 to 2,000. After a timeout, operations on that primary fail
+	// The timeout of one operation in milliseconds, 1 to 1,500. After a timeout, operations on that primary fail
 	// immediately until it responds again.
 	TimeoutMS int `yaml:"timeout_ms"`
 

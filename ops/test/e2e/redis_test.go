@@ -43,6 +43,7 @@ func TestRedisBackend(t *testing.T) {
 	t.Run("StrictOnlyCalls", r.testStrictOnlyCalls)
 	t.Run("FailsClosed", r.testFailsClosed)
 	t.Run("Interoperation", r.testInteroperation)
+	t.Run("PersistentKeys", r.testPersistentKeys)
 	t.Run("ReportsByTier", r.testReportsByTier)
 	t.Run("WrongPassword", r.testWrongPassword)
 	t.Run("DeadPrimary", r.testDeadPrimary)
@@ -160,6 +161,19 @@ func (r *redisCluster) testInteroperation(t *testing.T) {
 				t.Errorf("%s: Describe of a hash: %+v, %v", path, info, err)
 			}
 			p.Do(t, "DEL", name)
+		}
+	}
+}
+
+// testPersistentKeys presents the value of an application's counter as a token.
+func (r *redisCluster) testPersistentKeys(t *testing.T) {
+	p := r.primaries[0]
+	name := nameOn(r.backend, p.Addr, "counter/")
+	p.Do(t, "SET", name, 42)
+	for _, verb := range []fast.Verb{fast.Acquire, fast.Extend, fast.Release} {
+		result, err := r.backend.Do(t.Context(), fast.Op{Verb: verb, Name: name, Token: 42, TTL: time.Minute})
+		if ttl := p.Admin.PTTL(t.Context(), name).Val(); result.OK || err != nil || ttl != -1 {
+			t.Fatalf("%v: %+v, %v; PTTL returns %d, want -1", verb, result, err, ttl)
 		}
 	}
 }
