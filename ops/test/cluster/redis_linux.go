@@ -110,7 +110,7 @@ sentinel down-after-milliseconds %[1]s 600000
   password_file: %q
   sentinel_password_file: %q
   db: 3
-  timeout_ms: 2000
+  timeout_ms: 1500
   tls: true
   ca_file: %[4]q
   cert_file: %[4]q
