@@ -113,8 +113,12 @@ func (t *Table) Expire(now Time, limit int) {
 	}
 }
 
-// Retain removes the locks whose names keep rejects. It visits every lock.
-func (t *Table) Retain(keep func(name string) bool) {
+// Retain removes the locks whose names keep rejects. If the table has more than limit locks, it removes all of them
+// instead, which is far cheaper.
+func (t *Table) Retain(limit int, keep func(name string) bool) {
+	if len(t.byExpiry) > limit {
+		t.Clear()
+	}
 	for _, l := range slices.Clone(t.byExpiry) {
 		if !keep(l.Name) {
 			t.remove(l)

@@ -40,7 +40,7 @@ func TestTableMatchesModel(t *testing.T) {
 					delete(model, name)
 				}
 			case 3:
-				table.Retain(func(other string) bool { return other != name })
+				table.Retain(100, func(other string) bool { return other != name })
 				delete(model, name)
 				got, want = table.Get(now, name) == nil, true
 			case 4:
@@ -76,5 +76,17 @@ func TestBudgetIsShared(t *testing.T) {
 	}
 	if a.Expire(time.Second, 1); b.Acquire(time.Second, "z", 1, time.Second, "c") == nil {
 		t.Error("an expiry did not free its share of the budget")
+	}
+}
+
+func TestRetainDoesNotScanLargeTable(t *testing.T) {
+	budget := Budget{MaxBytes: 1 << 20}
+	table := NewTable(&budget)
+	for _, name := range []string{"a", "b", "c"} {
+		table.Acquire(0, name, 1, time.Second, "")
+	}
+	table.Retain(2, func(string) bool { t.Error("a lock was visited"); return true })
+	if table.Get(0, "a") != nil || budget.Locks != 0 || budget.Bytes != 0 {
+		t.Errorf("locks remain: %+v", budget)
 	}
 }

@@ -20,6 +20,9 @@ const (
 	maxFastBacklog = 16384
 	// fastExpiriesPerTick bounds the expired fast locks that one shard removes in a tick.
 	fastExpiriesPerTick = 16384
+	// maxFastScan bounds the locks that a step scans for departed names. A million would stall the worker, and with it
+	// the strict renewals, for about a second.
+	maxFastScan = 65536
 )
 
 // fastServer serves the fast tier during one term, without the log and without confirming leadership (W22).
@@ -127,7 +130,7 @@ func (s *fastServer) applied(kind shard.Kind) {
 	case kind == shard.KindPurge:
 		s.hasDeparted = true
 	case kind == shard.KindBeginMigration && s.hasDeparted:
-		s.table.Retain(s.r.m.Owns)
+		s.table.Retain(maxFastScan, s.r.m.Owns)
 		s.hasDeparted = false
 	case kind == shard.KindAssign:
 		s.table.Clear()
