@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -45,8 +46,9 @@ const (
 // Limiter limits one listener. The server must report requests through ConnState or ServerOptions. Safe for
 // concurrent use.
 type Limiter struct {
-	limit int
-	log   *slog.Logger
+	limit  int
+	log    *slog.Logger
+	unread unreadResponses
 
 	mu sync.Mutex
 	// conns is keyed by the pointer that RemoteAddr returns, which TLS, net/http and gRPC all pass through.
@@ -63,6 +65,7 @@ type conn struct {
 	serviceCalls   *rate.Limiter // nil until the first
 	used           bool          // a request has arrived
 	idleSince      time.Time     // in the future during flushGrace
+	overdueBytes   atomic.Int64  // see unreadResponses
 }
 
 func (c *conn) closed() bool {
@@ -72,7 +75,9 @@ func (c *conn) closed() bool {
 
 // New returns a Limiter for at most limit connections; 0 means unlimited.
 func New(limit int, log *slog.Logger) *Limiter {
-	return &Limiter{limit: limit, log: log, conns: map[net.Addr]*conn{}}
+	return &Limiter{
+		limit: limit, log: log, unread: unreadResponses{timeout: readTimeout}, conns: map[net.Addr]*conn{},
+	}
 }
 
 // Listen opens the TCP listener at address (host:port). Errors are those of net.Listen.
@@ -167,7 +172,8 @@ func (l *Limiter) ConnState(c net.Conn, state http.ConnState) {
 	}
 }
 
-// ServerOptions returns the interceptors that report a gRPC server's calls and streams.
+// ServerOptions returns the interceptors that report a gRPC server's calls and streams. The server must come from
+// rpc.NewGatewayServer, and earlier interceptors must not inspect responses.
 func (l *Limiter) ServerOptions() []grpc.ServerOption {
 	add := func(ctx context.Context, delta int) {
 		if p, ok := peer.FromContext(ctx); ok {
@@ -180,9 +186,14 @@ func (l *Limiter) ServerOptions() []grpc.ServerOption {
 		}
 		add(ctx, 1)
 		defer add(ctx, -1)
-		return h(ctx, req)
+		resp, err := h(ctx, req)
+		if err == nil {
+			resp = l.watcher(ctx)(resp)
+		}
+		return resp, err
 	}
 	stream := func(srv any, s grpc.ServerStream, info *grpc.StreamServerInfo, h grpc.StreamHandler) error {
+		s = watchedStream{s, l.watcher(s.Context())}
 		if isService(info.FullMethod) {
 			return l.serviceStream(srv, s, h)
 		}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/health"
@@ -72,7 +73,7 @@ func TestEvictsIdleAndKeepsActiveHTTP(t *testing.T) {
 
 // serveHealth serves the health service under the given name, and returns a function that opens a watch.
 func serveHealth(t *testing.T, l *Limiter, lis net.Listener, name string) (*health.Server, func() grpc.ClientStream) {
-	s, h := grpc.NewServer(l.ServerOptions()...), health.NewServer()
+	s, h := rpc.NewGatewayServer(nil, l.ServerOptions()...), health.NewServer()
 	desc := healthpb.Health_ServiceDesc
 	desc.ServiceName = name
 	s.RegisterService(&desc, h)
