@@ -10,8 +10,8 @@ import (
 type Watched struct {
 	Message proto.Message
 	// Queued is called with the encoded size in bytes. The function that it returns is called at most once, when gRPC
-	// has written or discarded the response. It is not called if the connection closes first, or, rarely, if the call is
-	// cancelled during the send.
+	// has written or discarded the response. It is not called if the connection closes first, or, rarely, if the call
+	// is cancelled during the send.
 	Queued func(size int) (done func())
 }
 
