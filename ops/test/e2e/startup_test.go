@@ -46,6 +46,7 @@ func edit(t *testing.T, file string, oldnew ...string) string {
 		}
 	}
 	out := filepath.Join(t.TempDir(), "mortise.yaml")
+	oldnew = append(oldnew, "cluster_key_file: key", "cluster_key_file: "+filepath.Join(filepath.Dir(file), "key"))
 	if err := os.WriteFile(out, []byte(strings.NewReplacer(oldnew...).Replace(string(b))), 0o600); err != nil {
 		t.Fatal(err)
 	}
