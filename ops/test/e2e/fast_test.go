@@ -39,7 +39,9 @@ func TestEmbeddedFastTier(t *testing.T) {
 	t.Run("HTTP", func(t *testing.T) { testFastHTTP(t, c) })
 	t.Run("CLI", func(t *testing.T) { testFastCLI(t, c) })
 	t.Run("TiersAreIndependent", func(t *testing.T) { testTiersAreIndependent(t, c) })
-	t.Run("FloodLosesNoStrictLock", func(t *testing.T) { testFastFlood(t, c) })
+	if *long { // a flood saturates the machine, which the short forms share with other clusters
+		t.Run("FloodLosesNoStrictLock", func(t *testing.T) { testFastFlood(t, c) })
+	}
 	t.Run("GatewayKilled", func(t *testing.T) { testFastGatewayKilled(t, c) })
 	t.Run("LeaderKilled", func(t *testing.T) { testFastLeaderKilled(t, c) })
 }
@@ -122,13 +124,13 @@ func testTiersAreIndependent(t *testing.T, c *cluster.Cluster) {
 // testFastFlood sends fast acquires without waiting for their responses, and also floods through the session that holds
 // the strict locks.
 func testFastFlood(t *testing.T, c *cluster.Cluster) {
-	ttl := pick(3*time.Second, 10*time.Second)
+	const ttl = 10 * time.Second
 	client := open(t, "strict", ttl, c.GRPC)
 	var held []*mortise.Grant
 	for i := range 100 {
 		held = append(held, lock(t, client, fmt.Sprint("held/", i), 10*time.Second))
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), pick(ttl*4/3, 3*ttl))
+	ctx, cancel := context.WithTimeout(t.Context(), 3*ttl)
 	defer cancel()
 	var wg sync.WaitGroup
 	var served, rejected atomic.Int64
@@ -169,10 +171,10 @@ func testFastFlood(t *testing.T, c *cluster.Cluster) {
 			}
 		})
 	}
-	// Only the long form has enough strict acquires in flight for the gateway to shed them if they are slow.
+	// Enough strict acquires are in flight for the gateway to shed them if they are slow.
 	var acquires, totalLatency atomic.Int64
 	other := open(t, "other", ttl, c.GRPC)
-	for id := range pick(1, 300) {
+	for id := range 300 {
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				started := time.Now()
