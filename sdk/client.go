@@ -198,6 +198,7 @@ const unaryAttemptTimeout = 3 * time.Second
 func (c *clientState) unary(ctx context.Context, call func(context.Context, lockv1.LockServiceClient) error) error {
 	var last error
 	foreign := map[int]bool{} // endpoints that serve another cluster
+	expired := map[int]bool{} // endpoints that reported an expired credential
 	for try := 0; ; try++ {
 		if ctx.Err() != nil {
 			return unavailableError(ctx, last)
@@ -215,9 +216,14 @@ func (c *clientState) unary(ctx context.Context, call func(context.Context, lock
 		}
 		f := failureOf(err)
 		wait, retryable := c.retryAfter(f, try)
-		if f.GetDetail().GetReason() == reason.WrongCluster {
+		switch f.GetDetail().GetReason() {
+		case reason.WrongCluster:
 			foreign[ep] = true
 			wait, retryable = c.cfg.Retry.Base, len(foreign) < len(c.cfg.Endpoints)
+		case reason.CredentialExpired:
+			// Any pooled connection may predate a renewed certificate. The failure has replaced this one.
+			wait, retryable = 0, !expired[ep]
+			expired[ep] = true
 		}
 		if !retryable {
 			if ctx.Err() != nil {

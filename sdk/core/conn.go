@@ -118,7 +118,7 @@ func (m *connManager) tick(now Time, closing bool, out *Output) {
 		m.dialFailed(now)
 	}
 	if healthy && m.cur.established {
-		m.failedDials, m.endpoint = 0, (m.cur.endpoint+1)%m.cfg.Endpoints
+		m.failedDials, m.deniedAt, m.endpoint = 0, 0, (m.cur.endpoint+1)%m.cfg.Endpoints
 	}
 	if healthy && !closing && m.ackLatency*moveRoundTrips <= m.cfg.TTL/3 {
 		if ep, ok := m.rebalancer.probe(m.cfg, m.cur, m.renewals.ackedAt, now); ok {
