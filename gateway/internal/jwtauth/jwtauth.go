@@ -33,13 +33,13 @@ var algorithms = []jose.SignatureAlgorithm{
 // Verifier verifies the tokens of a fixed set of issuers. It is safe for concurrent use. The zero value has no issuers.
 type Verifier struct{ byURL map[string]*keyCache }
 
-// With returns a Verifier for the given issuers, which shares v's cached keys for those that are unchanged.
+// With returns a Verifier for the given issuers, which keeps v's cached keys for those with the same URL.
 func (v Verifier) With(issuers []*placementv1.Issuer) Verifier {
 	next := Verifier{map[string]*keyCache{}}
 	for _, issuer := range issuers {
 		keys := v.byURL[issuer.Url]
 		if keys == nil || !proto.Equal(keys.issuer, issuer) {
-			keys = newKeyCache(issuer)
+			keys = newKeyCache(issuer, keys)
 		}
 		next.byURL[issuer.Url] = keys
 	}

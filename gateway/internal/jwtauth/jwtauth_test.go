@@ -23,6 +23,7 @@ const issuerURL = "https://id.example.org"
 type provider struct {
 	oidctest.Server
 	down     bool
+	noKeySet bool // respond with status 200 and an error object
 	requests int
 }
 
@@ -31,7 +32,11 @@ func (p *provider) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, errors.New("connection refused")
 	}
 	w := httptest.NewRecorder()
-	p.ServeHTTP(w, r)
+	if p.noKeySet && !strings.Contains(r.URL.Path, "well-known") {
+		fmt.Fprint(w, `{"error":"maintenance"}`)
+	} else {
+		p.ServeHTTP(w, r)
+	}
 	return w.Result(), nil
 }
 
@@ -108,7 +113,18 @@ func TestKeyCache(t *testing.T) {
 			t.Errorf("known key while the issuer is down: %v", err)
 		}
 
-		p.down = false
+		v = v.With([]*placementv1.Issuer{{Name: "renamed", Url: issuerURL, Audience: "mortise"}})
+		v.byURL[issuerURL].client.Transport = guardedTransport{p}
+		if err := verify("k1"); err != nil {
+			t.Errorf("known key after an edit of the issuer: %v", err)
+		}
+		p.down, p.noKeySet = false, true
+		time.Sleep(minFetchInterval)
+		if err := verify("k1"); err != nil {
+			t.Errorf("known key after a response without a key set: %v", err)
+		}
+
+		p.noKeySet = false
 		p.publish("k2")
 		time.Sleep(minFetchInterval)
 		if verify("k1") == nil {

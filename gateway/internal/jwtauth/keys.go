@@ -44,13 +44,21 @@ type keyCache struct {
 	fetching  chan struct{} // closed when the fetch in flight ends; nil if there is none
 }
 
-func newKeyCache(issuer *placementv1.Issuer) *keyCache {
+// newKeyCache returns a cache that starts with the keys of previous, which may be nil. They count as stale, but stay
+// usable while the issuer is down.
+func newKeyCache(issuer *placementv1.Issuer, previous *keyCache) *keyCache {
 	t := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true}
 	if issuer.Ca != "" {
 		t.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool()}
 		t.TLSClientConfig.RootCAs.AppendCertsFromPEM([]byte(issuer.Ca)) // validated with the policy
 	}
-	return &keyCache{issuer: issuer, client: &http.Client{Transport: guardedTransport{t}}}
+	c := &keyCache{issuer: issuer, client: &http.Client{Transport: guardedTransport{t}}}
+	if previous != nil {
+		previous.mu.Lock()
+		defer previous.mu.Unlock()
+		c.keys = previous.keys
+	}
+	return c
 }
 
 // get returns the keys with the given ID, or all keys for an empty ID. It fails only if there is no such key and the
@@ -132,7 +140,7 @@ func (c *keyCache) fetch(ctx context.Context) ([]jose.JSONWebKey, error) {
 	var set struct {
 		Keys []json.RawMessage `json:"keys"`
 	}
-	if err := json.NewDecoder(resp.Body).Decode(&set); err != nil || resp.StatusCode != http.StatusOK {
+	if err := json.NewDecoder(resp.Body).Decode(&set); err != nil || resp.StatusCode != http.StatusOK || set.Keys == nil {
 		return nil, fmt.Errorf("%s returned no key set (status %s)", discovery.URL, resp.Status)
 	}
 	var keys []jose.JSONWebKey
