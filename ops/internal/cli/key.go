@@ -90,7 +90,7 @@ func newKeyRemove(a *app) *cobra.Command {
 		Long: example("mortise key remove cluster.key 7c211433f0207159") +
 			`Removes a key that is not primary. Session tokens that it signed become invalid, so
 first wait until 'mortise key use' has been in effect on all servers for longer than
-the longest session TTL; 15 minutes are always enough. Copy the file to all servers.
+the longest session TTL and the longest unary acquire. Copy the file to all servers.
 ` + exitCodesHelp(78),
 		Args: exactArgs(2, "a file and a key ID"), ValidArgsFunction: completeKeyFile,
 		RunE: func(_ *cobra.Command, args []string) error {
