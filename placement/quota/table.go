@@ -36,6 +36,8 @@ type Subject struct {
 const (
 	// DefaultNameRate is the limit on the acquires per second of one lock, unless a quota overrides it.
 	DefaultNameRate = 1000
+	// DefaultNameBurst lets a whole fleet join the queue of one lock at once, as it does in a leader election.
+	DefaultNameBurst = 10_000
 	// MaxRate is the largest configurable rate.
 	MaxRate = 10_000_000
 	// Every acquire is matched against all name and prefix quotas, whereas a client is looked up.
@@ -137,17 +139,27 @@ func NewTable(quotas *placementv1.Quotas) *Table {
 
 // WithDefault returns the configured quotas and the default for names, sorted by scope and pattern.
 func WithDefault(quotas *placementv1.Quotas) []*placementv1.Quota {
-	fallback := &placementv1.Quota{Scope: Name, Pattern: "*", Rate: new(uint32(DefaultNameRate))}
+	fallback := &placementv1.Quota{
+		Scope: Name, Pattern: "*", Rate: new(uint32(DefaultNameRate)), Burst: new(uint32(DefaultNameBurst)),
+	}
 	all := []*placementv1.Quota{fallback}
 	for _, q := range quotas.GetQuotas() {
 		if Compare(q, fallback) == 0 {
-			proto.Merge(fallback, q)
+			inherit(fallback, q)
 		} else {
 			all = append(all, q)
 		}
 	}
 	slices.SortFunc(all, Compare)
 	return all
+}
+
+// inherit overrides the limits of base with those that q sets.
+func inherit(base, q *placementv1.Quota) {
+	if q.Rate != nil {
+		base.Burst = nil // a burst belongs to its rate
+	}
+	proto.Merge(base, q)
 }
 
 // Compare orders quotas by scope and pattern.
@@ -169,10 +181,7 @@ func newPatterns(all []*placementv1.Quota, scope Scope) patterns {
 		merged := new(placementv1.Quota)
 		for _, q := range slices.Concat(wildcards, own) {
 			if strings.HasPrefix(name, strings.TrimSuffix(q.Pattern, "*")) {
-				if q.Rate != nil {
-					merged.Burst = nil // a burst belongs to its rate
-				}
-				proto.Merge(merged, q)
+				inherit(merged, q)
 			}
 		}
 		return limitsOf(merged)

@@ -33,7 +33,7 @@ func TestInheritance(t *testing.T) {
 		{Client, "web"}:      {Rate: 10, Burst: 50, Sessions: 3, Holds: 9},
 		{Client, "batch-1"}:  {Rate: 100, Burst: 100, Sessions: 3, MaxTTL: 5 * time.Second},
 		{Client, "batch-7"}:  {Sessions: 3, MaxTTL: 5 * time.Second},
-		{Name, "a/b"}:        {Rate: DefaultNameRate, Burst: DefaultNameRate, Waiters: 20},
+		{Name, "a/b"}:        {Rate: DefaultNameRate, Burst: DefaultNameBurst, Waiters: 20},
 		{Name, "config/all"}: {Waiters: 20},
 		{Prefix, "a/b/"}:     {Holds: 1},
 		{Prefix, "a/c/"}:     {},
@@ -41,6 +41,9 @@ func TestInheritance(t *testing.T) {
 		if got := table.Limits(s); got != want {
 			t.Errorf("%v: got %+v, want %+v", s, got, want)
 		}
+	}
+	if l := NewTable(parse(t, "NAME * rate:5")).Limits(Subject{Name, "any"}); l.Burst != 5 {
+		t.Errorf("the default burst outlives its rate: %+v", l)
 	}
 	if l := NewTable(nil).Limits(Subject{Client, "any"}); l != (Limits{}) {
 		t.Errorf("clients are limited by default: %+v", l)
