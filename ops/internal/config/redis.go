@@ -25,8 +25,8 @@ func (l *loader) loadRedis() {
 		return
 	}
 	if strings.Contains(fmt.Sprint(c.Primaries, c.Sentinels), "@") { // the errors below would print the password
-		l.errorAtSetting("redis.primaries", "redis.primaries and redis.sentinels must not contain URLs or credentials; "+
-			"use redis.username and redis.password_file")
+		l.errorAtSetting("redis.primaries", "redis.primaries and redis.sentinels must not contain URLs or "+
+			"credentials; use redis.username and redis.password_file")
 		return
 	}
 	for i, p := range c.Primaries {
