@@ -144,7 +144,7 @@ bench-fast: ## Compare the backends of the fast tier with a plain go-redis clien
 
 .PHONY: security-cost
 security-cost: build ## Compare throughput with and without TLS and a policy; ARGS are passed on to mortise bench pairs
-	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/test/e2e -run '^TestSecurityCost$$' \
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/test/e2e -run '^TestFleetSecurityCost$$' \
 	  -args -security-cost '--workers 256 --duration 10s $(ARGS)'
 
 .PHONY: tools

@@ -13,7 +13,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
-var costFlags = flag.String("security-cost", "", "run TestSecurityCost with these flags of `mortise bench pairs`")
+var costFlags = flag.String("security-cost", "", "run TestFleetSecurityCost with these flags of `mortise bench pairs`")
 
 // applyPolicy replaces the access policy of a secure cluster.
 func applyPolicy(t *testing.T, c *cluster.Cluster, text string) {
@@ -27,9 +27,9 @@ func applyPolicy(t *testing.T, c *cluster.Cluster, text string) {
 	}
 }
 
-// TestSecurityCost reports the throughput of a cluster with TLS and a policy of 150 teams, relative to a plaintext one.
+// TestFleetSecurityCost reports the throughput of a cluster with TLS and a policy of 150 teams, relative to a plaintext one.
 // The runs alternate, so that noise on the machine affects both.
-func TestSecurityCost(t *testing.T) {
+func TestFleetSecurityCost(t *testing.T) {
 	if *costFlags == "" {
 		t.Skip("a measurement; run it with make security-cost")
 	}
