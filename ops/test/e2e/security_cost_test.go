@@ -27,7 +27,7 @@ func applyPolicy(t *testing.T, c *cluster.Cluster, text string) {
 	}
 }
 
-// TestFleetSecurityCost reports the throughput of a cluster with TLS and a policy of 150 teams, relative to a plaintext one.
+// TestFleetSecurityCost reports the throughput with TLS and a policy of 150 teams, relative to a plaintext cluster.
 // The runs alternate, so that noise on the machine affects both.
 func TestFleetSecurityCost(t *testing.T) {
 	if *costFlags == "" {
