@@ -69,6 +69,7 @@ type closeStep struct {
 	// have created a registration after an earlier step.
 	source   shard.ID
 	optional bool // the call's response does not wait for this step
+	fence    bool // the search found no registration in this shard
 	rpc      *route.RPC
 	failure  *lockv1.Failure
 }
@@ -95,12 +96,28 @@ func (x *closer) start() *lockv1.Failure {
 }
 
 func (x *closer) startSearch() {
+	isStream := false // a unary session needs no fence, because it ends with its home
 	x.search = x.routes.Locate(x.id.Session, func(l *nodev1.Located) {
+		isStream = isStream || l.StreamGen != 0
 		x.add(&closeStep{shard: shard.ID(l.Shard)}, l.Registration)
 	}, func() {
 		x.search = nil
+		if x.revoke != nil && isStream {
+			x.fenceAllShards()
+		}
 		x.progress()
 	})
+}
+
+// fenceAllShards records the revocation in the shards that the session has not used. A stream client may have missed
+// the notification. It could otherwise acquire a lock in such a shard, and lose it without notice when the lock
+// migrates to a shard that has the record.
+func (x *closer) fenceAllShards() {
+	for _, sh := range x.routes.Shards {
+		if !sh.Skippable() {
+			x.add(&closeStep{shard: sh.ID, fence: true}, 0)
+		}
+	}
 }
 
 func (x *closer) add(s *closeStep, registration uint64) {
@@ -141,7 +158,7 @@ func (x *closer) close(s *closeStep, registration uint64) {
 	}
 	q := &nodev1.Request{Op: &nodev1.Request_Close{Close: op}}
 	x.send(s, q, func(resp *nodev1.Response) {
-		if r, t := resp.GetClose(), &x.total; r != nil {
+		if r, t := resp.GetClose(), &x.total; r != nil && (!s.fence || r.HoldsReleased+r.WaitsEnded > 0) {
 			t.Shards++
 			t.HoldsReleased += r.HoldsReleased
 			t.WaitsEnded += r.WaitsEnded
