@@ -135,8 +135,9 @@ func fill(t *testing.T, leader *Node, id uint32, names []string, reg uint64) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	var echo uint64
 	for first := 0; first < len(names); first += 100 {
-		f := &nodev1.ExchangeRequest{}
+		f := &nodev1.ExchangeRequest{EchoMs: echo}
 		for i := first; i < min(first+100, len(names)); i++ {
 			rid := make([]byte, 16)
 			copy(rid, fmt.Sprint(i))
@@ -154,6 +155,7 @@ func fill(t *testing.T, leader *Node, id uint32, names []string, reg uint64) {
 			if err != nil {
 				t.Fatal(err)
 			}
+			echo = r.NodeTimeMs
 			for _, x := range r.Responses {
 				if x.GetAcquire().GetGranted() == nil {
 					t.Fatalf("%v", x)
