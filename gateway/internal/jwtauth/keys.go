@@ -140,7 +140,8 @@ func (c *keyCache) fetch(ctx context.Context) ([]jose.JSONWebKey, error) {
 	var set struct {
 		Keys []json.RawMessage `json:"keys"`
 	}
-	if err := json.NewDecoder(resp.Body).Decode(&set); err != nil || resp.StatusCode != http.StatusOK || set.Keys == nil {
+	err = json.NewDecoder(resp.Body).Decode(&set)
+	if err != nil || resp.StatusCode != http.StatusOK || set.Keys == nil {
 		return nil, fmt.Errorf("%s returned no key set (status %s)", discovery.URL, resp.Status)
 	}
 	var keys []jose.JSONWebKey
