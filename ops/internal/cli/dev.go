@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/config"
+	"github.com/mortise-lock/mortise/ops/internal/demoload"
 	"github.com/mortise-lock/mortise/ops/internal/server"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/rpc"
@@ -29,6 +30,7 @@ type devFlags struct {
 	processes  bool
 	pprof      bool
 	secure     bool
+	demo       bool
 	data       string
 	grpc, http string
 	strictOnly []string
@@ -44,12 +46,17 @@ func newDev(a *app) *cobra.Command {
 		Short: "Run a local cluster for development",
 		Long: example(`
 			mortise dev                                  # three nodes in one process
+			mortise dev --demo                           # with sample traffic
 			mortise dev --processes --nodes 5 --data d   # five processes, data kept in d
 			mortise dev --secure                         # with TLS and generated certificates
 			mortise dev --regions eu,us                  # three nodes in each of two regions`) +
 			`Runs a cluster on loopback and prints a line containing "ready" once it serves
 requests. Without --data, all data is deleted on exit. If the --data directory
 already contains a cluster, that cluster is restarted.
+
+With --demo, sample clients make about 150 acquires per second. They include a hot
+name, a client that crashes, and one that exceeds its quota. A cluster without quotas
+gets some for the sample clients and their prefixes.
 
 With --processes, each node is a separate process that you can kill and restart: its
 PID is in DATA/NODE/pid and its command line is printed. Nodes are not restarted
@@ -79,6 +86,7 @@ client in another region, use a gateway from 'mortise node ls'.
 	fl.StringSliceVar(&f.regions, "regions", []string{"main"}, "comma-separated region names")
 	fl.BoolVar(&f.processes, "processes", false, "run each node as a separate process")
 	fl.BoolVar(&f.secure, "secure", false, "use TLS, with a generated CA and certificates")
+	fl.BoolVar(&f.demo, "demo", false, "generate sample traffic")
 	fl.BoolVar(&f.pprof, "pprof", false,
 		"serve Go profiles of each process on a free loopback port, and print the URLs")
 	fl.StringVar(&f.data, "data", "", "data directory (default: a temporary directory, removed on exit)")
@@ -223,6 +231,13 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 		}
 	}
 	warn(slog.LevelWarn)
+	if f.demo {
+		stopDemo, err := a.startDemo(ctx, f)
+		if err != nil {
+			return &Error{Err: err}
+		}
+		defer stopDemo()
+	}
 	if f.secure {
 		f.printClientEnv(a.Out)
 	}
@@ -327,7 +342,7 @@ func (a *app) devInit(
 }
 
 // applySettings adds the patterns of --strict-only to those that the cluster has, gives a secure cluster its first
-// policy, and waits until the gateway enforces both.
+// policy and a demo its quotas, and waits until the gateway enforces them.
 func (f *devFlags) applySettings(
 	ctx context.Context, api placementv1.PlacementServiceClient, current *placementv1.Settings, gateway *server.Server,
 ) error {
@@ -339,7 +354,10 @@ func (f *devFlags) applySettings(
 	if f.secure && current.GetPolicy() == nil {
 		sections.Policy = devPolicy()
 	}
-	if sections.StrictOnly == nil && sections.Policy == nil {
+	if f.demo && current.GetQuotas() == nil {
+		sections.Quotas = demoload.Quotas()
+	}
+	if sections.StrictOnly == nil && sections.Policy == nil && sections.Quotas == nil {
 		return nil
 	}
 	q := &placementv1.UpdateSettingsRequest{Settings: sections, Actor: currentUser(), Reason: "mortise dev"}

@@ -1,0 +1,41 @@
+package cli
+
+import (
+	"context"
+	"crypto/tls"
+
+	"github.com/mortise-lock/mortise/ops/internal/demoload"
+	"github.com/mortise-lock/mortise/proto/rpc"
+	mortise "github.com/mortise-lock/mortise/sdk"
+)
+
+// startDemo starts the sample traffic. The returned function stops it and waits until its clients have closed.
+func (a *app) startDemo(ctx context.Context, f *devFlags) (stop func(), err error) {
+	var clientTLS *tls.Config
+	if f.secure {
+		var files mortise.TLSFiles
+		files.CA, _ = f.certs().files("ca")
+		files.Cert, files.Key = f.certs().files("client-" + devClient)
+		if clientTLS, err = files.Load(); err != nil {
+			return nil, err
+		}
+	}
+	cc, err := rpc.DialGateway(f.grpc, clientTLS)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		cfg := mortise.Config{Endpoints: []string{f.grpc}, TLS: clientTLS}
+		if err := demoload.Run(ctx, cfg, lockClient(cc)); err != nil {
+			a.logf("the sample traffic stopped: %v", err)
+		}
+	}()
+	return func() {
+		cancel()
+		<-done
+		cc.Close()
+	}, nil
+}
