@@ -82,12 +82,16 @@ type Config struct {
 	// Logger receives stream failures (Debug), grants and releases (Info), late renewals, lost locks and invalid
 	// TLSFiles (Warn), and rejected sessions (Error). Default: no logging.
 	Logger *slog.Logger
+	// Hook, if set, observes every acquire and its grant, for metrics and traces.
+	Hook Hook
 	// DialOptions are applied after the SDK's own options and can override them.
 	DialOptions []grpc.DialOption
+	// Clock replaces the clock that measures leases, and is meant for tests; package mortisetest sets it. Its readings
+	// must be positive and must never decrease. Default: a monotonic clock that advances during a host suspension.
+	Clock func() time.Duration
 
 	// Test hooks.
 	rand   func() uint64
-	clock  func() time.Duration
 	lookup func(ctx context.Context, host string) ([]string, error)
 }
 
@@ -121,8 +125,8 @@ func (c Config) WithDefaults() Config {
 	if c.rand == nil {
 		c.rand = rand.Uint64
 	}
-	if c.clock == nil {
-		c.clock = leaseClock
+	if c.Clock == nil {
+		c.Clock = leaseClock
 	}
 	if c.lookup == nil {
 		c.lookup = net.DefaultResolver.LookupHost

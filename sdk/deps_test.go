@@ -35,7 +35,7 @@ func TestDependencies(t *testing.T) {
 			for a := range allowed {
 				ok = ok || p == a || strings.HasPrefix(p, a+"/")
 			}
-			if !ok || strings.Contains(p, "fakeservice") {
+			if !ok || strings.Contains(p, "mortisetest") {
 				t.Errorf("%s imports %s, which is not in the allowlist", pkg, p)
 			}
 		}

@@ -20,6 +20,7 @@
 //   - Mutex: [Client.Lock], [Client.TryLock] or [Client.Do].
 //   - Read-write lock: [Client.RLock] or [Client.TryRLock] for readers, and Lock for writers.
 //   - Semaphore: [Client.Acquire] or [Client.TryAcquire].
+//   - Several mutexes at once: [Client.LockAll].
 //
 // # Fast locks
 //
@@ -37,8 +38,8 @@
 // A process can pause at any instruction, for example in a stopped container. If the pause outlasts its
 // lease, its next write may happen while another client holds the lock. Only the protected resource can
 // prevent that, by rejecting any [Token] lower than the highest it has seen. Package
-// [github.com/mortise-lock/mortise/sdk/fence] implements this for SQL databases. For resources that cannot
-// check tokens, [WithLockDelay] reduces the risk.
+// [github.com/mortise-lock/mortise/sdk/fence] implements this for SQL databases and HTTP services. For a
+// resource that cannot check tokens, send a key from package idem; failing that, [WithLockDelay] reduces the risk.
 //
 // Tokens are comparable only within one lock name. Concurrent holders of a shared or counted lock have
 // different tokens, so among them a lower token does not indicate a stale holder.
@@ -62,6 +63,11 @@
 // to 65,536 per shard, for four minutes each. A long wait therefore limits its session to about 270 acquires
 // per second and shard, beyond which acquires are delayed or fail with [ErrQuota]. Busy clients should use a
 // separate session for long waits. Long holds have no such effect.
+//
+// # Metrics, traces and tests
+//
+// Config.Hook observes acquires and grants; see [Hook]. Package mortisetest provides an in-memory server on which a
+// test can make a client lose its locks.
 //
 // # Overload
 //

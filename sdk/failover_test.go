@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/sdk/internal/fakeservice"
+	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
 	"google.golang.org/grpc"
 )
 
@@ -90,7 +90,7 @@ func TestNoRebalanceToUnreadyGateway(t *testing.T) {
 // startForeign starts a gateway of a second cluster.
 func (b *testCluster) startForeign(name string) {
 	own := b.svc
-	b.svc = fakeservice.NewService(4)
+	b.svc = memservice.NewService(4)
 	b.svc.ClusterID = strings.Repeat("b", 32)
 	b.t.Cleanup(b.svc.Stop)
 	b.start(name)

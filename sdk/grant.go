@@ -68,6 +68,9 @@ type grantEnd struct {
 	ctx    leaseContext
 	cancel context.CancelCauseFunc
 
+	// traceEnd calls Trace.Ended once. It is nil without a hook, and is written before the acquire returns.
+	traceEnd func()
+
 	releasing   bool // guarded by Session.mu
 	releaseOnce sync.Once
 	releaseDone chan struct{} // created by releaseOnce
@@ -293,10 +296,13 @@ func awaitAck(ctx context.Context, acked <-chan struct{}, lease time.Duration) e
 // latter case the release is retried in the background until the session ends. The release of a [Fast] lock is
 // tried for two seconds, and the lock otherwise expires.
 func (g *Grant) Release(ctx context.Context) error {
+	e := g.endState()
+	if e.traceEnd != nil {
+		defer e.traceEnd()
+	}
 	if g.fast != nil {
 		return g.fast.release(ctx)
 	}
-	e := g.endState()
 	e.releaseOnce.Do(func() {
 		e.releaseDone = make(chan struct{})
 		g.checkDeadline()

@@ -179,7 +179,9 @@ func (c *Client) acquire(ctx context.Context, name string, w acquireKind, opts [
 	return s.acquire(ctx, c.ns, name, w, opts)
 }
 
-func (s *Session) acquire(ctx context.Context, ns, name string, w acquireKind, opts []AcquireOption) (*Grant, error) {
+func (s *Session) acquire(
+	ctx context.Context, ns, name string, w acquireKind, opts []AcquireOption,
+) (granted *Grant, err error) {
 	full, err := fullName(ns, name)
 	if err != nil {
 		return nil, err
@@ -190,6 +192,11 @@ func (s *Session) acquire(ctx context.Context, ns, name string, w acquireKind, o
 			return nil, errNilOption
 		}
 		o.applyAcquire(&set)
+	}
+	if hook := s.c.cfg.Hook; hook != nil {
+		trace := hook(ctx, AcquireInfo{Name: full, Mode: w.mode, Tier: set.tier, Wait: w.wait})
+		finish := trace.attach(&set, s.clock)
+		defer func() { finish(granted, err) }()
 	}
 	req := core.Request{Name: full, Mode: lockv1.Mode(w.mode), LockDelay: set.lockDelay, MaxHold: set.maxHold,
 		NoSuspect: set.onSuspect == nil}

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/mortise-lock/mortise/sdk/internal/fakeservice"
+	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
 )
 
 // A migrated grant is renewed at the destination. A grant frozen for longer than its lease is lost on time,
@@ -27,13 +27,13 @@ func TestDeadlineDuringMigration(t *testing.T) {
 		must(t, stays, err)
 		begin := func(to uint32) {
 			t.Helper()
-			b.svc.With(func(m *fakeservice.Model, now time.Duration) {
+			b.svc.With(func(m *memservice.Model, now time.Duration) {
 				if !m.Freeze([]string{"job"}, to, now) {
 					t.Fatalf("cannot start a migration to shard %d", to)
 				}
 			})
 		}
-		commit := func(m *fakeservice.Model, now time.Duration) { m.Commit("job", now) }
+		commit := func(m *memservice.Model, now time.Duration) { m.Commit("job", now) }
 		for i := range 12 {
 			begin(uint32(3 + i%2))
 			time.Sleep(30 * time.Millisecond)

@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/mortise-lock/mortise/sdk/internal/fakeservice"
+	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
 )
@@ -20,19 +20,19 @@ import (
 // testCluster is a fake service with gateways on in-memory connections.
 type testCluster struct {
 	t        *testing.T
-	svc      *fakeservice.Service
+	svc      *memservice.Service
 	mu       sync.Mutex
 	gateways map[string]*testGateway
 }
 
 type testGateway struct {
-	*fakeservice.Gateway
+	*memservice.Gateway
 	lis *bufconn.Listener
 	srv *grpc.Server
 }
 
 func newTestCluster(t *testing.T, gateways ...string) *testCluster {
-	b := &testCluster{t: t, svc: fakeservice.NewService(4), gateways: map[string]*testGateway{}}
+	b := &testCluster{t: t, svc: memservice.NewService(4), gateways: map[string]*testGateway{}}
 	for _, g := range gateways {
 		b.start(g)
 	}
@@ -41,7 +41,7 @@ func newTestCluster(t *testing.T, gateways ...string) *testCluster {
 
 func (b *testCluster) start(name string) {
 	g := &testGateway{
-		Gateway: &fakeservice.Gateway{Service: b.svc}, lis: bufconn.Listen(1 << 18), srv: grpc.NewServer(),
+		Gateway: &memservice.Gateway{Service: b.svc}, lis: bufconn.Listen(1 << 18), srv: grpc.NewServer(),
 	}
 	g.Register(g.srv)
 	b.mu.Lock()
@@ -84,9 +84,9 @@ func (b *testCluster) dial(ctx context.Context, addr string) (net.Conn, error) {
 
 // config makes cfg use virtual time and the in-memory network.
 func (b *testCluster) config(cfg Config) Config {
-	if cfg.clock == nil {
+	if cfg.Clock == nil {
 		start := time.Now()
-		cfg.clock = func() time.Duration { return time.Since(start) + time.Hour }
+		cfg.Clock = func() time.Duration { return time.Since(start) + time.Hour }
 	}
 	if cfg.DialOptions == nil {
 		cfg.DialOptions = []grpc.DialOption{grpc.WithContextDialer(b.dial)}
@@ -99,7 +99,7 @@ func (b *testCluster) config(cfg Config) Config {
 
 func (b *testCluster) client(owner string, clock func() time.Duration, endpoints ...string) *Client {
 	b.t.Helper()
-	c, err := Open(b.t.Context(), b.config(Config{Endpoints: endpoints, ClientName: owner, clock: clock}))
+	c, err := Open(b.t.Context(), b.config(Config{Endpoints: endpoints, ClientName: owner, Clock: clock}))
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -400,7 +400,7 @@ func TestDo(t *testing.T) {
 			t.Fatal(err)
 		}
 		err := a.Do(t.Context(), "job", func(ctx context.Context, g *Grant) error {
-			b.svc.With(func(m *fakeservice.Model, now fakeservice.Time) { m.Force("job", now) })
+			b.svc.With(func(m *memservice.Model, now memservice.Time) { m.Force("job", now) })
 			<-ctx.Done()
 			var lost *LostError
 			if !errors.As(context.Cause(ctx), &lost) || lost.Reason != LostForced || !FromServer(lost) {
@@ -471,7 +471,7 @@ func TestManyWorkersOneSession(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		b.svc.With(func(m *fakeservice.Model, _ fakeservice.Time) {
+		b.svc.With(func(m *memservice.Model, _ memservice.Time) {
 			if len(m.Holds()) != 0 || m.Waits() != 0 {
 				t.Errorf("leaked holds or waits:\n%v", m)
 			}
@@ -499,7 +499,7 @@ func TestCancelLeavesNoOrphans(t *testing.T) {
 		}
 		wg.Wait()
 		time.Sleep(time.Second)
-		b.svc.With(func(m *fakeservice.Model, _ fakeservice.Time) {
+		b.svc.With(func(m *memservice.Model, _ memservice.Time) {
 			if len(m.Holds()) != 0 || m.Waits() != 0 {
 				t.Errorf("leaked holds or waits:\n%v", m)
 			}

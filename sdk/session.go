@@ -70,7 +70,7 @@ type Session struct {
 }
 
 func newSession(c *Client, ns string, ttl time.Duration) *Session {
-	s := &Session{c: c, ns: ns, ttl: ttl, clock: c.cfg.clock, grants: map[core.ID]*Grant{},
+	s := &Session{c: c, ns: ns, ttl: ttl, clock: c.cfg.Clock, grants: map[core.ID]*Grant{},
 		leases: map[core.Registration]*sharedLease{}, streams: map[core.StreamID]*stream{}, done: make(chan struct{})}
 	s.fast = newFastTier(s)
 	s.core = core.New(core.Config{Client: c.cfg.ClientName, TTL: ttl, DriftPPM: c.cfg.DriftPPM,
@@ -263,13 +263,15 @@ func (s *Session) Err() error {
 // up to two seconds.
 //
 // Close waits for the server's response until ctx or the session's lease ends, but allows at least two
-// seconds, so it works with a cancelled context. Without a response it returns [ErrUnknown]. Locks that could
-// not be released expire with their leases. The session's stream goroutines have exited when Close returns.
+// seconds, so it works with a cancelled context. Without a response, or if the server reports a failure, it returns
+// [ErrUnknown]. Locks that could not be released expire with their leases. The session's stream goroutines have exited
+// when Close returns.
 func (s *Session) Close(ctx context.Context) error {
 	s.fast.close()
 	var lease time.Duration
+	var wasOpen bool
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		lease = c.TTL()
+		lease, wasOpen = c.TTL(), s.err == nil
 		if renewed, ok := c.Renewed(); ok {
 			lease -= now - renewed
 		}
@@ -280,6 +282,8 @@ func (s *Session) Close(ctx context.Context) error {
 		err = fmt.Errorf("%w: session close was not acknowledged; its locks will expire after the TTL: %w",
 			ErrUnknown, err)
 		s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Abandon(now, out) })
+	} else if wasOpen && s.State() == Lost {
+		err = fmt.Errorf("%w: session close failed; its locks will expire after the TTL: %w", ErrUnknown, s.Err())
 	}
 	s.wg.Wait()
 	s.c.removeSession(s)

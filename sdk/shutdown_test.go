@@ -7,6 +7,10 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
+	"google.golang.org/grpc/codes"
 )
 
 // withCluster runs test in virtual time against the given gateways.
@@ -95,5 +99,18 @@ func TestPanicInOnQueuedCancelsTheAcquire(t *testing.T) {
 		}()
 		g.Release(t.Context())
 		b.lock(c, "x")
+	})
+}
+
+func TestCloseReportsServerFailure(t *testing.T) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
+		c := b.open(Config{Endpoints: oneGateway})
+		b.lock(c, "x")
+		b.svc.With(func(m *memservice.Model, _ memservice.Time) {
+			m.CloseFailure = &lockv1.Failure{Code: int32(codes.Unavailable), Message: "shard 2 has no leader"}
+		})
+		if err := c.Close(t.Context()); !errors.Is(err, ErrUnknown) || !errors.Is(err, ErrUnavailable) {
+			t.Errorf("got %v, want ErrUnknown with the server's failure", err)
+		}
 	})
 }

@@ -10,7 +10,7 @@ package shard
 //   - The gateway: gateway/core/validate.go, and the mode names in gateway/httpjson/fields.go.
 //   - The node: the validation in node/worker/requests.go, and the mode names in node/worker/convert.go.
 //   - The SDK: Mode and ParseSequencer in sdk/grant.go, the methods in sdk/lock.go, and
-//     sdk/internal/fakeservice.
+//     sdk/mortisetest/memservice.
 //   - The CLI: the lock commands in ops/internal/cli.
 //   - The simulator: ops/test/history, ops/test/checker and the workload in ops/test/sim.
 type Mode uint8

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/sdk/internal/fakeservice"
+	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
 )
 
 func inventoryEvent(shard uint32, reg, epoch uint64, movedTo []uint32, seqsAndTokens ...uint64) *lockv1.SessionEvent {
@@ -288,7 +288,7 @@ func testContinuousMigration(t *testing.T, ttl time.Duration) {
 	s := newSim(t, 3)
 	s.noFaults = true
 	var order []string
-	s.svc.OnGrant = func(h *fakeservice.Hold, now Time) {
+	s.svc.OnGrant = func(h *memservice.Hold, now Time) {
 		s.checkGrant(h, now)
 		order = append(order, h.Name+" "+h.Session.Client)
 	}

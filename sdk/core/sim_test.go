@@ -10,7 +10,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/sdk/internal/fakeservice"
+	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
 )
 
 // This file simulates several clients and a fake service in virtual time. Client clocks drift by up to 1%,
@@ -43,7 +43,7 @@ type sim struct {
 	now      Time
 	ord      int
 	q        queue
-	svc      *fakeservice.Model
+	svc      *memservice.Model
 	links    map[uint64]*link
 	clients  []*simClient
 	noFaults bool // disables faults
@@ -276,7 +276,7 @@ func (s *sim) send(stream uint64, events ...*lockv1.SessionEvent) {
 
 // checkGrant checks promises P1, P2 and P7 for a new hold: its token increases, and no client has a
 // conflicting grant that is still valid by its own clock, except after a forced release.
-func (s *sim) checkGrant(h *fakeservice.Hold, now Time) {
+func (s *sim) checkGrant(h *memservice.Hold, now Time) {
 	if h.Token <= s.tokens[h.Name] {
 		s.t.Fatalf("token of %s did not increase", h.Name)
 	}
@@ -300,7 +300,7 @@ func newSim(t *testing.T, seed uint64) *sim {
 		t: t, rnd: rand.New(rand.NewPCG(seed, 7)), links: map[uint64]*link{}, tokens: map[string]uint64{},
 		stats: map[string]int{}, forced: map[uint64]bool{},
 	}
-	s.svc = fakeservice.New(3, s.send)
+	s.svc = memservice.New(3, s.send)
 	s.svc.OnGrant = s.checkGrant
 	s.svc.Defer = func(f func(now Time)) { s.after(s.delay(), func() { f(s.now) }) }
 	return s

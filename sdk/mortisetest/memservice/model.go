@@ -1,10 +1,14 @@
-// Package fakeservice is an in-memory lock service for SDK tests: one unreplicated lock table behind any
-// number of gateways. It favours simplicity over speed. The model takes the time as an argument, so tests
-// control its clock.
-package fakeservice
+// Package memservice is the in-memory lock service behind package mortisetest: one unreplicated lock table behind any
+// number of gateways. It favours simplicity over speed. The model takes the time as an argument, so tests control its
+// clock.
+//
+// Applications should use package mortisetest. This package exposes the wire protocol, and is separate so that the
+// SDK's own packages can be tested against it without an import cycle. Its API may change at any time.
+package memservice
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -73,6 +77,8 @@ type Model struct {
 	OnGrant func(h *Hold, now Time)
 	// Reject, if set, rejects a new acquire by returning a failure.
 	Reject func(op *lockv1.AcquireOp) *lockv1.Failure
+	// CloseFailure, if set, is the response to every CloseOp, which then releases nothing.
+	CloseFailure *lockv1.Failure
 
 	// Defer, if set, schedules the gateway's asynchronous work. By default that work runs immediately.
 	Defer func(func(now Time))
@@ -85,13 +91,14 @@ type Model struct {
 	holds      []*Hold
 	waits      []*wait
 	delayed    map[string]Time
+	fastLocks  map[string]fastLock
 	next       uint64 // one counter for session IDs, fencing tokens, registration numbers and epochs
 }
 
 // New returns a model with shards numbered from 1 that delivers its events through send.
 func New(shards uint32, send func(stream uint64, events ...*lockv1.SessionEvent)) *Model {
 	return &Model{Shards: shards, Send: send, sessions: map[string]*Session{}, streams: map[uint64]*Session{},
-		delayed: map[string]Time{}, next: 1000,
+		delayed: map[string]Time{}, fastLocks: map[string]fastLock{}, next: 1000,
 		owners: map[string]uint32{}, migrations: map[string]*migration{}}
 }
 
@@ -282,10 +289,13 @@ func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
 	case *lockv1.SessionOp_Close:
 		stream := s.stream
 		s.stream = 0
-		for id := uint32(1); id <= m.Shards; id++ {
-			m.endRegistration(s, id, lockv1.LostReason_LOST_REASON_CLOSED, now)
+		if m.CloseFailure == nil {
+			m.endSession(s, lockv1.LostReason_LOST_REASON_CLOSED, now)
 		}
-		m.Send(stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Closed{Closed: &lockv1.ClosedEvent{}}})
+		closed := &lockv1.ClosedEvent{Failure: m.CloseFailure}
+		m.Send(stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Closed{Closed: closed}})
+	case *lockv1.SessionOp_Fast:
+		m.Send(s.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Fast{Fast: m.fastOp(s, o.Fast, now)}})
 	}
 }
 
@@ -364,6 +374,9 @@ func (m *Model) holders(name string) (list []*lockv1.Holder) {
 
 func (m *Model) sendEnded(s *Session, seq uint64, cause lockv1.EndReason, f *lockv1.Failure) {
 	e := &lockv1.EndedEvent{Seq: seq, Reason: cause, Failure: f}
+	if cause == lockv1.EndReason_END_REASON_BUSY || cause == lockv1.EndReason_END_REASON_WAIT_TIMEOUT {
+		e.Holders = m.holders(s.results[seq].name)
+	}
 	m.Send(s.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: e}})
 }
 
@@ -449,6 +462,38 @@ func (m *Model) grantAllWaiters(now Time) {
 	}
 	for _, n := range names {
 		m.grantWaiters(n, now)
+	}
+}
+
+// endSession ends all registrations of a session.
+func (m *Model) endSession(s *Session, cause lockv1.LostReason, now Time) {
+	for id := uint32(1); id <= m.Shards; id++ {
+		m.endRegistration(s, id, cause, now)
+	}
+}
+
+// LongestTTL returns the longest TTL of the sessions and fast locks of a client name, or 0.
+func (m *Model) LongestTTL(client string) (ttl time.Duration) {
+	for _, s := range m.order {
+		if s.Client == client {
+			ttl = max(ttl, s.TTL)
+		}
+	}
+	for _, l := range m.fastLocks {
+		if l.client == client {
+			ttl = max(ttl, l.ttl)
+		}
+	}
+	return ttl
+}
+
+// Expire ends the leases of all sessions and fast locks of a client name, regardless of their deadlines.
+func (m *Model) Expire(client string, now Time) {
+	maps.DeleteFunc(m.fastLocks, func(_ string, l fastLock) bool { return l.client == client })
+	for _, s := range m.order {
+		if s.Client == client {
+			m.endSession(s, lockv1.LostReason_LOST_REASON_EXPIRED, now)
+		}
 	}
 }
 

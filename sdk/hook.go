@@ -1,0 +1,73 @@
+package mortise
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+)
+
+// Hook is called at the start of every acquire, in both tiers, with the caller's context. It returns the callbacks for
+// that acquire, as [net/http/httptrace] does for a request. ops/examples/otel has a Hook for OpenTelemetry.
+//
+// A Hook must be safe for concurrent use. It and its callbacks must not block, and must not release the grant.
+type Hook func(ctx context.Context, info AcquireInfo) Trace
+
+// AcquireInfo describes an acquire to a [Hook].
+type AcquireInfo struct {
+	// Name is the lock name, including the namespace. Names are unbounded, so do not use it as a metric label.
+	Name string
+	Mode Mode
+	Tier Tier
+	// Wait is false for the Try methods.
+	Wait bool
+}
+
+// Trace holds the callbacks for one acquire and its grant. Any of them may be nil.
+type Trace struct {
+	// Queued is called as described for [WithOnQueued].
+	Queued func(Queued)
+	// Acquired is called exactly once, on the acquiring goroutine, with the acquire's result and duration.
+	Acquired func(g *Grant, waited time.Duration, err error)
+	// Suspect is called as described for [WithOnSuspect]. It may run concurrently with Acquired and Ended.
+	Suspect func(Suspect)
+	// Ended is called exactly once after a successful Acquired, on any goroutine, when the grant ends. cause is
+	// [ErrReleased] or a [*LostError]. [Grant.Release] does not return before Ended has.
+	Ended func(held time.Duration, cause error)
+}
+
+var errAcquirePanicked = errors.New("mortise: a callback of the acquire panicked")
+
+// attach adds t's callbacks to set, and returns the function that reports the acquire's result.
+func (t Trace) attach(set *acquireSettings, clock func() time.Duration) (finish func(*Grant, error)) {
+	set.onQueued, set.onSuspect = chain(t.Queued, set.onQueued), chain(t.Suspect, set.onSuspect)
+	startedAt := clock()
+	return func(g *Grant, err error) {
+		if g == nil && err == nil {
+			err = errAcquirePanicked
+		}
+		finishedAt := clock()
+		if t.Acquired != nil {
+			t.Acquired(g, finishedAt-startedAt, err)
+		}
+		if g != nil && t.Ended != nil {
+			e := g.endState()
+			e.traceEnd = sync.OnceFunc(func() { t.Ended(clock()-finishedAt, g.cause()) })
+			context.AfterFunc(e.ctx.inner, e.traceEnd)
+		}
+	}
+}
+
+// chain returns a function that calls first and then second, or nil if both are nil.
+func chain[T any](first, second func(T)) func(T) {
+	switch {
+	case first == nil:
+		return second
+	case second == nil:
+		return first
+	}
+	return func(v T) {
+		first(v)
+		second(v)
+	}
+}

@@ -1,0 +1,105 @@
+package mortise
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+)
+
+// LockAll acquires exclusive locks on all names, or on none. It takes them one at a time in byte order, as by
+// [Client.Lock], so concurrent calls cannot deadlock each other. Repeated names are locked once, and opts apply to each
+// acquire. names must not be empty.
+//
+// LockAll is not atomic: other clients see the first locks held while it waits for the rest. If an acquire fails, or
+// one of the first locks is lost meanwhile, LockAll releases the others and returns that error.
+func (c *Client) LockAll(ctx context.Context, names []string, opts ...AcquireOption) (*Grants, error) {
+	return lockAll(ctx, c.Lock, c.ns, names, opts)
+}
+
+// LockAll is like [Client.LockAll], but the grants belong to s.
+func (s *Session) LockAll(ctx context.Context, names []string, opts ...AcquireOption) (*Grants, error) {
+	return lockAll(ctx, s.Lock, s.ns, names, opts)
+}
+
+// Grants is the result of [Client.LockAll]. Its methods are safe for concurrent use.
+type Grants struct {
+	names  []string // sorted, without the namespace
+	grants []*Grant // parallel to names
+	ctx    leaseContext
+	cancel context.CancelCauseFunc
+}
+
+func lockAll(ctx context.Context, lock lockFunc, ns string, names []string, opts []AcquireOption) (*Grants, error) {
+	if len(names) == 0 {
+		return nil, fmt.Errorf("%w: names must not be empty", ErrInvalid)
+	}
+	for _, name := range names {
+		if _, err := fullName(ns, name); err != nil {
+			return nil, err
+		}
+	}
+	gs := &Grants{names: slices.Compact(slices.Sorted(slices.Values(names)))}
+	gs.ctx.inner, gs.cancel = context.WithCancelCause(context.Background())
+	gs.ctx.checkDeadline = gs.checkDeadlines
+	complete := false
+	defer func() {
+		if !complete { // deferred, because a callback in opts may panic
+			_ = gs.Release(ctx) // an unacknowledged release continues in the background
+		}
+	}()
+	wait, stopWaiting := context.WithCancel(ctx)
+	defer stopWaiting()
+	defer context.AfterFunc(gs.ctx.inner, stopWaiting)()
+	for _, name := range gs.names {
+		g, err := lock(wait, name, opts...)
+		if err != nil {
+			return nil, cmp.Or(gs.Err(), err)
+		}
+		gs.grants = append(gs.grants, g)
+		context.AfterFunc(g.endState().ctx.inner, func() { gs.cancel(g.cause()) })
+	}
+	if err := gs.Err(); err != nil {
+		return nil, err
+	}
+	complete = true
+	return gs, nil
+}
+
+// checkDeadlines ends gs if one of its grants has ended.
+func (gs *Grants) checkDeadlines() {
+	for _, g := range gs.grants {
+		if err := g.Err(); err != nil {
+			gs.cancel(err)
+			return
+		}
+	}
+}
+
+// Get returns the grant for a name as it was passed to LockAll, or nil. Each grant has its own token.
+func (gs *Grants) Get(name string) *Grant {
+	if i, ok := slices.BinarySearch(gs.names, name); ok {
+		return gs.grants[i]
+	}
+	return nil
+}
+
+// Context is like [Grant.Context], and is cancelled as soon as any of the grants ends. The other locks then stay held
+// until [Grants.Release].
+func (gs *Grants) Context() context.Context { return &gs.ctx }
+
+// Err returns nil while all grants are valid, and afterwards the [Grant.Err] of one that has ended.
+func (gs *Grants) Err() error { return context.Cause(&gs.ctx) }
+
+// Release releases all grants concurrently, as by [Grant.Release], and returns their errors joined.
+func (gs *Grants) Release(ctx context.Context) error {
+	errs := make([]error, len(gs.grants))
+	var wg sync.WaitGroup
+	for i, g := range gs.grants {
+		wg.Go(func() { errs[i] = g.Release(ctx) })
+	}
+	wg.Wait()
+	return errors.Join(errs...)
+}

@@ -1,0 +1,126 @@
+package mortisetest_test
+
+import (
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	mortise "github.com/mortise-lock/mortise/sdk"
+	"github.com/mortise-lock/mortise/sdk/mortisetest"
+)
+
+// contest is a lock that client "a" holds and client "b" waits for.
+type contest struct {
+	*mortisetest.Server
+	a     *mortise.Client
+	grant *mortise.Grant
+	next  chan *mortise.Grant
+}
+
+func newContest(t *testing.T, opts ...mortise.AcquireOption) *contest {
+	s := mortisetest.NewServer(t)
+	c := &contest{Server: s, a: s.Client("a"), next: make(chan *mortise.Grant, 1)}
+	var err error
+	if c.grant, err = c.a.Lock(t.Context(), "job", opts...); err != nil {
+		t.Fatal(err)
+	}
+	b, queued := s.Client("b"), make(chan struct{}, 1)
+	go func() {
+		g, _ := b.Lock(t.Context(), "job", append(opts, mortise.WithOnQueued(func(mortise.Queued) {
+			queued <- struct{}{}
+		}))...)
+		c.next <- g
+	}()
+	<-queued
+	return c
+}
+
+// requireLost checks the reason of the loss, and that the client remains usable.
+func (c *contest) requireLost(t *testing.T, want mortise.LostReason) {
+	t.Helper()
+	if lost, ok := errors.AsType[*mortise.LostError](c.grant.Err()); !ok || lost.Reason != want {
+		t.Fatalf("got %v, want %q", c.grant.Err(), want)
+	}
+	if _, err := c.a.TryLock(t.Context(), "other"); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestFaults runs each fault in both tiers, on the real clock and in a bubble.
+func TestFaults(t *testing.T) {
+	for fault, inject := range map[string]func(*testing.T, *contest){
+		"Expire": func(t *testing.T, c *contest) {
+			c.Expire("a")
+			c.requireLost(t, mortise.LostDeadline)
+			<-c.next
+		},
+		"Freeze": func(t *testing.T, c *contest) {
+			c.Freeze("a")
+			if next := <-c.next; c.grant.Err() != nil || next.Fenced() && next.Token() <= c.grant.Token() {
+				t.Fatalf("frozen holder: %v; token %d after %d", c.grant.Err(), next.Token(), c.grant.Token())
+			}
+			c.Thaw("a")
+			c.requireLost(t, mortise.LostDeadline)
+		},
+	} {
+		for _, tier := range []mortise.Tier{mortise.Strict, mortise.Fast} {
+			test := func(t *testing.T) { inject(t, newContest(t, mortise.WithTier(tier))) }
+			t.Run(fault+"/"+tier.String()+"/real", test)
+			t.Run(fault+"/"+tier.String()+"/bubble", func(t *testing.T) { synctest.Test(t, test) })
+		}
+	}
+}
+
+func TestExpireWakesBlockedGoroutines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newContest(t, mortise.WithLockDelay(time.Minute))
+		done, start := c.grant.Context().Done(), time.Now()
+		c.Expire("a")
+		if <-done; time.Since(start) > 0 {
+			t.Errorf("Done was closed after %v", time.Since(start))
+		}
+		if <-c.next; time.Since(start) < time.Minute {
+			t.Errorf("granted after %v, within the lock-delay", time.Since(start))
+		}
+	})
+}
+
+func TestFreezeLastsUntilThaw(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newContest(t)
+		c.Freeze("a")
+		if time.Sleep(time.Minute); c.grant.Err() != nil {
+			t.Error(c.grant.Err())
+		}
+	})
+}
+
+func TestPartition(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newContest(t)
+		c.Partition("a")
+		time.Sleep(mortise.DefaultSessionTTL / 3)
+		c.Heal("a")
+		if time.Sleep(time.Minute); c.grant.Err() != nil {
+			t.Fatalf("after a short partition: %v", c.grant.Err())
+		}
+		c.Partition("a")
+		if <-c.next; c.grant.Err() == nil {
+			t.Fatal("the lock has two holders")
+		}
+		c.Heal("a")
+		c.requireLost(t, mortise.LostDeadline)
+	})
+}
+
+func TestForceRelease(t *testing.T) {
+	c := newContest(t)
+	c.ForceRelease("job")
+	<-c.grant.Context().Done()
+	c.requireLost(t, mortise.LostForced)
+	_, err := c.a.TryLock(t.Context(), "job")
+	if held, ok := errors.AsType[*mortise.HeldError](err); !ok || held.Holder.ClientName != "b" {
+		t.Errorf("got %v, want a lock held by b", err)
+	}
+}
