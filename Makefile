@@ -160,7 +160,8 @@ $(BIN)/.buf $(BIN)/.lint: $(BIN)/.%: ops/tools/%/go.mod ops/tools/%/go.sum
 	cd ops/tools/$* && GOBIN=$(BIN) go install tool
 	@touch $@
 
-# PostgreSQL is for the tests of sdk/fence and Redis for those of the fast tier; the race detector needs a C compiler.
+# PostgreSQL and MariaDB are for the tests of sdk/fence and Redis for those of the fast tier; the race detector needs a
+# C compiler. mariadb-server-core has the server without a system service.
 # The tests start their own servers, so no system service is left running. redis-server also acts as Sentinel.
 # Installed packages are left unchanged.
 .PHONY: deps
@@ -169,6 +170,7 @@ deps: ## Install the Debian packages that the tests need, if they are missing; w
 	command -v postgres >/dev/null || ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || need="$$need postgresql"; \
 	command -v ip >/dev/null && command -v tc >/dev/null || need="$$need iproute2"; \
 	command -v mkfs.ext4 >/dev/null || [ -x /sbin/mkfs.ext4 ] || need="$$need e2fsprogs"; \
+	command -v mariadbd >/dev/null || [ -x /usr/sbin/mariadbd ] || need="$$need mariadb-server-core"; \
 	command -v redis-server >/dev/null || need="$$need redis-server"; \
 	command -v python3 >/dev/null || need="$$need python3"; \
 	command -v gcc >/dev/null || need="$$need gcc libc6-dev"; \

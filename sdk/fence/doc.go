@@ -1,5 +1,6 @@
-// Package fence enforces fencing tokens in PostgreSQL and SQLite. A table stores the highest token seen for each
-// resource, and lower tokens are rejected in the same transaction as the protected write.
+// Package fence enforces fencing tokens in PostgreSQL, MySQL, MariaDB and SQLite, and in HTTP services. A table stores
+// the highest token seen for each resource, and lower tokens are rejected in the same transaction as the protected
+// write.
 //
 //	table := fence.Table{Dialect: fence.Postgres}
 //	err := table.Tx(ctx, db, grant, func(tx *sql.Tx) error {
@@ -10,7 +11,9 @@
 //
 // [Table.Check] locks the resource's row (in SQLite, the database) until the transaction ends. A stale holder
 // therefore either commits before the new holder's check or is rejected. Equal tokens are accepted, so a
-// holder can write repeatedly.
+// holder can write repeatedly. A read on which a write depends must also follow a check.
+//
+// For a resource behind an HTTP service, [Guard] applies the same table to requests.
 //
 // Only exclusive locks can be fenced, because concurrent holders of a shared or counted lock have different
 // tokens. Tokens of different locks are not comparable, so a resource must always be protected by the same

@@ -6,7 +6,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"strconv"
 	"strings"
 	"testing"
 )
@@ -42,6 +41,10 @@ func TestDocumentedSQL(t *testing.T) {
 		}
 		mustExec(t, db, "DROP TABLE mortise_fence")
 		mustExec(t, db, create)
+		if table.Dialect == MySQL {
+			testDocumentedMySQL(t, db, all["MySQL: the check; a higher result means stale"])
+			return
+		}
 		for _, step := range []struct{ token, rows int64 }{{10, 1}, {10, 1}, {9, 0}, {11, 1}, {10, 0}} {
 			r, err := db.Exec(check, "d", step.token)
 			if err != nil {
@@ -54,9 +57,23 @@ func TestDocumentedSQL(t *testing.T) {
 	})
 }
 
+func testDocumentedMySQL(t *testing.T, db *sql.DB, check string) {
+	upsert, query, _ := strings.Cut(check, ";\n")
+	for _, step := range []struct{ token, want int64 }{{10, 10}, {10, 10}, {9, 10}, {11, 11}} {
+		mustExec(t, db, upsert, "d", step.token, step.token)
+		var got int64
+		if err := db.QueryRow(query, "d").Scan(&got); err != nil || got != step.want {
+			t.Errorf("token %d: got %d, want %d; %v", step.token, got, step.want, err)
+		}
+	}
+}
+
 // TestDocumentedScripts runs the shell and Python examples with current and stale tokens.
 func TestDocumentedScripts(t *testing.T) {
 	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
+		if table.Dialect == MySQL {
+			return // has no script
+		}
 		var cmd func() *exec.Cmd
 		dir := t.TempDir()
 		if table.Dialect == Postgres {
@@ -64,9 +81,7 @@ func TestDocumentedScripts(t *testing.T) {
 			script := codeBlocks(t, "sh")["#!/bin/sh"]
 			cmd = func() *exec.Cmd {
 				c := exec.Command("sh", "-c", script)
-				c.Env = append(os.Environ(), "PATH="+postgresBin(t)+":"+os.Getenv("PATH"),
-					"PGHOST=127.0.0.1", "PGPORT="+
-						strconv.Itoa(pg.port), "PGUSER=fence", "PGDATABASE=postgres")
+				c.Env = append(os.Environ(), postgres.Env(t)...)
 				return c
 			}
 		} else {

@@ -41,6 +41,7 @@ type Dialect int
 const (
 	Postgres Dialect = iota + 1
 	SQLite           // version 3.24 or newer
+	MySQL            // MySQL or MariaDB, with InnoDB tables
 )
 
 // Table describes the SQL table that stores the highest token of each resource. Dialect is required. A Table
@@ -54,8 +55,8 @@ type Table struct {
 
 // name returns the table name after validating it, since it is interpolated into SQL.
 func (t Table) name() (string, error) {
-	if t.Dialect != Postgres && t.Dialect != SQLite {
-		return "", fmt.Errorf("fence: Table.Dialect must be Postgres or SQLite (got %d)", t.Dialect)
+	if t.Dialect < Postgres || t.Dialect > MySQL {
+		return "", fmt.Errorf("fence: Table.Dialect must be Postgres, SQLite or MySQL (got %d)", t.Dialect)
 	}
 	if t.Name == "" {
 		return DefaultName, nil
@@ -84,11 +85,14 @@ func (t Table) DDL() string {
 	if err != nil {
 		panic(err)
 	}
-	if t.Dialect == SQLite {
-		return "CREATE TABLE IF NOT EXISTS " + name +
-			" (resource TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID"
+	columns := "(resource TEXT PRIMARY KEY, token BIGINT NOT NULL)"
+	switch t.Dialect {
+	case SQLite:
+		columns = "(resource TEXT PRIMARY KEY, token INTEGER NOT NULL) WITHOUT ROWID"
+	case MySQL: // a text column would ignore case and trailing spaces, and so merge the rows of different locks
+		columns = "(resource VARBINARY(1024) PRIMARY KEY, token BIGINT NOT NULL) ENGINE = InnoDB"
 	}
-	return "CREATE TABLE IF NOT EXISTS " + name + " (resource TEXT PRIMARY KEY, token BIGINT NOT NULL)"
+	return "CREATE TABLE IF NOT EXISTS " + name + " " + columns
 }
 
 // Check records tok for resource, or returns a [*StaleError] if a higher token is recorded. Call it in the
@@ -99,7 +103,10 @@ func (t Table) DDL() string {
 // pauses inside tx blocks the next holder.
 //
 // In PostgreSQL at REPEATABLE READ or SERIALIZABLE, concurrent checks can fail with a serialization error
-// (SQLSTATE 40001); retry the transaction.
+// (SQLSTATE 40001); retry the transaction. MySQL reports a deadlock with the same SQLSTATE.
+//
+// In MySQL a deadlock or a DDL statement ends the transaction, and later statements on tx then commit without the
+// fence. Stop at the first error, and run no DDL.
 func (t Table) Check(ctx context.Context, tx *sql.Tx, resource string, tok mortise.Token) error {
 	name, err := t.name()
 	if err != nil {
@@ -111,21 +118,41 @@ func (t Table) Check(ctx context.Context, tx *sql.Tx, resource string, tok morti
 	if tok <= 0 || tok >= 1<<53 { // a larger value would fence out all future grants
 		return fmt.Errorf("fence: token must be 1 to 2^53-1 (got %d)", tok)
 	}
-	// The upsert locks the row before comparing tokens, and affects no row if the stored token is higher.
-	stmt := "INSERT INTO " + name + " AS f (resource, token) VALUES ($1, $2) " +
-		"ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token"
-	r, err := tx.ExecContext(ctx, stmt, resource, int64(tok))
-	if err != nil {
-		return fmt.Errorf("fence: check of %q: %w", resource, err)
+	record := recordToken
+	if t.Dialect == MySQL {
+		record = recordTokenMySQL
 	}
-	n, err := r.RowsAffected()
-	if err != nil {
+	switch accepted, err := record(ctx, tx, name, resource, int64(tok)); {
+	case err != nil:
 		return fmt.Errorf("fence: check of %q: %w", resource, err)
-	}
-	if n == 0 {
+	case !accepted:
 		return &StaleError{Resource: resource, Token: tok}
 	}
 	return nil
+}
+
+// recordToken locks the resource's row, and stores tok unless the row has a higher token.
+func recordToken(ctx context.Context, tx *sql.Tx, table, resource string, tok int64) (accepted bool, err error) {
+	r, err := tx.ExecContext(ctx, "INSERT INTO "+table+" AS f (resource, token) VALUES ($1, $2) "+
+		"ON CONFLICT (resource) DO UPDATE SET token = excluded.token WHERE f.token <= excluded.token", resource, tok)
+	if err != nil {
+		return false, err
+	}
+	n, err := r.RowsAffected()
+	return n > 0, err
+}
+
+// recordTokenMySQL is like recordToken. It reads the row back, because MySQL's count of affected rows is the same for
+// an equal and a lower token. FOR UPDATE makes the read see the latest version instead of the transaction's snapshot.
+func recordTokenMySQL(ctx context.Context, tx *sql.Tx, table, resource string, tok int64) (accepted bool, err error) {
+	_, err = tx.ExecContext(ctx, "INSERT INTO "+table+" (resource, token) VALUES (?, ?) "+
+		"ON DUPLICATE KEY UPDATE token = GREATEST(token, ?)", resource, tok, tok)
+	if err != nil {
+		return false, err
+	}
+	var highest int64
+	err = tx.QueryRowContext(ctx, "SELECT token FROM "+table+" WHERE resource = ? FOR UPDATE", resource).Scan(&highest)
+	return highest == tok, err
 }
 
 // ErrNotExclusive is returned by [Table.Tx] for a shared or counted grant, for which a lower token does not
@@ -139,11 +166,11 @@ var ErrUnfenced = errors.New("fence: fencing requires a lock of the strict tier"
 // returns the cause if the check or fn fails, or if the grant ends before the commit starts. A grant that is not
 // exclusive yields [ErrNotExclusive], and one that is not fenced yields [ErrUnfenced].
 //
-// A paused holder must not block the next one on the fence row. On PostgreSQL, Tx
-// therefore limits each statement, and each gap between statements, to the lease that
-// remains when the transaction begins (normally at least 60% of the session's TTL),
-// unless stricter limits are configured. The limits also apply to a healthy holder, so
-// slower steps need a longer TTL. SQLite has no server that could enforce them.
+// A paused holder must not block the next one on the fence row. Tx therefore limits each statement, and each gap
+// between statements, to the lease that remains when the transaction begins (normally at least 60% of the session's
+// TTL), unless stricter limits are configured. The limits also apply to a healthy holder, so slower steps need a longer
+// TTL. For the MySQL dialect they are rounded up to seconds, and MySQL, unlike MariaDB, limits only SELECT statements.
+// SQLite has no server that could enforce them.
 func (t Table) Tx(ctx context.Context, db *sql.DB, g *mortise.Grant, fn func(*sql.Tx) error) error {
 	if g == nil {
 		return errors.New("fence: the grant must not be nil")
@@ -177,12 +204,17 @@ func (t Table) run(ctx context.Context, db *sql.DB, resource string, tok mortise
 	defer cancel()
 	stop := context.AfterFunc(l.Context(), cancel)
 	defer stop()
-	tx, err := db.BeginTx(ctx, nil)
+	session, err := t.openSession(ctx, db)
+	if err != nil {
+		return errors.Join(fmt.Errorf("fence: connect: %w", err), l.Err())
+	}
+	defer session.close(ctx)
+	tx, err := session.BeginTx(ctx, nil)
 	if err != nil {
 		return errors.Join(fmt.Errorf("fence: begin: %w", err), l.Err())
 	}
 	defer tx.Rollback() // a no-op after Commit
-	if err = t.checkWithTimeouts(ctx, tx, resource, tok, l); err == nil {
+	if err = t.checkWithTimeouts(ctx, session, tx, resource, tok, l); err == nil {
 		err = fn(tx)
 	}
 	stop() // interrupting the commit would leave its outcome unknown
@@ -200,29 +232,16 @@ func (t Table) run(ctx context.Context, db *sql.DB, resource string, tok mortise
 
 // checkWithTimeouts calls [Table.Check], and sets timeouts that make the database abort tx if the client
 // stops responding.
-func (t Table) checkWithTimeouts(ctx context.Context, tx *sql.Tx, resource string, tok mortise.Token, l lease) error {
-	// These two timeouts must be set before the row is locked. tcp_user_timeout applies when the server is
-	// blocked sending a result, which neither the idle timeout nor the statement timeout interrupts.
-	if err := t.limitToLease(ctx, tx, l, "'idle_in_transaction_session_timeout', 'tcp_user_timeout'"); err != nil {
-		return err
+func (t Table) checkWithTimeouts(
+	ctx context.Context, s session, tx *sql.Tx, resource string, tok mortise.Token, l lease,
+) error {
+	if err := s.limit(ctx, tx, clientTimeouts, time.Until(l.Deadline())); err != nil {
+		return fmt.Errorf("fence: set timeouts: %w", err)
 	}
 	if err := t.Check(ctx, tx, resource, tok); err != nil {
 		return err
 	}
-	// Set the statement timeout only after Check, which may have to wait until the previous holder's
-	// transaction times out.
-	return t.limitToLease(ctx, tx, l, "'statement_timeout'")
-}
-
-// limitToLease lowers PostgreSQL settings, given as an SQL list, to the remaining lease until tx ends.
-func (t Table) limitToLease(ctx context.Context, tx *sql.Tx, l lease, settings string) error {
-	if t.Dialect != Postgres {
-		return nil
-	}
-	ms := max(time.Until(l.Deadline()).Milliseconds(), 1) // 0 would disable the timeout
-	_, err := tx.ExecContext(ctx, "SELECT set_config(name, LEAST(NULLIF(setting::bigint, 0), $1)::text, true) "+
-		"FROM pg_settings WHERE name IN ("+settings+")", ms)
-	if err != nil {
+	if err := s.limit(ctx, tx, statementTimeouts, time.Until(l.Deadline())); err != nil {
 		return fmt.Errorf("fence: set timeouts: %w", err)
 	}
 	return nil
@@ -236,6 +255,9 @@ func (t Table) limitToLease(ctx context.Context, tx *sql.Tx, l lease, settings s
 // If no row is affected, the token is stale or the row does not exist. A NULL column accepts any token.
 // column follows the rules of Table.Name, and arg is the 1-based number of the token's placeholder. Where
 // panics if an argument is invalid.
+//
+// MySQL's placeholders have no numbers, so pass the token again at the predicate's position. MySQL also counts only the
+// rows that an update changes, unless the connection sets CLIENT_FOUND_ROWS, so a repeated write may appear stale.
 func Where(d Dialect, column string, arg int) string {
 	if _, err := (Table{Name: column, Dialect: d}).name(); err != nil || column == "" {
 		panic(fmt.Sprintf("fence: Where needs a dialect and a plain column name (got %d, %q)", d, column))
@@ -243,8 +265,11 @@ func Where(d Dialect, column string, arg int) string {
 	if arg < 1 {
 		panic(fmt.Sprintf("fence: Where's placeholder must be 1 or more (got %d)", arg))
 	}
-	if d == SQLite {
+	switch d {
+	case SQLite:
 		return fmt.Sprintf("(%[1]s IS NULL OR %[1]s <= ?%[2]d)", column, arg)
+	case MySQL:
+		return fmt.Sprintf("(%[1]s IS NULL OR %[1]s <= ?)", column)
 	}
 	return fmt.Sprintf("(%[1]s IS NULL OR %[1]s <= $%[2]d)", column, arg)
 }

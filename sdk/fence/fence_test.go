@@ -4,7 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"net"
+	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -12,9 +12,7 @@ import (
 	"time"
 
 	mortise "github.com/mortise-lock/mortise/sdk"
-	"github.com/mortise-lock/mortise/sdk/internal/fakeservice"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/test/bufconn"
+	"github.com/mortise-lock/mortise/sdk/mortisetest"
 )
 
 // testLease is a lease with constant remaining time that ends with its context.
@@ -31,8 +29,7 @@ var validLease = testLease{context.Background(), 10 * time.Minute}
 
 func write(ctx context.Context, tok mortise.Token) func(*sql.Tx) error {
 	return func(tx *sql.Tx) error {
-		_, err := tx.ExecContext(ctx, `INSERT INTO doc (id, token, n) VALUES ('d', $1, 1)
-			ON CONFLICT (id) DO UPDATE SET token = excluded.token, n = doc.n + 1`, int64(tok))
+		_, err := tx.ExecContext(ctx, fmt.Sprintf("UPDATE doc SET token = %d, n = n + 1 WHERE id = 'd'", tok))
 		return err
 	}
 }
@@ -54,8 +51,10 @@ func TestStaleTokenIsRejected(t *testing.T) {
 		if err := db.QueryRow("SELECT token, n FROM doc").Scan(&tok, &n); err != nil || tok != 1<<53-1 || n != 4 {
 			t.Fatalf("got token %d after %d writes (%v), want 2^53-1 after 4", tok, n, err)
 		}
-		if err := table.run(ctx, db, "other", 1, validLease, write(ctx, 1)); err != nil {
-			t.Fatalf("low token for another resource: got %v, want nil", err)
+		for _, other := range []string{"other", "D", "d ", strings.Repeat("é", MaxResourceBytes/2)} {
+			if err := table.run(ctx, db, other, 1, validLease, write(ctx, 1)); err != nil {
+				t.Fatalf("low token for resource %q: got %v, want nil", other, err)
+			}
 		}
 	})
 }
@@ -73,7 +72,7 @@ func TestLostGrantDoesNotCommit(t *testing.T) {
 			t.Fatalf("got %v", err)
 		}
 		var n int
-		if err := db.QueryRow("SELECT (SELECT count(*) FROM doc) + (SELECT count(*) FROM mortise_fence)").Scan(
+		if err := db.QueryRow("SELECT (SELECT n FROM doc) + (SELECT count(*) FROM mortise_fence)").Scan(
 			&n); err != nil || n != 0 {
 			t.Fatalf("got %d committed rows (%v), want 0", n, err)
 		}
@@ -92,11 +91,9 @@ func TestInterleavedWritersStayInOrder(t *testing.T) {
 	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
 		ctx := t.Context()
 		mustExec(t, db, "DROP TABLE IF EXISTS history")
-		if table.Dialect == Postgres {
-			mustExec(t, db, "CREATE TABLE history (n BIGSERIAL PRIMARY KEY, token BIGINT)")
-		} else {
-			mustExec(t, db, "CREATE TABLE history (n INTEGER PRIMARY KEY AUTOINCREMENT, token INTEGER)")
-		}
+		serial := map[Dialect]string{Postgres: "BIGSERIAL PRIMARY KEY", SQLite: "INTEGER PRIMARY KEY AUTOINCREMENT",
+			MySQL: "BIGINT PRIMARY KEY AUTO_INCREMENT"}
+		mustExec(t, db, "CREATE TABLE history (n "+serial[table.Dialect]+", token BIGINT)")
 		db.SetMaxOpenConns(workers)
 		var next atomic.Int64
 		var accepted, stale atomic.Int64
@@ -107,7 +104,7 @@ func TestInterleavedWritersStayInOrder(t *testing.T) {
 					tok := mortise.Token(next.Add(1))
 					for range 2 { // each holder writes twice
 						err := table.run(ctx, db, "d", tok, validLease, func(tx *sql.Tx) error {
-							_, err := tx.ExecContext(ctx, "INSERT INTO history (token) VALUES ($1)", int64(tok))
+							_, err := tx.ExecContext(ctx, fmt.Sprintf("INSERT INTO history (token) VALUES (%d)", tok))
 							return err
 						})
 						switch {
@@ -219,18 +216,7 @@ func TestValidation(t *testing.T) {
 
 // Shared and counted locks have concurrent holders, so a lower token does not imply a stale one.
 func TestOnlyExclusiveLocksAreFenced(t *testing.T) {
-	gateway := &fakeservice.Gateway{Service: fakeservice.NewService(1)}
-	lis, srv := bufconn.Listen(1<<16), grpc.NewServer()
-	gateway.Register(srv)
-	go srv.Serve(lis)
-	defer srv.Stop()
-	defer gateway.Service.Stop()
-	c, err := mortise.Open(t.Context(), mortise.Config{Endpoints: []string{"g:1"}, DialOptions: []grpc.DialOption{
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return lis.DialContext(ctx) })}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close(context.Background())
+	c := mortisetest.NewServer(t).Client("c")
 	for _, take := range []func() (*mortise.Grant, error){
 		func() (*mortise.Grant, error) { return c.TryRLock(t.Context(), "r") },
 		func() (*mortise.Grant, error) { return c.TryAcquire(t.Context(), "c", mortise.Permits{Take: 1, Of: 2}) },
@@ -248,10 +234,9 @@ func TestOnlyExclusiveLocksAreFenced(t *testing.T) {
 
 func TestWhere(t *testing.T) {
 	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
-		mustExec(t, db, "INSERT INTO doc (id) VALUES ('d'), ('other')")
-		update := "UPDATE doc SET token = $1 WHERE id = 'd' AND " + Where(table.Dialect, "token", 1)
 		for _, step := range []struct{ token, rows int64 }{{10, 1}, {10, 1}, {9, 0}, {1<<53 - 1, 1}} {
-			r, err := db.Exec(update, step.token)
+			r, err := db.Exec(fmt.Sprintf("UPDATE doc SET n = n + 1, token = %d WHERE id = 'd' AND %s",
+				step.token, Where(table.Dialect, "token", 1)), step.token)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -276,6 +261,47 @@ func TestLostHolderUnlocksTheRow(t *testing.T) {
 		})
 		if !errors.Is(err, mortise.ErrNotHeld) {
 			t.Errorf("lost holder: %v", err)
+		}
+	})
+}
+
+// The frozen holder's grant still appears valid, so only the token can reject its write.
+func TestFrozenHolderIsRejected(t *testing.T) {
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
+		ctx, server := t.Context(), mortisetest.NewServer(t)
+		old, err := server.Client("old").Lock(ctx, "d")
+		if err != nil {
+			t.Fatal(err)
+		}
+		server.Freeze("old")
+		err = server.Client("new").Do(ctx, "d", func(ctx context.Context, g *mortise.Grant) error {
+			return table.Tx(ctx, db, g, write(ctx, g.Token()))
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := table.Tx(ctx, db, old, write(ctx, old.Token())); !errors.Is(err, ErrStale) {
+			t.Errorf("got %v, want ErrStale", err)
+		}
+	})
+}
+
+// MySQL's default isolation level reads from the snapshot of the transaction's first query.
+func TestCheckIgnoresSnapshot(t *testing.T) {
+	forEachServer(t, func(t *testing.T, db *sql.DB, table Table) {
+		ctx := t.Context()
+		mustExec(t, db, "INSERT INTO mortise_fence VALUES ('d', 1)")
+		old, err := db.BeginTx(ctx, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer old.Rollback()
+		if err := old.QueryRow("SELECT token FROM mortise_fence").Scan(new(int64)); err != nil {
+			t.Fatal(err)
+		}
+		mustExec(t, db, "UPDATE mortise_fence SET token = 2")
+		if err := table.Check(ctx, old, "d", 1); !errors.Is(err, ErrStale) {
+			t.Errorf("got %v, want ErrStale", err)
 		}
 	})
 }

@@ -3,8 +3,10 @@ package fence
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"os"
 	"os/exec"
+	"strconv"
 	"syscall"
 	"testing"
 	"time"
@@ -12,15 +14,15 @@ import (
 
 // stopInsideTx is the child process of TestStoppedHolderDoesNotBlockTheNext. It stops itself while
 // it has the fence row locked and has read only the first row of query.
-func stopInsideTx(t *testing.T, url, query string) {
-	db, err := sql.Open("pgx", url)
+func stopInsideTx(t *testing.T, dialect Dialect, url, query string) {
+	db, err := sql.Open(drivers[dialect], url)
 	if err != nil {
 		t.Fatal(err)
 	}
 	// On a saturated machine, the transaction may time out before the process stops.
 	for remaining := time.Second; remaining < time.Minute; remaining *= 2 {
 		l := testLease{t.Context(), remaining}
-		err = Table{Dialect: Postgres}.run(t.Context(), db, query, 1, l, func(tx *sql.Tx) error {
+		err = Table{Dialect: dialect}.run(t.Context(), db, query, 1, l, func(tx *sql.Tx) error {
 			rows, err := tx.Query(query)
 			if err != nil {
 				return err
@@ -34,24 +36,33 @@ func stopInsideTx(t *testing.T, url, query string) {
 	t.Fatal(err)
 }
 
+// stopQueries has a query for each state in which the server can be when its client stops.
+var stopQueries = map[Dialect]map[string]string{
+	Postgres: {
+		"idle":      "SELECT 1",
+		"executing": "SELECT repeat('x', 9000), pg_sleep(i / 3 * 600) FROM generate_series(1, 3) i",
+		"sending":   "SELECT repeat('x', 1000000) FROM generate_series(1, 1000)",
+	},
+	MySQL: {
+		"idle":      "SELECT 1",
+		"executing": "SELECT repeat('x', 90000), sleep(seq DIV 3 * 600) FROM seq_1_to_3",
+		"sending":   "SELECT repeat('x', 1000000) FROM seq_1_to_1000",
+	},
+}
+
 func TestStoppedHolderDoesNotBlockTheNext(t *testing.T) {
 	if url := os.Getenv("FENCE_TEST_URL"); url != "" {
-		stopInsideTx(t, url, os.Getenv("FENCE_TEST_QUERY"))
+		dialect, _ := strconv.Atoi(os.Getenv("FENCE_TEST_DIALECT"))
+		stopInsideTx(t, Dialect(dialect), url, os.Getenv("FENCE_TEST_QUERY"))
 	}
 	self := "-test.run=^" + t.Name() + "$"
-	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
-		if table.Dialect != Postgres {
-			return
-		}
-		for state, query := range map[string]string{
-			"idle":      "SELECT 1",
-			"executing": "SELECT repeat('x', 9000), pg_sleep(i / 3 * 600) FROM generate_series(1, 3) i",
-			"sending":   "SELECT repeat('x', 1000000) FROM generate_series(1, 1000)",
-		} {
+	forEachServer(t, func(t *testing.T, db *sql.DB, table Table) {
+		for state, query := range stopQueries[table.Dialect] {
 			t.Run(state, func(t *testing.T) {
 				t.Parallel()
 				holder := exec.Command(os.Args[0], self)
-				holder.Env = append(os.Environ(), "FENCE_TEST_URL="+pgURL(), "FENCE_TEST_QUERY="+query)
+				holder.Env = append(os.Environ(), "FENCE_TEST_URL="+dataSource(t, table.Dialect),
+					"FENCE_TEST_QUERY="+query, fmt.Sprint("FENCE_TEST_DIALECT=", table.Dialect))
 				holder.Stdout = os.Stderr
 				if err := holder.Start(); err != nil {
 					t.Fatal(err)
@@ -73,22 +84,32 @@ func TestStoppedHolderDoesNotBlockTheNext(t *testing.T) {
 }
 
 func TestTimeoutsAreLocalAndOnlyLowered(t *testing.T) {
-	forEachDatabase(t, func(t *testing.T, db *sql.DB, table Table) {
-		if table.Dialect != Postgres {
-			return
+	forEachServer(t, func(t *testing.T, db *sql.DB, table Table) {
+		// The query returns a timeout that is stricter than the lease, and two that are not.
+		set, query := "SET statement_timeout = '1min'", "SELECT current_setting('statement_timeout'), "+
+			"current_setting('idle_in_transaction_session_timeout'), current_setting('tcp_user_timeout')"
+		if table.Dialect == MySQL {
+			set = "SET net_write_timeout = 30"
+			query = "SELECT @@net_write_timeout, @@wait_timeout, @@max_statement_time"
 		}
 		db.SetMaxOpenConns(1)
-		mustExec(t, db, "SET statement_timeout = '1min'")
-		var got string
-		err := table.run(t.Context(), db, "d", 1, validLease, func(tx *sql.Tx) error {
-			return tx.QueryRow("SHOW statement_timeout").Scan(&got)
-		})
-		if err != nil || got != "1min" {
-			t.Errorf("statement_timeout in the transaction: %q, %v", got, err)
+		mustExec(t, db, set)
+		read := func(row *sql.Row) (v [3]string) {
+			if err := row.Scan(&v[0], &v[1], &v[2]); err != nil {
+				t.Fatal(err)
+			}
+			return v
 		}
-		for _, name := range []string{"idle_in_transaction_session_timeout", "tcp_user_timeout"} {
-			if err := db.QueryRow("SHOW " + name).Scan(&got); err != nil || got != "0" {
-				t.Errorf("%s after the transaction: %q, %v", name, got, err)
+		before := read(db.QueryRow(query))
+		for _, result := range []error{nil, sql.ErrNoRows} {
+			err := table.run(t.Context(), db, "d", 1, validLease, func(tx *sql.Tx) error {
+				if got := read(tx.QueryRow(query)); got[0] != before[0] || got[1] == before[1] || got[2] == before[2] {
+					t.Errorf("timeouts in the transaction: %q; before: %q", got, before)
+				}
+				return result
+			})
+			if after := read(db.QueryRow(query)); err != result || after != before {
+				t.Errorf("timeouts after the transaction: %q, want %q; error: %v", after, before, err)
 			}
 		}
 	})

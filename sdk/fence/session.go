@@ -1,0 +1,122 @@
+package fence
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// timeouts selects a group of server settings.
+type timeouts int
+
+const (
+	// clientTimeouts end a transaction whose client sends no statement or reads no result. They must be set before
+	// the fence row is locked.
+	clientTimeouts timeouts = iota
+	// statementTimeouts end a running statement. They must be set after the check, which may have to wait until the
+	// previous holder's transaction times out.
+	statementTimeouts
+)
+
+// session runs one transaction with lowered timeouts.
+type session interface {
+	BeginTx(context.Context, *sql.TxOptions) (*sql.Tx, error)
+	// limit lowers a group of timeouts to about d. It leaves stricter ones unchanged.
+	limit(ctx context.Context, tx *sql.Tx, group timeouts, d time.Duration) error
+	// close undoes limit after the transaction has ended.
+	close(ctx context.Context)
+}
+
+func (t Table) openSession(ctx context.Context, db *sql.DB) (session, error) {
+	switch t.Dialect {
+	case Postgres:
+		return postgresSession{db}, nil
+	case MySQL:
+		conn, err := db.Conn(ctx)
+		return &mysqlSession{Conn: conn}, err
+	}
+	return sqliteSession{db}, nil
+}
+
+// sqliteSession has no timeouts, because there is no server that could enforce them.
+type sqliteSession struct{ *sql.DB }
+
+func (sqliteSession) limit(context.Context, *sql.Tx, timeouts, time.Duration) error { return nil }
+func (sqliteSession) close(context.Context)                                         {}
+
+// postgresSession uses settings that are local to the transaction.
+type postgresSession struct{ *sql.DB }
+
+// tcp_user_timeout applies when the server is blocked sending a result, which neither of the others interrupts.
+var postgresTimeouts = [...]string{
+	clientTimeouts:    "'idle_in_transaction_session_timeout', 'tcp_user_timeout'",
+	statementTimeouts: "'statement_timeout'",
+}
+
+func (postgresSession) limit(ctx context.Context, tx *sql.Tx, group timeouts, d time.Duration) error {
+	ms := max(d.Milliseconds(), 1) // 0 would disable the timeout
+	_, err := tx.ExecContext(ctx, "SELECT set_config(name, LEAST(NULLIF(setting::bigint, 0), $1)::text, true) "+
+		"FROM pg_settings WHERE name IN ("+postgresTimeouts[group]+")", ms)
+	return err
+}
+
+func (postgresSession) close(context.Context) {}
+
+// mysqlSession reserves a connection, because MySQL's settings outlive the transaction and must be restored.
+type mysqlSession struct {
+	*sql.Conn
+	undo []string // assignments that restore the lowered variables
+}
+
+// MariaDB has only max_statement_time, and MySQL only max_execution_time.
+var mysqlTimeouts = [...]string{
+	clientTimeouts:    "'wait_timeout', 'net_write_timeout'",
+	statementTimeouts: "'max_statement_time', 'max_execution_time'",
+}
+
+func (s *mysqlSession) limit(ctx context.Context, tx *sql.Tx, group timeouts, d time.Duration) error {
+	rows, err := tx.QueryContext(ctx, "SHOW SESSION VARIABLES WHERE Variable_name IN ("+mysqlTimeouts[group]+")")
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	var lower []string
+	for rows.Next() {
+		var name, text string
+		if err := rows.Scan(&name, &text); err != nil {
+			return err
+		}
+		current, err := strconv.ParseFloat(text, 64)
+		if err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+		limit := max(math.Ceil(d.Seconds()), 1)
+		if name == "max_execution_time" {
+			limit *= 1000 // in milliseconds
+		}
+		if current == 0 || current > limit { // 0 disables a timeout
+			lower = append(lower, fmt.Sprintf("SESSION %s = %.0f", name, limit))
+			s.undo = append(s.undo, fmt.Sprintf("SESSION %s = %s", name, text))
+		}
+	}
+	if err := rows.Err(); err != nil || len(lower) == 0 {
+		return err
+	}
+	_, err = tx.ExecContext(ctx, "SET "+strings.Join(lower, ", "))
+	return err
+}
+
+// close discards the connection if its variables cannot be restored, which includes the case that ctx has ended.
+func (s *mysqlSession) close(ctx context.Context) {
+	if len(s.undo) > 0 {
+		if _, err := s.ExecContext(ctx, "SET "+strings.Join(s.undo, ", ")); err != nil {
+			_ = s.Raw(func(any) error { return driver.ErrBadConn }) // returns that error
+		}
+	}
+	s.Close()
+}
