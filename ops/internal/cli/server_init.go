@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -17,6 +18,7 @@ func newServerInit(a *app) *cobra.Command {
 	var nodes, shards, replicas uint32
 	var floor uint64
 	var yes bool
+	var wait waitOptions
 	c := &cobra.Command{
 		Use:   "init",
 		Short: "Initialise a new cluster",
@@ -42,6 +44,7 @@ node by name; use 'mortise pin set' to move them.
 	f.Uint32Var(&replicas, "replicas", 0, replicasUsage)
 	f.Uint64Var(&floor, "token-floor", 0, "lower bound for fencing tokens (default: Unix seconds << 20)")
 	f.BoolVar(&yes, "yes", false, yesUsage)
+	wait.add(c, "the nodes have started and joined")
 	f.DurationVar(&a.timeout, "request-timeout", time.Minute, "timeout for each request")
 	c.RunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
@@ -71,16 +74,7 @@ node by name; use 'mortise pin set' to move them.
 		}
 		// Never fail over: Init on two different nodes could create two clusters.
 		a.endpoints = a.endpoints[:1]
-		var rpcErr error
-		r, err := call(cmd.Context(), a, "server init",
-			func(ctx context.Context, cc *grpc.ClientConn) (r *placementv1.InitResponse, _ error) {
-				r, rpcErr = placementv1.NewPlacementServiceClient(cc).Init(ctx, req)
-				return r, rpcErr
-			})
-		m := r.GetMap()
-		if alreadyInitialised(rpcErr) {
-			m, err = a.checkExistingCluster(cmd, req)
-		}
+		m, err := a.initCluster(cmd, req, &wait)
 		if err != nil {
 			return err
 		}
@@ -89,6 +83,35 @@ node by name; use 'mortise pin set' to move them.
 		return a.waitServing(cmd.Context(), m.ClusterId)
 	}
 	return c
+}
+
+// initCluster initialises the cluster, or checks the existing one against q, and returns its map. With --wait it
+// retries while the endpoint is unreachable or nodes are missing.
+func (a *app) initCluster(cmd *cobra.Command, q *placementv1.InitRequest, wait *waitOptions) (*placementv1.Map, error) {
+	for start, reported := time.Now(), ""; ; {
+		var rpcErr error
+		r, err := call(cmd.Context(), a, "server init",
+			func(ctx context.Context, cc *grpc.ClientConn) (r *placementv1.InitResponse, _ error) {
+				r, rpcErr = placementv1.NewPlacementServiceClient(cc).Init(ctx, q)
+				return r, rpcErr
+			})
+		if alreadyInitialised(rpcErr) {
+			return a.checkExistingCluster(cmd, q)
+		}
+		e, failed := errors.AsType[*Error](err)
+		pause := nextPoll(start, wait.limit)
+		if !failed || !wait.enabled() || pause == 0 ||
+			e.Kind != Unreachable && status.Code(rpcErr) != codes.FailedPrecondition {
+			return r.GetMap(), err
+		}
+		if cause := e.Err.Error(); cause != reported {
+			reported = cause
+			a.logf("waiting: %s", cause)
+		}
+		if err := a.sleep(cmd.Context(), pause); err != nil {
+			return nil, err
+		}
+	}
 }
 
 // checkExistingCluster returns the map of an already initialised cluster, or an error if it conflicts with q.
