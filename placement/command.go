@@ -58,7 +58,7 @@ func commandFromProto(msg *placementv1.Command) Command {
 		return AddNode{
 			Nonce: c.Nonce, Name: c.Name, Address: c.Address,
 			HTTPAddress: c.HttpAddress, GatewayAddress: c.GatewayAddress, Region: c.Region,
-			Zone: c.Zone,
+			Zone: c.Zone, Replaces: c.Replaces,
 		}
 	case *placementv1.Command_RemoveNode:
 		c := kind.RemoveNode
@@ -141,7 +141,7 @@ func (c AddNode) toProto() *placementv1.Command {
 			AddNode: &placementv1.AddNodeCommand{
 				Nonce: c.Nonce, Name: c.Name, Address: c.Address,
 				HttpAddress: c.HTTPAddress, GatewayAddress: c.GatewayAddress, Region: c.Region,
-				Zone: c.Zone,
+				Zone: c.Zone, Replaces: c.Replaces,
 			},
 		},
 	}

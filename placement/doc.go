@@ -45,6 +45,8 @@
 //     never seen. Its migration, if any, is canceled.
 //   - M18. After a promotion the map is authoritative: every shard that lost or gained names has an
 //     assignment, and cannot join a migration until it reports having applied it.
+//   - M19. A node ID belongs to one join nonce, and so to one data directory. A node that takes over a name gets
+//     a new ID and no replica.
 //
 // # Commands
 //

@@ -39,6 +39,8 @@ type NodeInfo struct {
 	Region         string
 	// Zone is empty on every node of a region, or on none.
 	Zone string
+	// Nonce identifies the node's data directory, as in [AddNode].
+	Nonce uint64
 }
 
 // InitialMap lays out a new cluster: the meta shard and the given number of lock shards per region. The
@@ -75,7 +77,7 @@ func InitialMap(clusterID string, nodes []NodeInfo, shards, replicas int) (*plac
 	for _, n := range sorted {
 		m.Nodes = append(m.Nodes, &placementv1.Node{
 			Id: n.ID, Name: n.Name, Address: n.Address, HttpAddress: n.HTTPAddress, GatewayAddress: n.GatewayAddress,
-			Region: n.Region, Zone: n.Zone,
+			Region: n.Region, Zone: n.Zone, JoinNonce: n.Nonce,
 		})
 		m.NextNodeId = max(m.NextNodeId, n.ID+1)
 		if byRegion[n.Region] == nil {

@@ -181,7 +181,7 @@ func TestReplicasAgree(t *testing.T) {
 
 func FuzzDecodeCommand(f *testing.F) {
 	for _, c := range []Command{
-		UpdateNode{2, new("h:1"), new("h:2"), new("h:3"), new("")}, AddNode{1, "n", "h:1", "h:2", "h:3", "eu", "a"},
+		UpdateNode{2, new("h:1"), new("h:2"), new("h:3"), new("")}, AddNode{1, "n", "h:1", "h:2", "h:3", "eu", "a", 2},
 		RemoveNode{300}, SetNodeState{2, placementv1.NodeState_NODE_STATE_DRAINING},
 		RecoverShard{1, 2}, EndAssignment{1, 2}, RemovePin{}, PromotePin{"a", "eu", []uint32{1}, "ann", "why"},
 		SetPin{"\xff", "eu", []string{"us"}, new(false), "ann", "why"}, SetPin{}, SetPin{Fallbacks: []string{}},

@@ -10,8 +10,8 @@ import (
 )
 
 // AddNode adds a node to a running cluster and assigns it the next ID; use [NodeByNonce] to look that up. It
-// is idempotent per Nonce. A different nonce means a different node and is rejected while the name or address
-// is in use, so a node with a wiped disk can never vote under its old ID.
+// is idempotent per Nonce. A different nonce means a different node, so a node with a wiped disk never gets its old
+// ID. The name and the address must be unused.
 type AddNode struct {
 	// Nonce is a random number that the node keeps on its disk; never 0.
 	Nonce uint64
@@ -22,6 +22,8 @@ type AddNode struct {
 	GatewayAddress string
 	Region         string
 	Zone           string
+	// Replaces is the ID of the node that has Name now, or 0. That node is renamed and decommissioned.
+	Replaces uint64
 }
 
 // RemoveNode removes a decommissioning node that has no replicas left.
@@ -57,6 +59,12 @@ func (c AddNode) apply(m *mutableMap) (bool, error) {
 	if err := checkNode(c.Name, c.Address, c.HTTPAddress, c.GatewayAddress, c.Region, c.Zone); err != nil {
 		return false, err
 	}
+	old := m.node(c.Replaces)
+	if c.Replaces != 0 {
+		if err := c.retire(m, old); err != nil {
+			return false, err
+		}
+	}
 	for _, o := range m.Nodes {
 		if o.Name == c.Name || o.Address == c.Address {
 			return false, ruleErrorf("nodes",
@@ -78,8 +86,36 @@ func (c AddNode) apply(m *mutableMap) (bool, error) {
 		Region:         c.Region, Zone: c.Zone, JoinNonce: c.Nonce,
 	})
 	m.NextNodeId++
+	if old != nil {
+		if err := checkCapacityWithout(m.Map, old); err != nil {
+			return false, fmt.Errorf("%s cannot rejoin in zone %q: %w", c.Name, c.Zone, err)
+		}
+	}
 	return true, nil
 }
+
+// retire frees the name of the node that c replaces, and starts its decommissioning.
+func (c AddNode) retire(m *mutableMap, old *placementv1.Node) error {
+	switch {
+	case old.GetName() != c.Name:
+		return ruleErrorf("replaces", "must be the node named %s; node %d is not", c.Name, c.Replaces)
+	case old.Region != c.Region:
+		return ruleErrorf("region", "must be %s, that of the lost node %s, not %s", old.Region, c.Name, c.Region)
+	}
+	suffix := fmt.Sprint(".lost-", old.Id)
+	old.Name = old.Name[:min(len(old.Name), MaxLabelBytes-len(suffix))] + suffix
+	old.State = placementv1.NodeState_NODE_STATE_DECOMMISSIONING
+	for _, o := range m.Nodes {
+		if o.Id == old.Id || o.ReplacedBy == old.Id {
+			m.node(o.Id).ReplacedBy = m.NextNodeId
+		}
+	}
+	return nil
+}
+
+// PlaceholderAddress returns the address under which a node is listed after another node has taken over its address.
+// It never resolves.
+func PlaceholderAddress(node uint64) string { return fmt.Sprintf("node-%d.invalid:1", node) }
 
 func (c RemoveNode) apply(m *mutableMap) (bool, error) {
 	n := NodeByID(m.Map, c.Node)
@@ -123,7 +159,7 @@ func (c SetNodeState) apply(m *mutableMap) (bool, error) {
 	if n.State == c.State || (Active(n) && c.State == placementv1.NodeState_NODE_STATE_ACTIVE) {
 		return false, nil
 	}
-	n.State = c.State
+	n.State, n.ReplacedBy = c.State, 0
 	if c.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
 		if err := checkCapacityWithout(m.Map, n); err != nil {
 			return false, err

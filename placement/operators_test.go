@@ -64,6 +64,44 @@ func TestAddNode(t *testing.T) {
 	}
 }
 
+// TestReplaceNode checks M19 for a node that loses its disk twice before its first replicas have moved.
+func TestReplaceNode(t *testing.T) {
+	m := testMachine(t)
+	old, shards := NodeByID(m.Map(), 2), m.Map().Shards
+	rejoin := AddNode{Nonce: 7, Name: old.Name, Address: "new:1", Region: old.Region, Zone: old.Zone, Replaces: 2}
+	for want, change := range map[string]func(*AddNode){
+		"replaces must be the node named": func(c *AddNode) { c.Replaces = 1 },
+		"node 9 is not":                   func(c *AddNode) { c.Replaces = 9 },
+		"region must be":                  func(c *AddNode) { c.Region = "us" },
+		"unique names and addresses":      func(c *AddNode) { c.Address = old.Address },
+		"cannot rejoin in zone":           func(c *AddNode) { c.Zone = NodeByID(m.Map(), 1).Zone },
+	} {
+		c := rejoin
+		change(&c)
+		if res := apply(t, m, c); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), want) {
+			t.Errorf("%+v: got %+v, want %q", c, res, want)
+		}
+	}
+	must(t, m, rejoin)
+	if res := apply(t, m, rejoin); res.Changed || res.Rejected != nil {
+		t.Errorf("repeated command: got %+v, want a no-op", res)
+	}
+	rejoin.Nonce, rejoin.Address = 8, "newer:1"
+	if res := apply(t, m, rejoin); res.Rejected == nil {
+		t.Error("two nodes have replaced node 2")
+	}
+	rejoin.Replaces = 4
+	must(t, m, rejoin)
+	for id, name := range map[uint64]string{2: old.Name + ".lost-2", 4: old.Name + ".lost-4"} {
+		if n := NodeByID(m.Map(), id); n.Name != name || n.ReplacedBy != 5 || StateName(n) != "decommissioning" {
+			t.Errorf("replaced node: %v", n)
+		}
+	}
+	if n := NodeByNonce(m.Map(), 8); n.Id != 5 || n.Name != old.Name || !slices.Equal(m.Map().Shards, shards) {
+		t.Errorf("joined as %v, with shards %v", n, m.Map().Shards)
+	}
+}
+
 // TestMove covers a completed replica move and a canceled addition of two replicas.
 func TestMove(t *testing.T) {
 	m := testMachine(t)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/planner"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
@@ -123,18 +124,33 @@ func (d *Driver) CancelOperator(
 	return &placementv1.CancelOperatorResponse{}, nil
 }
 
-// Join adds a node to the map and returns its ID. It is idempotent by the request's nonce.
+// Join adds a node to the map and returns its ID. It is idempotent by the request's nonce. A request with the name of a
+// lost node replaces that node; it fails with FAILED_PRECONDITION until [planner.CheckRejoin] allows that.
 func (d *Driver) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.JoinResponse, error) {
-	m, err := d.env.Propose(ctx, placement.AddNode{
+	add := placement.AddNode{
 		Nonce: q.Nonce, Name: q.Name, Address: q.Address, HTTPAddress: q.HttpAddress,
 		GatewayAddress: q.GatewayAddress, Region: q.Region, Zone: q.Zone,
+	}
+	err := d.withTerm(func(lt *leaderTerm) (err error) {
+		state := lt.ctl.Executor.ClusterState(d.env.Now(), lt.ctl.Map, lt.ctl.Loads)
+		if add.Replaces, err = planner.CheckRejoin(state, add); err != nil {
+			return status.Error(codes.FailedPrecondition, err.Error())
+		}
+		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	n := placement.NodeByNonce(m, q.Nonce)
+	m, err := d.env.Propose(ctx, add)
+	if err != nil {
+		return nil, err
+	}
+	n, reason := placement.NodeByNonce(m, q.Nonce), ""
+	if add.Replaces != 0 {
+		reason = fmt.Sprintf("its data directory was empty, so it replaces node %d", add.Replaces)
+	}
 	d.recordAction(nil, 0, "node "+n.GetName(), fmt.Sprintf("has joined as node %d, in region %s, zone %q",
-		n.GetId(), n.GetRegion(), n.GetZone()), "")
+		n.GetId(), n.GetRegion(), n.GetZone()), reason)
 	return &nodev1.JoinResponse{Node: n.GetId(), Map: m}, nil
 }
 

@@ -21,6 +21,8 @@ type bootstrapper struct {
 	peers   *peerDirectory
 	member  func() *member
 	start   func(disk.Identity, []logstore.ReplicaState) error
+	// nonce identifies a data directory that was empty at startup. It is set before the listener serves.
+	nonce uint64
 
 	// mu serializes bootstrap, join and the recovery of the meta shard.
 	mu sync.Mutex
@@ -29,6 +31,9 @@ type bootstrapper struct {
 // bootstrap creates this node's replicas of a new cluster and starts them. It is idempotent. The identity is written
 // last: if the node crashes before that, it still counts as empty, no replica has voted, and a retry overwrites the
 // partial state.
+//
+// It returns DATA_LOSS unless the data directory is the one for which the init was planned. The lost directory may have
+// been bootstrapped and have voted, although the init never received its response.
 func (b *bootstrapper) bootstrap(q *nodev1.BootstrapRequest) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -43,13 +48,15 @@ func (b *bootstrapper) bootstrap(q *nodev1.BootstrapRequest) error {
 			q.Node, self.GetName(), b.proc.cfg.Name)
 	}
 	want := disk.Identity{ClusterID: m.ClusterId, NodeID: q.Node}
-	if have, ok := b.storage.log.Identity(); ok {
-		if have.ClusterID == want.ClusterID && have.NodeID == want.NodeID {
-			return b.checkRunning()
-		}
+	switch have, known := b.storage.log.Identity(); {
+	case known && have.ClusterID != want.ClusterID:
 		return status.Errorf(codes.FailedPrecondition, "node %s already belongs to cluster %s (as node %d): restart "+
 			"it with an empty data directory to use it in another cluster",
 			b.proc.cfg.Name, have.ClusterID, have.NodeID)
+	case known && have.NodeID == want.NodeID:
+		return b.checkRunning()
+	case known || self.JoinNonce != b.nonce:
+		return status.Errorf(codes.DataLoss, "node %s has lost its data directory during the init", b.proc.cfg.Name)
 	}
 	states, err := b.storage.replicaManager(q.Node).Bootstrap(m, q.TokenFloor)
 	if err == nil {

@@ -7,9 +7,9 @@
 // fetches the newest placement map and starts its replicas. Otherwise it joins the cluster that it finds through
 // gossip, or waits to be bootstrapped by `mortise server init`.
 //
-// A replica that has lost its votes must never run again under its ID. So a node exits if its directory is empty
-// although the map lists its name (join.go), if a leader proves that the directory was rolled back (quarantine.go),
-// or if an earlier process has the same identity (identity.go).
+// A replica that has lost its votes must never run again under its ID. So an empty directory always gets a new
+// node ID, even under a known name (join.go, docs/design/recovery.md). A node exits if a leader proves that its
+// directory was rolled back (quarantine.go), or if an earlier process has the same identity (identity.go).
 //
 // # Goroutines
 //

@@ -9,6 +9,7 @@ import (
 
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 const (
@@ -65,19 +66,23 @@ func (c *identityChecker) checkStoredAddress() error {
 	return err
 }
 
-// checkName returns an error if the stored map lists the directory's node under another name than the configured one.
-func (c *identityChecker) checkName() error {
-	m, err := c.maps.load()
-	if err != nil {
-		return err
-	}
+// checkName returns an error if m lists the directory's node under another name than the configured one.
+func (c *identityChecker) checkName(m *placementv1.Map) error {
+	cfg := &c.proc.cfg
 	id, _ := c.storage.log.Identity()
-	if self := placement.NodeByID(m, id.NodeID); self != nil && self.Name != c.proc.cfg.Name {
+	switch self := placement.NodeByID(m, id.NodeID); {
+	case self == nil || self.Name == cfg.Name:
+		return nil
+	case self.ReplacedBy != 0:
+		return fmt.Errorf("data directory %s belongs to node %d of cluster %s, which was replaced when a node with "+
+			"an empty directory joined under its name: if that node is gone, empty this directory to rejoin; if a "+
+			"shard needs these replicas for a quorum, start with name: %s",
+			cfg.DataDir, self.Id, id.ClusterID, self.Name)
+	default:
 		return fmt.Errorf("data directory %s belongs to node %s of cluster %s, but this one is configured as %s: "+
-			"give each node its own data_dir, or set name: %s", c.proc.cfg.DataDir, self.Name, id.ClusterID,
-			c.proc.cfg.Name, self.Name)
+			"give each node its own data_dir, or set name: %s",
+			cfg.DataDir, self.Name, id.ClusterID, cfg.Name, self.Name)
 	}
-	return nil
 }
 
 // checkSeeds stops a newly started node whose configured gossip seeds belong to another cluster. Nodes of another

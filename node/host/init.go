@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -34,9 +35,8 @@ type initializer struct {
 // run creates a cluster, or resumes an unfinished init.
 //
 // The init plan is persisted before any node is contacted, and again after each bootstrap. So a retry uses the same
-// plan and never bootstraps a node twice, which would be unsafe if that node has lost its disk since. The node with the
-// lowest ID must succeed before any other is contacted: it arbitrates between concurrent inits, and the loser changes
-// nothing.
+// plan. The node with the lowest ID must succeed before any other is contacted: it arbitrates between concurrent inits,
+// and the loser changes nothing.
 func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*placementv1.InitResponse, error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -72,8 +72,15 @@ func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*pl
 		} else {
 			_, err = nodev1.NewPeerServiceClient(in.peers.conns.get(p.Address)).Bootstrap(ctx, req)
 		}
-		if status.Code(err) == codes.FailedPrecondition {
+		switch code := status.Code(err); {
+		case code == codes.FailedPrecondition:
 			return nil, in.abort(plan, p, err)
+		case code == codes.DataLoss && len(plan.BootstrappedNodes) == 0:
+			// No other node has seen this plan, so the retry can make a new one.
+			return nil, status.Errorf(codes.Unavailable, "%v; rerun the init",
+				errors.Join(errors.New(status.Convert(err).Message()), in.storage.log.PutMeta(metaInit, nil)))
+		case code == codes.DataLoss:
+			err = nil // the node rejoins under a new ID
 		}
 		if err == nil {
 			plan.BootstrappedNodes = append(plan.BootstrappedNodes, p.Id)
@@ -202,12 +209,12 @@ func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, er
 	for _, g := range in.peers.gossip.Members() {
 		if g.ClusterID != "" {
 			return nil, status.Errorf(codes.FailedPrecondition,
-				"node %s (%s) already belongs to cluster %s; rerun an unfinished init against the node where "+
-					"it started, or stop the nodes of the other cluster", g.Name, g.Address, g.ClusterID)
+				"node %s (%s) already belongs to cluster %s, which this node will join without an init; rerun an "+
+					"unfinished init against the node where it started", g.Name, g.Address, g.ClusterID)
 		}
 		infos = append(infos, placement.NodeInfo{
 			Name: g.Name, Address: g.Address, HTTPAddress: g.HTTPAddress, GatewayAddress: g.GatewayAddress,
-			Region: g.Region, Zone: g.Zone,
+			Region: g.Region, Zone: g.Zone, Nonce: g.Nonce,
 		})
 		names = append(names, g.Name)
 	}

@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"errors"
+	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -110,7 +111,7 @@ func TestRejectedJoinSuggestsNoInit(t *testing.T) {
 		if err != nil || m == nil {
 			return false
 		}
-		err = c.nodes[3].boot.join(m.ClusterId, 1)
+		err = c.nodes[3].boot.join(m.ClusterId)
 		return status.Code(err) == codes.PermissionDenied && strings.Contains(err.Error(), "cluster_key")
 	})
 	c.eventually("the node reports the existing cluster", func() bool {
@@ -184,6 +185,48 @@ func TestInitStopsAtTheFirstNode(t *testing.T) {
 		if _, ok := n.storage.log.Identity(); ok {
 			t.Errorf("%s was bootstrapped", n.proc.cfg.Name)
 		}
+	}
+}
+
+// A resumed init must not bootstrap a node that has lost its disk, which may have been bootstrapped and have voted.
+func TestInitSkipsLostDisk(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 3)
+	c.allJoined()
+	coordinator := c.nodes[1]
+	wipe := func(i int) {
+		if err := errors.Join(c.nodes[i].Kill(), os.RemoveAll(c.config(i).DataDir)); err != nil {
+			t.Fatal(err)
+		}
+		c.start(i)
+	}
+	// resume returns the result of an init whose plan has the new address of node i, as after a restart in place.
+	resume := func(plan *nodev1.InitPlan, i int) error {
+		plan.Map.Nodes[i].Address = c.nodes[i].Address()
+		if err := coordinator.initializer.savePlan(plan); err != nil {
+			t.Fatal(err)
+		}
+		_, err := placementService{n: coordinator}.Init(t.Context(), &placementv1.InitRequest{})
+		return err
+	}
+
+	plan := planAt(t, coordinator)
+	wipe(0)
+	if err := resume(plan, 0); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "has lost") {
+		t.Fatalf("the first node lost its disk: %v", err)
+	}
+	if stored, err := coordinator.initializer.loadPlan(); stored != nil || err != nil {
+		t.Fatalf("the plan was kept: %v, %v", stored, err)
+	}
+
+	plan.Map.Nodes[0].JoinNonce = c.nodes[0].boot.nonce
+	wipe(2)
+	if err := resume(plan, 2); err != nil {
+		t.Fatal(err)
+	}
+	c.eventually("n3 has rejoined", func() bool { return c.nodes[2].member.Load() != nil })
+	if id := c.nodes[2].member.Load().node; id != 4 {
+		t.Errorf("n3 has ID %d, want 4", id)
 	}
 }
 

@@ -91,7 +91,7 @@ func TestRestoredDirectoryIsQuarantined(t *testing.T) {
 	})
 	c.shutDown(2)
 	c.runUntilFatal(old, func(*Node) {}, "lost entries that it acknowledged")
-	mustNotOpen(t, old, "mortise node replace n3")
+	mustNotOpen(t, old, "move the directory away")
 	g.acquire(m, 1, "afterwards")
 }
 

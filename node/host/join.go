@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mortise-lock/mortise/node/internal/gossip"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
@@ -19,37 +20,26 @@ const (
 	discoveryInterval = time.Second
 	discoveryTimeout  = time.Second
 	joinTimeout       = 5 * time.Second
-	// nameConflictGrace is how long an empty node whose name is in the map waits for a bootstrap in progress before it
-	// concludes that it has lost its disk.
-	nameConflictGrace = 10 * time.Second
 )
 
-// discover joins an empty node to the cluster that it finds through gossip. It stops the node if that cluster already
-// has a node of this name: that node's replicas must not run again on an empty disk, having forgotten their votes.
+// discover joins an empty node to the cluster that it finds through gossip. It stops the node if a live node of that
+// cluster has the same name. If that node is down, the placement driver decides whether this one replaces it.
 func (b *bootstrapper) discover() {
-	var conflictSince time.Time
 	lastError := ""
 	for b.member() == nil && receive(b.proc.ctx, time.After(discoveryInterval)) {
 		m, err := b.discoverMap()
-		nonce := uint64(0)
-		if err == nil && m != nil {
-			nonce, err = b.joinNonce()
-		}
-		nameTaken := slices.ContainsFunc(m.GetNodes(), func(o *placementv1.Node) bool {
-			return o.Name == b.proc.cfg.Name && o.JoinNonce != nonce
-		})
-		switch {
+		switch conflicts := b.peers.gossip.NameConflicts(); {
 		case err != nil || m == nil:
-		case !nameTaken:
-			err = b.join(m.ClusterId, nonce)
-		case conflictSince.IsZero():
-			conflictSince = time.Now()
-		case time.Since(conflictSince) > nameConflictGrace && b.member() == nil:
-			b.proc.fatal(b.nameConflictError(m.ClusterId))
-			return
-		}
-		if !nameTaken {
-			conflictSince = time.Time{}
+		case b.awaitsBootstrap(m):
+			err = fmt.Errorf("mortise server init has yet to bootstrap this node into cluster %s; if that command "+
+				"failed, rerun it against the same endpoint", m.ClusterId)
+		default:
+			if i := slices.IndexFunc(conflicts, b.hasOwnName); i >= 0 && b.member() == nil {
+				b.proc.fatal(fmt.Errorf("cluster %s already has a node of this name: %v; configure a unique name and "+
+					"data_dir", m.ClusterId, conflicts[i]))
+				return
+			}
+			err = b.join(m.ClusterId)
 		}
 		if err != nil && b.proc.ctx.Err() == nil {
 			if text := status.Convert(err).Message(); text != lastError {
@@ -60,21 +50,16 @@ func (b *bootstrapper) discover() {
 	}
 }
 
-// nameConflictError distinguishes a live node with the same name from a lost disk.
-func (b *bootstrapper) nameConflictError(cluster string) error {
-	cfg := &b.proc.cfg
-	for _, conflict := range b.peers.gossip.NameConflicts() {
-		if conflict.Known.Name == cfg.Name {
-			return fmt.Errorf("cluster %s already has a node of this name: %v; configure a unique name and data_dir",
-				cluster, conflict)
-		}
-	}
-	return fmt.Errorf("data directory %s is empty, but cluster %s has a node named %s: a node that lost its disk "+
-		"has forgotten its votes, so it must not rejoin under its old name or from a backup; "+
-		"if the disk is only unmounted, mount it; "+
-		"otherwise start this node under a new name, then run: mortise node decommission %s "+
-		"(if mortise server init did not finish, rerun it against the same node, then restart this one)",
-		cfg.DataDir, cluster, cfg.Name, cfg.Name)
+func (b *bootstrapper) hasOwnName(c gossip.NameConflict) bool { return c.Known.Name == b.proc.cfg.Name }
+
+// awaitsBootstrap reports whether m lists voters in this empty data directory. Only an init can create those.
+func (b *bootstrapper) awaitsBootstrap(m *placementv1.Map) bool {
+	self := placement.NodeByNonce(m, b.nonce)
+	return self != nil && slices.ContainsFunc(m.Shards, func(s *placementv1.Shard) bool {
+		return slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool {
+			return r.Node == self.Id && !r.Learner
+		})
+	})
 }
 
 // discoverMap fetches the map of the cluster that the gossip members belong to. It returns nil if none provides one.
@@ -97,24 +82,25 @@ func (b *bootstrapper) discoverMap() (*placementv1.Map, error) {
 	return found, nil
 }
 
-// joinNonce returns the idempotency key for Join. It is persisted, so that a node that crashes before it has stored its
-// ID gets the same ID again.
-func (b *bootstrapper) joinNonce() (uint64, error) {
+// loadNonce reads the nonce of an empty data directory, or creates it. It is persisted, so that a node that crashes
+// before it has stored its ID gets the same ID again.
+func (b *bootstrapper) loadNonce() error {
 	stored, err := b.storage.log.Meta(metaJoin)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	if len(stored) == 8 {
-		return binary.BigEndian.Uint64(stored), nil
+		b.nonce = binary.BigEndian.Uint64(stored)
+		return nil
 	}
-	nonce := randomID()
-	return nonce, b.storage.log.PutMeta(metaJoin, binary.BigEndian.AppendUint64(nil, nonce))
+	b.nonce = randomID()
+	return b.storage.log.PutMeta(metaJoin, binary.BigEndian.AppendUint64(nil, b.nonce))
 }
 
 // join obtains a node ID from the cluster and starts the node.
-func (b *bootstrapper) join(cluster string, nonce uint64) error {
+func (b *bootstrapper) join(cluster string) error {
 	q := &nodev1.JoinRequest{
-		ClusterId: cluster, Nonce: nonce, KeyCheck: b.proc.cfg.ClusterKeys.Keys().Check(),
+		ClusterId: cluster, Nonce: b.nonce, KeyCheck: b.proc.cfg.ClusterKeys.Keys().Check(),
 		Name: b.proc.cfg.Name, Region: b.proc.cfg.Region, Zone: b.proc.cfg.Zone,
 		Address: b.proc.address, GatewayAddress: b.proc.cfg.GatewayAddress, HttpAddress: b.proc.cfg.HTTPAddress,
 	}

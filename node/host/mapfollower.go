@@ -15,12 +15,13 @@ const pullMapTimeout = 2 * time.Second
 
 // mapFollower applies each new placement map to the transport, gossip, the disk and the workers.
 type mapFollower struct {
-	proc   *process
-	maps   *mapStore
-	peers  *peerDirectory
-	member *member
-	// onRemoved is called once, when the map no longer lists this node.
-	onRemoved func()
+	proc     *process
+	maps     *mapStore
+	peers    *peerDirectory
+	identity *identityChecker
+	member   *member
+	// onChange is called after a new map has been applied.
+	onChange func()
 }
 
 func (f *mapFollower) run() {
@@ -32,7 +33,6 @@ func (f *mapFollower) run() {
 		if !removed && placement.NodeByID(m, uint64(f.member.node)) == nil {
 			removed = true
 			f.proc.log.Info("this node has left the cluster and can be shut down", "cluster", m.ClusterId)
-			f.onRemoved()
 		}
 		if m.Generation != applied {
 			if err := f.apply(m); err != nil {
@@ -40,6 +40,11 @@ func (f *mapFollower) run() {
 			} else {
 				applied = m.Generation
 			}
+			if err := f.identity.checkName(m); err != nil {
+				f.proc.fatal(err)
+				return
+			}
+			f.onChange()
 		}
 		f.pull(m)
 		select {

@@ -88,7 +88,7 @@ func (p *mapProposer) reclaimAddress(ctx context.Context, address string, claima
 		return // the proposal will be rejected as a duplicate address
 	}
 	_, err = p.propose(ctx, placement.UpdateNode{
-		Node: old.Id, Address: new(old.Name + ".invalid:1"), HTTPAddress: new(""), GatewayAddress: new(""),
+		Node: old.Id, Address: new(placement.PlaceholderAddress(old.Id)), HTTPAddress: new(""), GatewayAddress: new(""),
 	})
 	p.log.Info("clearing a node's address because another node now uses it",
 		"node", old.Name, "address", address, "error", err)

@@ -124,7 +124,10 @@ func (n *Node) open() error {
 	id, known := n.storage.log.Identity()
 	if known {
 		self.ClusterID, self.Node = id.ClusterID, id.NodeID
+	} else if err := n.boot.loadNonce(); err != nil {
+		return err
 	}
+	self.Nonce = n.boot.nonce
 	n.peers.gossip, err = gossip.Start(gossip.Config{
 		Self: self, Listen: n.proc.cfg.Gossip.Listen, Advertise: n.proc.cfg.Gossip.Advertise,
 		Join: n.proc.cfg.Gossip.Join, Keys: n.proc.cfg.Gossip.Keys, Logger: n.proc.log,
@@ -134,9 +137,6 @@ func (n *Node) open() error {
 	}
 	n.serve()
 	if known {
-		if err := n.identity.checkName(); err != nil {
-			return err
-		}
 		if err := n.catchUpMap(); err != nil {
 			return err
 		}
@@ -191,6 +191,9 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	if err != nil {
 		return err
 	}
+	if err := n.identity.checkName(m); err != nil {
+		return err
+	}
 	proc, cfg := n.proc, &n.proc.cfg
 	mb := &member{
 		clusterID: id.ClusterID, node: worker.NodeID(id.NodeID), replicas: n.storage.replicaManager(id.NodeID),
@@ -231,11 +234,13 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	n.maps.set(m)
 	mb.workers.start(n.dispatch, n.metrics.stepSeconds)
 	n.peers.gossip.SetSelf(func(g *gossip.Member) {
-		g.ClusterID, g.Node, g.MapGeneration = id.ClusterID, id.NodeID, m.Generation
+		g.ClusterID, g.Node, g.MapGeneration, g.Nonce = id.ClusterID, id.NodeID, m.Generation, 0
 	})
 	n.proc.log.Info("node started", "cluster", id.ClusterID, "node_id", id.NodeID, "name", n.proc.cfg.Name,
 		"replicas", len(replicas), "address", n.proc.address)
-	follower := &mapFollower{proc: proc, maps: n.maps, peers: n.peers, member: mb, onRemoved: n.updateHealth}
+	follower := &mapFollower{
+		proc: proc, maps: n.maps, peers: n.peers, identity: n.identity, member: mb, onChange: n.updateHealth,
+	}
 	reporter := &addressReporter{
 		proc: proc, maps: n.maps, peers: n.peers, leaders: &n.leaders, identity: n.identity, member: mb,
 	}

@@ -394,20 +394,6 @@ func TestInvalidStarts(t *testing.T) {
 		cfg.DataDir, cfg.Listen = dir, c.nodes[0].Address()
 	})
 	rejected("another node's directory", "belongs to node n3", func(cfg *Config) { cfg.DataDir = dir })
-
-	// Simulate a lost disk.
-	if err := os.RemoveAll(dir); err != nil {
-		t.Fatal(err)
-	}
-	c.start(2)
-	select {
-	case err := <-c.fatal:
-		if !strings.Contains(err.Error(), "has forgotten its votes") {
-			t.Error(err)
-		}
-	case <-time.After(30 * time.Second):
-		t.Fatal("a node that lost its disk is still running")
-	}
 }
 
 func TestInitNeedsItsNodes(t *testing.T) {

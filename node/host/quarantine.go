@@ -16,9 +16,9 @@ const quarantineFile = "QUARANTINED"
 // quarantine marks a data directory that a peer has proven to be rolled back or diverged. The proof lives in a
 // leader's memory, so without the mark a restarted node would vote again.
 type quarantine struct {
-	fs        vfs.FS
-	dir, node string
-	once      sync.Once
+	fs   vfs.FS
+	dir  string
+	once sync.Once
 }
 
 // check returns an error with the reason and the remedy if the directory is marked.
@@ -59,6 +59,6 @@ func (q *quarantine) write(reason string) error {
 
 func (q *quarantine) explain(reason error) error {
 	return fmt.Errorf("data directory %s is quarantined: %w; a node was started on an old copy of its directory, or a "+
-		"disk lost synced writes (see docs/recovery.md): start a node with an empty directory and a new name, "+
-		"then run: mortise node replace %s --by NEW", q.dir, reason, q.node)
+		"disk lost synced writes (see docs/recovery.md): move the directory away and start this node again",
+		q.dir, reason)
 }

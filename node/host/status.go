@@ -19,7 +19,8 @@ import (
 )
 
 // Ready reports whether the node is a healthy cluster member and every lock shard that it hosts has a leader. The meta
-// shard is ignored, because a partitioned region keeps serving locks without it.
+// shard is ignored, because a partitioned region keeps serving locks without it. A node that replaces a lost one is
+// ready once that node has been removed.
 func (n *Node) Ready() bool { return n.Unready() == "" }
 
 // Unready returns the reason why the node is not ready, or "". It does not block.
@@ -30,6 +31,13 @@ func (n *Node) Unready() string {
 	if hosted, withLeader, _ := n.leaders.counts(); withLeader < hosted {
 		return fmt.Sprintf("%d of the %d lock shards with a replica on this node have no leader",
 			hosted-withLeader, hosted)
+	}
+	// Until the lost replicas are rebuilt, stopping another node can cost a quorum. Orchestrators wait for readiness.
+	mb := n.member.Load()
+	for _, o := range n.maps.get().GetNodes() {
+		if mb != nil && o.ReplacedBy == uint64(mb.node) {
+			return "the replicas of the lost node " + o.Name + " are being rebuilt"
+		}
 	}
 	return ""
 }

@@ -24,7 +24,7 @@ const (
 const (
 	metaMap  = "map"       // the newest known placement map
 	metaInit = "init-plan" // the progress of a `mortise server init` started on this node
-	metaJoin = "join"      // the idempotency key of this node's join request
+	metaJoin = "join"      // the nonce that identifies this directory until it has a node ID
 )
 
 // startupSyncTimeout bounds the wait for the writes of a bootstrap or a recovery.
@@ -45,7 +45,7 @@ func (s *storage) openLog(o disk.Options) (err error) {
 	if s.log, err = disk.Open(o); err != nil {
 		return err
 	}
-	s.quarantine = &quarantine{fs: s.log.FS(), dir: s.proc.cfg.DataDir, node: s.proc.cfg.Name}
+	s.quarantine = &quarantine{fs: s.log.FS(), dir: s.proc.cfg.DataDir}
 	return s.quarantine.check()
 }
 

@@ -2,7 +2,9 @@ package planner
 
 import (
 	"fmt"
+	"time"
 
+	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -16,10 +18,12 @@ func (ps *planState) repair() {
 }
 
 // dead reports whether n has been down long enough for its replicas to be replaced.
-func (ps *planState) dead(n *node) bool {
-	after := ps.settings.ReplaceAfter
+func (ps *planState) dead(n *node) bool { return n.heartbeatAge >= replaceAfter(ps.settings, n.Node) }
+
+// replaceAfter returns the downtime after which n counts as dead.
+func replaceAfter(settings placement.Balance, n *placementv1.Node) time.Duration {
 	if n.State == placementv1.NodeState_NODE_STATE_DRAINING {
-		after *= drainingGraceFactor
+		return settings.ReplaceAfter * drainingGraceFactor
 	}
-	return n.heartbeatAge >= after
+	return settings.ReplaceAfter
 }

@@ -186,15 +186,15 @@ func (ps *planState) note(format string, args ...any) {
 	ps.plan.Notes = append(ps.plan.Notes, ps.rule+": "+fmt.Sprintf(format, args...))
 }
 
-// unreportedNodes lists the names of the nodes that have not reported to a new placement driver. It returns "" after
-// FirstReportTimeout.
+// unreportedNodes lists the names of the nodes that have not reported to a new placement driver, except those
+// that have been replaced. It returns "" after FirstReportTimeout.
 func (ps *planState) unreportedNodes() string {
 	if ps.Now-ps.Loads.Since() >= FirstReportTimeout {
 		return ""
 	}
 	var names []string
 	for _, n := range ps.nodes {
-		if !ps.Loads.Node(n.Id).Reported {
+		if !ps.Loads.Node(n.Id).Reported && n.ReplacedBy == 0 {
 			names = append(names, n.Name)
 		}
 	}

@@ -34,6 +34,8 @@ type Member struct {
 	ClusterID     string `json:"c,omitempty"`
 	Node          uint64 `json:"n,omitempty"`
 	MapGeneration uint64 `json:"m,omitempty"`
+	// Nonce identifies the data directory of a node that has no ID yet.
+	Nonce uint64 `json:"j,omitempty"`
 	// Gossip is the advertised gossip address (host:port).
 	Gossip string `json:"-"`
 }

@@ -57,7 +57,7 @@ func edit(t *testing.T, file string, oldnew ...string) string {
 // exit status.
 func TestServersThatMustNotStart(t *testing.T) {
 	c := cluster.Start(t, 3)
-	n1, n3 := c.Servers[0], c.Servers[2]
+	n1 := c.Servers[0]
 	busy := c.AddNodes(cluster.NodeSpec{Name: "n4"})[0]
 	checkStartFails(t, "data directory in use", edit(t, busy.ConfigFile, busy.DataDir, n1.DataDir),
 		regexp.QuoteMeta(n1.DataDir)+`.*(in use|used by|another process|locked)`)
@@ -79,13 +79,9 @@ func TestServersThatMustNotStart(t *testing.T) {
 		c.AddNodes(cluster.NodeSpec{Name: "n5", DataDir: filepath.Join(file, "data")})[0].ConfigFile,
 		regexp.QuoteMeta(file))
 
-	c.Kill(n3)
-	if err := os.RemoveAll(n3.DataDir); err != nil {
-		t.Fatal(err)
-	}
-	checkStartFails(t, "wiped disk", n3.ConfigFile, `(?i)(wiped|empty|lost|no data|new name|another name)`)
-	// The remaining nodes must still serve.
-	release(t, lock(t, open(t, "after-wipe", 10*time.Second, n1.GRPC), "after/wipe", 10*time.Second))
+	checkStartFails(t, "name in use", edit(t, busy.ConfigFile, "name: n4", "name: n3"), `has a node of this name`)
+	// The cluster must still serve.
+	release(t, lock(t, open(t, "after", 10*time.Second, n1.GRPC), "after/failures", 10*time.Second))
 }
 
 // TestForeignClusterIsRejected points a node of another cluster at this one.

@@ -419,8 +419,10 @@ type AddNodeCommand struct {
 	GatewayAddress string                 `protobuf:"bytes,5,opt,name=gateway_address,json=gatewayAddress" json:"gateway_address,omitempty"`
 	Region         string                 `protobuf:"bytes,6,opt,name=region" json:"region,omitempty"`
 	Zone           string                 `protobuf:"bytes,7,opt,name=zone" json:"zone,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The ID of the node whose name the new node takes over, or 0.
+	Replaces      uint64 `protobuf:"varint,8,opt,name=replaces" json:"replaces,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AddNodeCommand) Reset() {
@@ -500,6 +502,13 @@ func (x *AddNodeCommand) GetZone() string {
 		return x.Zone
 	}
 	return ""
+}
+
+func (x *AddNodeCommand) GetReplaces() uint64 {
+	if x != nil {
+		return x.Replaces
+	}
+	return 0
 }
 
 // RemoveNodeCommand removes a decommissioned node.
@@ -1552,7 +1561,7 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\aaddress\x18\x02 \x01(\tB\x05\xaa\x01\x02\b\x01R\aaddress\x12(\n" +
 	"\fhttp_address\x18\x03 \x01(\tB\x05\xaa\x01\x02\b\x01R\vhttpAddress\x12.\n" +
 	"\x0fgateway_address\x18\x04 \x01(\tB\x05\xaa\x01\x02\b\x01R\x0egatewayAddress\x12\x19\n" +
-	"\x04zone\x18\x05 \x01(\tB\x05\xaa\x01\x02\b\x01R\x04zone\"\xcc\x01\n" +
+	"\x04zone\x18\x05 \x01(\tB\x05\xaa\x01\x02\b\x01R\x04zone\"\xe8\x01\n" +
 	"\x0eAddNodeCommand\x12\x14\n" +
 	"\x05nonce\x18\x01 \x01(\x06R\x05nonce\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -1560,7 +1569,8 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\fhttp_address\x18\x04 \x01(\tR\vhttpAddress\x12'\n" +
 	"\x0fgateway_address\x18\x05 \x01(\tR\x0egatewayAddress\x12\x16\n" +
 	"\x06region\x18\x06 \x01(\tR\x06region\x12\x12\n" +
-	"\x04zone\x18\a \x01(\tR\x04zone\"'\n" +
+	"\x04zone\x18\a \x01(\tR\x04zone\x12\x1a\n" +
+	"\breplaces\x18\b \x01(\x04R\breplaces\"'\n" +
 	"\x11RemoveNodeCommand\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\"`\n" +
 	"\x13SetNodeStateCommand\x12\x12\n" +

@@ -653,8 +653,12 @@ type Node struct {
 	GatewayAddress string `protobuf:"bytes,7,opt,name=gateway_address,json=gatewayAddress,proto3" json:"gateway_address,omitempty"`
 	// The administrative state. The map does not record liveness.
 	State NodeState `protobuf:"varint,8,opt,name=state,proto3,enum=mortise.placement.v1.NodeState" json:"state,omitempty"`
-	// The nonce of the node's join request, used to deduplicate retries; 0 for nodes added by Init.
-	JoinNonce     uint64 `protobuf:"fixed64,9,opt,name=join_nonce,json=joinNonce,proto3" json:"join_nonce,omitempty"`
+	// A random number that the node wrote to its empty data directory. It ties the node ID to that directory, and
+	// deduplicates join requests.
+	JoinNonce uint64 `protobuf:"fixed64,9,opt,name=join_nonce,json=joinNonce,proto3" json:"join_nonce,omitempty"`
+	// The ID of the node that took over this node's name after its data directory was lost, or 0. This node is then
+	// decommissioning, and named NAME.lost-ID.
+	ReplacedBy    uint64 `protobuf:"varint,10,opt,name=replaced_by,json=replacedBy,proto3" json:"replaced_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -748,6 +752,13 @@ func (x *Node) GetState() NodeState {
 func (x *Node) GetJoinNonce() uint64 {
 	if x != nil {
 		return x.JoinNonce
+	}
+	return 0
+}
+
+func (x *Node) GetReplacedBy() uint64 {
+	if x != nil {
+		return x.ReplacedBy
 	}
 	return 0
 }
@@ -6018,7 +6029,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x06quotas\x18\x04 \x01(\v2\x1c.mortise.placement.v1.QuotasR\x06quotas\"(\n" +
 	"\n" +
 	"StrictOnly\x12\x1a\n" +
-	"\bpatterns\x18\x01 \x03(\tR\bpatterns\"\x92\x02\n" +
+	"\bpatterns\x18\x01 \x03(\tR\bpatterns\"\xb3\x02\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -6029,7 +6040,10 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x0fgateway_address\x18\a \x01(\tR\x0egatewayAddress\x125\n" +
 	"\x05state\x18\b \x01(\x0e2\x1f.mortise.placement.v1.NodeStateR\x05state\x12\x1d\n" +
 	"\n" +
-	"join_nonce\x18\t \x01(\x06R\tjoinNonce\"\xa9\x02\n" +
+	"join_nonce\x18\t \x01(\x06R\tjoinNonce\x12\x1f\n" +
+	"\vreplaced_by\x18\n" +
+	" \x01(\x04R\n" +
+	"replacedBy\"\xa9\x02\n" +
 	"\bOperator\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x126\n" +
 	"\x04kind\x18\x02 \x01(\x0e2\".mortise.placement.v1.OperatorKindR\x04kind\x12\x14\n" +

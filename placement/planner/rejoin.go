@@ -1,0 +1,45 @@
+package planner
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/load"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// rejoinDelay is how long a node must be down before a node at its address replaces it. It exceeds HeartbeatTimeout by
+// enough for a leader that needed the node for its quorum to step down, and for its last report to expire.
+const rejoinDelay = 2 * load.HeartbeatTimeout
+
+// CheckRejoin returns the ID of the node that a joining node replaces, or 0 if the name is unused or the join is a
+// retry. Its error explains why the node cannot be replaced now.
+//
+// A wrong result cannot violate safety, because the joining node gets a new ID in any case. The conditions avoid
+// retiring a node that is alive, or whose data is still needed. See docs/design/recovery.md.
+func CheckRejoin(p ClusterState, join placement.AddNode) (uint64, error) {
+	i := slices.IndexFunc(p.Map.Nodes, func(n *placementv1.Node) bool { return n.Name == join.Name })
+	if i < 0 || placement.NodeByNonce(p.Map, join.Nonce) != nil {
+		return 0, nil
+	}
+	old, delay := p.Map.Nodes[i], rejoinDelay
+	if old.Address != join.Address && old.Address != placement.PlaceholderAddress(old.Id) {
+		// The name may be a misconfiguration, and the node that has it may only be restarting.
+		delay = max(delay, replaceAfter(placement.BalanceOf(p.Map), old))
+	}
+	if p.Loads.HeartbeatAge(old.Id, p.Now) < delay {
+		return 0, fmt.Errorf("the data directory is empty, but the cluster has a node named %s, at %s; this node "+
+			"replaces it once it has been down for %s", old.Name, old.Address, formatDuration(delay))
+	}
+	for _, s := range p.Map.Shards {
+		hosted := slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == old.Id })
+		spare := s.Id != 0 && len(s.Owns) == 0
+		l := p.Loads.Shard(s.Id)
+		if hosted && !spare && (l.Leader == 0 || p.Now-l.LastReport >= load.HeartbeatTimeout) {
+			return 0, fmt.Errorf("the data directory is empty, and shard %d has no quorum without the lost replica "+
+				"on %s; restore the volume or the other nodes, or see mortise recover", s.Id, old.Name)
+		}
+	}
+	return old.Id, nil
+}

@@ -1,0 +1,63 @@
+package planner
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+func TestCheckRejoin(t *testing.T) {
+	const same, other = "n2:1", "elsewhere:1"
+	drain := placement.SetNodeState{Node: 2, State: placementv1.NodeState_NODE_STATE_DRAINING}
+	reclaim := placement.UpdateNode{Node: 2, Address: new(placement.PlaceholderAddress(2))}
+	for _, c := range []struct {
+		name, address string
+		down          time.Duration
+		leaderless    bool
+		before        []placement.Command
+		want          string // part of the error, or "" if node 2 is replaced
+	}{
+		{"alive", same, 0, false, nil, "down for 10s"},
+		{"same address", same, 11 * time.Second, false, nil, ""},
+		{"drained, same address", same, 11 * time.Second, false, []placement.Command{drain}, ""},
+		{"retry after the address was reclaimed", same, 11 * time.Second, false, []placement.Command{reclaim}, ""},
+		{"other address", other, 9 * time.Minute, false, nil, "down for 10m"},
+		{"other address, dead", other, 11 * time.Minute, false, nil, ""},
+		{"drained, other address", other, 11 * time.Minute, false, []placement.Command{drain}, "down for"},
+		{"needed for a quorum", same, time.Minute, true, nil, "shard 1 has no quorum"},
+	} {
+		const start = 20 * time.Second
+		p := cluster{
+			nodes: 3, shards: 2, silent: map[uint64]time.Duration{2: start},
+			lead: func(s *placementv1.Shard) uint64 {
+				if c.leaderless && s.Id == 1 {
+					return 2
+				}
+				return 1
+			},
+		}.state(t, start+c.down, c.before...)
+		id, err := CheckRejoin(p, placement.AddNode{Nonce: 1, Name: "n02", Address: c.address})
+		if c.want == "" && (id != 2 || err != nil) || !strings.Contains(fmt.Sprint(err), c.want) {
+			t.Errorf("%s: got %d, %v; want %q", c.name, id, err, c.want)
+		}
+	}
+}
+
+// A new placement driver must not wait for the first report of a replaced node before it moves that node's replicas.
+func TestReplacedNodeIsRebuiltAtOnce(t *testing.T) {
+	rejoin := placement.AddNode{Nonce: 1, Name: "n02", Address: "new:1", Region: "eu", Zone: "b", Replaces: 2}
+	p := cluster{
+		nodes: 3, shards: 1, silent: map[uint64]time.Duration{2: 0},
+		lead: func(*placementv1.Shard) uint64 { return 1 },
+	}.state(t, 2*time.Second, rejoin)
+	if id, err := CheckRejoin(p, rejoin); id != 0 || err != nil {
+		t.Errorf("retried join: got %d, %v", id, err)
+	}
+	if plan := Make(p); len(plan.Moves) == 0 || plan.Moves[0].Join[0] != 4 {
+		t.Errorf("got %+v, want a move to node 4", plan)
+	}
+}
