@@ -78,6 +78,10 @@ unit: ## Unit tests only, with -race where there is concurrency
 e2e: build ## End-to-end tests only, with real processes; ARGS=-long runs the long forms
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 180m ./ops/test/e2e -args $(ARGS)
 
+.PHONY: upgrade-test
+upgrade-test: build ## Upgrade a cluster under load to a build with a new log command, roll it back, and finalize
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 20m ./ops/test/e2e -run '^TestFleetUpgrade$$' -args -upgrade
+
 .PHONY: lint
 lint: tools ## Run golangci-lint and buf, and check the import rules, generated code and documents
 	go test -count=1 -timeout 30m ./ops/test/lint

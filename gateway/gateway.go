@@ -42,6 +42,8 @@ type Config struct {
 	Seeds []string
 	// ClusterID, if set, is the only cluster whose map is accepted.
 	ClusterID string
+	// Name identifies the gateway to admins. It is optional.
+	Name string
 	// Region is the gateway's region. Requests for its locks never wait for another region, and only its
 	// shards determine readiness. If it is empty, all shards count as local.
 	Region string
@@ -269,16 +271,20 @@ func (g *Gateway) httpHandler() http.Handler {
 	})
 }
 
-// Serve handles requests until ctx is done, Shutdown completes or a listener fails. It returns after the
-// background goroutines have stopped.
+// Serve handles requests until ctx is done, Shutdown completes, a listener fails, or the cluster is at a version that
+// this build does not support. It returns after the background goroutines have stopped.
 func (g *Gateway) Serve(ctx context.Context) error {
 	stop := make(chan struct{})
 	loopDone := make(chan struct{})
 	go func() { defer close(loopDone); g.loop.run(stop) }()
-	g.work.Go(g.followMap)
+	errs := make(chan error, 3)
+	g.work.Go(func() {
+		if err := g.followMap(); err != nil {
+			errs <- err
+		}
+	})
 	g.work.Go(func() { g.quotas.Run(g.ctx) })
 	g.work.Go(g.reportFastNames)
-	errs := make(chan error, 2)
 	if g.lis != nil {
 		go func() { errs <- g.server.Serve(g.lis) }()
 	}

@@ -76,6 +76,9 @@ func (g *Gateway) applyMap(m *placementv1.Map, from string) error {
 	if old != nil && m.Generation <= old.Generation {
 		return nil
 	}
+	if err := placement.CheckVersion(m); err != nil {
+		return err
+	}
 	r, err := placement.RouterFromMap(m)
 	if err != nil {
 		return fmt.Errorf("from %s: %w", from, err)
@@ -93,8 +96,9 @@ func (g *Gateway) applyMap(m *placementv1.Map, from string) error {
 	return nil
 }
 
-// followMap loads the cached map, then watches one node after another until the gateway stops.
-func (g *Gateway) followMap() {
+// followMap loads the cached map, then watches one node after another until the gateway stops. It returns an error if
+// this build does not support the cluster's version: it would ignore settings that it must enforce.
+func (g *Gateway) followMap() error {
 	if g.cfg.MapPath != "" {
 		if m, err := readMap(g.cfg.MapPath); err == nil {
 			if err := g.applyMap(m, g.cfg.MapPath); err != nil {
@@ -116,7 +120,10 @@ func (g *Gateway) followMap() {
 		began := time.Now()
 		err := g.watchMap(addr)
 		if g.ctx.Err() != nil {
-			return
+			break
+		}
+		if errors.Is(err, placement.ErrIncompatible) {
+			return err
 		}
 		if text := fmt.Sprint(addr, err); err != nil && text != logged {
 			logged = text
@@ -129,6 +136,7 @@ func (g *Gateway) followMap() {
 			}
 		}
 	}
+	return nil
 }
 
 // nodeAddresses returns distinct node addresses in order of preference: seeds, nodes of this region, other

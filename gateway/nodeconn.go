@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/rpc"
@@ -173,6 +174,9 @@ func (nc *nodeConn) exchange(ctx context.Context, client nodev1.NodeServiceClien
 			for f := nc.out.take(); f != nil; f = nc.out.take() {
 				if first {
 					f.ClusterId, f.Region, first = nc.g.clusterID(), nc.g.cfg.Region, false
+					f.Version = &placementv1.GatewayVersion{
+						Name: nc.g.cfg.Name, MaxClusterVersion: placement.MaxClusterVersion,
+					}
 				}
 				if f.Ping = rtt.nextPing(); f.Ping != 0 {
 					f.RttUs = uint64(rtt.stats().Min / time.Microsecond)

@@ -17,6 +17,8 @@ const (
 	CancelTargetInactive CancelCause = "target node not active"
 	CancelPinChanged     CancelCause = "pin changed"
 	CancelQuorumLost     CancelCause = "quorum lost"
+	// CancelNoCapacity also blocks the pins of a rehoming, which the planner would otherwise start again.
+	CancelNoCapacity CancelCause = "destination full"
 )
 
 // With returns a cancel reason: the cause, ": " and the formatted details.

@@ -12,7 +12,8 @@ import (
 // MaxCommandBytes bounds the encoded size of a command.
 const MaxCommandBytes = 256 << 10
 
-// Command is one change to the map. A new command needs a message in command.proto and a case in commandFromProto.
+// Command is one change to the map. A new command needs a message in command.proto and a case in commandFromProto,
+// and must implement gatedCommand.
 type Command interface {
 	toProto() *placementv1.Command
 	// apply modifies m and reports whether anything changed. After an error, which is a *RuleError, m must be
@@ -117,6 +118,11 @@ func commandFromProto(msg *placementv1.Command) Command {
 			Prefix: c.Prefix, Region: c.Region, From: c.FromShards,
 			Actor: c.Actor, Reason: c.Reason,
 		}
+	case *placementv1.Command_RemoveRegion:
+		return RemoveRegion{Region: kind.RemoveRegion.Region}
+	case *placementv1.Command_FinalizeUpgrade:
+		c := kind.FinalizeUpgrade
+		return FinalizeUpgrade{Version: c.Version, NextNodeID: c.NextNodeId}
 	case *placementv1.Command_EndAssignment:
 		c := kind.EndAssignment
 		return EndAssignment{Shard: c.Shard, Assignment: c.Assignment}

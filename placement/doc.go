@@ -47,6 +47,9 @@
 //     assignment, and cannot join a migration until it reports having applied it.
 //   - M19. A node ID belongs to one join nonce, and so to one data directory. A node that takes over a name gets
 //     a new ID and no replica.
+//   - M20. Every fencing token is below TokenBound. A command that makes a token counter jump raises TokenLead by as
+//     much.
+//   - M21. ClusterVersion never decreases. A replica stops rather than adopt a version that its build does not support.
 //
 // # Commands
 //

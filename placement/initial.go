@@ -67,7 +67,7 @@ func InitialMap(clusterID string, nodes []NodeInfo, shards, replicas int) (*plac
 	if err != nil {
 		return nil, err
 	}
-	m := &placementv1.Map{ClusterId: clusterID, Generation: 1}
+	m := &placementv1.Map{ClusterId: clusterID, Generation: 1, ClusterVersion: MaxClusterVersion}
 	if replicas != 0 {
 		m.Balance = &placementv1.Balance{Replicas: uint32(replicas)}
 	}

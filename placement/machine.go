@@ -76,8 +76,12 @@ func (m *Machine) Apply(index, term uint64, data []byte) (Result, error) {
 	if err != nil {
 		return Result{}, fmt.Errorf("placement: entry %d of term %d: %w", index, term, err)
 	}
-	m.applied = index
 	next, err := Preview(m.m, c)
+	if err := CheckVersion(next); err != nil {
+		// Rejecting the upgrade instead would diverge from the replicas that support it.
+		return Result{}, err
+	}
+	m.applied = index
 	if err != nil || next == m.m {
 		return Result{Map: m.m, Rejected: err}, nil
 	}
@@ -146,7 +150,7 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	return int64(n), err
 }
 
-// Restore reads a snapshot until EOF. An error wraps ErrCorrupt or ErrNewerFormat, or comes from r.
+// Restore reads a snapshot until EOF. An error wraps ErrCorrupt, ErrNewerFormat or ErrIncompatible, or comes from r.
 func Restore(r io.Reader) (*Machine, error) {
 	b, err := io.ReadAll(io.LimitReader(r, MaxSnapshotBytes+1))
 	if err != nil {
@@ -179,6 +183,9 @@ func Restore(r io.Reader) (*Machine, error) {
 	m := new(placementv1.Map)
 	if err := proto.Unmarshal(content[snapshotHead:], m); err != nil {
 		return corrupt("%v", err)
+	}
+	if err := CheckVersion(m); err != nil {
+		return nil, err
 	}
 	machine, err := NewMachine(m, binary.BigEndian.Uint64(content[5:]))
 	if err != nil {

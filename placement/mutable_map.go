@@ -27,6 +27,9 @@ func edit(m *placementv1.Map) *mutableMap {
 		Balance:        m.Balance,
 		Migrations:     slices.Clone(m.Migrations),
 		Settings:       m.Settings,
+		ClusterVersion: m.ClusterVersion,
+		TokenLead:      m.TokenLead,
+		PredecessorId:  m.PredecessorId,
 	}
 	next.ProtoReflect().SetUnknown(m.ProtoReflect().GetUnknown())
 	return &mutableMap{next}

@@ -2,6 +2,7 @@ package placement
 
 import (
 	"slices"
+	"strings"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
@@ -224,6 +225,9 @@ func (c CancelOperator) apply(m *mutableMap) (bool, error) {
 		return false, nil
 	}
 	*cancel = c.Reason
+	if strings.HasPrefix(c.Reason, string(CancelNoCapacity)+": ") {
+		m.blockPins(m.migration(c.Operator))
+	}
 	return true, nil
 }
 

@@ -355,6 +355,7 @@ func TestEditKeepsEverything(t *testing.T) {
 	m.Migrations = []*placementv1.Migration{{Id: 2}}
 	m.Settings = &placementv1.Settings{Version: 1}
 	m.ProtoReflect().SetUnknown([]byte{0xf8, 0x07, 1})
+	m.TokenLead, m.PredecessorId = 1, testCluster
 	fields := m.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		if !m.ProtoReflect().Has(fields.Get(i)) {

@@ -53,6 +53,7 @@ func (c PromotePin) apply(m *mutableMap) (bool, error) {
 	}
 	id := max(1, m.NextOperatorId)
 	m.NextOperatorId = id + 1
+	m.TokenLead += shard.AssignTokenJump
 	assign := func(s, peer uint32) {
 		m.shard(s).Assignment = &placementv1.Assignment{Id: id, Peer: peer}
 		m.shard(s).Generation++

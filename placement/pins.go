@@ -9,7 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// SetPin sets the home region of a prefix. The planner then migrates the names there.
+// SetPin sets the home region of a prefix. The planner then migrates the names there, even if an earlier attempt
+// was blocked.
 type SetPin struct {
 	// Prefix is empty or a valid lock name.
 	Prefix string
@@ -58,7 +59,7 @@ func (c SetPin) apply(m *mutableMap) (bool, error) {
 	if c.Automatic != nil {
 		p.Automatic = *c.Automatic
 	}
-	p.Region, p.Actor, p.Reason = c.Region, c.Actor, c.Reason
+	p.Region, p.Actor, p.Reason, p.BlockedReason = c.Region, c.Actor, c.Reason, ""
 	return !known || !proto.Equal(old, p), validatePins(m.Map, nil)
 }
 
@@ -73,6 +74,24 @@ func (c RemovePin) apply(m *mutableMap) (bool, error) {
 	}
 	m.Pins = slices.DeleteFunc(m.Pins, func(p *placementv1.Pin) bool { return p.Prefix == c.Prefix })
 	return true, nil
+}
+
+// blockPins records the cancel reason of mig, which may be nil, in the pins whose names it failed to rehome.
+func (m *mutableMap) blockPins(mig *placementv1.Migration) {
+	if mig.GetKind() != placementv1.MigrationKind_MIGRATION_KIND_HOME {
+		return
+	}
+	left := DecodeSelectors(mig.Names)
+	to := ShardByID(m.Map, mig.ToShard)
+	for _, moved := range Selectors(to) {
+		left = shard.Without(left, moved)
+	}
+	for _, p := range m.Pins {
+		names, _ := PinnedNames(m.Map, p.Prefix)
+		if p.Region == to.Region && slices.ContainsFunc(left, names.Overlaps) {
+			m.pin(p.Prefix).BlockedReason = mig.CancelReason
+		}
+	}
 }
 
 func hasNodes(m *placementv1.Map, region string) bool {

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 // RecoverShard restarts a shard from one surviving replica after permanent quorum loss. The survivor becomes
@@ -38,6 +39,7 @@ func (c RecoverShard) apply(m *mutableMap) (bool, error) {
 	s.Replicas = []*placementv1.Replica{{Id: m.NextReplicaId, Node: r.Node, RecoveredFrom: r.Id}}
 	s.BootstrapReplica = 0 // the group must not be bootstrapped empty
 	m.NextReplicaId++
+	m.TokenLead += shard.RecoveryJump
 	return true, nil
 }
 
@@ -51,6 +53,9 @@ const (
 // RecoverMeta returns the map with which one surviving replica restarts the meta shard. Without a quorum it
 // cannot be proposed: the survivor's node computes it from the newest map that any node has.
 func RecoverMeta(m *placementv1.Map, replica uint64) (*placementv1.Map, error) {
+	if err := CheckVersion(m); err != nil {
+		return nil, err
+	}
 	next := edit(m)
 	next.Generation += recoveryCounterGap
 	next.NextNodeId += recoveryIDGap

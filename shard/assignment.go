@@ -1,8 +1,8 @@
 package shard
 
-// assignTokenJump is added to the token counter when the shard takes over names from a lost shard, whose last
+// AssignTokenJump is added to the token counter when the shard takes over names from a lost shard, whose last
 // token is unknown. It exceeds the number of grants that a shard makes in years.
-const assignTokenJump = 1 << 40
+const AssignTokenJump = 1 << 40
 
 // assign sets the shard's ownership to h.Owns without a migration, after the permanent loss of a region.
 //
@@ -36,7 +36,7 @@ func (m *Machine) assign(h *Migration, res *Result) {
 			m.owns = With(m.owns, s)
 			m.recordOwnershipChange(s)
 		}
-		m.nextToken = min(max(m.nextToken, h.Floor)+assignTokenJump, MaxCounter)
+		m.nextToken = min(max(m.nextToken, h.Floor)+AssignTokenJump, MaxCounter)
 	}
 	m.dropMigrationsBelow(h.ID + 1)
 }

@@ -151,7 +151,7 @@ func (c *coder) command(x *Command) {
 		}
 		c.migration(x.Kind, x.Migration)
 	default:
-		c.fail(fmt.Sprintf("unknown command kind %d", x.Kind))
+		c.fail(fmt.Sprintf("unknown command kind %d: run the build that wrote it, or a newer one", x.Kind))
 	}
 }
 

@@ -112,6 +112,9 @@ func (m *Machine) AppliedTerm() uint64 { return m.term }
 // Time is the largest leader time seen so far.
 func (m *Machine) Time() LeaderTime { return LeaderTime(m.time) }
 
+// NextToken returns the fencing token of the next grant.
+func (m *Machine) NextToken() Token { return Token(m.nextToken) }
+
 // Limits returns the shard's limits.
 func (m *Machine) Limits() Limits { return m.limits }
 

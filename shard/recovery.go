@@ -1,8 +1,8 @@
 package shard
 
-// recoveryJump is the minimum increase of each counter in a recovery. It must exceed the number of values
+// RecoveryJump is the minimum increase of each counter in a recovery. It must exceed the number of values
 // that the lost log entries can have issued.
-const recoveryJump = 1 << 32
+const RecoveryJump = 1 << 32
 
 // Recover prepares a surviving replica to restart its shard after permanent quorum loss. It is not a log
 // command and must be called before the replica starts.
@@ -15,7 +15,7 @@ const recoveryJump = 1 << 32
 // map. Names in mapMigrating, which the map shows as migrating, keep their local ownership.
 func (m *Machine) Recover(minCounter uint64, mapOwned, mapMigrating []Selector) {
 	for _, c := range []*uint64{&m.nextToken, &m.nextReg, &m.firstEpoch} {
-		*c = min(max(*c+recoveryJump, minCounter), MaxCounter)
+		*c = min(max(*c+RecoveryJump, minCounter), MaxCounter)
 	}
 	m.out, m.cmd = new(ApplyResult), new(Command) // events are discarded
 	for _, f := range m.frozen {
@@ -32,7 +32,7 @@ func (m *Machine) Recover(minCounter uint64, mapOwned, mapMigrating []Selector) 
 	for _, s := range withoutAll(withoutAll(mapOwned, m.owns), mapMigrating) {
 		m.owns = With(m.owns, s)
 	}
-	m.generation += recoveryJump
+	m.generation += RecoveryJump
 	m.restoredGen = m.generation
 	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
 		r := m.regs.Mut(&m.cow, slot)

@@ -21,7 +21,7 @@ func TestRecover(t *testing.T) {
 		if err := r.m.Check(); err != nil {
 			t.Fatal(err)
 		}
-		if r.m.nextToken < max(token+recoveryJump, floor) || r.m.nextReg < max(reg+recoveryJump, floor) {
+		if r.m.nextToken < max(token+RecoveryJump, floor) || r.m.nextReg < max(reg+RecoveryJump, floor) {
 			t.Errorf("with floor %d: next token %d after %d, next registration %d after %d",
 				floor, r.m.nextToken, token, r.m.nextReg, reg)
 		}
@@ -74,7 +74,7 @@ func TestRecoverOwnership(t *testing.T) {
 		if r.m.Owns(name) != kept || len(r.m.Describe(name).Holders) > 0 != kept {
 			t.Errorf("%s of quarter %d: owned %v, %+v", name, q, r.m.Owns(name), r.m.Describe(name))
 		}
-		if q == here && uint64(r.m.Describe(name).Holders[0].Token) < before+recoveryJump {
+		if q == here && uint64(r.m.Describe(name).Holders[0].Token) < before+RecoveryJump {
 			t.Errorf("%s was granted a token that a lost entry may have issued", name)
 		}
 	}

@@ -11,8 +11,17 @@ import (
 )
 
 // TestRerouteAfterPromotion checks that an acquire that is blocked on a lost region is granted once
-// the map assigns its name to another shard.
+// the map assigns its name to another shard, even if the gateway's next map no longer has the lost shard.
 func TestRerouteAfterPromotion(t *testing.T) {
+	t.Run("assigned", func(t *testing.T) {
+		checkReroute(t, func(m *placementv1.Map) { m.Shards[1].Assignment = &placementv1.Assignment{Id: 1, Peer: 3} })
+	})
+	t.Run("removed", func(t *testing.T) {
+		checkReroute(t, func(m *placementv1.Map) { m.Shards = append(m.Shards[:1], m.Shards[2:]...) })
+	})
+}
+
+func checkReroute(t *testing.T, loseShard func(*placementv1.Map)) {
 	w := newSim(4, 3, 3)
 	for i := range 3 { // each shard has its own node
 		w.m.Shards[i+1].Replicas = []*placementv1.Replica{{Id: uint64(i + 1), Node: uint64(i + 1)}}
@@ -41,7 +50,7 @@ func TestRerouteAfterPromotion(t *testing.T) {
 	beat(15 * time.Second)
 	w.m = proto.CloneOf(w.m)
 	w.m.Generation++
-	w.m.Shards[1].Assignment = &placementv1.Assignment{Id: 1, Peer: 3}
+	loseShard(w.m)
 	w.step(Input{Kind: MapUpdate, Map: w.m, Router: movedRouter{hashRouter(3), map[string]uint32{name: 3}}})
 	beat(5 * time.Second)
 	if a.tokens[lost] == 0 {

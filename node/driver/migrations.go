@@ -81,6 +81,10 @@ func (lt *leaderTerm) split(q *placementv1.SplitShard) (c placement.BeginMigrati
 	if err != nil {
 		return c, err
 	}
+	if q.ExpectedGeneration != nil && *q.ExpectedGeneration != s.Generation {
+		return c, status.Errorf(codes.Aborted, "the names of shard %d have changed since the request was made, "+
+			"possibly because an earlier attempt of it succeeded; see mortise shard balance history", s.Id)
+	}
 	names := planner.SplitAt(lt.ctl.Loads, lt.ctl.Map, s.Id)
 	if names == nil {
 		return c, invalid("shard", "must own more than one name; shard %d owns a single lock, which cannot be split",

@@ -90,6 +90,33 @@ func (lt *leaderTerm) resolvePromotion(c *placement.PromotePin) error {
 	return nil
 }
 
+// RemoveRegion deletes the shards of a permanently lost region and decommissions its nodes.
+func (d *Driver) RemoveRegion(
+	ctx context.Context, q *placementv1.RemoveRegionRequest,
+) (*placementv1.RemoveRegionResponse, error) {
+	if err := checkActor(q.Actor, q.Reason, true); err != nil {
+		return nil, err
+	}
+	if err := d.withTerm(func(lt *leaderTerm) error {
+		for _, n := range lt.ctl.Map.Nodes {
+			if n.Region == q.Region && lt.ctl.Loads.HeartbeatAge(n.Id, d.env.Now()) < regionLostTimeout {
+				return status.Errorf(codes.FailedPrecondition,
+					"region %s is not lost: node %s has been down for less than %v",
+					q.Region, n.Name, regionLostTimeout)
+			}
+		}
+		return nil
+	}); err != nil {
+		return nil, err
+	}
+	m, err := d.env.Propose(ctx, placement.RemoveRegion{Region: q.Region})
+	if err != nil {
+		return nil, err
+	}
+	d.recordAction(nil, 0, q.Actor, "removed the lost region "+q.Region, q.Reason)
+	return &placementv1.RemoveRegionResponse{MapGeneration: m.Generation}, nil
+}
+
 // reachable reports whether an active node of the region has reported recently.
 func (lt *leaderTerm) reachable(region string, now time.Duration) bool {
 	return slices.ContainsFunc(lt.ctl.Map.Nodes, func(n *placementv1.Node) bool {

@@ -38,6 +38,9 @@ func (b *bootstrapper) bootstrap(q *nodev1.BootstrapRequest) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	m := q.Map
+	if err := placement.CheckVersion(m); err != nil {
+		return status.Error(codes.InvalidArgument, err.Error())
+	}
 	if err := placement.Validate(m); err != nil {
 		return status.Errorf(codes.InvalidArgument, "the new cluster's placement map is invalid: %v", err)
 	}

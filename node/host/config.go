@@ -32,7 +32,7 @@ type Config struct {
 	// GatewayAddress and HTTPAddress are the advertised addresses of the embedded gateway, if there is one.
 	GatewayAddress, HTTPAddress string
 	// TokenFloor is the lower bound for the fencing tokens of a cluster initialized through this node. The default is
-	// lifecycle.TokenFloor of the current time.
+	// placement.TokenClock of the current time.
 	TokenFloor uint64
 	// ServerTLS secures the listener and ClientTLS the connections to peers. Nil disables TLS.
 	ServerTLS, ClientTLS *tls.Config

@@ -172,6 +172,27 @@ func (a placementService) RemovePin(
 	return callDriver(ctx, a.n, q, (*driver.Driver).RemovePin, placementClient.RemovePin)
 }
 
+// RemoveRegion implements PlacementService.
+func (a placementService) RemoveRegion(
+	ctx context.Context, q *placementv1.RemoveRegionRequest,
+) (*placementv1.RemoveRegionResponse, error) {
+	return callDriver(ctx, a.n, q, (*driver.Driver).RemoveRegion, placementClient.RemoveRegion)
+}
+
+// FinalizeUpgrade implements PlacementService.
+func (a placementService) FinalizeUpgrade(
+	ctx context.Context, q *placementv1.FinalizeUpgradeRequest,
+) (*placementv1.FinalizeUpgradeResponse, error) {
+	return callDriver(ctx, a.n, q, func(d *driver.Driver, ctx context.Context,
+		q *placementv1.FinalizeUpgradeRequest) (*placementv1.FinalizeUpgradeResponse, error) {
+		st, err := a.ClusterStatus(ctx, nil)
+		if err != nil {
+			return nil, err
+		}
+		return d.FinalizeUpgrade(ctx, q, st)
+	}, placementClient.FinalizeUpgrade)
+}
+
 // ListPins implements PlacementService.
 func (a placementService) ListPins(
 	ctx context.Context, q *placementv1.ListPinsRequest,

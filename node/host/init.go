@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -11,7 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -49,8 +49,14 @@ func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*pl
 			return nil, status.Errorf(codes.AlreadyExists, "cluster %s is already initialized, with %d nodes "+
 				"and %d shards", m.ClusterId, len(m.Nodes), len(m.Shards)-1)
 		}
-		if plan, err = in.newPlan(q); err != nil {
+		if plan, err = in.newPlan(q); err == nil && q.From != nil {
+			err = in.checkStopped(ctx, q.From)
+		}
+		if err != nil {
 			return nil, err
+		}
+		if q.DryRun {
+			return &placementv1.InitResponse{}, nil
 		}
 		if err := in.savePlan(plan); err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
@@ -62,6 +68,8 @@ func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*pl
 			plan.Map.ClusterId, len(plan.Map.Nodes), len(plan.Map.Shards)-1)
 	} else if err := checkRetry(plan, q); err != nil {
 		return nil, err
+	} else if q.DryRun {
+		return &placementv1.InitResponse{}, nil
 	}
 	var failures []string
 	for _, p := range pendingNodes(plan) {
@@ -139,7 +147,9 @@ func checkRetry(p *nodev1.InitPlan, q *placementv1.InitRequest) error {
 		mismatch = fmt.Sprintf("shards is %d, but the plan has %d per region", *q.Shards, shards)
 	case q.GetReplicas() != 0 && int(*q.Replicas) != replicas:
 		mismatch = fmt.Sprintf("replicas is %d, but the plan has %d", *q.Replicas, replicas)
-	case q.TokenFloor != nil && *q.TokenFloor != p.TokenFloor:
+	case q.From != nil && q.From.ClusterId != p.Map.PredecessorId:
+		mismatch = "the plan is not based on an export of cluster " + q.From.ClusterId
+	case q.GetTokenFloor() > p.TokenFloor, q.TokenFloor != nil && q.From == nil && *q.TokenFloor != p.TokenFloor:
 		mismatch = fmt.Sprintf("token_floor is %d, but the plan has %d", *q.TokenFloor, p.TokenFloor)
 	default:
 		return nil
@@ -198,10 +208,11 @@ func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, er
 	if q.TokenFloor != nil {
 		floor = *q.TokenFloor
 	}
-	if floor == 0 {
-		floor = lifecycle.TokenFloor(time.Now())
+	now := time.Now()
+	if floor = cmp.Or(floor, placement.TokenClock(now)); q.From != nil {
+		floor = max(floor, placement.SuccessorTokenFloor(q.From, now))
 	}
-	if floor >= 1<<52 {
+	if floor >= placement.MaxTokenFloor {
 		return nil, status.Errorf(codes.InvalidArgument, "token_floor must be below 2^52; %d is not", floor)
 	}
 	var infos []placement.NodeInfo
@@ -234,10 +245,15 @@ func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, er
 	if q.Shards == nil {
 		shards = placement.DefaultShards(infos)
 	}
-	m, err := placement.InitialMap(hex.EncodeToString(id[:]), infos, shards, int(q.GetReplicas()))
+	replicas := cmp.Or(q.GetReplicas(), q.From.GetBalance().GetReplicas())
+	m, err := placement.InitialMap(hex.EncodeToString(id[:]), infos, shards, int(replicas))
+	if err == nil && q.From != nil {
+		m, err = placement.Import(m, q.From)
+	}
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
+	m.TokenLead = placement.TokenLead(floor, now)
 	return &nodev1.InitPlan{Map: m, TokenFloor: floor}, nil
 }
 

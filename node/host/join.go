@@ -28,6 +28,10 @@ func (b *bootstrapper) discover() {
 	lastError := ""
 	for b.member() == nil && receive(b.proc.ctx, time.After(discoveryInterval)) {
 		m, err := b.discoverMap()
+		if err := placement.CheckVersion(m); m != nil && err != nil {
+			b.proc.fatal(err)
+			return
+		}
 		switch conflicts := b.peers.gossip.NameConflicts(); {
 		case err != nil || m == nil:
 		case b.awaitsBootstrap(m):

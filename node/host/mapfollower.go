@@ -76,7 +76,11 @@ func (f *mapFollower) pull(current *placementv1.Map) {
 			continue
 		}
 		if m := f.peers.fetchMap(g.Address, pullMapTimeout); lifecycle.Supersedes(m, current) {
-			f.maps.set(m)
+			if err := placement.CheckVersion(m); err != nil {
+				f.proc.fatal(err)
+			} else {
+				f.maps.set(m)
+			}
 			return
 		}
 	}

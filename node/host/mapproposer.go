@@ -32,6 +32,9 @@ func (p *mapProposer) propose(ctx context.Context, c placement.Command) (*placem
 	if !p.leaders.get(0).Ready {
 		return nil, status.Error(codes.FailedPrecondition, "this node does not lead the meta shard")
 	}
+	if err := placement.CheckEnabled(p.maps.get(), c); err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
 	switch c := c.(type) {
 	case placement.AddNode:
 		if placement.NodeByNonce(p.maps.get(), c.Nonce) == nil { // not a retried join

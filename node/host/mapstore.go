@@ -42,8 +42,11 @@ func (s *mapStore) watch() (*placementv1.Map, <-chan struct{}) {
 	return s.current.Load(), s.changed
 }
 
-// save writes m to disk. It does not change the current map.
+// save writes m to disk. It does not change the current map. It fails if this build does not support m.
 func (s *mapStore) save(m *placementv1.Map) error {
+	if err := placement.CheckVersion(m); err != nil {
+		return err
+	}
 	b, err := proto.Marshal(m)
 	if err != nil {
 		return err
@@ -60,6 +63,9 @@ func (s *mapStore) load() (*placementv1.Map, error) {
 	m := new(placementv1.Map)
 	if err := proto.Unmarshal(b, m); err != nil {
 		return nil, fmt.Errorf("%w: decode the stored placement map: %w", logstore.ErrCorrupt, err)
+	}
+	if err := placement.CheckVersion(m); err != nil {
+		return nil, fmt.Errorf("data directory %s: %w", s.storage.proc.cfg.DataDir, err)
 	}
 	if err := placement.Validate(m); err != nil {
 		return nil, fmt.Errorf("%w: invalid stored placement map: %w", logstore.ErrCorrupt, err)

@@ -11,9 +11,12 @@ import (
 
 	"github.com/mortise-lock/mortise/node/exchange"
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/proto/clusterkey"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 )
 
@@ -47,6 +50,8 @@ type stream struct {
 	// region and rtt are reported by the gateway. rtt is the minimum of its recent measurements.
 	region string
 	rtt    time.Duration
+
+	version atomic.Pointer[placementv1.GatewayVersion] // nil before the first frame
 }
 
 // Exchange implements NodeService.
@@ -90,6 +95,18 @@ func (ns *nodeService) streamCount() int {
 	ns.mu.RLock()
 	defer ns.mu.RUnlock()
 	return len(ns.streams)
+}
+
+// outdatedGateways returns the connected gateways that do not support this build's newest cluster version.
+func (ns *nodeService) outdatedGateways() (outdated []*placementv1.GatewayVersion) {
+	ns.mu.RLock()
+	defer ns.mu.RUnlock()
+	for _, s := range ns.streams {
+		if v := s.version.Load(); v != nil && v.MaxClusterVersion < placement.MaxClusterVersion {
+			outdated = append(outdated, v)
+		}
+	}
+	return outdated
 }
 
 // deliver queues replies on their streams. It takes a stream's lock once per run of consecutive replies.
@@ -167,6 +184,12 @@ func (ns *nodeService) readLoop(g nodev1.NodeService_ExchangeServer, s *stream, 
 		if first && f.ClusterId != "" && f.ClusterId != mb.clusterID {
 			return status.Errorf(codes.FailedPrecondition, "this node belongs to cluster %s, not %s",
 				mb.clusterID, f.ClusterId)
+		}
+		if v := f.Version; v != nil {
+			if p, ok := peer.FromContext(g.Context()); ok && v.Name == "" {
+				v.Name = p.Addr.String()
+			}
+			s.version.Store(v)
 		}
 		if err := exchange.CheckAge(f, openedMS, ns.proc.uptimeMS()); err != nil {
 			return err

@@ -175,6 +175,11 @@ func (a placementService) TransferLeader(
 		return nil, status.Errorf(codes.InvalidArgument, "to_node: %s has no voter of shard %d; its replicas are on %s",
 			placement.NodeName(m, q.ToNode), q.Shard, strings.Join(hosts, ", "))
 	}
+	// A forwarded call has been checked, or comes from the placement driver.
+	if to := placement.NodeByID(m, q.ToNode); !placement.Active(to) && !isForwarded(ctx) {
+		return nil, status.Errorf(codes.InvalidArgument, "to_node: %s is %s, so it must not lead shards; see mortise "+
+			"node undrain", to.Name, placement.StateName(to))
+	}
 	lead := a.n.leaders.get(shard.ID(q.Shard))
 	if lead.Leader == a.n.member.Load().node {
 		return a.n.member.Load().workers.transferLeader(ctx, q)

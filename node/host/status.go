@@ -79,6 +79,7 @@ func (n *Node) status(hashes bool) *placementv1.NodeStatus {
 		FsyncP50Us: uint64(st.P50 / time.Microsecond), FsyncP99Us: uint64(st.P99 / time.Microsecond),
 		DiskBytes: st.DiskUsage, LowOnSpace: n.storage.log.LowOnSpace(), NotReady: n.Unready(),
 	}
+	s.MaxClusterVersion, s.OutdatedGateways = placement.MaxClusterVersion, n.gateways.outdatedGateways()
 	if s.NotReady == "" && n.proc.cfg.Unready != nil {
 		s.NotReady = n.proc.cfg.Unready()
 	}
@@ -101,6 +102,7 @@ func (n *Node) status(hashes bool) *placementv1.NodeStatus {
 					FirstIndex: x.FirstIndex, LastIndex: x.LastIndex, LastTerm: x.LastTerm,
 					Holds: uint64(x.Holds), Waits: uint64(x.Waits), Registrations: uint64(x.Sessions),
 				}
+				rep.NextToken = uint64(x.NextToken)
 				rep.PastCommitIndex, rep.Voters = x.PastCommit, voterProgress(w.Members(id))
 				if hashes {
 					rep.AppliedIndex, rep.StateHash, _ = w.Hash(id)

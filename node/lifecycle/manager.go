@@ -51,7 +51,7 @@ type Manager struct {
 	Node    uint64
 	Storage Storage
 	Logger  Logger
-	// WallClock is used only to derive lower bounds for fencing tokens; see [TokenFloor].
+	// WallClock is used only to derive lower bounds for fencing tokens; see [placement.TokenBound].
 	WallClock func() time.Time
 }
 
@@ -119,7 +119,7 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 	byWorker := make([]*worker.Placement, workers.Count())
 	quotas := quota.NewTable(m.GetSettings().GetQuotas())
 	for i := range byWorker {
-		byWorker[i] = &worker.Placement{Generation: m.Generation, Quotas: quotas}
+		byWorker[i] = &worker.Placement{Generation: m.Generation, ClusterVersion: m.ClusterVersion, Quotas: quotas}
 	}
 	for _, s := range m.Shards {
 		id, r := shard.ID(s.Id), mg.localReplica(s)
@@ -140,9 +140,11 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 			return nil, err
 		}
 		if a := s.Assignment; a != nil {
+			// The bound already includes the jump that the shard adds.
+			bound := placement.TokenBound(m, mg.WallClock())
 			placed.Assign = &shard.Migration{
 				ID: a.Id, CompletedBelow: a.Id, Peer: shard.ID(a.Peer), Owns: placement.Selectors(s),
-				Floor: TokenFloor(mg.WallClock()),
+				Floor: bound - min(bound, m.TokenLead, shard.AssignTokenJump),
 			}
 		}
 		p := byWorker[eventloop.WorkerOf(id, len(byWorker))]
@@ -150,10 +152,6 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 	}
 	return byWorker, nil
 }
-
-// TokenFloor returns a lower bound for new fencing tokens when the previous ones are unknown. It exceeds them as long
-// as shards have issued fewer than 2^20 tokens per second and the wall clock has not gone back.
-func TokenFloor(now time.Time) uint64 { return uint64(now.Unix()) << 20 }
 
 // Restore reads a snapshot file. It returns a placement state machine for the meta shard and a lock state machine for
 // any other shard; the other result is nil.

@@ -12,10 +12,11 @@ import (
 // MapPollInterval is how often a running node checks gossip for a newer map.
 const MapPollInterval = time.Second
 
-// Supersedes reports whether a node may replace its current map with one fetched from a peer, which may be nil.
+// Supersedes reports whether a node may replace its current map with one fetched from a peer, which may be nil. A
+// newer map of an unsupported cluster version supersedes without validation, and the node must stop at it.
 func Supersedes(fetched, current *placementv1.Map) bool {
 	return fetched.GetClusterId() == current.ClusterId && fetched.GetGeneration() > current.Generation &&
-		placement.Validate(fetched) == nil
+		(placement.CheckVersion(fetched) != nil || placement.Validate(fetched) == nil)
 }
 
 // CatchUpTimeout returns how long a starting node in region waits for its peers' maps.

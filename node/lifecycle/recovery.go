@@ -83,7 +83,7 @@ func (mg *Manager) recoverReplica(
 		&raftpb.ConfState{Voters: []uint64{r.Id}})
 	lock, _, err := mg.Replay(survivor) // for the meta shard, m was derived from the replayed state
 	if lock != nil {
-		lock.Recover(TokenFloor(mg.WallClock()), placement.Selectors(s), migratingNames(m, s.Id))
+		lock.Recover(placement.TokenBound(m, mg.WallClock()), placement.Selectors(s), migratingNames(m, s.Id))
 		lock.RecoverLinks(shardsWithNames(m))
 		recovered.Machine = lock
 	}

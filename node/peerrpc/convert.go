@@ -96,6 +96,7 @@ func DriveMigrationResponse(
 	return &nodev1.DriveMigrationResponse{
 		LeaderNode: uint64(res.Leader), Term: res.Term, Moved: placement.EncodeSelectors(res.Moved),
 		Completed: res.Completed, NamesMoved: res.NamesMoved, Names: res.NamesTotal, BlockedOn: res.BlockedReason,
+		ExceededLimit: res.ExceededLimit,
 	}, nil
 }
 
@@ -122,7 +123,7 @@ func EffectResult(id uint64, response any, err error) executor.Response {
 	case *nodev1.DriveMigrationResponse:
 		res.Migration = &executor.MigrationStatus{
 			Leader: r.LeaderNode, Moved: r.Moved, Completed: r.Completed, NamesMoved: r.NamesMoved, NamesTotal: r.Names,
-			BlockedOn: r.BlockedOn,
+			BlockedOn: r.BlockedOn, ExceededLimit: r.ExceededLimit,
 		}
 	}
 	return res

@@ -23,6 +23,11 @@ func invalid(field, rule string) *lockv1.Failure {
 	return f
 }
 
+func notEnabled(k shard.Kind) *lockv1.Failure {
+	return fail(codes.Unimplemented, reason.Unimplemented,
+		"this operation needs cluster version %d; see mortise cluster upgrade status", k.ClusterVersion())
+}
+
 func (w *Worker) reject(s StreamID, id uint64, f *lockv1.Failure, leader *nodev1.LeaderHint) {
 	w.respond(s, &nodev1.Response{Id: id, Failure: f, Leader: leader})
 }

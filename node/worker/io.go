@@ -95,7 +95,9 @@ type TransferDone struct {
 // it. Old generations are ignored.
 type Placement struct {
 	Generation uint64
-	Shards     []PlacedShard
+	// ClusterVersion determines the commands that leaders may propose.
+	ClusterVersion uint32
+	Shards         []PlacedShard
 	// Quotas are the cluster's quotas. Nil keeps the current ones.
 	Quotas *quota.Table
 }
@@ -175,6 +177,8 @@ type MigrationProgress struct {
 	NamesMoved, NamesTotal uint64
 	// BlockedReason describes why the migration is blocked, or is empty.
 	BlockedReason string
+	// ExceededLimit is the limit of the destination that rejected the latest span, or empty.
+	ExceededLimit string
 }
 
 // MigrationStep is a Begin, Import or Reject command for a migration's destination. The host delivers it from

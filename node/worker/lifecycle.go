@@ -24,7 +24,7 @@ func (w *Worker) applyPlacement(p *Placement) {
 	if p == nil || p.Generation <= w.mapGeneration {
 		return
 	}
-	w.mapGeneration = p.Generation
+	w.mapGeneration, w.clusterVersion = p.Generation, p.ClusterVersion
 	w.setQuotas(p.Quotas)
 	listed := make(map[shard.ID][]Peer, len(p.Shards))
 	for _, s := range p.Shards {
@@ -72,6 +72,9 @@ func (w *Worker) applyPlacement(p *Placement) {
 		}
 	}
 }
+
+// enabled reports whether every replica can decode commands of kind k. A stale cluster version errs on the safe side.
+func (w *Worker) enabled(k shard.Kind) bool { return k.ClusterVersion() <= max(1, w.clusterVersion) }
 
 // createLearner adds an uninitialized replica that waits for a snapshot. Its first write precedes all of its
 // responses and replaces any state left by an abandoned bootstrap.

@@ -66,7 +66,8 @@ type migrationJob struct {
 
 	backoff, notBefore Time
 	blockedReason      string
-	listRejectedAt     Time // when a migration last made a List fail, or 0
+	exceededLimit      string // the destination's limit that rejected the latest span
+	listRejectedAt     Time   // when a migration last made a List fail, or 0
 }
 
 // is reports whether the job belongs to the migration with the given ID.
@@ -151,6 +152,7 @@ func (s *migrationSource) drive(q *DriveMigration) {
 		j.requestedAt = s.w.now
 		j.req.Stop = j.req.Stop || q.Stop // a delayed request must not undo a stop
 		resp.Completed, resp.NamesMoved, resp.NamesTotal = j.completed, j.moved, j.total
+		resp.ExceededLimit = j.exceededLimit
 		switch {
 		case j.completed:
 		case !s.mayFreeze():
@@ -317,7 +319,7 @@ func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
 		s.w.counters.SpansMoved++
 		s.w.counters.NamesMoved += s.span.names
 		if current {
-			j.moved += s.span.names
+			j.moved, j.exceededLimit = j.moved+s.span.names, ""
 			j.total, j.backoff, j.blockedReason = max(j.total, j.moved), 0, ""
 		}
 	case o.kind == shard.KindUnfreeze:

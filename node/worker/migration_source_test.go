@@ -159,3 +159,21 @@ func TestEmptiedSourceRegistrationExpires(t *testing.T) {
 		t.Error("a registration that was always empty expired, want it idle")
 	}
 }
+
+// A source reports the limit that keeps the destination from importing a span, until a span has moved.
+func TestMigrationReportsExceededLimit(t *testing.T) {
+	s := newSim(t, 45, 3, 2, func(s *sim) { s.shardLimits.Holds = 1 })
+	s.waitLeader(1)
+	s.waitLeader(2)
+	s.client(1, 60_000).mustAcquire(s.nameIn(1, 0))
+	name := s.nameIn(2, 0)
+	token := s.client(2, 60_000).mustAcquire(name)
+	m := s.migrate(5, 1, 2, s.owned(1)...)
+	s.until(5*second, "the limit is reported", func() bool { m.act(); return m.last.ExceededLimit == "holds of 1" })
+	s.do(2, 9, &nodev1.Request{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{
+		Name: name, Token: token, Actor: "ann", Reason: "make room",
+	}}})
+	if m.finish(20 * second); m.last.ExceededLimit != "" {
+		t.Errorf("after the migration, the exceeded limit is %q", m.last.ExceededLimit)
+	}
+}

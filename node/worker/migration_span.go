@@ -116,6 +116,9 @@ func (s *migrationSource) handleSpanResult(c *stepCall, res *shard.Result) {
 		f.closeExport()
 		f.exported, f.ackedChunks = false, 0
 	default:
+		if res.Status == shard.StatusLimitExceeded {
+			s.job.exceededLimit = fmt.Sprintf("%s of %d", res.LimitName, res.LimitValue)
+		}
 		s.abortImport(fmt.Sprintf("shard %d cannot import the span: %s", c.to, rejection(res)))
 	}
 }

@@ -98,6 +98,8 @@ func (p *proposer) admit(stream StreamID, id uint64, c *shard.Command, admission
 		commands, bytes = commands+commands/4, bytes+bytes/4
 	}
 	switch {
+	case !p.w.enabled(c.Kind):
+		p.w.reject(stream, id, notEnabled(c.Kind), nil)
 	case p.pendingCommands >= commands:
 		r.rejectOverloaded(stream, id, "pending_commands", limits.PendingCommands)
 	case p.pendingBytes >= bytes:

@@ -27,6 +27,7 @@ type Status struct {
 	LogBytes               int64
 	Holds, Waits, Sessions int
 	MachineBytes           int64
+	NextToken              shard.Token
 	Pending                int // entries in flight
 	Queued                 int // commands not yet proposed
 	Waiters                int // requests that await a grant
@@ -91,7 +92,7 @@ func (w *Worker) Status(id shard.ID) (Status, bool) {
 	if r.m != nil {
 		st := r.m.Stats()
 		s.Holds, s.Waits, s.Sessions = int(st.Holds), int(st.Waits), int(st.Registrations)
-		s.MachineBytes = int64(st.Bytes)
+		s.MachineBytes, s.NextToken = int64(st.Bytes), r.m.NextToken()
 	}
 	return s, true
 }

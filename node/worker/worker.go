@@ -50,6 +50,7 @@ type Worker struct {
 	fastBudget fastlock.Budget
 
 	mapGeneration   uint64 // of the last Placement
+	clusterVersion  uint32 // likewise
 	destroyed       []destroyedReplica
 	abandonedWrites []string // snapshot files still being written for destroyed replicas
 	snapshotWrites  int      // in progress

@@ -92,6 +92,8 @@ type MigrationStatus struct {
 	NamesMoved, NamesTotal uint64
 	// BlockedOn describes why the migration is blocked, or is empty.
 	BlockedOn string
+	// ExceededLimit is the limit of the destination that rejected the latest span, or empty.
+	ExceededLimit string
 }
 
 // Group is the membership of a Raft group as reported by its leader.

@@ -110,9 +110,14 @@ func (t *migration) noteProgress(now time.Duration, voters, names uint64) {
 }
 
 func (e *Executor) handleMigrationResponse(t *migration, a Response) {
+	t.stallReason = ""
 	if a.Err != "" || a.Migration == nil {
 		e.backOff(&t.poller, a.Leader)
 		return
+	}
+	if a.Migration.ExceededLimit != "" {
+		t.stallReason = placement.CancelNoCapacity.With("shard %d has reached its limit %s",
+			t.to, a.Migration.ExceededLimit)
 	}
 	if t.status == nil {
 		t.recordedAt = e.in.Now // delay the first RecordMigration, so that a short migration needs only one

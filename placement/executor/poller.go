@@ -1,6 +1,7 @@
 package executor
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
@@ -29,6 +30,8 @@ type poller struct {
 	nextReplica int
 	// lastStatus is the last status emitted as an event.
 	lastStatus string
+	// stallReason, if set, is the cancel reason for a stall whose cause is known.
+	stallReason string
 }
 
 // readyToSend reports whether no request is in flight and the backoff has elapsed. Otherwise it schedules a wake-up.
@@ -85,13 +88,14 @@ func (e *Executor) cancelIfStalled(q *poller) bool {
 	reason := ""
 	switch {
 	case e.in.Now-q.progressed >= StallTimeout:
-		reason = placement.CancelStalled.With("no progress for %s", StallTimeout)
+		reason = cmp.Or(q.stallReason, placement.CancelStalled.With("no progress for %s", StallTimeout))
 	case e.in.Now-q.began >= OperatorTimeout:
 		reason = placement.CancelTimeout.With("not done within %s", OperatorTimeout)
 	default:
 		return false
 	}
-	if with := reason + " (" + q.lastStatus + ")"; q.lastStatus != "" && placement.CheckActor("", with) == nil {
+	if with := reason + " (" + q.lastStatus + ")"; q.lastStatus != "" && reason != q.stallReason &&
+		placement.CheckActor("", with) == nil {
 		reason = with
 	}
 	e.event(q.shard, q.operator, "canceling: %s", reason)

@@ -317,3 +317,15 @@ func TestLostShardDoesNotBlockRepairs(t *testing.T) {
 		t.Errorf("want one move after the cancellation, got: %s", plan.Describe(m))
 	}
 }
+
+// TestTwoDrainedVoters checks that neither of two drained voters of three is safe to stop, since both may be stopped.
+func TestTwoDrainedVoters(t *testing.T) {
+	c := cluster{nodes: 3, shards: 2, lead: func(*placementv1.Shard) uint64 { return 1 }}
+	p := c.state(t, time.Minute, placement.SetNodeState{Node: 2, State: placementv1.NodeState_NODE_STATE_DRAINING},
+		placement.SetNodeState{Node: 3, State: placementv1.NodeState_NODE_STATE_DRAINING})
+	for _, id := range []uint64{2, 3} {
+		if _, why := SafeToStop(p, id); !strings.Contains(strings.Join(why, "; "), "would lose quorum") {
+			t.Errorf("node %d: %v", id, why)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -17,7 +18,7 @@ const kindRehome = placementv1.MigrationKind_MIGRATION_KIND_HOME
 
 // rehome migrates misplaced names to their home region, and cancels such migrations if their pin has changed.
 // A migration is attributed to the admin who set the pin, if any, and then runs even while the balancer is
-// paused.
+// paused. The names of a blocked pin stay where they are.
 func (ps *planState) rehome() {
 	inFlight := make(map[[2]string]int)
 	for _, mig := range ps.Map.Migrations {
@@ -30,6 +31,12 @@ func (ps *planState) rehome() {
 		}
 		inFlight[[2]string{from, to}]++
 	}
+	for _, p := range ps.Map.Pins {
+		if p.BlockedReason != "" {
+			ps.note("%s do not fit in their home region %s (%s); set the pin again to retry",
+				describePrefix(p.Prefix), p.Region, p.BlockedReason)
+		}
+	}
 	running, finder := len(ps.Map.Migrations), placement.NewMisplacedFinder(ps.Map)
 	for i := range ps.shards {
 		s := &ps.shards[i]
@@ -39,6 +46,7 @@ func (ps *planState) rehome() {
 		found := finder.Of(s.Shard, func(region string) bool {
 			return inFlight[[2]string{s.Region, region}] < maxRehomingsPerRegionPair
 		})
+		found = slices.DeleteFunc(found, func(x placement.Misplaced) bool { return x.Pin.BlockedReason != "" })
 		for j, x := range found {
 			mig := placement.BeginMigration{Kind: kindRehome, From: s.Id, Actor: pinActor(x.Pin)}
 			if mig.Actor == "" && (ps.settings.PausedBy != "" || ps.migrations >= placement.MaxAutoMigrations ||
@@ -51,7 +59,7 @@ func (ps *planState) rehome() {
 					x.Names = append(x.Names, o.Names...)
 				}
 			}
-			if ps.findHome(&mig, x) {
+			if ps.findHome(s, &mig, x) {
 				ps.migrate(s, mig, Explanation{
 					Reason: fmt.Sprintf("%s belong in region %s", describePrefix(x.Pin.Prefix), x.Region),
 					Effect: x.Pin.Reason,
@@ -83,13 +91,14 @@ func describePrefix(prefix string) string {
 
 // findHome completes mig with a destination shard and that shard's part of the misplaced names, or with a
 // bootstrap node if the home region has no shards. It returns false if neither is available.
-func (ps *planState) findHome(mig *placement.BeginMigration, x placement.Misplaced) bool {
+func (ps *planState) findHome(from *shard, mig *placement.BeginMigration, x placement.Misplaced) bool {
 	homes, led := placement.Homes(ps.Map, x.Region), false
 	for _, home := range homes {
 		to := &ps.shards[ps.index(home.Shard)]
 		led = led || to.leader >= 0
 		names := placement.SelectBetween(x.Names, home.HashFirst, home.HashLast)
-		if len(names) > 0 && !to.migrating && !to.busy && to.leader >= 0 && (mig.Actor != "" || !ps.overloaded(to)) {
+		if len(names) > 0 && !to.migrating && !to.busy && to.leader >= 0 &&
+			(mig.Actor != "" || !ps.overloaded(to)) && ps.canReplicate(from, to) {
 			mig.To, mig.Names = to.Id, names[:placement.FitInCommand(names)]
 			return true
 		}
@@ -108,6 +117,25 @@ func (ps *planState) findHome(mig *placement.BeginMigration, x placement.Misplac
 	if bootstrap < 0 {
 		return false
 	}
+	made.Replicas = []*placementv1.Replica{{Node: ps.nodes[bootstrap].Id}}
+	if !ps.canReplicate(from, made) {
+		return false
+	}
 	mig.BootstrapNode, mig.Names = ps.nodes[bootstrap].Id, x.Names[:placement.FitInCommand(x.Names)]
 	return true
+}
+
+// canReplicate reports whether a destination has, or can get, the replicas that it needs to receive names from the
+// source. Otherwise the migration would stall, be canceled and start again.
+func (ps *planState) canReplicate(from, to *shard) bool {
+	want := min(3, len(from.Replicas)|1, cmp.Or(ps.spreadOf(to).Replicas, 3))
+	if len(to.Replicas) >= want {
+		return true
+	}
+	_, ok := ps.pickTargets(to, want)
+	if !ok {
+		ps.note("names cannot migrate to their home region %s: too few of its nodes or zones are ready for %d replicas",
+			to.Region, want)
+	}
+	return ok
 }

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -15,6 +16,7 @@ func TestRehome(t *testing.T) {
 	join := []placement.Command{
 		placement.AddNode{Nonce: 1, Name: "u1", Address: "u1:1", Region: "us", Zone: "a"},
 		placement.AddNode{Nonce: 2, Name: "u2", Address: "u2:1", Region: "us", Zone: "b"},
+		placement.AddNode{Nonce: 3, Name: "u3", Address: "u3:1", Region: "us", Zone: "c"},
 	}
 	with := func(more ...placement.Command) ClusterState {
 		return c.state(t, 2*time.Minute, append(join, more...)...)
@@ -80,5 +82,18 @@ func TestHomesShareTheHashes(t *testing.T) {
 		if h.To != h.From+6 || h.Kind != placementv1.MigrationKind_MIGRATION_KIND_HOME || len(h.Names) != 1 {
 			t.Errorf("planned: %+v", h)
 		}
+	}
+}
+
+// TestRehomeNeedsReplicas checks that a region that cannot host the destination's replicas gets one note and no
+// migration.
+func TestRehomeNeedsReplicas(t *testing.T) {
+	p := cluster{nodes: 3, shards: 8}.state(t, 2*time.Minute,
+		placement.AddNode{Nonce: 1, Name: "u1", Address: "u1:1", Region: "us", Zone: "a"},
+		placement.AddNode{Nonce: 2, Name: "u2", Address: "u2:1", Region: "us", Zone: "b"},
+		placement.SetPin{Prefix: "pay/", Region: "us", Actor: "ann"})
+	plan := Make(p)
+	if text := plan.Describe(p.Map); len(plan.Migrations) > 0 || strings.Count(text, "too few of its nodes") != 1 {
+		t.Errorf("planned: %s", text)
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 // SafeToStop reports whether a node can stop without affecting availability, and otherwise the reasons. It
 // trusts only recent reports: the node must know that it is draining and lead no shard, and every shard that
-// it hosts must have a quorum without it.
+// it hosts must have a quorum without it and without the other draining nodes, which may stop at any time.
 func SafeToStop(p ClusterState, id uint64) (bool, []string) {
 	n := placement.NodeByID(p.Map, id)
 	if n == nil {
@@ -27,7 +27,8 @@ func SafeToStop(p ClusterState, id uint64) (bool, []string) {
 			}
 			voters++
 			if r.Node != id && l.Eligible(r.Node) && p.Loads.Node(r.Node).Reported &&
-				p.Loads.HeartbeatAge(r.Node, p.Now) < load.HeartbeatTimeout {
+				p.Loads.HeartbeatAge(r.Node, p.Now) < load.HeartbeatTimeout &&
+				placement.Active(placement.NodeByID(p.Map, r.Node)) {
 				fit++
 			}
 		}
@@ -57,7 +58,8 @@ func SafeToStop(p ClusterState, id uint64) (bool, []string) {
 		why = append(why, fmt.Sprintf("%d of its shards have no known leader", missing))
 	}
 	if weak > 0 {
-		why = append(why, fmt.Sprintf("%d shards would lose quorum because other replicas are down or lagging", weak))
+		why = append(why, fmt.Sprintf("%d shards would lose quorum because other replicas are down or lagging, or on "+
+			"draining nodes", weak))
 	}
 	return len(why) == 0, why
 }

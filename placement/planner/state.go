@@ -183,7 +183,9 @@ func (ps *planState) cancel(id uint64, reason string) {
 
 // note records why the current rule cannot make a change.
 func (ps *planState) note(format string, args ...any) {
-	ps.plan.Notes = append(ps.plan.Notes, ps.rule+": "+fmt.Sprintf(format, args...))
+	if text := ps.rule + ": " + fmt.Sprintf(format, args...); !slices.Contains(ps.plan.Notes, text) {
+		ps.plan.Notes = append(ps.plan.Notes, text)
+	}
 }
 
 // unreportedNodes lists the names of the nodes that have not reported to a new placement driver, except those

@@ -88,6 +88,12 @@ func newRecord(caller api.Caller, p principal, action string, req proto.Message)
 		update.Settings = shallowCopy(update.Settings)
 		update.Settings.Policy = nil
 	}
+	if q, ok := rest.Interface().(*placementv1.InitRequest); ok && q.From != nil {
+		if doc := q.From.Settings.GetPolicy(); doc != nil {
+			r.object = describePolicy(doc) + " "
+		}
+		q.From = &placementv1.ClusterExport{ClusterId: q.From.ClusterId, ExportedUnixMs: q.From.ExportedUnixMs}
+	}
 	// Compact removes the whitespace that protojson varies on purpose. Neither fails for a decoded request.
 	var fields bytes.Buffer
 	encoded, _ := protojson.MarshalOptions{UseProtoNames: true}.Marshal(rest.Interface())

@@ -47,7 +47,7 @@ func shallowCopy[M proto.Message](m M) M {
 	return dst.Interface().(M)
 }
 
-// getMap is the only call that returns the policy. Without access control it does not, because a policy in the
+// getMap returns the policy only to admins. Without access control it does not, because a policy in the
 // response would be one that this gateway has yet to enforce.
 func (c call) getMap(ctx context.Context) (api.Response, error) {
 	return forwardRedacted(ctx, c, func(r *placementv1.GetMapResponse) *placementv1.GetMapResponse {

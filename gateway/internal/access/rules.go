@@ -89,7 +89,7 @@ var methodRules = map[api.Method]rule{
 	placementv1.PlacementService_PlacementStatus_FullMethodName: readCluster,
 	placementv1.PlacementService_SetPin_FullMethodName:          adminPrefix,
 	placementv1.PlacementService_RemovePin_FullMethodName:       adminPrefix,
-	placementv1.PlacementService_Init_FullMethodName:            adminCluster,
+	placementv1.PlacementService_Init_FullMethodName:            adminCluster.with(call.initCluster),
 	placementv1.PlacementService_TransferLeader_FullMethodName:  adminCluster,
 	placementv1.PlacementService_SetNodeState_FullMethodName:    adminCluster,
 	placementv1.PlacementService_UpdateBalance_FullMethodName:   adminCluster,
@@ -98,6 +98,9 @@ var methodRules = map[api.Method]rule{
 	placementv1.PlacementService_CancelOperator_FullMethodName:  adminCluster,
 	placementv1.PlacementService_ApplyPlan_FullMethodName:       adminCluster,
 	placementv1.PlacementService_StartMigration_FullMethodName:  adminCluster,
+	placementv1.PlacementService_RemoveRegion_FullMethodName:    adminCluster,
+	placementv1.PlacementService_FinalizeUpgrade_FullMethodName: adminCluster,
+	placementv1.PlacementService_ExportCluster_FullMethodName:   adminCluster.with(call.exportCluster),
 	placementv1.PlacementService_PromotePin_FullMethodName:      adminCluster,
 	placementv1.PlacementService_RecoverShards_FullMethodName:   adminCluster,
 

@@ -230,8 +230,9 @@ func (s *Store) openPebble() (err error) {
 	o := &pebble.Options{
 		FS:   s.fs,
 		Lock: s.lock,
-		// The default format mistakes WAL corruption for a torn write and silently drops synced data.
-		FormatMajorVersion:          pebble.FormatNewest,
+		// The default format mistakes WAL corruption for a torn write and silently drops synced data. The
+		// format is named because Pebble upgrades a directory on opening it: FormatNewest would prevent a roll-back.
+		FormatMajorVersion:          pebble.FormatValueSeparation,
 		MemTableSize:                uint64(s.opts.MemTableSize),
 		MemTableStopWritesThreshold: 4,
 		L0CompactionThreshold:       4,

@@ -14,7 +14,8 @@ import (
 )
 
 func newCluster(a *app) *cobra.Command {
-	return group("cluster", "Check cluster health", "admin", "mortise cluster status", newClusterStatus(a))
+	return group("cluster", "Check, upgrade and export the cluster", "admin", "mortise cluster status",
+		newClusterStatus(a), newClusterUpgrade(a), newClusterExport(a))
 }
 
 func (a *app) clusterStatus(ctx context.Context, op string) (*placementv1.ClusterStatusResponse, error) {

@@ -225,6 +225,10 @@ func fromRPC(err error, op string, endpoints []string) error {
 	case codes.InvalidArgument:
 		e.Kind = Usage
 		e.Next = rejectionHint(op, s.Code())
+	case codes.Aborted:
+		if op == "server init" {
+			e.Next = "mortise server init --help"
+		}
 	case codes.FailedPrecondition:
 		if op == "server init" { // cluster status is useless before init
 			e.Next = "rerun when all nodes are up"

@@ -230,9 +230,11 @@ func TestVersionJSON(t *testing.T) {
 	if err := json.Unmarshal([]byte(s.out), &got); err != nil {
 		t.Fatal(err)
 	}
-	for _, key := range []string{"version", "revision", "modified", "go", "platform"} {
-		if _, ok := got[key]; !ok || len(got) != 5 {
-			t.Errorf("want five keys including %s, got %s", key, s.out)
+	for _, key := range []string{
+		"version", "revision", "modified", "go", "platform", "min_cluster_version", "max_cluster_version",
+	} {
+		if _, ok := got[key]; !ok || len(got) != 7 {
+			t.Errorf("want seven keys including %s, got %s", key, s.out)
 		}
 	}
 }

@@ -60,6 +60,15 @@ func noPin(prefix string) error {
 	return &Error{Kind: NotFound, Err: fmt.Errorf("no pin for prefix %s", shellQuote(prefix)), Next: "mortise pin ls"}
 }
 
+// blockedError explains why the names of a blocked pin are not migrating.
+func blockedError(p *placementv1.Pin) error {
+	return &Error{
+		Kind: Failed,
+		Err:  fmt.Errorf("%s do not fit in region %s: %s", describePrefix(p.Prefix), p.Region, p.BlockedReason),
+		Next: "make room there, then retry with mortise pin set " + shellQuote(p.Prefix) + " " + p.Region,
+	}
+}
+
 // misplacedShards returns the shards that own names with the prefix outside their home region. Names covered by a
 // longer pin are ignored.
 func misplacedShards(m *placementv1.Map, prefix string) (ids []uint32) {
@@ -177,7 +186,7 @@ func (p *pinCommand) run(
 // only if progress stalls.
 func (p *pinCommand) waitMigrated(ctx context.Context, op, prefix string) error {
 	previous, since := "", time.Time{}
-	_, err := p.waitFor(ctx, &p.waitOptions, op, func(now placementState) (bool, string) {
+	last, err := p.waitFor(ctx, &p.waitOptions, op, func(now placementState) (bool, string) {
 		left := misplacedShards(now.Map, prefix)
 		text := "locks remain on " + formatShards(left)
 		if text != previous {
@@ -188,8 +197,11 @@ func (p *pinCommand) waitMigrated(ctx context.Context, op, prefix string) error 
 				text += fmt.Sprintf("; shard %d: %s", h.FromShard, h.Step)
 			}
 		}
-		return len(left) == 0, text
+		return len(left) == 0 || placement.PinOf(now.Map, prefix).GetBlockedReason() != "", text
 	})
+	if err == nil && len(misplacedShards(last.Map, prefix)) > 0 {
+		return blockedError(placement.PinOf(last.Map, prefix))
+	}
 	return err
 }
 

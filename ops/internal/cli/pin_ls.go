@@ -23,6 +23,8 @@ type pinRow struct {
 	Reason string `json:"reason"`
 	// MisplacedShards still own some of the pin's names outside the home region.
 	MisplacedShards []uint32 `json:"misplaced_shards"`
+	// BlockedReason is set if those names do not fit in the home region.
+	BlockedReason string `json:"blocked_reason,omitempty"`
 }
 
 // callersRow is the JSON output for a prefix's acquires over the last minute, by client region.
@@ -115,7 +117,7 @@ suggest'.
 		for _, s := range r.Pins {
 			p := pinRow{
 				s.Pin.Prefix, s.Pin.Region, append([]string{}, s.Pin.Fallbacks...), s.Pin.Automatic, s.Pin.Actor,
-				s.Pin.Reason, append([]uint32{}, s.MisplacedShards...),
+				s.Pin.Reason, append([]uint32{}, s.MisplacedShards...), s.Pin.BlockedReason,
 			}
 			pins = append(pins, p)
 			auto, left := "no", "-"
@@ -124,6 +126,9 @@ suggest'.
 			}
 			if len(p.MisplacedShards) > 0 {
 				left = formatShards(p.MisplacedShards)
+			}
+			if p.BlockedReason != "" {
+				a.logf("%v", blockedError(s.Pin))
 			}
 			table = append(table, []string{
 				shellQuote(p.Prefix), p.Region, formatList(p.Fallbacks), auto, left, orDash(p.Actor), orDash(p.Reason),

@@ -194,9 +194,9 @@ Asks for confirmation and then for the cluster ID. In scripts, pass --yes and
 		if err := a.confirmCluster(cmd, st.Map.ClusterId, cluster, next); err != nil {
 			return err
 		}
-		done, err := a.promote(cmd.Context(), op, &placementv1.PromotePinRequest{
+		done, err := callOnLostRegion(cmd.Context(), a, op, &placementv1.PromotePinRequest{
 			Prefix: prefix, Region: r.Region, Actor: currentUser(), Reason: reason,
-		})
+		}, placementv1.PlacementServiceClient.PromotePin)
 		if err != nil {
 			return withHint(err, "mortise cluster status")
 		}
@@ -207,19 +207,20 @@ Asks for confirmation and then for the cluster ID. In scripts, pass --yes and
 	return c
 }
 
-// promoteRetryTimeout exceeds the time that a region must be down before the server accepts a promotion.
-const promoteRetryTimeout = 15 * time.Second
+// lostRegionRetryTimeout exceeds the time that a region must be down before the server considers it lost.
+const lostRegionRetryTimeout = 15 * time.Second
 
-// promote requests the promotion, and retries while the server rejects it because the old region's last
-// heartbeat is too recent.
-func (a *app) promote(
-	ctx context.Context, op string, q *placementv1.PromotePinRequest,
-) (*placementv1.PromotePinResponse, error) {
-	for end, reported := time.Now().Add(promoteRetryTimeout), false; ; reported = true {
+// callOnLostRegion is like callPlacement, and also retries while the server rejects the request because the lost
+// region's last heartbeat is too recent.
+func callOnLostRegion[Q, R any](
+	ctx context.Context, a *app, op string, q Q,
+	send func(placementv1.PlacementServiceClient, context.Context, Q, ...grpc.CallOption) (R, error),
+) (R, error) {
+	for end, reported := time.Now().Add(lostRegionRetryTimeout), false; ; reported = true {
 		var rpcErr error
 		r, err := callPlacement(ctx, a, op, q, func(c placementv1.PlacementServiceClient, ctx context.Context,
-			q *placementv1.PromotePinRequest, o ...grpc.CallOption) (r *placementv1.PromotePinResponse, _ error) {
-			r, rpcErr = c.PromotePin(ctx, q, o...)
+			q Q, o ...grpc.CallOption) (r R, _ error) {
+			r, rpcErr = send(c, ctx, q, o...)
 			return r, rpcErr
 		})
 		if status.Code(rpcErr) != codes.FailedPrecondition || time.Now().After(end) {
@@ -229,7 +230,7 @@ func (a *app) promote(
 			a.logf("waiting for the old region's heartbeats to time out")
 		}
 		if err := a.sleep(ctx, pollInterval); err != nil {
-			return nil, err
+			return r, err
 		}
 	}
 }

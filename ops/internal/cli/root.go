@@ -124,6 +124,7 @@ order of precedence. Durations require a unit: 500ms, 30s, 1h30m.
 	root.AddCommand(
 		newLock(a), newSession(a),
 		newCluster(a), newNode(a), newShard(a), newPin(a), newStrictOnly(a), newPolicy(a), newQuota(a),
+		newRegion(a),
 		newOperator(a), newHot(a),
 		newDev(a), newServer(a), newCert(a), newKey(a), newRecover(a), newBench(a),
 		newVersion(a), newExitCodes(), newNames(),

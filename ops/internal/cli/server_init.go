@@ -19,6 +19,7 @@ func newServerInit(a *app) *cobra.Command {
 	var floor uint64
 	var yes bool
 	var wait waitOptions
+	var from predecessor
 	c := &cobra.Command{
 		Use:   "init",
 		Short: "Initialise a new cluster",
@@ -30,11 +31,16 @@ supported; two nodes are not.
 
 If a node fails during initialisation, fix it and rerun the command against the same
 endpoint. On an initialised cluster the command changes nothing. It then fails only
-if --shards or --replicas differ, the cluster has fewer than --nodes nodes, or
---token-floor is set.
+if --shards or --replicas differ, the cluster has fewer than --nodes nodes,
+--token-floor is set, or --from names another predecessor.
 
 Each region gets its own lock shards. All locks start in the region of the first
 node by name; use 'mortise pin set' to move them.
+
+With --from, the cluster replaces one that 'mortise cluster export' saved. It inherits
+the pins and settings, and its fencing tokens exceed all that the old one issued.
+Stop the old cluster first. The command fails while one of its nodes responds, and
+waits until --longest-ttl has passed since --stopped-at, so that no old lease is valid.
 ` + exitCodesHelp(69),
 		Args: exactArgs(0, "no arguments"),
 	}
@@ -43,6 +49,7 @@ node by name; use 'mortise pin set' to move them.
 	f.Uint32Var(&shards, "shards", 0, shardsUsage)
 	f.Uint32Var(&replicas, "replicas", 0, replicasUsage)
 	f.Uint64Var(&floor, "token-floor", 0, "lower bound for fencing tokens (default: Unix seconds << 20)")
+	from.add(f)
 	f.BoolVar(&yes, "yes", false, yesUsage)
 	wait.add(c, "the nodes have started and joined")
 	f.DurationVar(&a.timeout, "request-timeout", time.Minute, "timeout for each request")
@@ -54,11 +61,14 @@ node by name; use 'mortise pin set' to move them.
 		case f.Changed("shards") && (shards < 1 || shards > placement.MaxShardsPerRegion):
 			return usagef("mortise server init --shards 16", "--shards must be 1 to %d, got %d",
 				placement.MaxShardsPerRegion, shards)
-		case floor >= 1<<52:
+		case floor >= placement.MaxTokenFloor:
 			return usagef("mortise server init", "--token-floor must be below 2^52, got %d", floor)
 		}
 		if err := placement.CheckReplicas(uint64(replicas)); err != nil {
 			return usagef("mortise server init --replicas 3", "--%v", err)
+		}
+		if err := from.load(f, time.Now()); err != nil {
+			return err
 		}
 		req, layout := &placementv1.InitRequest{Nodes: &nodes, Replicas: &replicas}, "the default number of shards"
 		if shards != 0 {
@@ -66,7 +76,7 @@ node by name; use 'mortise pin set' to move them.
 		}
 		description := fmt.Sprintf("this will initialise a cluster of at least %s with %s per region, through %s",
 			plural(int(nodes), "node"), layout, a.endpoints[0])
-		if err := a.confirm(cmd, yes, description); err != nil {
+		if err := a.confirm(cmd, yes, description+from.warning()); err != nil {
 			return err
 		}
 		if floor != 0 {
@@ -74,7 +84,11 @@ node by name; use 'mortise pin set' to move them.
 		}
 		// Never fail over: Init on two different nodes could create two clusters.
 		a.endpoints = a.endpoints[:1]
-		m, err := a.initCluster(cmd, req, &wait)
+		req.From = from.export
+		m, err := from.awaitLeases(cmd, a, req, &wait)
+		if m == nil && err == nil {
+			m, err = a.initCluster(cmd, req, &wait)
+		}
 		if err != nil {
 			return err
 		}
@@ -132,6 +146,8 @@ func (a *app) checkExistingCluster(cmd *cobra.Command, q *placementv1.InitReques
 		cause = fmt.Sprintf("it is set to %d replicas, but --replicas is %d", replicas, *q.Replicas)
 	case changed("nodes") && int(*q.Nodes) > len(m.Nodes):
 		cause = fmt.Sprintf("it has %s, but --nodes is %d", plural(len(m.Nodes), "node"), *q.Nodes)
+	case q.From != nil && q.From.ClusterId != m.PredecessorId:
+		cause = "it was not created from an export of cluster " + q.From.ClusterId
 	case q.TokenFloor != nil:
 		cause = "--token-floor can no longer be set"
 	}

@@ -46,7 +46,7 @@ undo a split, use 'mortise shard merge'.
 		if err != nil {
 			return err
 		}
-		split.Shard = s.Id
+		split.Shard, split.ExpectedGeneration = s.Id, new(s.Generation)
 		plan := fmt.Sprintf("this will migrate about half of the load of shard %d to another shard", s.Id)
 		if at != "" {
 			plan = fmt.Sprintf("this will migrate the locks of shard %d with hash %016x or higher to another shard",

@@ -5,6 +5,7 @@ import (
 	"runtime"
 	"runtime/debug"
 
+	"github.com/mortise-lock/mortise/placement"
 	"github.com/spf13/cobra"
 )
 
@@ -15,11 +16,15 @@ type Build struct {
 	Modified bool   `json:"modified"`
 	Go       string `json:"go"`
 	Platform string `json:"platform"`
+	// MinClusterVersion and MaxClusterVersion bound the cluster versions in which a server of this build can run.
+	MinClusterVersion uint32 `json:"min_cluster_version"`
+	MaxClusterVersion uint32 `json:"max_cluster_version"`
 }
 
 // build combines the version set at link time with the Go build info.
 func (e *Env) build() Build {
 	b := Build{Version: e.Version, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
+	b.MinClusterVersion, b.MaxClusterVersion = placement.MinClusterVersion, placement.MaxClusterVersion
 	if info, ok := debug.ReadBuildInfo(); ok {
 		if b.Version == "" {
 			b.Version = info.Main.Version
@@ -41,8 +46,8 @@ func newVersion(a *app) *cobra.Command {
 		Use:   "version",
 		Short: "Show the version of this program",
 		Long: example("mortise version -o json") +
-			`Shows the version of this binary. For the versions of a cluster's nodes, use
-'mortise node ls -o json'.
+			`Shows the version of this binary and, in JSON, the cluster versions that it supports.
+For the versions of a cluster's nodes, use 'mortise cluster upgrade status'.
 `,
 		Args: exactArgs(0, "no arguments"),
 		RunE: func(*cobra.Command, []string) error {

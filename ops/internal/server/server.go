@@ -155,7 +155,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 	keys := s.openKeys(c)
 	g := gateway.Config{
 		TLS: certs.ClientListener(), NodeTLS: certs.PeerDialer(),
-		ClusterKeys: keys, Seeds: c.Gateway.Seeds, Region: c.Region,
+		ClusterKeys: keys, Seeds: c.Gateway.Seeds, Name: c.Name, Region: c.Region,
 		Listen: c.Gateway.GRPC, HTTPListen: c.Gateway.HTTP, Logger: s.log.With("part", "gateway"), Registry: reg,
 		Limits: core.Limits{
 			Streams: c.Limits.Streams, StreamOps: c.Limits.StreamOps, Calls: c.Limits.Calls,

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -19,6 +20,8 @@ type Server struct {
 	config.Config // as loaded when the server was added
 	ConfigFile    string
 	GRPC, HTTP    string // addresses of the server's gateway
+	// Binary, if set, replaces the binary under test from the next Launch on.
+	Binary string
 	// Proc is the latest process. It is nil before the first Launch, even if `mortise dev` started the server.
 	Proc *Process
 
@@ -108,7 +111,7 @@ func (c *Cluster) Launch(servers ...*Server) {
 		// Use Spawn, which registers no test cleanup. Cleanups run in reverse order, so that of StartProcess
 		// would kill a restarted server before the test's clients have closed.
 		p, err := Spawn(s.Name, filepath.Join(filepath.Dir(s.ConfigFile), "log"),
-			s.namespace.Command(Binary, "server", "run", "--config", s.ConfigFile))
+			s.namespace.Command(cmp.Or(s.Binary, Binary), "server", "run", "--config", s.ConfigFile))
 		if err != nil {
 			c.T.Fatal(err)
 		}

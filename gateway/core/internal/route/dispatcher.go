@@ -109,7 +109,13 @@ func (d *Dispatcher) UpdateMap(m *placementv1.Map, router Router) {
 		return
 	}
 	d.router, d.generation, d.ClusterID = router, m.Generation, m.ClusterId
+	previous := slices.Clone(d.Shards)
 	d.updateShards(m.Shards)
+	for _, s := range previous {
+		if d.shards[s.ID] == nil { // the gateway may have missed the map with the assignment
+			s.notifyAssignment()
+		}
+	}
 	for _, migration := range m.Migrations {
 		if to := d.shards[shard.ID(migration.ToShard)]; to != nil {
 			to.MigrationSource = d.shards[shard.ID(migration.FromShard)]
@@ -149,7 +155,7 @@ func (d *Dispatcher) updateShards(descs []*placementv1.Shard) {
 	}
 	slices.SortFunc(d.Shards, func(a, b *Shard) int { return cmp.Compare(a.ID, b.ID) })
 	anyLocal := slices.ContainsFunc(d.Shards, func(s *Shard) bool { return s.Local })
-	clear(d.shards) // the map may drop a shard that never owned a name
+	clear(d.shards) // the map may drop a shard that never owned a name, or whose region is lost
 	for _, s := range d.Shards {
 		d.shards[s.ID], s.Local = s, s.Local || !anyLocal
 	}

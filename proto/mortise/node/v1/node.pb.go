@@ -9,8 +9,8 @@
 package nodev1
 
 import (
-	v1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	v11 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	v11 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	v1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
@@ -91,6 +91,8 @@ type ExchangeRequest struct {
 	Renew     *RenewBatch `protobuf:"bytes,4,opt,name=renew,proto3" json:"renew,omitempty"`
 	// First frame only: the gateway's region, if configured.
 	Region string `protobuf:"bytes,5,opt,name=region,proto3" json:"region,omitempty"`
+	// First frame only.
+	Version *v1.GatewayVersion `protobuf:"bytes,30,opt,name=version,proto3" json:"version,omitempty"`
 	// If not 0, the node immediately returns this value as pong in a separate frame. The gateway uses it to
 	// measure the RTT.
 	Ping uint64 `protobuf:"varint,6,opt,name=ping,proto3" json:"ping,omitempty"`
@@ -165,6 +167,13 @@ func (x *ExchangeRequest) GetRegion() string {
 		return x.Region
 	}
 	return ""
+}
+
+func (x *ExchangeRequest) GetVersion() *v1.GatewayVersion {
+	if x != nil {
+		return x.Version
+	}
+	return nil
 }
 
 func (x *ExchangeRequest) GetPing() uint64 {
@@ -486,7 +495,7 @@ type Request struct {
 	Shedding bool `protobuf:"varint,5,opt,name=shedding,proto3" json:"shedding,omitempty"`
 	// Set if the acquire, cancel or release exceeds a quota of its client or prefix. The leader responds with this
 	// failure unless the request concerns an existing hold or wait.
-	OverQuota *v1.Failure `protobuf:"bytes,50,opt,name=over_quota,json=overQuota,proto3" json:"over_quota,omitempty"`
+	OverQuota *v11.Failure `protobuf:"bytes,50,opt,name=over_quota,json=overQuota,proto3" json:"over_quota,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Request_Register
@@ -567,7 +576,7 @@ func (x *Request) GetShedding() bool {
 	return false
 }
 
-func (x *Request) GetOverQuota() *v1.Failure {
+func (x *Request) GetOverQuota() *v11.Failure {
 	if x != nil {
 		return x.OverQuota
 	}
@@ -814,7 +823,7 @@ func (*Request_Fast) isRequest_Op() {}
 // except that ttl_ms has no default.
 type Fast struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Verb  v1.FastVerb            `protobuf:"varint,1,opt,name=verb,proto3,enum=mortise.lock.v1.FastVerb" json:"verb,omitempty"`
+	Verb  v11.FastVerb           `protobuf:"varint,1,opt,name=verb,proto3,enum=mortise.lock.v1.FastVerb" json:"verb,omitempty"`
 	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	Token uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
 	TtlMs uint64                 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
@@ -854,11 +863,11 @@ func (*Fast) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *Fast) GetVerb() v1.FastVerb {
+func (x *Fast) GetVerb() v11.FastVerb {
 	if x != nil {
 		return x.Verb
 	}
-	return v1.FastVerb(0)
+	return v11.FastVerb(0)
 }
 
 func (x *Fast) GetName() string {
@@ -1050,7 +1059,7 @@ type Acquire struct {
 	Header      *SessionHeader         `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Id          *AcquireId             `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	Name        string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	Mode        v1.Mode                `protobuf:"varint,4,opt,name=mode,proto3,enum=mortise.lock.v1.Mode" json:"mode,omitempty"`
+	Mode        v11.Mode               `protobuf:"varint,4,opt,name=mode,proto3,enum=mortise.lock.v1.Mode" json:"mode,omitempty"`
 	Permits     uint32                 `protobuf:"varint,5,opt,name=permits,proto3" json:"permits,omitempty"`
 	Limit       uint32                 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
 	WaitMs      uint64                 `protobuf:"varint,7,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
@@ -1113,11 +1122,11 @@ func (x *Acquire) GetName() string {
 	return ""
 }
 
-func (x *Acquire) GetMode() v1.Mode {
+func (x *Acquire) GetMode() v11.Mode {
 	if x != nil {
 		return x.Mode
 	}
-	return v1.Mode(0)
+	return v11.Mode(0)
 }
 
 func (x *Acquire) GetPermits() uint32 {
@@ -1299,8 +1308,8 @@ type CloseRegistration struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Registration uint64                 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
 	// 0 for a unary call, which skips the stream generation check.
-	StreamGen uint64        `protobuf:"varint,2,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
-	Reason    v1.LostReason `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
+	StreamGen uint64         `protobuf:"varint,2,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
+	Reason    v11.LostReason `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
 	// For REVOKED: the admin's identity and stated reason, at most 512 bytes each.
 	Actor         string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
 	Comment       string `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
@@ -1352,11 +1361,11 @@ func (x *CloseRegistration) GetStreamGen() uint64 {
 	return 0
 }
 
-func (x *CloseRegistration) GetReason() v1.LostReason {
+func (x *CloseRegistration) GetReason() v11.LostReason {
 	if x != nil {
 		return x.Reason
 	}
-	return v1.LostReason(0)
+	return v11.LostReason(0)
 }
 
 func (x *CloseRegistration) GetActor() string {
@@ -1773,7 +1782,7 @@ type Response struct {
 	// Set instead of a result if the request failed. UNAVAILABLE with reason NO_LEADER or NOT_LEADER means that
 	// it was not proposed; with OUTCOME_UNKNOWN it is ambiguous and must be resent. FAILED_PRECONDITION with
 	// NOT_OWNER means that the shard does not own the name.
-	Failure *v1.Failure `protobuf:"bytes,2,opt,name=failure,proto3" json:"failure,omitempty"`
+	Failure *v11.Failure `protobuf:"bytes,2,opt,name=failure,proto3" json:"failure,omitempty"`
 	// With NOT_LEADER: the leader, if the node knows it.
 	Leader *LeaderHint `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
 	// With MOVED or FROZEN: the destination shard of the migration. After MOVED (FAILED_PRECONDITION) the
@@ -1839,7 +1848,7 @@ func (x *Response) GetId() uint64 {
 	return 0
 }
 
-func (x *Response) GetFailure() *v1.Failure {
+func (x *Response) GetFailure() *v11.Failure {
 	if x != nil {
 		return x.Failure
 	}
@@ -1894,7 +1903,7 @@ func (x *Response) GetDone() *Done {
 	return nil
 }
 
-func (x *Response) GetDescribe() *v1.DescribeResponse {
+func (x *Response) GetDescribe() *v11.DescribeResponse {
 	if x != nil {
 		if x, ok := x.Result.(*Response_Describe); ok {
 			return x.Describe
@@ -1912,7 +1921,7 @@ func (x *Response) GetList() *ListResult {
 	return nil
 }
 
-func (x *Response) GetInventory() *v1.InventoryEvent {
+func (x *Response) GetInventory() *v11.InventoryEvent {
 	if x != nil {
 		if x, ok := x.Result.(*Response_Inventory); ok {
 			return x.Inventory
@@ -1930,7 +1939,7 @@ func (x *Response) GetLocate() *LocateResult {
 	return nil
 }
 
-func (x *Response) GetCheckToken() *v1.CheckTokenResponse {
+func (x *Response) GetCheckToken() *v11.CheckTokenResponse {
 	if x != nil {
 		if x, ok := x.Result.(*Response_CheckToken); ok {
 			return x.CheckToken
@@ -1939,7 +1948,7 @@ func (x *Response) GetCheckToken() *v1.CheckTokenResponse {
 	return nil
 }
 
-func (x *Response) GetForceRelease() *v1.ForceReleaseResponse {
+func (x *Response) GetForceRelease() *v11.ForceReleaseResponse {
 	if x != nil {
 		if x, ok := x.Result.(*Response_ForceRelease); ok {
 			return x.ForceRelease
@@ -1984,7 +1993,7 @@ func (x *Response) GetUpdateLinks() *UpdateLinksResult {
 	return nil
 }
 
-func (x *Response) GetFast() *v1.FastEvent {
+func (x *Response) GetFast() *v11.FastEvent {
 	if x != nil {
 		if x, ok := x.Result.(*Response_Fast); ok {
 			return x.Fast
@@ -2010,7 +2019,7 @@ type Response_Done struct {
 }
 
 type Response_Describe struct {
-	Describe *v1.DescribeResponse `protobuf:"bytes,7,opt,name=describe,proto3,oneof"`
+	Describe *v11.DescribeResponse `protobuf:"bytes,7,opt,name=describe,proto3,oneof"`
 }
 
 type Response_List struct {
@@ -2018,7 +2027,7 @@ type Response_List struct {
 }
 
 type Response_Inventory struct {
-	Inventory *v1.InventoryEvent `protobuf:"bytes,9,opt,name=inventory,proto3,oneof"`
+	Inventory *v11.InventoryEvent `protobuf:"bytes,9,opt,name=inventory,proto3,oneof"`
 }
 
 type Response_Locate struct {
@@ -2026,11 +2035,11 @@ type Response_Locate struct {
 }
 
 type Response_CheckToken struct {
-	CheckToken *v1.CheckTokenResponse `protobuf:"bytes,11,opt,name=check_token,json=checkToken,proto3,oneof"`
+	CheckToken *v11.CheckTokenResponse `protobuf:"bytes,11,opt,name=check_token,json=checkToken,proto3,oneof"`
 }
 
 type Response_ForceRelease struct {
-	ForceRelease *v1.ForceReleaseResponse `protobuf:"bytes,12,opt,name=force_release,json=forceRelease,proto3,oneof"`
+	ForceRelease *v11.ForceReleaseResponse `protobuf:"bytes,12,opt,name=force_release,json=forceRelease,proto3,oneof"`
 }
 
 type Response_ListRegistrations struct {
@@ -2051,7 +2060,7 @@ type Response_UpdateLinks struct {
 
 type Response_Fast struct {
 	// Only `ok` and `holder` are set.
-	Fast *v1.FastEvent `protobuf:"bytes,22,opt,name=fast,proto3,oneof"`
+	Fast *v11.FastEvent `protobuf:"bytes,22,opt,name=fast,proto3,oneof"`
 }
 
 func (*Response_Register) isResponse_Result() {}
@@ -2125,7 +2134,7 @@ type CloseResult struct {
 	Client        string                 `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
 	WaitsEnded    uint64                 `protobuf:"varint,3,opt,name=waits_ended,json=waitsEnded,proto3" json:"waits_ended,omitempty"`
 	// For REVOKED: the released holds; empty if there were more than 1,024.
-	Lost []*v1.LostHold `protobuf:"bytes,4,rep,name=lost,proto3" json:"lost,omitempty"`
+	Lost []*v11.LostHold `protobuf:"bytes,4,rep,name=lost,proto3" json:"lost,omitempty"`
 	// Destinations of the registration's in-flight and recent migrations. The gateway must close the session
 	// there too.
 	MovedToShards []uint32 `protobuf:"varint,5,rep,packed,name=moved_to_shards,json=movedToShards,proto3" json:"moved_to_shards,omitempty"`
@@ -2184,7 +2193,7 @@ func (x *CloseResult) GetWaitsEnded() uint64 {
 	return 0
 }
 
-func (x *CloseResult) GetLost() []*v1.LostHold {
+func (x *CloseResult) GetLost() []*v11.LostHold {
 	if x != nil {
 		return x.Lost
 	}
@@ -2310,7 +2319,7 @@ func (x *AcquireResult) GetState() isAcquireResult_State {
 	return nil
 }
 
-func (x *AcquireResult) GetGranted() *v1.GrantedEvent {
+func (x *AcquireResult) GetGranted() *v11.GrantedEvent {
 	if x != nil {
 		if x, ok := x.State.(*AcquireResult_Granted); ok {
 			return x.Granted
@@ -2319,7 +2328,7 @@ func (x *AcquireResult) GetGranted() *v1.GrantedEvent {
 	return nil
 }
 
-func (x *AcquireResult) GetWaiting() *v1.WaitingEvent {
+func (x *AcquireResult) GetWaiting() *v11.WaitingEvent {
 	if x != nil {
 		if x, ok := x.State.(*AcquireResult_Waiting); ok {
 			return x.Waiting
@@ -2328,7 +2337,7 @@ func (x *AcquireResult) GetWaiting() *v1.WaitingEvent {
 	return nil
 }
 
-func (x *AcquireResult) GetEnded() *v1.EndedEvent {
+func (x *AcquireResult) GetEnded() *v11.EndedEvent {
 	if x != nil {
 		if x, ok := x.State.(*AcquireResult_Ended); ok {
 			return x.Ended
@@ -2343,17 +2352,17 @@ type isAcquireResult_State interface {
 
 type AcquireResult_Granted struct {
 	// Final.
-	Granted *v1.GrantedEvent `protobuf:"bytes,1,opt,name=granted,proto3,oneof"`
+	Granted *v11.GrantedEvent `protobuf:"bytes,1,opt,name=granted,proto3,oneof"`
 }
 
 type AcquireResult_Waiting struct {
 	// A response with a final state follows.
-	Waiting *v1.WaitingEvent `protobuf:"bytes,2,opt,name=waiting,proto3,oneof"`
+	Waiting *v11.WaitingEvent `protobuf:"bytes,2,opt,name=waiting,proto3,oneof"`
 }
 
 type AcquireResult_Ended struct {
 	// Final.
-	Ended *v1.EndedEvent `protobuf:"bytes,3,opt,name=ended,proto3,oneof"`
+	Ended *v11.EndedEvent `protobuf:"bytes,3,opt,name=ended,proto3,oneof"`
 }
 
 func (*AcquireResult_Granted) isAcquireResult_State() {}
@@ -2363,13 +2372,13 @@ func (*AcquireResult_Waiting) isAcquireResult_State() {}
 func (*AcquireResult_Ended) isAcquireResult_State() {}
 
 type ListResult struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Locks []*v1.DescribeResponse `protobuf:"bytes,1,rep,name=locks,proto3" json:"locks,omitempty"`
+	state protoimpl.MessageState  `protogen:"open.v1"`
+	Locks []*v11.DescribeResponse `protobuf:"bytes,1,rep,name=locks,proto3" json:"locks,omitempty"`
 	// More locks follow. If set, `locks` is not empty, but may have fewer than List.max entries.
 	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// The names that the shard owned at the time of the read. The gateway uses it to detect a span that
 	// migrated between its reads of two shards and is missing from both results.
-	Owns          []*v11.Selector `protobuf:"bytes,3,rep,name=owns,proto3" json:"owns,omitempty"`
+	Owns          []*v1.Selector `protobuf:"bytes,3,rep,name=owns,proto3" json:"owns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2404,7 +2413,7 @@ func (*ListResult) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
-func (x *ListResult) GetLocks() []*v1.DescribeResponse {
+func (x *ListResult) GetLocks() []*v11.DescribeResponse {
 	if x != nil {
 		return x.Locks
 	}
@@ -2418,7 +2427,7 @@ func (x *ListResult) GetMore() bool {
 	return false
 }
 
-func (x *ListResult) GetOwns() []*v11.Selector {
+func (x *ListResult) GetOwns() []*v1.Selector {
 	if x != nil {
 		return x.Owns
 	}
@@ -2494,12 +2503,12 @@ func (x *LocateResult) GetMapGeneration() uint64 {
 type EndedRegistration struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Registration uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
-	Reason       v1.LostReason          `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
+	Reason       v11.LostReason         `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
 	Actor        string                 `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
 	Comment      string                 `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
 	// The number of lost holds; 0 after a close. The `lost` field lists them unless there were more than 1,024.
-	Holds         uint64         `protobuf:"varint,7,opt,name=holds,proto3" json:"holds,omitempty"`
-	Lost          []*v1.LostHold `protobuf:"bytes,8,rep,name=lost,proto3" json:"lost,omitempty"`
+	Holds         uint64          `protobuf:"varint,7,opt,name=holds,proto3" json:"holds,omitempty"`
+	Lost          []*v11.LostHold `protobuf:"bytes,8,rep,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2541,11 +2550,11 @@ func (x *EndedRegistration) GetRegistration() uint64 {
 	return 0
 }
 
-func (x *EndedRegistration) GetReason() v1.LostReason {
+func (x *EndedRegistration) GetReason() v11.LostReason {
 	if x != nil {
 		return x.Reason
 	}
-	return v1.LostReason(0)
+	return v11.LostReason(0)
 }
 
 func (x *EndedRegistration) GetActor() string {
@@ -2569,7 +2578,7 @@ func (x *EndedRegistration) GetHolds() uint64 {
 	return 0
 }
 
-func (x *EndedRegistration) GetLost() []*v1.LostHold {
+func (x *EndedRegistration) GetLost() []*v11.LostHold {
 	if x != nil {
 		return x.Lost
 	}
@@ -2584,7 +2593,7 @@ type Probe struct {
 	// Renew the session's registration, if it has one.
 	Renew bool `protobuf:"varint,2,opt,name=renew,proto3" json:"renew,omitempty"`
 	// Report lost holds, except those of this registration up to this epoch. Unset: report none.
-	LossesAfter *v1.KnownEpoch `protobuf:"bytes,3,opt,name=losses_after,json=lossesAfter,proto3" json:"losses_after,omitempty"`
+	LossesAfter *v11.KnownEpoch `protobuf:"bytes,3,opt,name=losses_after,json=lossesAfter,proto3" json:"losses_after,omitempty"`
 	// If set, the probe checks the hold with this lock name and fencing token. The result then omits `ended`,
 	// `losses`, `moved_to`, `frozen_to` and `links`. Like other reads of a lock, it can fail with FROZEN or
 	// MOVED.
@@ -2638,7 +2647,7 @@ func (x *Probe) GetRenew() bool {
 	return false
 }
 
-func (x *Probe) GetLossesAfter() *v1.KnownEpoch {
+func (x *Probe) GetLossesAfter() *v11.KnownEpoch {
 	if x != nil {
 		return x.LossesAfter
 	}
@@ -2672,7 +2681,7 @@ type ProbeResult struct {
 	Held bool `protobuf:"varint,6,opt,name=held,proto3" json:"held,omitempty"`
 	// The session's last ended registration, if the shard remembers it.
 	Ended  *EndedRegistration `protobuf:"bytes,7,opt,name=ended,proto3" json:"ended,omitempty"`
-	Losses []*v1.EpochEvent   `protobuf:"bytes,8,rep,name=losses,proto3" json:"losses,omitempty"`
+	Losses []*v11.EpochEvent  `protobuf:"bytes,8,rep,name=losses,proto3" json:"losses,omitempty"`
 	// Destination shards of recent migrations (moved_to) and of migrations in flight (frozen_to). Both lists
 	// include those of the session's ended registration.
 	MovedTo  []uint32 `protobuf:"varint,9,rep,packed,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"`
@@ -2764,7 +2773,7 @@ func (x *ProbeResult) GetEnded() *EndedRegistration {
 	return nil
 }
 
-func (x *ProbeResult) GetLosses() []*v1.EpochEvent {
+func (x *ProbeResult) GetLosses() []*v11.EpochEvent {
 	if x != nil {
 		return x.Losses
 	}
@@ -3294,9 +3303,9 @@ type Renew struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	SessionId []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	// The client's RenewOp.number.
-	Number    uint64           `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	StreamGen uint64           `protobuf:"varint,3,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
-	Known     []*v1.KnownEpoch `protobuf:"bytes,4,rep,name=known,proto3" json:"known,omitempty"`
+	Number    uint64            `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	StreamGen uint64            `protobuf:"varint,3,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
+	Known     []*v11.KnownEpoch `protobuf:"bytes,4,rep,name=known,proto3" json:"known,omitempty"`
 	// Only the shards listed in `known` are renewed. The node caches that list under this ID for at least 30 s
 	// after its last use. A later Renew with the same session and stream_gen on this stream may then send only
 	// the ID. An ID that is not cached is ignored.
@@ -3356,7 +3365,7 @@ func (x *Renew) GetStreamGen() uint64 {
 	return 0
 }
 
-func (x *Renew) GetKnown() []*v1.KnownEpoch {
+func (x *Renew) GetKnown() []*v11.KnownEpoch {
 	if x != nil {
 		return x.Known
 	}
@@ -3376,7 +3385,7 @@ type Renewed struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	SessionId   []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	Number      uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	Acks        []*v1.RenewAck         `protobuf:"bytes,3,rep,name=acks,proto3" json:"acks,omitempty"`
+	Acks        []*v11.RenewAck        `protobuf:"bytes,3,rep,name=acks,proto3" json:"acks,omitempty"`
 	LeaderHints []*LeaderHint          `protobuf:"bytes,4,rep,name=leader_hints,json=leaderHints,proto3" json:"leader_hints,omitempty"`
 	StreamGen   uint64                 `protobuf:"varint,5,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	// Set in response to a Renew that sent only a list ID. Bit i%8 of unchanged[i/8] stands for a RenewAck with
@@ -3431,7 +3440,7 @@ func (x *Renewed) GetNumber() uint64 {
 	return 0
 }
 
-func (x *Renewed) GetAcks() []*v1.RenewAck {
+func (x *Renewed) GetAcks() []*v11.RenewAck {
 	if x != nil {
 		return x.Acks
 	}
@@ -3524,7 +3533,7 @@ func (x *Push) GetEvent() isPush_Event {
 	return nil
 }
 
-func (x *Push) GetLost() *v1.LostEvent {
+func (x *Push) GetLost() *v11.LostEvent {
 	if x != nil {
 		if x, ok := x.Event.(*Push_Lost); ok {
 			return x.Lost
@@ -3533,7 +3542,7 @@ func (x *Push) GetLost() *v1.LostEvent {
 	return nil
 }
 
-func (x *Push) GetRegistrationEnded() *v1.RegistrationEndedEvent {
+func (x *Push) GetRegistrationEnded() *v11.RegistrationEndedEvent {
 	if x != nil {
 		if x, ok := x.Event.(*Push_RegistrationEnded); ok {
 			return x.RegistrationEnded
@@ -3556,11 +3565,11 @@ type isPush_Event interface {
 }
 
 type Push_Lost struct {
-	Lost *v1.LostEvent `protobuf:"bytes,2,opt,name=lost,proto3,oneof"`
+	Lost *v11.LostEvent `protobuf:"bytes,2,opt,name=lost,proto3,oneof"`
 }
 
 type Push_RegistrationEnded struct {
-	RegistrationEnded *v1.RegistrationEndedEvent `protobuf:"bytes,3,opt,name=registration_ended,json=registrationEnded,proto3,oneof"`
+	RegistrationEnded *v11.RegistrationEndedEvent `protobuf:"bytes,3,opt,name=registration_ended,json=registrationEnded,proto3,oneof"`
 }
 
 type Push_Moved struct {
@@ -3639,7 +3648,7 @@ func (x *Moved) GetToShard() uint32 {
 // QuotaSubject is a client or a lock name prefix.
 type QuotaSubject struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Scope         v11.QuotaScope         `protobuf:"varint,1,opt,name=scope,proto3,enum=mortise.placement.v1.QuotaScope" json:"scope,omitempty"`
+	Scope         v1.QuotaScope          `protobuf:"varint,1,opt,name=scope,proto3,enum=mortise.placement.v1.QuotaScope" json:"scope,omitempty"`
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3675,11 +3684,11 @@ func (*QuotaSubject) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
-func (x *QuotaSubject) GetScope() v11.QuotaScope {
+func (x *QuotaSubject) GetScope() v1.QuotaScope {
 	if x != nil {
 		return x.Scope
 	}
-	return v11.QuotaScope(0)
+	return v1.QuotaScope(0)
 }
 
 func (x *QuotaSubject) GetName() string {
@@ -4456,9 +4465,9 @@ func (*SnapshotResponse) Descriptor() ([]byte, []int) {
 type BootstrapRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Generation 1 of the map; holds the cluster id, this node and its replicas.
-	Map           *v11.Map `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
-	Node          uint64   `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
-	TokenFloor    uint64   `protobuf:"varint,3,opt,name=token_floor,json=tokenFloor,proto3" json:"token_floor,omitempty"`
+	Map           *v1.Map `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
+	Node          uint64  `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	TokenFloor    uint64  `protobuf:"varint,3,opt,name=token_floor,json=tokenFloor,proto3" json:"token_floor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4493,7 +4502,7 @@ func (*BootstrapRequest) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
-func (x *BootstrapRequest) GetMap() *v11.Map {
+func (x *BootstrapRequest) GetMap() *v1.Map {
 	if x != nil {
 		return x.Map
 	}
@@ -4596,7 +4605,7 @@ func (x *StatusRequest) GetStateHashes() bool {
 
 type StatusResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
-	Status *v11.NodeStatus        `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
+	Status *v1.NodeStatus         `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
 	// Empty if the node is uninitialized.
 	ClusterId     string `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4633,7 +4642,7 @@ func (*StatusResponse) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
-func (x *StatusResponse) GetStatus() *v11.NodeStatus {
+func (x *StatusResponse) GetStatus() *v1.NodeStatus {
 	if x != nil {
 		return x.Status
 	}
@@ -4883,7 +4892,7 @@ type SetMembersRequest struct {
 	// map, and must be a caught-up learner before it becomes a voter. At most two voters change at a time, and
 	// a departing voter is first demoted to learner. The leader must remain a voter, so transfer leadership
 	// first.
-	Members []*v11.Replica `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
+	Members []*v1.Replica `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
 	// The SetMembersResponse.configuration on which `members` is based. The request has no effect if the
 	// configuration has changed since, so a deposed placement driver or a delayed request cannot undo later
 	// changes.
@@ -4936,7 +4945,7 @@ func (x *SetMembersRequest) GetShard() uint32 {
 	return 0
 }
 
-func (x *SetMembersRequest) GetMembers() []*v11.Replica {
+func (x *SetMembersRequest) GetMembers() []*v1.Replica {
 	if x != nil {
 		return x.Members
 	}
@@ -5165,7 +5174,7 @@ type DriveMigrationRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The migration as recorded in the map. If its cancel_reason is set, no further span is started.
-	Migration     *v11.Migration `protobuf:"bytes,2,opt,name=migration,proto3" json:"migration,omitempty"`
+	Migration     *v1.Migration `protobuf:"bytes,2,opt,name=migration,proto3" json:"migration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5207,7 +5216,7 @@ func (x *DriveMigrationRequest) GetClusterId() string {
 	return ""
 }
 
-func (x *DriveMigrationRequest) GetMigration() *v11.Migration {
+func (x *DriveMigrationRequest) GetMigration() *v1.Migration {
 	if x != nil {
 		return x.Migration
 	}
@@ -5219,14 +5228,17 @@ type DriveMigrationResponse struct {
 	LeaderNode uint64                 `protobuf:"varint,1,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
 	Term       uint64                 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
 	// The part of the migration's names that the destination now owns.
-	Moved []*v11.Selector `protobuf:"bytes,3,rep,name=moved,proto3" json:"moved,omitempty"`
+	Moved []*v1.Selector `protobuf:"bytes,3,rep,name=moved,proto3" json:"moved,omitempty"`
 	// No span is frozen, and no delayed request can freeze one. The migration can be removed from the map.
 	Completed bool `protobuf:"varint,4,opt,name=completed,proto3" json:"completed,omitempty"`
 	// The number of locks that this leader has migrated, and the total that it found at its start.
 	NamesMoved uint64 `protobuf:"varint,5,opt,name=names_moved,json=namesMoved,proto3" json:"names_moved,omitempty"`
 	Names      uint64 `protobuf:"varint,6,opt,name=names,proto3" json:"names,omitempty"`
 	// A description of the condition that blocks the migration; empty while it makes progress.
-	BlockedOn     string `protobuf:"bytes,7,opt,name=blocked_on,json=blockedOn,proto3" json:"blocked_on,omitempty"`
+	BlockedOn string `protobuf:"bytes,7,opt,name=blocked_on,json=blockedOn,proto3" json:"blocked_on,omitempty"`
+	// The limit of the destination's state that rejected the latest span, such as "holds of 10000000"; empty once a
+	// span has moved.
+	ExceededLimit string `protobuf:"bytes,30,opt,name=exceeded_limit,json=exceededLimit,proto3" json:"exceeded_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5275,7 +5287,7 @@ func (x *DriveMigrationResponse) GetTerm() uint64 {
 	return 0
 }
 
-func (x *DriveMigrationResponse) GetMoved() []*v11.Selector {
+func (x *DriveMigrationResponse) GetMoved() []*v1.Selector {
 	if x != nil {
 		return x.Moved
 	}
@@ -5310,11 +5322,18 @@ func (x *DriveMigrationResponse) GetBlockedOn() string {
 	return ""
 }
 
+func (x *DriveMigrationResponse) GetExceededLimit() string {
+	if x != nil {
+		return x.ExceededLimit
+	}
+	return ""
+}
+
 type CountNamesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Shard         uint32                 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
-	Names         []*v11.Selector        `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
+	Names         []*v1.Selector         `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5363,7 +5382,7 @@ func (x *CountNamesRequest) GetShard() uint32 {
 	return 0
 }
 
-func (x *CountNamesRequest) GetNames() []*v11.Selector {
+func (x *CountNamesRequest) GetNames() []*v1.Selector {
 	if x != nil {
 		return x.Names
 	}
@@ -6430,8 +6449,8 @@ func (x *JoinRequest) GetZone() string {
 type JoinResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The assigned node ID, and a map that includes the node.
-	Node          uint64   `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	Map           *v11.Map `protobuf:"bytes,2,opt,name=map,proto3" json:"map,omitempty"`
+	Node          uint64  `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	Map           *v1.Map `protobuf:"bytes,2,opt,name=map,proto3" json:"map,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6473,7 +6492,7 @@ func (x *JoinResponse) GetNode() uint64 {
 	return 0
 }
 
-func (x *JoinResponse) GetMap() *v11.Map {
+func (x *JoinResponse) GetMap() *v1.Map {
 	if x != nil {
 		return x.Map
 	}
@@ -6484,7 +6503,7 @@ func (x *JoinResponse) GetMap() *v11.Map {
 // persists it, so that a retry continues with the same map.
 type InitPlan struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
-	Map        *v11.Map               `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
+	Map        *v1.Map                `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
 	TokenFloor uint64                 `protobuf:"varint,2,opt,name=token_floor,json=tokenFloor,proto3" json:"token_floor,omitempty"`
 	// The IDs of the nodes that have acknowledged Bootstrap.
 	BootstrappedNodes []uint64 `protobuf:"varint,3,rep,packed,name=bootstrapped_nodes,json=bootstrappedNodes,proto3" json:"bootstrapped_nodes,omitempty"`
@@ -6522,7 +6541,7 @@ func (*InitPlan) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
 }
 
-func (x *InitPlan) GetMap() *v11.Map {
+func (x *InitPlan) GetMap() *v1.Map {
 	if x != nil {
 		return x.Map
 	}
@@ -6547,14 +6566,15 @@ var File_mortise_node_v1_node_proto protoreflect.FileDescriptor
 
 const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x1amortise/node/v1/node.proto\x12\x0fmortise.node.v1\x1a\x1amortise/lock/v1/lock.proto\x1a$mortise/placement/v1/placement.proto\x1a mortise/placement/v1/quota.proto\"\xae\x02\n" +
+	"\x1amortise/node/v1/node.proto\x12\x0fmortise.node.v1\x1a\x1amortise/lock/v1/lock.proto\x1a$mortise/placement/v1/placement.proto\x1a mortise/placement/v1/quota.proto\"\xee\x02\n" +
 	"\x0fExchangeRequest\x12\x17\n" +
 	"\aecho_ms\x18\x01 \x01(\x04R\x06echoMs\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x02 \x01(\tR\tclusterId\x124\n" +
 	"\brequests\x18\x03 \x03(\v2\x18.mortise.node.v1.RequestR\brequests\x121\n" +
 	"\x05renew\x18\x04 \x01(\v2\x1b.mortise.node.v1.RenewBatchR\x05renew\x12\x16\n" +
-	"\x06region\x18\x05 \x01(\tR\x06region\x12\x12\n" +
+	"\x06region\x18\x05 \x01(\tR\x06region\x12>\n" +
+	"\aversion\x18\x1e \x01(\v2$.mortise.placement.v1.GatewayVersionR\aversion\x12\x12\n" +
 	"\x04ping\x18\x06 \x01(\x04R\x04ping\x127\n" +
 	"\acallers\x18\a \x03(\v2\x1d.mortise.node.v1.CallerSampleR\acallers\x12\x15\n" +
 	"\x06rtt_us\x18\b \x01(\x04R\x05rttUs\"\x91\x01\n" +
@@ -6945,7 +6965,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x15DriveMigrationRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12=\n" +
-	"\tmigration\x18\x02 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\"\xf7\x01\n" +
+	"\tmigration\x18\x02 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\"\x9e\x02\n" +
 	"\x16DriveMigrationResponse\x12\x1f\n" +
 	"\vleader_node\x18\x01 \x01(\x04R\n" +
 	"leaderNode\x12\x12\n" +
@@ -6956,7 +6976,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"namesMoved\x12\x14\n" +
 	"\x05names\x18\x06 \x01(\x04R\x05names\x12\x1d\n" +
 	"\n" +
-	"blocked_on\x18\a \x01(\tR\tblockedOn\"~\n" +
+	"blocked_on\x18\a \x01(\tR\tblockedOn\x12%\n" +
+	"\x0eexceeded_limit\x18\x1e \x01(\tR\rexceededLimit\"~\n" +
 	"\x11CountNamesRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -7109,249 +7130,251 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
 var file_mortise_node_v1_node_proto_goTypes = []any{
-	(LinkOp)(0),                       // 0: mortise.node.v1.LinkOp
-	(*ExchangeRequest)(nil),           // 1: mortise.node.v1.ExchangeRequest
-	(*CallerSample)(nil),              // 2: mortise.node.v1.CallerSample
-	(*ExchangeResponse)(nil),          // 3: mortise.node.v1.ExchangeResponse
-	(*LeaderHint)(nil),                // 4: mortise.node.v1.LeaderHint
-	(*AcquireId)(nil),                 // 5: mortise.node.v1.AcquireId
-	(*Request)(nil),                   // 6: mortise.node.v1.Request
-	(*Fast)(nil),                      // 7: mortise.node.v1.Fast
-	(*SessionHeader)(nil),             // 8: mortise.node.v1.SessionHeader
-	(*Register)(nil),                  // 9: mortise.node.v1.Register
-	(*Acquire)(nil),                   // 10: mortise.node.v1.Acquire
-	(*Cancel)(nil),                    // 11: mortise.node.v1.Cancel
-	(*Release)(nil),                   // 12: mortise.node.v1.Release
-	(*CloseRegistration)(nil),         // 13: mortise.node.v1.CloseRegistration
-	(*ForceRelease)(nil),              // 14: mortise.node.v1.ForceRelease
-	(*Describe)(nil),                  // 15: mortise.node.v1.Describe
-	(*List)(nil),                      // 16: mortise.node.v1.List
-	(*Inventory)(nil),                 // 17: mortise.node.v1.Inventory
-	(*Locate)(nil),                    // 18: mortise.node.v1.Locate
-	(*CheckToken)(nil),                // 19: mortise.node.v1.CheckToken
-	(*ListRegistrations)(nil),         // 20: mortise.node.v1.ListRegistrations
-	(*Response)(nil),                  // 21: mortise.node.v1.Response
-	(*Done)(nil),                      // 22: mortise.node.v1.Done
-	(*CloseResult)(nil),               // 23: mortise.node.v1.CloseResult
-	(*RegisterResult)(nil),            // 24: mortise.node.v1.RegisterResult
-	(*AcquireResult)(nil),             // 25: mortise.node.v1.AcquireResult
-	(*ListResult)(nil),                // 26: mortise.node.v1.ListResult
-	(*LocateResult)(nil),              // 27: mortise.node.v1.LocateResult
-	(*EndedRegistration)(nil),         // 28: mortise.node.v1.EndedRegistration
-	(*Probe)(nil),                     // 29: mortise.node.v1.Probe
-	(*ProbeResult)(nil),               // 30: mortise.node.v1.ProbeResult
-	(*Link)(nil),                      // 31: mortise.node.v1.Link
-	(*UpdateLinks)(nil),               // 32: mortise.node.v1.UpdateLinks
-	(*LinkUpdate)(nil),                // 33: mortise.node.v1.LinkUpdate
-	(*UpdateLinksResult)(nil),         // 34: mortise.node.v1.UpdateLinksResult
-	(*Located)(nil),                   // 35: mortise.node.v1.Located
-	(*ListRegistrationsResult)(nil),   // 36: mortise.node.v1.ListRegistrationsResult
-	(*RegistrationInfo)(nil),          // 37: mortise.node.v1.RegistrationInfo
-	(*RenewBatch)(nil),                // 38: mortise.node.v1.RenewBatch
-	(*Renew)(nil),                     // 39: mortise.node.v1.Renew
-	(*Renewed)(nil),                   // 40: mortise.node.v1.Renewed
-	(*Push)(nil),                      // 41: mortise.node.v1.Push
-	(*Moved)(nil),                     // 42: mortise.node.v1.Moved
-	(*QuotaSubject)(nil),              // 43: mortise.node.v1.QuotaSubject
-	(*SyncUsageRequest)(nil),          // 44: mortise.node.v1.SyncUsageRequest
-	(*AccountReport)(nil),             // 45: mortise.node.v1.AccountReport
-	(*Traffic)(nil),                   // 46: mortise.node.v1.Traffic
-	(*SyncUsageResponse)(nil),         // 47: mortise.node.v1.SyncUsageResponse
-	(*AccountTotal)(nil),              // 48: mortise.node.v1.AccountTotal
-	(*RaftRequest)(nil),               // 49: mortise.node.v1.RaftRequest
-	(*RaftHello)(nil),                 // 50: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),              // 51: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),           // 52: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),            // 53: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),          // 54: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),          // 55: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),         // 56: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),             // 57: mortise.node.v1.StatusRequest
-	(*StatusResponse)(nil),            // 58: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),           // 59: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),          // 60: mortise.node.v1.IdentifyResponse
-	(*ReportRequest)(nil),             // 61: mortise.node.v1.ReportRequest
-	(*ReportResponse)(nil),            // 62: mortise.node.v1.ReportResponse
-	(*SetMembersRequest)(nil),         // 63: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),        // 64: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),              // 65: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),     // 66: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),    // 67: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),         // 68: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),        // 69: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),      // 70: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),     // 71: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),               // 72: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),              // 73: mortise.node.v1.LoadResponse
-	(*RegionRTT)(nil),                 // 74: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),              // 75: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),           // 76: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),               // 77: mortise.node.v1.CallerCount
-	(*HotName)(nil),                   // 78: mortise.node.v1.HotName
-	(*ReportFastNamesRequest)(nil),    // 79: mortise.node.v1.ReportFastNamesRequest
-	(*ReportFastNamesResponse)(nil),   // 80: mortise.node.v1.ReportFastNamesResponse
-	(*JoinRequest)(nil),               // 81: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),              // 82: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                  // 83: mortise.node.v1.InitPlan
-	(*v1.Failure)(nil),                // 84: mortise.lock.v1.Failure
-	(v1.FastVerb)(0),                  // 85: mortise.lock.v1.FastVerb
-	(v1.Mode)(0),                      // 86: mortise.lock.v1.Mode
-	(v1.LostReason)(0),                // 87: mortise.lock.v1.LostReason
-	(*v1.DescribeResponse)(nil),       // 88: mortise.lock.v1.DescribeResponse
-	(*v1.InventoryEvent)(nil),         // 89: mortise.lock.v1.InventoryEvent
-	(*v1.CheckTokenResponse)(nil),     // 90: mortise.lock.v1.CheckTokenResponse
-	(*v1.ForceReleaseResponse)(nil),   // 91: mortise.lock.v1.ForceReleaseResponse
-	(*v1.FastEvent)(nil),              // 92: mortise.lock.v1.FastEvent
-	(*v1.LostHold)(nil),               // 93: mortise.lock.v1.LostHold
-	(*v1.GrantedEvent)(nil),           // 94: mortise.lock.v1.GrantedEvent
-	(*v1.WaitingEvent)(nil),           // 95: mortise.lock.v1.WaitingEvent
-	(*v1.EndedEvent)(nil),             // 96: mortise.lock.v1.EndedEvent
-	(*v11.Selector)(nil),              // 97: mortise.placement.v1.Selector
-	(*v1.KnownEpoch)(nil),             // 98: mortise.lock.v1.KnownEpoch
-	(*v1.EpochEvent)(nil),             // 99: mortise.lock.v1.EpochEvent
-	(*v1.RenewAck)(nil),               // 100: mortise.lock.v1.RenewAck
-	(*v1.LostEvent)(nil),              // 101: mortise.lock.v1.LostEvent
-	(*v1.RegistrationEndedEvent)(nil), // 102: mortise.lock.v1.RegistrationEndedEvent
-	(v11.QuotaScope)(0),               // 103: mortise.placement.v1.QuotaScope
-	(*v11.Map)(nil),                   // 104: mortise.placement.v1.Map
-	(*v11.NodeStatus)(nil),            // 105: mortise.placement.v1.NodeStatus
-	(*v11.Replica)(nil),               // 106: mortise.placement.v1.Replica
-	(*v11.Migration)(nil),             // 107: mortise.placement.v1.Migration
+	(LinkOp)(0),                        // 0: mortise.node.v1.LinkOp
+	(*ExchangeRequest)(nil),            // 1: mortise.node.v1.ExchangeRequest
+	(*CallerSample)(nil),               // 2: mortise.node.v1.CallerSample
+	(*ExchangeResponse)(nil),           // 3: mortise.node.v1.ExchangeResponse
+	(*LeaderHint)(nil),                 // 4: mortise.node.v1.LeaderHint
+	(*AcquireId)(nil),                  // 5: mortise.node.v1.AcquireId
+	(*Request)(nil),                    // 6: mortise.node.v1.Request
+	(*Fast)(nil),                       // 7: mortise.node.v1.Fast
+	(*SessionHeader)(nil),              // 8: mortise.node.v1.SessionHeader
+	(*Register)(nil),                   // 9: mortise.node.v1.Register
+	(*Acquire)(nil),                    // 10: mortise.node.v1.Acquire
+	(*Cancel)(nil),                     // 11: mortise.node.v1.Cancel
+	(*Release)(nil),                    // 12: mortise.node.v1.Release
+	(*CloseRegistration)(nil),          // 13: mortise.node.v1.CloseRegistration
+	(*ForceRelease)(nil),               // 14: mortise.node.v1.ForceRelease
+	(*Describe)(nil),                   // 15: mortise.node.v1.Describe
+	(*List)(nil),                       // 16: mortise.node.v1.List
+	(*Inventory)(nil),                  // 17: mortise.node.v1.Inventory
+	(*Locate)(nil),                     // 18: mortise.node.v1.Locate
+	(*CheckToken)(nil),                 // 19: mortise.node.v1.CheckToken
+	(*ListRegistrations)(nil),          // 20: mortise.node.v1.ListRegistrations
+	(*Response)(nil),                   // 21: mortise.node.v1.Response
+	(*Done)(nil),                       // 22: mortise.node.v1.Done
+	(*CloseResult)(nil),                // 23: mortise.node.v1.CloseResult
+	(*RegisterResult)(nil),             // 24: mortise.node.v1.RegisterResult
+	(*AcquireResult)(nil),              // 25: mortise.node.v1.AcquireResult
+	(*ListResult)(nil),                 // 26: mortise.node.v1.ListResult
+	(*LocateResult)(nil),               // 27: mortise.node.v1.LocateResult
+	(*EndedRegistration)(nil),          // 28: mortise.node.v1.EndedRegistration
+	(*Probe)(nil),                      // 29: mortise.node.v1.Probe
+	(*ProbeResult)(nil),                // 30: mortise.node.v1.ProbeResult
+	(*Link)(nil),                       // 31: mortise.node.v1.Link
+	(*UpdateLinks)(nil),                // 32: mortise.node.v1.UpdateLinks
+	(*LinkUpdate)(nil),                 // 33: mortise.node.v1.LinkUpdate
+	(*UpdateLinksResult)(nil),          // 34: mortise.node.v1.UpdateLinksResult
+	(*Located)(nil),                    // 35: mortise.node.v1.Located
+	(*ListRegistrationsResult)(nil),    // 36: mortise.node.v1.ListRegistrationsResult
+	(*RegistrationInfo)(nil),           // 37: mortise.node.v1.RegistrationInfo
+	(*RenewBatch)(nil),                 // 38: mortise.node.v1.RenewBatch
+	(*Renew)(nil),                      // 39: mortise.node.v1.Renew
+	(*Renewed)(nil),                    // 40: mortise.node.v1.Renewed
+	(*Push)(nil),                       // 41: mortise.node.v1.Push
+	(*Moved)(nil),                      // 42: mortise.node.v1.Moved
+	(*QuotaSubject)(nil),               // 43: mortise.node.v1.QuotaSubject
+	(*SyncUsageRequest)(nil),           // 44: mortise.node.v1.SyncUsageRequest
+	(*AccountReport)(nil),              // 45: mortise.node.v1.AccountReport
+	(*Traffic)(nil),                    // 46: mortise.node.v1.Traffic
+	(*SyncUsageResponse)(nil),          // 47: mortise.node.v1.SyncUsageResponse
+	(*AccountTotal)(nil),               // 48: mortise.node.v1.AccountTotal
+	(*RaftRequest)(nil),                // 49: mortise.node.v1.RaftRequest
+	(*RaftHello)(nil),                  // 50: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),               // 51: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),            // 52: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),             // 53: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),           // 54: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),           // 55: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),          // 56: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),              // 57: mortise.node.v1.StatusRequest
+	(*StatusResponse)(nil),             // 58: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),            // 59: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),           // 60: mortise.node.v1.IdentifyResponse
+	(*ReportRequest)(nil),              // 61: mortise.node.v1.ReportRequest
+	(*ReportResponse)(nil),             // 62: mortise.node.v1.ReportResponse
+	(*SetMembersRequest)(nil),          // 63: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),         // 64: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),               // 65: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),      // 66: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),     // 67: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),          // 68: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),         // 69: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),       // 70: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),      // 71: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),                // 72: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),               // 73: mortise.node.v1.LoadResponse
+	(*RegionRTT)(nil),                  // 74: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),               // 75: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),            // 76: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),                // 77: mortise.node.v1.CallerCount
+	(*HotName)(nil),                    // 78: mortise.node.v1.HotName
+	(*ReportFastNamesRequest)(nil),     // 79: mortise.node.v1.ReportFastNamesRequest
+	(*ReportFastNamesResponse)(nil),    // 80: mortise.node.v1.ReportFastNamesResponse
+	(*JoinRequest)(nil),                // 81: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),               // 82: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                   // 83: mortise.node.v1.InitPlan
+	(*v1.GatewayVersion)(nil),          // 84: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),                // 85: mortise.lock.v1.Failure
+	(v11.FastVerb)(0),                  // 86: mortise.lock.v1.FastVerb
+	(v11.Mode)(0),                      // 87: mortise.lock.v1.Mode
+	(v11.LostReason)(0),                // 88: mortise.lock.v1.LostReason
+	(*v11.DescribeResponse)(nil),       // 89: mortise.lock.v1.DescribeResponse
+	(*v11.InventoryEvent)(nil),         // 90: mortise.lock.v1.InventoryEvent
+	(*v11.CheckTokenResponse)(nil),     // 91: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil),   // 92: mortise.lock.v1.ForceReleaseResponse
+	(*v11.FastEvent)(nil),              // 93: mortise.lock.v1.FastEvent
+	(*v11.LostHold)(nil),               // 94: mortise.lock.v1.LostHold
+	(*v11.GrantedEvent)(nil),           // 95: mortise.lock.v1.GrantedEvent
+	(*v11.WaitingEvent)(nil),           // 96: mortise.lock.v1.WaitingEvent
+	(*v11.EndedEvent)(nil),             // 97: mortise.lock.v1.EndedEvent
+	(*v1.Selector)(nil),                // 98: mortise.placement.v1.Selector
+	(*v11.KnownEpoch)(nil),             // 99: mortise.lock.v1.KnownEpoch
+	(*v11.EpochEvent)(nil),             // 100: mortise.lock.v1.EpochEvent
+	(*v11.RenewAck)(nil),               // 101: mortise.lock.v1.RenewAck
+	(*v11.LostEvent)(nil),              // 102: mortise.lock.v1.LostEvent
+	(*v11.RegistrationEndedEvent)(nil), // 103: mortise.lock.v1.RegistrationEndedEvent
+	(v1.QuotaScope)(0),                 // 104: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                     // 105: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),              // 106: mortise.placement.v1.NodeStatus
+	(*v1.Replica)(nil),                 // 107: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),               // 108: mortise.placement.v1.Migration
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	6,   // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
 	38,  // 1: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	2,   // 2: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
-	21,  // 3: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
-	40,  // 4: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
-	41,  // 5: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
-	4,   // 6: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	84,  // 7: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
-	9,   // 8: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
-	10,  // 9: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
-	11,  // 10: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
-	12,  // 11: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
-	13,  // 12: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
-	14,  // 13: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
-	15,  // 14: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
-	16,  // 15: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
-	17,  // 16: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
-	18,  // 17: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
-	19,  // 18: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
-	20,  // 19: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	29,  // 20: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
-	32,  // 21: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
-	7,   // 22: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
-	85,  // 23: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
-	8,   // 24: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
-	5,   // 25: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	86,  // 26: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	8,   // 27: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
-	5,   // 28: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	8,   // 29: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
-	5,   // 30: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	87,  // 31: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	84,  // 32: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	4,   // 33: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	24,  // 34: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
-	25,  // 35: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	22,  // 36: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	88,  // 37: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	26,  // 38: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	89,  // 39: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	27,  // 40: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	90,  // 41: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	91,  // 42: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	36,  // 43: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	23,  // 44: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	30,  // 45: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
-	34,  // 46: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
-	92,  // 47: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
-	93,  // 48: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	94,  // 49: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	95,  // 50: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	96,  // 51: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	88,  // 52: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	97,  // 53: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	35,  // 54: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	4,   // 55: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	87,  // 56: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	93,  // 57: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
-	98,  // 58: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
-	28,  // 59: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	99,  // 60: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
-	31,  // 61: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
-	33,  // 62: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
-	0,   // 63: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
-	37,  // 64: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	39,  // 65: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	98,  // 66: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	100, // 67: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
-	4,   // 68: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	101, // 69: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	102, // 70: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	42,  // 71: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	103, // 72: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
-	45,  // 73: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	46,  // 74: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
-	43,  // 75: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	43,  // 76: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	48,  // 77: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	43,  // 78: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	46,  // 79: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	50,  // 80: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	53,  // 81: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	104, // 82: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	105, // 83: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	106, // 84: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	65,  // 85: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	107, // 86: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	97,  // 87: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	97,  // 88: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	75,  // 89: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	76,  // 90: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	74,  // 91: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	77,  // 92: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	75,  // 93: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	78,  // 94: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	78,  // 95: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
-	104, // 96: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	104, // 97: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	1,   // 98: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	44,  // 99: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	49,  // 100: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	52,  // 101: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	55,  // 102: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	57,  // 103: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	59,  // 104: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	61,  // 105: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	63,  // 106: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	66,  // 107: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	68,  // 108: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	70,  // 109: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	72,  // 110: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	81,  // 111: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	79,  // 112: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
-	3,   // 113: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	47,  // 114: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	51,  // 115: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	54,  // 116: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	56,  // 117: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	58,  // 118: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	60,  // 119: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	62,  // 120: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	64,  // 121: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	67,  // 122: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	69,  // 123: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	71,  // 124: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	73,  // 125: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	82,  // 126: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	80,  // 127: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
-	113, // [113:128] is the sub-list for method output_type
-	98,  // [98:113] is the sub-list for method input_type
-	98,  // [98:98] is the sub-list for extension type_name
-	98,  // [98:98] is the sub-list for extension extendee
-	0,   // [0:98] is the sub-list for field type_name
+	84,  // 2: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	2,   // 3: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
+	21,  // 4: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
+	40,  // 5: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
+	41,  // 6: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
+	4,   // 7: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
+	85,  // 8: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	9,   // 9: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
+	10,  // 10: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
+	11,  // 11: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
+	12,  // 12: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
+	13,  // 13: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
+	14,  // 14: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
+	15,  // 15: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
+	16,  // 16: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
+	17,  // 17: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
+	18,  // 18: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
+	19,  // 19: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
+	20,  // 20: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
+	29,  // 21: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
+	32,  // 22: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
+	7,   // 23: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
+	86,  // 24: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	8,   // 25: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
+	5,   // 26: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
+	87,  // 27: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	8,   // 28: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
+	5,   // 29: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
+	8,   // 30: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
+	5,   // 31: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
+	88,  // 32: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	85,  // 33: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	4,   // 34: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	24,  // 35: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
+	25,  // 36: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	22,  // 37: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	89,  // 38: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	26,  // 39: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	90,  // 40: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	27,  // 41: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	91,  // 42: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	92,  // 43: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	36,  // 44: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	23,  // 45: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	30,  // 46: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
+	34,  // 47: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
+	93,  // 48: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
+	94,  // 49: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	95,  // 50: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	96,  // 51: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	97,  // 52: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	89,  // 53: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	98,  // 54: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	35,  // 55: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	4,   // 56: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	88,  // 57: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	94,  // 58: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
+	99,  // 59: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
+	28,  // 60: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
+	100, // 61: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
+	31,  // 62: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
+	33,  // 63: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
+	0,   // 64: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
+	37,  // 65: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	39,  // 66: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	99,  // 67: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	101, // 68: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
+	4,   // 69: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	102, // 70: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	103, // 71: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	42,  // 72: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
+	104, // 73: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	45,  // 74: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	46,  // 75: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	43,  // 76: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	43,  // 77: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	48,  // 78: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	43,  // 79: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	46,  // 80: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	50,  // 81: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	53,  // 82: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	105, // 83: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	106, // 84: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	107, // 85: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	65,  // 86: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	108, // 87: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	98,  // 88: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	98,  // 89: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	75,  // 90: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	76,  // 91: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	74,  // 92: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	77,  // 93: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	75,  // 94: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	78,  // 95: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	78,  // 96: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
+	105, // 97: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	105, // 98: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	1,   // 99: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	44,  // 100: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	49,  // 101: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	52,  // 102: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	55,  // 103: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	57,  // 104: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	59,  // 105: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	61,  // 106: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
+	63,  // 107: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	66,  // 108: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	68,  // 109: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	70,  // 110: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	72,  // 111: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	81,  // 112: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	79,  // 113: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
+	3,   // 114: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	47,  // 115: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	51,  // 116: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	54,  // 117: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	56,  // 118: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	58,  // 119: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	60,  // 120: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	62,  // 121: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
+	64,  // 122: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	67,  // 123: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	69,  // 124: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	71,  // 125: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	73,  // 126: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	82,  // 127: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	80,  // 128: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
+	114, // [114:129] is the sub-list for method output_type
+	99,  // [99:114] is the sub-list for method input_type
+	99,  // [99:99] is the sub-list for extension type_name
+	99,  // [99:99] is the sub-list for extension extendee
+	0,   // [0:99] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }

@@ -44,6 +44,8 @@ type Command struct {
 	//	*Command_SetPin
 	//	*Command_RemovePin
 	//	*Command_PromotePin
+	//	*Command_RemoveRegion
+	//	*Command_FinalizeUpgrade
 	//	*Command_EndAssignment
 	//	*Command_UpdateSettings
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
@@ -214,6 +216,24 @@ func (x *Command) GetPromotePin() *PromotePinCommand {
 	return nil
 }
 
+func (x *Command) GetRemoveRegion() *RemoveRegionCommand {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_RemoveRegion); ok {
+			return x.RemoveRegion
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetFinalizeUpgrade() *FinalizeUpgradeCommand {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_FinalizeUpgrade); ok {
+			return x.FinalizeUpgrade
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetEndAssignment() *EndAssignmentCommand {
 	if x != nil {
 		if x, ok := x.Kind.(*Command_EndAssignment); ok {
@@ -292,6 +312,14 @@ type Command_PromotePin struct {
 	PromotePin *PromotePinCommand `protobuf:"bytes,14,opt,name=promote_pin,json=promotePin,oneof"`
 }
 
+type Command_RemoveRegion struct {
+	RemoveRegion *RemoveRegionCommand `protobuf:"bytes,30,opt,name=remove_region,json=removeRegion,oneof"`
+}
+
+type Command_FinalizeUpgrade struct {
+	FinalizeUpgrade *FinalizeUpgradeCommand `protobuf:"bytes,31,opt,name=finalize_upgrade,json=finalizeUpgrade,oneof"`
+}
+
 type Command_EndAssignment struct {
 	EndAssignment *EndAssignmentCommand `protobuf:"bytes,15,opt,name=end_assignment,json=endAssignment,oneof"`
 }
@@ -327,6 +355,10 @@ func (*Command_SetPin) isCommand_Kind() {}
 func (*Command_RemovePin) isCommand_Kind() {}
 
 func (*Command_PromotePin) isCommand_Kind() {}
+
+func (*Command_RemoveRegion) isCommand_Kind() {}
+
+func (*Command_FinalizeUpgrade) isCommand_Kind() {}
 
 func (*Command_EndAssignment) isCommand_Kind() {}
 
@@ -1360,6 +1392,104 @@ func (x *PromotePinCommand) GetReason() string {
 	return ""
 }
 
+// RemoveRegionCommand deletes the shards of a lost region and decommissions its nodes.
+type RemoveRegionCommand struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Region        string                 `protobuf:"bytes,1,opt,name=region" json:"region,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveRegionCommand) Reset() {
+	*x = RemoveRegionCommand{}
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveRegionCommand) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveRegionCommand) ProtoMessage() {}
+
+func (x *RemoveRegionCommand) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveRegionCommand.ProtoReflect.Descriptor instead.
+func (*RemoveRegionCommand) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *RemoveRegionCommand) GetRegion() string {
+	if x != nil {
+		return x.Region
+	}
+	return ""
+}
+
+// FinalizeUpgradeCommand raises the cluster version.
+type FinalizeUpgradeCommand struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       uint32                 `protobuf:"varint,1,opt,name=version" json:"version,omitempty"`
+	NextNodeId    uint64                 `protobuf:"varint,2,opt,name=next_node_id,json=nextNodeId" json:"next_node_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinalizeUpgradeCommand) Reset() {
+	*x = FinalizeUpgradeCommand{}
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinalizeUpgradeCommand) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinalizeUpgradeCommand) ProtoMessage() {}
+
+func (x *FinalizeUpgradeCommand) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinalizeUpgradeCommand.ProtoReflect.Descriptor instead.
+func (*FinalizeUpgradeCommand) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *FinalizeUpgradeCommand) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *FinalizeUpgradeCommand) GetNextNodeId() uint64 {
+	if x != nil {
+		return x.NextNodeId
+	}
+	return 0
+}
+
 // EndAssignmentCommand records that a shard has applied its assignment.
 type EndAssignmentCommand struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1371,7 +1501,7 @@ type EndAssignmentCommand struct {
 
 func (x *EndAssignmentCommand) Reset() {
 	*x = EndAssignmentCommand{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1383,7 +1513,7 @@ func (x *EndAssignmentCommand) String() string {
 func (*EndAssignmentCommand) ProtoMessage() {}
 
 func (x *EndAssignmentCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1396,7 +1526,7 @@ func (x *EndAssignmentCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndAssignmentCommand.ProtoReflect.Descriptor instead.
 func (*EndAssignmentCommand) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{16}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *EndAssignmentCommand) GetShard() uint32 {
@@ -1426,7 +1556,7 @@ type CommandSelector struct {
 
 func (x *CommandSelector) Reset() {
 	*x = CommandSelector{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1438,7 +1568,7 @@ func (x *CommandSelector) String() string {
 func (*CommandSelector) ProtoMessage() {}
 
 func (x *CommandSelector) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1451,7 +1581,7 @@ func (x *CommandSelector) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandSelector.ProtoReflect.Descriptor instead.
 func (*CommandSelector) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{17}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CommandSelector) GetPrefix() string {
@@ -1492,7 +1622,7 @@ type CommandRegions struct {
 
 func (x *CommandRegions) Reset() {
 	*x = CommandRegions{}
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[18]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1504,7 +1634,7 @@ func (x *CommandRegions) String() string {
 func (*CommandRegions) ProtoMessage() {}
 
 func (x *CommandRegions) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_command_proto_msgTypes[18]
+	mi := &file_mortise_placement_v1_command_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1517,7 +1647,7 @@ func (x *CommandRegions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommandRegions.ProtoReflect.Descriptor instead.
 func (*CommandRegions) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{18}
+	return file_mortise_placement_v1_command_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CommandRegions) GetRegions() []string {
@@ -1531,7 +1661,7 @@ var File_mortise_placement_v1_command_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\n" +
-	"\"mortise/placement/v1/command.proto\x12\x14mortise.placement.v1\x1a$mortise/placement/v1/placement.proto\"\xff\t\n" +
+	"\"mortise/placement/v1/command.proto\x12\x14mortise.placement.v1\x1a$mortise/placement/v1/placement.proto\"\xac\v\n" +
 	"\aCommand\x12J\n" +
 	"\vupdate_node\x18\x01 \x01(\v2'.mortise.placement.v1.UpdateNodeCommandH\x00R\n" +
 	"updateNode\x12A\n" +
@@ -1552,7 +1682,9 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\n" +
 	"remove_pin\x18\r \x01(\v2&.mortise.placement.v1.RemovePinCommandH\x00R\tremovePin\x12J\n" +
 	"\vpromote_pin\x18\x0e \x01(\v2'.mortise.placement.v1.PromotePinCommandH\x00R\n" +
-	"promotePin\x12S\n" +
+	"promotePin\x12P\n" +
+	"\rremove_region\x18\x1e \x01(\v2).mortise.placement.v1.RemoveRegionCommandH\x00R\fremoveRegion\x12Y\n" +
+	"\x10finalize_upgrade\x18\x1f \x01(\v2,.mortise.placement.v1.FinalizeUpgradeCommandH\x00R\x0ffinalizeUpgrade\x12S\n" +
 	"\x0eend_assignment\x18\x0f \x01(\v2*.mortise.placement.v1.EndAssignmentCommandH\x00R\rendAssignment\x12V\n" +
 	"\x0fupdate_settings\x18\x10 \x01(\v2+.mortise.placement.v1.UpdateSettingsCommandH\x00R\x0eupdateSettingsB\x06\n" +
 	"\x04kind\"\xbd\x01\n" +
@@ -1631,7 +1763,13 @@ const file_mortise_placement_v1_command_proto_rawDesc = "" +
 	"\vfrom_shards\x18\x03 \x03(\rR\n" +
 	"fromShards\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"L\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"-\n" +
+	"\x13RemoveRegionCommand\x12\x16\n" +
+	"\x06region\x18\x01 \x01(\tR\x06region\"T\n" +
+	"\x16FinalizeUpgradeCommand\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\rR\aversion\x12 \n" +
+	"\fnext_node_id\x18\x02 \x01(\x04R\n" +
+	"nextNodeId\"L\n" +
 	"\x14EndAssignmentCommand\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1e\n" +
 	"\n" +
@@ -1658,7 +1796,7 @@ func file_mortise_placement_v1_command_proto_rawDescGZIP() []byte {
 	return file_mortise_placement_v1_command_proto_rawDescData
 }
 
-var file_mortise_placement_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_mortise_placement_v1_command_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_mortise_placement_v1_command_proto_goTypes = []any{
 	(*Command)(nil),                // 0: mortise.placement.v1.Command
 	(*UpdateNodeCommand)(nil),      // 1: mortise.placement.v1.UpdateNodeCommand
@@ -1676,12 +1814,14 @@ var file_mortise_placement_v1_command_proto_goTypes = []any{
 	(*SetPinCommand)(nil),          // 13: mortise.placement.v1.SetPinCommand
 	(*RemovePinCommand)(nil),       // 14: mortise.placement.v1.RemovePinCommand
 	(*PromotePinCommand)(nil),      // 15: mortise.placement.v1.PromotePinCommand
-	(*EndAssignmentCommand)(nil),   // 16: mortise.placement.v1.EndAssignmentCommand
-	(*CommandSelector)(nil),        // 17: mortise.placement.v1.CommandSelector
-	(*CommandRegions)(nil),         // 18: mortise.placement.v1.CommandRegions
-	(NodeState)(0),                 // 19: mortise.placement.v1.NodeState
-	(*Settings)(nil),               // 20: mortise.placement.v1.Settings
-	(MigrationKind)(0),             // 21: mortise.placement.v1.MigrationKind
+	(*RemoveRegionCommand)(nil),    // 16: mortise.placement.v1.RemoveRegionCommand
+	(*FinalizeUpgradeCommand)(nil), // 17: mortise.placement.v1.FinalizeUpgradeCommand
+	(*EndAssignmentCommand)(nil),   // 18: mortise.placement.v1.EndAssignmentCommand
+	(*CommandSelector)(nil),        // 19: mortise.placement.v1.CommandSelector
+	(*CommandRegions)(nil),         // 20: mortise.placement.v1.CommandRegions
+	(NodeState)(0),                 // 21: mortise.placement.v1.NodeState
+	(*Settings)(nil),               // 22: mortise.placement.v1.Settings
+	(MigrationKind)(0),             // 23: mortise.placement.v1.MigrationKind
 }
 var file_mortise_placement_v1_command_proto_depIdxs = []int32{
 	1,  // 0: mortise.placement.v1.Command.update_node:type_name -> mortise.placement.v1.UpdateNodeCommand
@@ -1698,19 +1838,21 @@ var file_mortise_placement_v1_command_proto_depIdxs = []int32{
 	13, // 11: mortise.placement.v1.Command.set_pin:type_name -> mortise.placement.v1.SetPinCommand
 	14, // 12: mortise.placement.v1.Command.remove_pin:type_name -> mortise.placement.v1.RemovePinCommand
 	15, // 13: mortise.placement.v1.Command.promote_pin:type_name -> mortise.placement.v1.PromotePinCommand
-	16, // 14: mortise.placement.v1.Command.end_assignment:type_name -> mortise.placement.v1.EndAssignmentCommand
-	9,  // 15: mortise.placement.v1.Command.update_settings:type_name -> mortise.placement.v1.UpdateSettingsCommand
-	19, // 16: mortise.placement.v1.SetNodeStateCommand.state:type_name -> mortise.placement.v1.NodeState
-	20, // 17: mortise.placement.v1.UpdateSettingsCommand.sections:type_name -> mortise.placement.v1.Settings
-	21, // 18: mortise.placement.v1.BeginMigrationCommand.kind:type_name -> mortise.placement.v1.MigrationKind
-	17, // 19: mortise.placement.v1.BeginMigrationCommand.names:type_name -> mortise.placement.v1.CommandSelector
-	17, // 20: mortise.placement.v1.RecordMigrationCommand.moved:type_name -> mortise.placement.v1.CommandSelector
-	18, // 21: mortise.placement.v1.SetPinCommand.fallbacks:type_name -> mortise.placement.v1.CommandRegions
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	16, // 14: mortise.placement.v1.Command.remove_region:type_name -> mortise.placement.v1.RemoveRegionCommand
+	17, // 15: mortise.placement.v1.Command.finalize_upgrade:type_name -> mortise.placement.v1.FinalizeUpgradeCommand
+	18, // 16: mortise.placement.v1.Command.end_assignment:type_name -> mortise.placement.v1.EndAssignmentCommand
+	9,  // 17: mortise.placement.v1.Command.update_settings:type_name -> mortise.placement.v1.UpdateSettingsCommand
+	21, // 18: mortise.placement.v1.SetNodeStateCommand.state:type_name -> mortise.placement.v1.NodeState
+	22, // 19: mortise.placement.v1.UpdateSettingsCommand.sections:type_name -> mortise.placement.v1.Settings
+	23, // 20: mortise.placement.v1.BeginMigrationCommand.kind:type_name -> mortise.placement.v1.MigrationKind
+	19, // 21: mortise.placement.v1.BeginMigrationCommand.names:type_name -> mortise.placement.v1.CommandSelector
+	19, // 22: mortise.placement.v1.RecordMigrationCommand.moved:type_name -> mortise.placement.v1.CommandSelector
+	20, // 23: mortise.placement.v1.SetPinCommand.fallbacks:type_name -> mortise.placement.v1.CommandRegions
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_command_proto_init() }
@@ -1734,6 +1876,8 @@ func file_mortise_placement_v1_command_proto_init() {
 		(*Command_SetPin)(nil),
 		(*Command_RemovePin)(nil),
 		(*Command_PromotePin)(nil),
+		(*Command_RemoveRegion)(nil),
+		(*Command_FinalizeUpgrade)(nil),
 		(*Command_EndAssignment)(nil),
 		(*Command_UpdateSettings)(nil),
 	}
@@ -1743,7 +1887,7 @@ func file_mortise_placement_v1_command_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_command_proto_rawDesc), len(file_mortise_placement_v1_command_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -390,8 +390,15 @@ type Map struct {
 	// The balancer's settings; if unset, the defaults apply.
 	Balance *Balance `protobuf:"bytes,11,opt,name=balance,proto3" json:"balance,omitempty"`
 	// Migrations in progress, sorted by ID. A shard takes part in at most one.
-	Migrations    []*Migration `protobuf:"bytes,12,rep,name=migrations,proto3" json:"migrations,omitempty"`
-	Settings      *Settings    `protobuf:"bytes,13,opt,name=settings,proto3" json:"settings,omitempty"`
+	Migrations []*Migration `protobuf:"bytes,12,rep,name=migrations,proto3" json:"migrations,omitempty"`
+	Settings   *Settings    `protobuf:"bytes,13,opt,name=settings,proto3" json:"settings,omitempty"`
+	// Determines the log commands and formats that servers may write. Only FinalizeUpgrade raises it. 0 means 1.
+	ClusterVersion uint32 `protobuf:"varint,30,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
+	// Every fencing token issued so far is below the Unix time in seconds << 20 plus this value. A high initial token
+	// floor, promotions and recoveries raise it.
+	TokenLead uint64 `protobuf:"varint,31,opt,name=token_lead,json=tokenLead,proto3" json:"token_lead,omitempty"`
+	// The ID of the cluster from whose export this one was initialized, if any.
+	PredecessorId string `protobuf:"bytes,32,opt,name=predecessor_id,json=predecessorId,proto3" json:"predecessor_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -515,6 +522,27 @@ func (x *Map) GetSettings() *Settings {
 		return x.Settings
 	}
 	return nil
+}
+
+func (x *Map) GetClusterVersion() uint32 {
+	if x != nil {
+		return x.ClusterVersion
+	}
+	return 0
+}
+
+func (x *Map) GetTokenLead() uint64 {
+	if x != nil {
+		return x.TokenLead
+	}
+	return 0
+}
+
+func (x *Map) GetPredecessorId() string {
+	if x != nil {
+		return x.PredecessorId
+	}
+	return ""
 }
 
 // Settings is the cluster-wide configuration that admins change online. Gateways enforce it from their copy of the
@@ -1399,8 +1427,11 @@ type Pin struct {
 	Automatic bool `protobuf:"varint,4,opt,name=automatic,proto3" json:"automatic,omitempty"`
 	// The admin that set the pin (1 to 64 bytes) and a justification (at most 256 bytes). Both are empty for
 	// pins created by Init.
-	Actor         string `protobuf:"bytes,5,opt,name=actor,proto3" json:"actor,omitempty"`
-	Reason        string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	Actor  string `protobuf:"bytes,5,opt,name=actor,proto3" json:"actor,omitempty"`
+	Reason string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
+	// If set, misplaced names did not fit in the home region, for this reason. They stay where they are until the pin is
+	// set again.
+	BlockedReason string `protobuf:"bytes,30,opt,name=blocked_reason,json=blockedReason,proto3" json:"blocked_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1473,6 +1504,13 @@ func (x *Pin) GetActor() string {
 func (x *Pin) GetReason() string {
 	if x != nil {
 		return x.Reason
+	}
+	return ""
+}
+
+func (x *Pin) GetBlockedReason() string {
+	if x != nil {
+		return x.BlockedReason
 	}
 	return ""
 }
@@ -1928,6 +1966,413 @@ func (x *PromotePinResponse) GetFromShards() []uint32 {
 	return nil
 }
 
+type RemoveRegionRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Region string                 `protobuf:"bytes,1,opt,name=region,proto3" json:"region,omitempty"`
+	// The requesting admin, 1 to 64 bytes.
+	Actor string `protobuf:"bytes,2,opt,name=actor,proto3" json:"actor,omitempty"`
+	// A justification, at most 256 bytes.
+	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveRegionRequest) Reset() {
+	*x = RemoveRegionRequest{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveRegionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveRegionRequest) ProtoMessage() {}
+
+func (x *RemoveRegionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveRegionRequest.ProtoReflect.Descriptor instead.
+func (*RemoveRegionRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *RemoveRegionRequest) GetRegion() string {
+	if x != nil {
+		return x.Region
+	}
+	return ""
+}
+
+func (x *RemoveRegionRequest) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+func (x *RemoveRegionRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type RemoveRegionResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The generation of the map without the region's shards. Its nodes leave once the meta shard has no replica on them.
+	MapGeneration uint64 `protobuf:"varint,1,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveRegionResponse) Reset() {
+	*x = RemoveRegionResponse{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveRegionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveRegionResponse) ProtoMessage() {}
+
+func (x *RemoveRegionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveRegionResponse.ProtoReflect.Descriptor instead.
+func (*RemoveRegionResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *RemoveRegionResponse) GetMapGeneration() uint64 {
+	if x != nil {
+		return x.MapGeneration
+	}
+	return 0
+}
+
+type FinalizeUpgradeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The new cluster version. Repeating the current one has no effect.
+	Version uint32 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	// The requesting admin, 1 to 64 bytes.
+	Actor string `protobuf:"bytes,2,opt,name=actor,proto3" json:"actor,omitempty"`
+	// A justification, at most 256 bytes.
+	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinalizeUpgradeRequest) Reset() {
+	*x = FinalizeUpgradeRequest{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinalizeUpgradeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinalizeUpgradeRequest) ProtoMessage() {}
+
+func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
+func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *FinalizeUpgradeRequest) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *FinalizeUpgradeRequest) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+func (x *FinalizeUpgradeRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type FinalizeUpgradeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	MapGeneration uint64                 `protobuf:"varint,1,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinalizeUpgradeResponse) Reset() {
+	*x = FinalizeUpgradeResponse{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinalizeUpgradeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinalizeUpgradeResponse) ProtoMessage() {}
+
+func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
+func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *FinalizeUpgradeResponse) GetMapGeneration() uint64 {
+	if x != nil {
+		return x.MapGeneration
+	}
+	return 0
+}
+
+type ExportClusterRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExportClusterRequest) Reset() {
+	*x = ExportClusterRequest{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExportClusterRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExportClusterRequest) ProtoMessage() {}
+
+func (x *ExportClusterRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExportClusterRequest.ProtoReflect.Descriptor instead.
+func (*ExportClusterRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{23}
+}
+
+type ExportClusterResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Export *ClusterExport         `protobuf:"bytes,1,opt,name=export,proto3" json:"export,omitempty"`
+	// The meta shard's leader was unreachable, so the export is based on the newest map of the reachable nodes.
+	PossiblyStale bool `protobuf:"varint,2,opt,name=possibly_stale,json=possiblyStale,proto3" json:"possibly_stale,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExportClusterResponse) Reset() {
+	*x = ExportClusterResponse{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExportClusterResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExportClusterResponse) ProtoMessage() {}
+
+func (x *ExportClusterResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExportClusterResponse.ProtoReflect.Descriptor instead.
+func (*ExportClusterResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *ExportClusterResponse) GetExport() *ClusterExport {
+	if x != nil {
+		return x.Export
+	}
+	return nil
+}
+
+func (x *ExportClusterResponse) GetPossiblyStale() bool {
+	if x != nil {
+		return x.PossiblyStale
+	}
+	return false
+}
+
+// ClusterExport is the state that a new cluster inherits. It has no holds, waits or sessions.
+type ClusterExport struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId      string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	ClusterVersion uint32                 `protobuf:"varint,2,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
+	// The time of the export on the node that made it.
+	ExportedUnixMs uint64 `protobuf:"varint,3,opt,name=exported_unix_ms,json=exportedUnixMs,proto3" json:"exported_unix_ms,omitempty"`
+	// As in Map.
+	TokenLead uint64 `protobuf:"varint,4,opt,name=token_lead,json=tokenLead,proto3" json:"token_lead,omitempty"`
+	// The internal addresses of the nodes. Init fails while the exported cluster may be running at one of them.
+	NodeAddresses []string  `protobuf:"bytes,5,rep,name=node_addresses,json=nodeAddresses,proto3" json:"node_addresses,omitempty"`
+	Pins          []*Pin    `protobuf:"bytes,6,rep,name=pins,proto3" json:"pins,omitempty"`
+	Settings      *Settings `protobuf:"bytes,7,opt,name=settings,proto3" json:"settings,omitempty"`
+	Balance       *Balance  `protobuf:"bytes,8,opt,name=balance,proto3" json:"balance,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClusterExport) Reset() {
+	*x = ClusterExport{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClusterExport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClusterExport) ProtoMessage() {}
+
+func (x *ClusterExport) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClusterExport.ProtoReflect.Descriptor instead.
+func (*ClusterExport) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *ClusterExport) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *ClusterExport) GetClusterVersion() uint32 {
+	if x != nil {
+		return x.ClusterVersion
+	}
+	return 0
+}
+
+func (x *ClusterExport) GetExportedUnixMs() uint64 {
+	if x != nil {
+		return x.ExportedUnixMs
+	}
+	return 0
+}
+
+func (x *ClusterExport) GetTokenLead() uint64 {
+	if x != nil {
+		return x.TokenLead
+	}
+	return 0
+}
+
+func (x *ClusterExport) GetNodeAddresses() []string {
+	if x != nil {
+		return x.NodeAddresses
+	}
+	return nil
+}
+
+func (x *ClusterExport) GetPins() []*Pin {
+	if x != nil {
+		return x.Pins
+	}
+	return nil
+}
+
+func (x *ClusterExport) GetSettings() *Settings {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *ClusterExport) GetBalance() *Balance {
+	if x != nil {
+		return x.Balance
+	}
+	return nil
+}
+
 // Rehoming estimates the migrations that a pin change causes.
 type Rehoming struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1948,7 +2393,7 @@ type Rehoming struct {
 
 func (x *Rehoming) Reset() {
 	*x = Rehoming{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1960,7 +2405,7 @@ func (x *Rehoming) String() string {
 func (*Rehoming) ProtoMessage() {}
 
 func (x *Rehoming) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1973,7 +2418,7 @@ func (x *Rehoming) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rehoming.ProtoReflect.Descriptor instead.
 func (*Rehoming) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Rehoming) GetNames() uint64 {
@@ -2026,7 +2471,7 @@ type ListPinsRequest struct {
 
 func (x *ListPinsRequest) Reset() {
 	*x = ListPinsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2038,7 +2483,7 @@ func (x *ListPinsRequest) String() string {
 func (*ListPinsRequest) ProtoMessage() {}
 
 func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2051,7 +2496,7 @@ func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsRequest.ProtoReflect.Descriptor instead.
 func (*ListPinsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 type ListPinsResponse struct {
@@ -2070,7 +2515,7 @@ type ListPinsResponse struct {
 
 func (x *ListPinsResponse) Reset() {
 	*x = ListPinsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2082,7 +2527,7 @@ func (x *ListPinsResponse) String() string {
 func (*ListPinsResponse) ProtoMessage() {}
 
 func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2095,7 +2540,7 @@ func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsResponse.ProtoReflect.Descriptor instead.
 func (*ListPinsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListPinsResponse) GetPins() []*PinStatus {
@@ -2137,7 +2582,7 @@ type PinStatus struct {
 
 func (x *PinStatus) Reset() {
 	*x = PinStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2149,7 +2594,7 @@ func (x *PinStatus) String() string {
 func (*PinStatus) ProtoMessage() {}
 
 func (x *PinStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2162,7 +2607,7 @@ func (x *PinStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinStatus.ProtoReflect.Descriptor instead.
 func (*PinStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PinStatus) GetPin() *Pin {
@@ -2194,7 +2639,7 @@ type PrefixCallers struct {
 
 func (x *PrefixCallers) Reset() {
 	*x = PrefixCallers{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2206,7 +2651,7 @@ func (x *PrefixCallers) String() string {
 func (*PrefixCallers) ProtoMessage() {}
 
 func (x *PrefixCallers) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2219,7 +2664,7 @@ func (x *PrefixCallers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrefixCallers.ProtoReflect.Descriptor instead.
 func (*PrefixCallers) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PrefixCallers) GetPrefix() string {
@@ -2259,7 +2704,7 @@ type RegionCallers struct {
 
 func (x *RegionCallers) Reset() {
 	*x = RegionCallers{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2271,7 +2716,7 @@ func (x *RegionCallers) String() string {
 func (*RegionCallers) ProtoMessage() {}
 
 func (x *RegionCallers) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2284,7 +2729,7 @@ func (x *RegionCallers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionCallers.ProtoReflect.Descriptor instead.
 func (*RegionCallers) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RegionCallers) GetRegion() string {
@@ -2341,7 +2786,7 @@ type PinSuggestion struct {
 
 func (x *PinSuggestion) Reset() {
 	*x = PinSuggestion{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2353,7 +2798,7 @@ func (x *PinSuggestion) String() string {
 func (*PinSuggestion) ProtoMessage() {}
 
 func (x *PinSuggestion) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2366,7 +2811,7 @@ func (x *PinSuggestion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinSuggestion.ProtoReflect.Descriptor instead.
 func (*PinSuggestion) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PinSuggestion) GetPrefix() string {
@@ -2437,7 +2882,7 @@ type RegionPairRTT struct {
 
 func (x *RegionPairRTT) Reset() {
 	*x = RegionPairRTT{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2449,7 +2894,7 @@ func (x *RegionPairRTT) String() string {
 func (*RegionPairRTT) ProtoMessage() {}
 
 func (x *RegionPairRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2462,7 +2907,7 @@ func (x *RegionPairRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionPairRTT.ProtoReflect.Descriptor instead.
 func (*RegionPairRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RegionPairRTT) GetFromRegion() string {
@@ -2499,7 +2944,7 @@ type RecoverShardsRequest struct {
 
 func (x *RecoverShardsRequest) Reset() {
 	*x = RecoverShardsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2511,7 +2956,7 @@ func (x *RecoverShardsRequest) String() string {
 func (*RecoverShardsRequest) ProtoMessage() {}
 
 func (x *RecoverShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2524,7 +2969,7 @@ func (x *RecoverShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardsRequest.ProtoReflect.Descriptor instead.
 func (*RecoverShardsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RecoverShardsRequest) GetSurvivors() []*Survivor {
@@ -2559,7 +3004,7 @@ type Survivor struct {
 
 func (x *Survivor) Reset() {
 	*x = Survivor{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2571,7 +3016,7 @@ func (x *Survivor) String() string {
 func (*Survivor) ProtoMessage() {}
 
 func (x *Survivor) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2584,7 +3029,7 @@ func (x *Survivor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Survivor.ProtoReflect.Descriptor instead.
 func (*Survivor) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Survivor) GetShard() uint32 {
@@ -2611,7 +3056,7 @@ type RecoverShardsResponse struct {
 
 func (x *RecoverShardsResponse) Reset() {
 	*x = RecoverShardsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2623,7 +3068,7 @@ func (x *RecoverShardsResponse) String() string {
 func (*RecoverShardsResponse) ProtoMessage() {}
 
 func (x *RecoverShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2636,7 +3081,7 @@ func (x *RecoverShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardsResponse.ProtoReflect.Descriptor instead.
 func (*RecoverShardsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RecoverShardsResponse) GetMapGeneration() uint64 {
@@ -2664,7 +3109,7 @@ type StartMigrationRequest struct {
 
 func (x *StartMigrationRequest) Reset() {
 	*x = StartMigrationRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2676,7 +3121,7 @@ func (x *StartMigrationRequest) String() string {
 func (*StartMigrationRequest) ProtoMessage() {}
 
 func (x *StartMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2689,7 +3134,7 @@ func (x *StartMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMigrationRequest.ProtoReflect.Descriptor instead.
 func (*StartMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *StartMigrationRequest) GetKind() isStartMigrationRequest_Kind {
@@ -2768,14 +3213,16 @@ type SplitShard struct {
 	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	// The first hash to move. It defaults to the median of the last minute's acquires, or without traffic to
 	// the middle of the hash range.
-	AtHash        *uint64 `protobuf:"varint,2,opt,name=at_hash,json=atHash,proto3,oneof" json:"at_hash,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AtHash *uint64 `protobuf:"varint,2,opt,name=at_hash,json=atHash,proto3,oneof" json:"at_hash,omitempty"`
+	// If set, the call fails with ABORTED unless Shard.generation has this value, so that a retry cannot split twice.
+	ExpectedGeneration *uint64 `protobuf:"varint,30,opt,name=expected_generation,json=expectedGeneration,proto3,oneof" json:"expected_generation,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SplitShard) Reset() {
 	*x = SplitShard{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2787,7 +3234,7 @@ func (x *SplitShard) String() string {
 func (*SplitShard) ProtoMessage() {}
 
 func (x *SplitShard) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2800,7 +3247,7 @@ func (x *SplitShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitShard.ProtoReflect.Descriptor instead.
 func (*SplitShard) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SplitShard) GetShard() uint32 {
@@ -2817,6 +3264,13 @@ func (x *SplitShard) GetAtHash() uint64 {
 	return 0
 }
 
+func (x *SplitShard) GetExpectedGeneration() uint64 {
+	if x != nil && x.ExpectedGeneration != nil {
+		return *x.ExpectedGeneration
+	}
+	return 0
+}
+
 // MergeShards moves all names of one shard to another of the same region.
 type MergeShards struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2828,7 +3282,7 @@ type MergeShards struct {
 
 func (x *MergeShards) Reset() {
 	*x = MergeShards{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2840,7 +3294,7 @@ func (x *MergeShards) String() string {
 func (*MergeShards) ProtoMessage() {}
 
 func (x *MergeShards) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2853,7 +3307,7 @@ func (x *MergeShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeShards.ProtoReflect.Descriptor instead.
 func (*MergeShards) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MergeShards) GetFromShard() uint32 {
@@ -2880,7 +3334,7 @@ type IsolateName struct {
 
 func (x *IsolateName) Reset() {
 	*x = IsolateName{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2892,7 +3346,7 @@ func (x *IsolateName) String() string {
 func (*IsolateName) ProtoMessage() {}
 
 func (x *IsolateName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2905,7 +3359,7 @@ func (x *IsolateName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IsolateName.ProtoReflect.Descriptor instead.
 func (*IsolateName) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *IsolateName) GetName() string {
@@ -2925,7 +3379,7 @@ type StartMigrationResponse struct {
 
 func (x *StartMigrationResponse) Reset() {
 	*x = StartMigrationResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2937,7 +3391,7 @@ func (x *StartMigrationResponse) String() string {
 func (*StartMigrationResponse) ProtoMessage() {}
 
 func (x *StartMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2950,7 +3404,7 @@ func (x *StartMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMigrationResponse.ProtoReflect.Descriptor instead.
 func (*StartMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *StartMigrationResponse) GetMigration() *Migration {
@@ -2971,14 +3425,19 @@ type InitRequest struct {
 	// The lower bound for fencing tokens; the default is the Unix time in seconds << 20.
 	TokenFloor *uint64 `protobuf:"varint,3,opt,name=token_floor,json=tokenFloor,proto3,oneof" json:"token_floor,omitempty"`
 	// Initial value of Balance.replicas.
-	Replicas      *uint32 `protobuf:"varint,4,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
+	Replicas *uint32 `protobuf:"varint,4,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
+	// The export of a cluster that the new one replaces. It supplies the pins and settings, and raises the token floor
+	// above that cluster's tokens. The caller must wait until that cluster's leases have ended.
+	From *ClusterExport `protobuf:"bytes,30,opt,name=from,proto3" json:"from,omitempty"`
+	// Only run the checks.
+	DryRun        bool `protobuf:"varint,31,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2990,7 +3449,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3003,7 +3462,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{35}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *InitRequest) GetNodes() uint32 {
@@ -3034,6 +3493,20 @@ func (x *InitRequest) GetReplicas() uint32 {
 	return 0
 }
 
+func (x *InitRequest) GetFrom() *ClusterExport {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *InitRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
 type InitResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Map           *Map                   `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
@@ -3043,7 +3516,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3055,7 +3528,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3068,7 +3541,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{36}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *InitResponse) GetMap() *Map {
@@ -3089,7 +3562,7 @@ type GetMapRequest struct {
 
 func (x *GetMapRequest) Reset() {
 	*x = GetMapRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3101,7 +3574,7 @@ func (x *GetMapRequest) String() string {
 func (*GetMapRequest) ProtoMessage() {}
 
 func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3114,7 +3587,7 @@ func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMapRequest.ProtoReflect.Descriptor instead.
 func (*GetMapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetMapRequest) GetLatest() bool {
@@ -3138,7 +3611,7 @@ type GetMapResponse struct {
 
 func (x *GetMapResponse) Reset() {
 	*x = GetMapResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3150,7 +3623,7 @@ func (x *GetMapResponse) String() string {
 func (*GetMapResponse) ProtoMessage() {}
 
 func (x *GetMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3163,7 +3636,7 @@ func (x *GetMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMapResponse.ProtoReflect.Descriptor instead.
 func (*GetMapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GetMapResponse) GetMap() *Map {
@@ -3197,7 +3670,7 @@ type WatchMapRequest struct {
 
 func (x *WatchMapRequest) Reset() {
 	*x = WatchMapRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3209,7 +3682,7 @@ func (x *WatchMapRequest) String() string {
 func (*WatchMapRequest) ProtoMessage() {}
 
 func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3222,7 +3695,7 @@ func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapRequest.ProtoReflect.Descriptor instead.
 func (*WatchMapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *WatchMapRequest) GetAfterGeneration() uint64 {
@@ -3241,7 +3714,7 @@ type WatchMapResponse struct {
 
 func (x *WatchMapResponse) Reset() {
 	*x = WatchMapResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3253,7 +3726,7 @@ func (x *WatchMapResponse) String() string {
 func (*WatchMapResponse) ProtoMessage() {}
 
 func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3266,7 +3739,7 @@ func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapResponse.ProtoReflect.Descriptor instead.
 func (*WatchMapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *WatchMapResponse) GetMap() *Map {
@@ -3284,7 +3757,7 @@ type ClusterStatusRequest struct {
 
 func (x *ClusterStatusRequest) Reset() {
 	*x = ClusterStatusRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3296,7 +3769,7 @@ func (x *ClusterStatusRequest) String() string {
 func (*ClusterStatusRequest) ProtoMessage() {}
 
 func (x *ClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3309,7 +3782,7 @@ func (x *ClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*ClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
 }
 
 type ClusterStatusResponse struct {
@@ -3327,7 +3800,7 @@ type ClusterStatusResponse struct {
 
 func (x *ClusterStatusResponse) Reset() {
 	*x = ClusterStatusResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3339,7 +3812,7 @@ func (x *ClusterStatusResponse) String() string {
 func (*ClusterStatusResponse) ProtoMessage() {}
 
 func (x *ClusterStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3352,7 +3825,7 @@ func (x *ClusterStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatusResponse.ProtoReflect.Descriptor instead.
 func (*ClusterStatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ClusterStatusResponse) GetMap() *Map {
@@ -3421,7 +3894,7 @@ type Health struct {
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3433,7 +3906,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3446,7 +3919,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Health) GetRegion() string {
@@ -3570,7 +4043,7 @@ type ShardHealth struct {
 
 func (x *ShardHealth) Reset() {
 	*x = ShardHealth{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3582,7 +4055,7 @@ func (x *ShardHealth) String() string {
 func (*ShardHealth) ProtoMessage() {}
 
 func (x *ShardHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3595,7 +4068,7 @@ func (x *ShardHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardHealth.ProtoReflect.Descriptor instead.
 func (*ShardHealth) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ShardHealth) GetShard() uint32 {
@@ -3639,10 +4112,14 @@ type NodeStatus struct {
 	Node      uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	Reachable bool                   `protobuf:"varint,2,opt,name=reachable,proto3" json:"reachable,omitempty"`
 	// Set if the node is unreachable.
-	Error    string           `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
-	Version  string           `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
-	UptimeMs uint64           `protobuf:"varint,5,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
-	Replicas []*ReplicaStatus `protobuf:"bytes,6,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	Error   string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	Version string `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
+	// The newest cluster version that the node's build supports.
+	MaxClusterVersion uint32 `protobuf:"varint,30,opt,name=max_cluster_version,json=maxClusterVersion,proto3" json:"max_cluster_version,omitempty"`
+	// The connected gateways whose builds support only older cluster versions than the node's.
+	OutdatedGateways []*GatewayVersion `protobuf:"bytes,31,rep,name=outdated_gateways,json=outdatedGateways,proto3" json:"outdated_gateways,omitempty"`
+	UptimeMs         uint64            `protobuf:"varint,5,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
+	Replicas         []*ReplicaStatus  `protobuf:"bytes,6,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	// Bytes of the data directory.
 	DiskBytes uint64 `protobuf:"varint,7,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
 	// Median and 99th percentile of the last minute's syncs.
@@ -3659,7 +4136,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3671,7 +4148,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3684,7 +4161,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *NodeStatus) GetNode() uint64 {
@@ -3713,6 +4190,20 @@ func (x *NodeStatus) GetVersion() string {
 		return x.Version
 	}
 	return ""
+}
+
+func (x *NodeStatus) GetMaxClusterVersion() uint32 {
+	if x != nil {
+		return x.MaxClusterVersion
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetOutdatedGateways() []*GatewayVersion {
+	if x != nil {
+		return x.OutdatedGateways
+	}
+	return nil
 }
 
 func (x *NodeStatus) GetUptimeMs() uint64 {
@@ -3771,6 +4262,60 @@ func (x *NodeStatus) GetNotReady() string {
 	return ""
 }
 
+// GatewayVersion is the newest cluster version that a gateway's build supports.
+type GatewayVersion struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The gateway's configured name, or else its address.
+	Name              string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	MaxClusterVersion uint32 `protobuf:"varint,2,opt,name=max_cluster_version,json=maxClusterVersion,proto3" json:"max_cluster_version,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *GatewayVersion) Reset() {
+	*x = GatewayVersion{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GatewayVersion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GatewayVersion) ProtoMessage() {}
+
+func (x *GatewayVersion) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GatewayVersion.ProtoReflect.Descriptor instead.
+func (*GatewayVersion) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *GatewayVersion) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *GatewayVersion) GetMaxClusterVersion() uint32 {
+	if x != nil {
+		return x.MaxClusterVersion
+	}
+	return 0
+}
+
 // ReplicaStatus is one replica as its node sees it.
 type ReplicaStatus struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -3787,8 +4332,10 @@ type ReplicaStatus struct {
 	Holds         uint64 `protobuf:"varint,8,opt,name=holds,proto3" json:"holds,omitempty"`
 	Waits         uint64 `protobuf:"varint,9,opt,name=waits,proto3" json:"waits,omitempty"`
 	Registrations uint64 `protobuf:"varint,10,opt,name=registrations,proto3" json:"registrations,omitempty"`
-	FirstIndex    uint64 `protobuf:"varint,11,opt,name=first_index,json=firstIndex,proto3" json:"first_index,omitempty"`
-	LastIndex     uint64 `protobuf:"varint,12,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
+	// The fencing token of the next grant; 0 in the meta shard.
+	NextToken  uint64 `protobuf:"varint,30,opt,name=next_token,json=nextToken,proto3" json:"next_token,omitempty"`
+	FirstIndex uint64 `protobuf:"varint,11,opt,name=first_index,json=firstIndex,proto3" json:"first_index,omitempty"`
+	LastIndex  uint64 `protobuf:"varint,12,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	// A hash of the state machine at applied_index, for comparing replicas; 0 unless requested.
 	StateHash uint64 `protobuf:"varint,13,opt,name=state_hash,json=stateHash,proto3" json:"state_hash,omitempty"`
 	// The term of the entry at last_index. The replica with the greater (last_term, last_index) has the more
@@ -3806,7 +4353,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3818,7 +4365,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3831,7 +4378,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReplicaStatus) GetShard() uint32 {
@@ -3904,6 +4451,13 @@ func (x *ReplicaStatus) GetRegistrations() uint64 {
 	return 0
 }
 
+func (x *ReplicaStatus) GetNextToken() uint64 {
+	if x != nil {
+		return x.NextToken
+	}
+	return 0
+}
+
 func (x *ReplicaStatus) GetFirstIndex() uint64 {
 	if x != nil {
 		return x.FirstIndex
@@ -3968,7 +4522,7 @@ type VoterProgress struct {
 
 func (x *VoterProgress) Reset() {
 	*x = VoterProgress{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3980,7 +4534,7 @@ func (x *VoterProgress) String() string {
 func (*VoterProgress) ProtoMessage() {}
 
 func (x *VoterProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3993,7 +4547,7 @@ func (x *VoterProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VoterProgress.ProtoReflect.Descriptor instead.
 func (*VoterProgress) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *VoterProgress) GetReplica() uint64 {
@@ -4034,7 +4588,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4046,7 +4600,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4059,7 +4613,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *TransferLeaderRequest) GetShard() uint32 {
@@ -4085,7 +4639,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4097,7 +4651,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4110,7 +4664,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *TransferLeaderResponse) GetLeaderNode() uint64 {
@@ -4128,7 +4682,7 @@ type PlacementStatusRequest struct {
 
 func (x *PlacementStatusRequest) Reset() {
 	*x = PlacementStatusRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4140,7 +4694,7 @@ func (x *PlacementStatusRequest) String() string {
 func (*PlacementStatusRequest) ProtoMessage() {}
 
 func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4153,7 +4707,7 @@ func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusRequest.ProtoReflect.Descriptor instead.
 func (*PlacementStatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
 }
 
 type PlacementStatusResponse struct {
@@ -4184,7 +4738,7 @@ type PlacementStatusResponse struct {
 
 func (x *PlacementStatusResponse) Reset() {
 	*x = PlacementStatusResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4196,7 +4750,7 @@ func (x *PlacementStatusResponse) String() string {
 func (*PlacementStatusResponse) ProtoMessage() {}
 
 func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4209,7 +4763,7 @@ func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusResponse.ProtoReflect.Descriptor instead.
 func (*PlacementStatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *PlacementStatusResponse) GetLeaderNode() uint64 {
@@ -4297,7 +4851,7 @@ type MigrationStatus struct {
 
 func (x *MigrationStatus) Reset() {
 	*x = MigrationStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4309,7 +4863,7 @@ func (x *MigrationStatus) String() string {
 func (*MigrationStatus) ProtoMessage() {}
 
 func (x *MigrationStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4322,7 +4876,7 @@ func (x *MigrationStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStatus.ProtoReflect.Descriptor instead.
 func (*MigrationStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *MigrationStatus) GetMigration() *Migration {
@@ -4371,7 +4925,7 @@ type OperatorStatus struct {
 
 func (x *OperatorStatus) Reset() {
 	*x = OperatorStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4383,7 +4937,7 @@ func (x *OperatorStatus) String() string {
 func (*OperatorStatus) ProtoMessage() {}
 
 func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4396,7 +4950,7 @@ func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperatorStatus.ProtoReflect.Descriptor instead.
 func (*OperatorStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *OperatorStatus) GetOperator() *Operator {
@@ -4455,7 +5009,7 @@ type PlacementEvent struct {
 
 func (x *PlacementEvent) Reset() {
 	*x = PlacementEvent{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4467,7 +5021,7 @@ func (x *PlacementEvent) String() string {
 func (*PlacementEvent) ProtoMessage() {}
 
 func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4480,7 +5034,7 @@ func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementEvent.ProtoReflect.Descriptor instead.
 func (*PlacementEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PlacementEvent) GetUnixMs() uint64 {
@@ -4535,7 +5089,7 @@ type NodePlacement struct {
 
 func (x *NodePlacement) Reset() {
 	*x = NodePlacement{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4547,7 +5101,7 @@ func (x *NodePlacement) String() string {
 func (*NodePlacement) ProtoMessage() {}
 
 func (x *NodePlacement) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4560,7 +5114,7 @@ func (x *NodePlacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePlacement.ProtoReflect.Descriptor instead.
 func (*NodePlacement) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *NodePlacement) GetNode() uint64 {
@@ -4636,7 +5190,7 @@ type LoadsRequest struct {
 
 func (x *LoadsRequest) Reset() {
 	*x = LoadsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4648,7 +5202,7 @@ func (x *LoadsRequest) String() string {
 func (*LoadsRequest) ProtoMessage() {}
 
 func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4661,7 +5215,7 @@ func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsRequest.ProtoReflect.Descriptor instead.
 func (*LoadsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LoadsRequest) GetNames() uint32 {
@@ -4687,7 +5241,7 @@ type LoadsResponse struct {
 
 func (x *LoadsResponse) Reset() {
 	*x = LoadsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4699,7 +5253,7 @@ func (x *LoadsResponse) String() string {
 func (*LoadsResponse) ProtoMessage() {}
 
 func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4712,7 +5266,7 @@ func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsResponse.ProtoReflect.Descriptor instead.
 func (*LoadsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *LoadsResponse) GetNodes() []*NodeLoad {
@@ -4758,7 +5312,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4770,7 +5324,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4783,7 +5337,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Rates) GetCommands() float64 {
@@ -4828,7 +5382,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4840,7 +5394,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4853,7 +5407,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *NodeLoad) GetNode() uint64 {
@@ -4900,7 +5454,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4912,7 +5466,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4925,7 +5479,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ShardLoad) GetShard() uint32 {
@@ -4986,7 +5540,7 @@ type NameLoad struct {
 
 func (x *NameLoad) Reset() {
 	*x = NameLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4998,7 +5552,7 @@ func (x *NameLoad) String() string {
 func (*NameLoad) ProtoMessage() {}
 
 func (x *NameLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5011,7 +5565,7 @@ func (x *NameLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameLoad.ProtoReflect.Descriptor instead.
 func (*NameLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *NameLoad) GetName() string {
@@ -5085,7 +5639,7 @@ type SetNodeStateRequest struct {
 
 func (x *SetNodeStateRequest) Reset() {
 	*x = SetNodeStateRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5097,7 +5651,7 @@ func (x *SetNodeStateRequest) String() string {
 func (*SetNodeStateRequest) ProtoMessage() {}
 
 func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5110,7 +5664,7 @@ func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeStateRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SetNodeStateRequest) GetNode() uint64 {
@@ -5151,7 +5705,7 @@ type SetNodeStateResponse struct {
 
 func (x *SetNodeStateResponse) Reset() {
 	*x = SetNodeStateResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5163,7 +5717,7 @@ func (x *SetNodeStateResponse) String() string {
 func (*SetNodeStateResponse) ProtoMessage() {}
 
 func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5176,7 +5730,7 @@ func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeStateResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *SetNodeStateResponse) GetMapGeneration() uint64 {
@@ -5202,7 +5756,7 @@ type UpdateBalanceRequest struct {
 
 func (x *UpdateBalanceRequest) Reset() {
 	*x = UpdateBalanceRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5214,7 +5768,7 @@ func (x *UpdateBalanceRequest) String() string {
 func (*UpdateBalanceRequest) ProtoMessage() {}
 
 func (x *UpdateBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5227,7 +5781,7 @@ func (x *UpdateBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateBalanceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *UpdateBalanceRequest) GetPausedBy() string {
@@ -5282,7 +5836,7 @@ type UpdateBalanceResponse struct {
 
 func (x *UpdateBalanceResponse) Reset() {
 	*x = UpdateBalanceResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5294,7 +5848,7 @@ func (x *UpdateBalanceResponse) String() string {
 func (*UpdateBalanceResponse) ProtoMessage() {}
 
 func (x *UpdateBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5307,7 +5861,7 @@ func (x *UpdateBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateBalanceResponse.ProtoReflect.Descriptor instead.
 func (*UpdateBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *UpdateBalanceResponse) GetBalance() *Balance {
@@ -5336,7 +5890,7 @@ type UpdateSettingsRequest struct {
 
 func (x *UpdateSettingsRequest) Reset() {
 	*x = UpdateSettingsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5348,7 +5902,7 @@ func (x *UpdateSettingsRequest) String() string {
 func (*UpdateSettingsRequest) ProtoMessage() {}
 
 func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5361,7 +5915,7 @@ func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *UpdateSettingsRequest) GetSettings() *Settings {
@@ -5411,7 +5965,7 @@ type UpdateSettingsResponse struct {
 
 func (x *UpdateSettingsResponse) Reset() {
 	*x = UpdateSettingsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5423,7 +5977,7 @@ func (x *UpdateSettingsResponse) String() string {
 func (*UpdateSettingsResponse) ProtoMessage() {}
 
 func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5436,7 +5990,7 @@ func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *UpdateSettingsResponse) GetSettings() *Settings {
@@ -5468,7 +6022,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5480,7 +6034,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5493,7 +6047,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *MoveReplicaRequest) GetShard() uint32 {
@@ -5541,7 +6095,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5553,7 +6107,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5566,7 +6120,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *MoveReplicaResponse) GetOperator() uint64 {
@@ -5587,7 +6141,7 @@ type CancelOperatorRequest struct {
 
 func (x *CancelOperatorRequest) Reset() {
 	*x = CancelOperatorRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5599,7 +6153,7 @@ func (x *CancelOperatorRequest) String() string {
 func (*CancelOperatorRequest) ProtoMessage() {}
 
 func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5612,7 +6166,7 @@ func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{70}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *CancelOperatorRequest) GetOperator() uint64 {
@@ -5637,7 +6191,7 @@ type CancelOperatorResponse struct {
 
 func (x *CancelOperatorResponse) Reset() {
 	*x = CancelOperatorResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5649,7 +6203,7 @@ func (x *CancelOperatorResponse) String() string {
 func (*CancelOperatorResponse) ProtoMessage() {}
 
 func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5662,7 +6216,7 @@ func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorResponse.ProtoReflect.Descriptor instead.
 func (*CancelOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{71}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{79}
 }
 
 type PlanBalanceRequest struct {
@@ -5673,7 +6227,7 @@ type PlanBalanceRequest struct {
 
 func (x *PlanBalanceRequest) Reset() {
 	*x = PlanBalanceRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5685,7 +6239,7 @@ func (x *PlanBalanceRequest) String() string {
 func (*PlanBalanceRequest) ProtoMessage() {}
 
 func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5698,7 +6252,7 @@ func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{80}
 }
 
 type PlanBalanceResponse struct {
@@ -5715,7 +6269,7 @@ type PlanBalanceResponse struct {
 
 func (x *PlanBalanceResponse) Reset() {
 	*x = PlanBalanceResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5727,7 +6281,7 @@ func (x *PlanBalanceResponse) String() string {
 func (*PlanBalanceResponse) ProtoMessage() {}
 
 func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5740,7 +6294,7 @@ func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{73}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *PlanBalanceResponse) GetId() string {
@@ -5795,7 +6349,7 @@ type PlannedChange struct {
 
 func (x *PlannedChange) Reset() {
 	*x = PlannedChange{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5807,7 +6361,7 @@ func (x *PlannedChange) String() string {
 func (*PlannedChange) ProtoMessage() {}
 
 func (x *PlannedChange) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5820,7 +6374,7 @@ func (x *PlannedChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedChange.ProtoReflect.Descriptor instead.
 func (*PlannedChange) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{74}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *PlannedChange) GetKind() PlannedKind {
@@ -5899,7 +6453,7 @@ type ApplyPlanRequest struct {
 
 func (x *ApplyPlanRequest) Reset() {
 	*x = ApplyPlanRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5911,7 +6465,7 @@ func (x *ApplyPlanRequest) String() string {
 func (*ApplyPlanRequest) ProtoMessage() {}
 
 func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5924,7 +6478,7 @@ func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanRequest.ProtoReflect.Descriptor instead.
 func (*ApplyPlanRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{75}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ApplyPlanRequest) GetId() string {
@@ -5953,7 +6507,7 @@ type ApplyPlanResponse struct {
 
 func (x *ApplyPlanResponse) Reset() {
 	*x = ApplyPlanResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5965,7 +6519,7 @@ func (x *ApplyPlanResponse) String() string {
 func (*ApplyPlanResponse) ProtoMessage() {}
 
 func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5978,7 +6532,7 @@ func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanResponse.ProtoReflect.Descriptor instead.
 func (*ApplyPlanResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{76}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ApplyPlanResponse) GetStarted() uint32 {
@@ -5999,7 +6553,7 @@ var File_mortise_placement_v1_placement_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
-	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xe6\x04\n" +
+	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xd5\x05\n" +
 	"\x03Map\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -6020,7 +6574,11 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"migrations\x18\f \x03(\v2\x1f.mortise.placement.v1.MigrationR\n" +
 	"migrations\x12:\n" +
-	"\bsettings\x18\r \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\"\xd3\x01\n" +
+	"\bsettings\x18\r \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\x12'\n" +
+	"\x0fcluster_version\x18\x1e \x01(\rR\x0eclusterVersion\x12\x1d\n" +
+	"\n" +
+	"token_lead\x18\x1f \x01(\x04R\ttokenLead\x12%\n" +
+	"\x0epredecessor_id\x18  \x01(\tR\rpredecessorId\"\xd3\x01\n" +
 	"\bSettings\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12A\n" +
 	"\vstrict_only\x18\x02 \x01(\v2 .mortise.placement.v1.StrictOnlyR\n" +
@@ -6098,14 +6656,15 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x18\n" +
 	"\alearner\x18\x03 \x01(\bR\alearner\x12%\n" +
-	"\x0erecovered_from\x18\x04 \x01(\x04R\rrecoveredFrom\"\x9f\x01\n" +
+	"\x0erecovered_from\x18\x04 \x01(\x04R\rrecoveredFrom\"\xc6\x01\n" +
 	"\x03Pin\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12\x1c\n" +
 	"\tfallbacks\x18\x03 \x03(\tR\tfallbacks\x12\x1c\n" +
 	"\tautomatic\x18\x04 \x01(\bR\tautomatic\x12\x14\n" +
 	"\x05actor\x18\x05 \x01(\tR\x05actor\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xf6\x01\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12%\n" +
+	"\x0eblocked_reason\x18\x1e \x01(\tR\rblockedReason\"\xf6\x01\n" +
 	"\rSetPinRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12=\n" +
@@ -6138,7 +6697,34 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\x12\x16\n" +
 	"\x06region\x18\x02 \x01(\tR\x06region\x12\x1f\n" +
 	"\vfrom_shards\x18\x03 \x03(\rR\n" +
-	"fromShards\"\xb3\x01\n" +
+	"fromShards\"[\n" +
+	"\x13RemoveRegionRequest\x12\x16\n" +
+	"\x06region\x18\x01 \x01(\tR\x06region\x12\x14\n" +
+	"\x05actor\x18\x02 \x01(\tR\x05actor\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"=\n" +
+	"\x14RemoveRegionResponse\x12%\n" +
+	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\"`\n" +
+	"\x16FinalizeUpgradeRequest\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\rR\aversion\x12\x14\n" +
+	"\x05actor\x18\x02 \x01(\tR\x05actor\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"@\n" +
+	"\x17FinalizeUpgradeResponse\x12%\n" +
+	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\"\x16\n" +
+	"\x14ExportClusterRequest\"{\n" +
+	"\x15ExportClusterResponse\x12;\n" +
+	"\x06export\x18\x01 \x01(\v2#.mortise.placement.v1.ClusterExportR\x06export\x12%\n" +
+	"\x0epossibly_stale\x18\x02 \x01(\bR\rpossiblyStale\"\xeb\x02\n" +
+	"\rClusterExport\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12'\n" +
+	"\x0fcluster_version\x18\x02 \x01(\rR\x0eclusterVersion\x12(\n" +
+	"\x10exported_unix_ms\x18\x03 \x01(\x04R\x0eexportedUnixMs\x12\x1d\n" +
+	"\n" +
+	"token_lead\x18\x04 \x01(\x04R\ttokenLead\x12%\n" +
+	"\x0enode_addresses\x18\x05 \x03(\tR\rnodeAddresses\x12-\n" +
+	"\x04pins\x18\x06 \x03(\v2\x19.mortise.placement.v1.PinR\x04pins\x12:\n" +
+	"\bsettings\x18\a \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\x127\n" +
+	"\abalance\x18\b \x01(\v2\x1d.mortise.placement.v1.BalanceR\abalance\"\xb3\x01\n" +
 	"\bRehoming\x12\x14\n" +
 	"\x05names\x18\x01 \x01(\x04R\x05names\x12\x14\n" +
 	"\x05holds\x18\x02 \x01(\x04R\x05holds\x12\x14\n" +
@@ -6199,13 +6785,15 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\aisolate\x18\x03 \x01(\v2!.mortise.placement.v1.IsolateNameH\x00R\aisolate\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reasonB\x06\n" +
-	"\x04kind\"L\n" +
+	"\x04kind\"\x9a\x01\n" +
 	"\n" +
 	"SplitShard\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1c\n" +
-	"\aat_hash\x18\x02 \x01(\x04H\x00R\x06atHash\x88\x01\x01B\n" +
+	"\aat_hash\x18\x02 \x01(\x04H\x00R\x06atHash\x88\x01\x01\x124\n" +
+	"\x13expected_generation\x18\x1e \x01(\x04H\x01R\x12expectedGeneration\x88\x01\x01B\n" +
 	"\n" +
-	"\b_at_hash\"G\n" +
+	"\b_at_hashB\x16\n" +
+	"\x14_expected_generation\"G\n" +
 	"\vMergeShards\x12\x1d\n" +
 	"\n" +
 	"from_shard\x18\x01 \x01(\rR\tfromShard\x12\x19\n" +
@@ -6213,13 +6801,15 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\vIsolateName\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"W\n" +
 	"\x16StartMigrationResponse\x12=\n" +
-	"\tmigration\x18\x01 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\"\xbe\x01\n" +
+	"\tmigration\x18\x01 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\"\x90\x02\n" +
 	"\vInitRequest\x12\x19\n" +
 	"\x05nodes\x18\x01 \x01(\rH\x00R\x05nodes\x88\x01\x01\x12\x1b\n" +
 	"\x06shards\x18\x02 \x01(\rH\x01R\x06shards\x88\x01\x01\x12$\n" +
 	"\vtoken_floor\x18\x03 \x01(\x04H\x02R\n" +
 	"tokenFloor\x88\x01\x01\x12\x1f\n" +
-	"\breplicas\x18\x04 \x01(\rH\x03R\breplicas\x88\x01\x01B\b\n" +
+	"\breplicas\x18\x04 \x01(\rH\x03R\breplicas\x88\x01\x01\x127\n" +
+	"\x04from\x18\x1e \x01(\v2#.mortise.placement.v1.ClusterExportR\x04from\x12\x17\n" +
+	"\adry_run\x18\x1f \x01(\bR\x06dryRunB\b\n" +
 	"\x06_nodesB\t\n" +
 	"\a_shardsB\x0e\n" +
 	"\f_token_floorB\v\n" +
@@ -6270,13 +6860,15 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"leaderNode\x12\x1d\n" +
 	"\n" +
 	"down_nodes\x18\x04 \x03(\x04R\tdownNodes\x12#\n" +
-	"\rlagging_nodes\x18\x05 \x03(\x04R\flaggingNodes\"\x80\x03\n" +
+	"\rlagging_nodes\x18\x05 \x03(\x04R\flaggingNodes\"\x83\x04\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1c\n" +
 	"\treachable\x18\x02 \x01(\bR\treachable\x12\x14\n" +
 	"\x05error\x18\x03 \x01(\tR\x05error\x12\x18\n" +
-	"\aversion\x18\x04 \x01(\tR\aversion\x12\x1b\n" +
+	"\aversion\x18\x04 \x01(\tR\aversion\x12.\n" +
+	"\x13max_cluster_version\x18\x1e \x01(\rR\x11maxClusterVersion\x12Q\n" +
+	"\x11outdated_gateways\x18\x1f \x03(\v2$.mortise.placement.v1.GatewayVersionR\x10outdatedGateways\x12\x1b\n" +
 	"\tuptime_ms\x18\x05 \x01(\x04R\buptimeMs\x12?\n" +
 	"\breplicas\x18\x06 \x03(\v2#.mortise.placement.v1.ReplicaStatusR\breplicas\x12\x1d\n" +
 	"\n" +
@@ -6289,7 +6881,10 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	" \x01(\x04R\x03pid\x12 \n" +
 	"\flow_on_space\x18\v \x01(\bR\n" +
 	"lowOnSpace\x12\x1b\n" +
-	"\tnot_ready\x18\f \x01(\tR\bnotReady\"\xac\x04\n" +
+	"\tnot_ready\x18\f \x01(\tR\bnotReady\"T\n" +
+	"\x0eGatewayVersion\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
+	"\x13max_cluster_version\x18\x02 \x01(\rR\x11maxClusterVersion\"\xcb\x04\n" +
 	"\rReplicaStatus\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x12\n" +
@@ -6302,7 +6897,9 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x05holds\x18\b \x01(\x04R\x05holds\x12\x14\n" +
 	"\x05waits\x18\t \x01(\x04R\x05waits\x12$\n" +
 	"\rregistrations\x18\n" +
-	" \x01(\x04R\rregistrations\x12\x1f\n" +
+	" \x01(\x04R\rregistrations\x12\x1d\n" +
+	"\n" +
+	"next_token\x18\x1e \x01(\x04R\tnextToken\x12\x1f\n" +
 	"\vfirst_index\x18\v \x01(\x04R\n" +
 	"firstIndex\x12\x1d\n" +
 	"\n" +
@@ -6510,7 +7107,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x14PLANNED_KIND_MEMBERS\x10\x01\x12\x17\n" +
 	"\x13PLANNED_KIND_LEADER\x10\x02\x12\x17\n" +
 	"\x13PLANNED_KIND_CANCEL\x10\x03\x12\x1a\n" +
-	"\x16PLANNED_KIND_MIGRATION\x10\x042\x9e\x10\n" +
+	"\x16PLANNED_KIND_MIGRATION\x10\x042\xdf\x12\n" +
 	"\x10PlacementService\x12M\n" +
 	"\x04Init\x12!.mortise.placement.v1.InitRequest\x1a\".mortise.placement.v1.InitResponse\x12S\n" +
 	"\x06GetMap\x12#.mortise.placement.v1.GetMapRequest\x1a$.mortise.placement.v1.GetMapResponse\x12[\n" +
@@ -6531,7 +7128,10 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x06SetPin\x12#.mortise.placement.v1.SetPinRequest\x1a$.mortise.placement.v1.SetPinResponse\x12\\\n" +
 	"\tRemovePin\x12&.mortise.placement.v1.RemovePinRequest\x1a'.mortise.placement.v1.RemovePinResponse\x12_\n" +
 	"\n" +
-	"PromotePin\x12'.mortise.placement.v1.PromotePinRequest\x1a(.mortise.placement.v1.PromotePinResponse\x12Y\n" +
+	"PromotePin\x12'.mortise.placement.v1.PromotePinRequest\x1a(.mortise.placement.v1.PromotePinResponse\x12e\n" +
+	"\fRemoveRegion\x12).mortise.placement.v1.RemoveRegionRequest\x1a*.mortise.placement.v1.RemoveRegionResponse\x12n\n" +
+	"\x0fFinalizeUpgrade\x12,.mortise.placement.v1.FinalizeUpgradeRequest\x1a-.mortise.placement.v1.FinalizeUpgradeResponse\x12h\n" +
+	"\rExportCluster\x12*.mortise.placement.v1.ExportClusterRequest\x1a+.mortise.placement.v1.ExportClusterResponse\x12Y\n" +
 	"\bListPins\x12%.mortise.placement.v1.ListPinsRequest\x1a&.mortise.placement.v1.ListPinsResponse\x12h\n" +
 	"\rRecoverShards\x12*.mortise.placement.v1.RecoverShardsRequest\x1a+.mortise.placement.v1.RecoverShardsResponseBHZFgithub.com/mortise-lock/mortise/proto/mortise/placement/v1;placementv1b\x06proto3"
 
@@ -6548,7 +7148,7 @@ func file_mortise_placement_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_placement_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
+var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
 var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(NodeState)(0),                  // 0: mortise.placement.v1.NodeState
 	(OperatorKind)(0),               // 1: mortise.placement.v1.OperatorKind
@@ -6575,68 +7175,76 @@ var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(*RemovePinResponse)(nil),       // 22: mortise.placement.v1.RemovePinResponse
 	(*PromotePinRequest)(nil),       // 23: mortise.placement.v1.PromotePinRequest
 	(*PromotePinResponse)(nil),      // 24: mortise.placement.v1.PromotePinResponse
-	(*Rehoming)(nil),                // 25: mortise.placement.v1.Rehoming
-	(*ListPinsRequest)(nil),         // 26: mortise.placement.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),        // 27: mortise.placement.v1.ListPinsResponse
-	(*PinStatus)(nil),               // 28: mortise.placement.v1.PinStatus
-	(*PrefixCallers)(nil),           // 29: mortise.placement.v1.PrefixCallers
-	(*RegionCallers)(nil),           // 30: mortise.placement.v1.RegionCallers
-	(*PinSuggestion)(nil),           // 31: mortise.placement.v1.PinSuggestion
-	(*RegionPairRTT)(nil),           // 32: mortise.placement.v1.RegionPairRTT
-	(*RecoverShardsRequest)(nil),    // 33: mortise.placement.v1.RecoverShardsRequest
-	(*Survivor)(nil),                // 34: mortise.placement.v1.Survivor
-	(*RecoverShardsResponse)(nil),   // 35: mortise.placement.v1.RecoverShardsResponse
-	(*StartMigrationRequest)(nil),   // 36: mortise.placement.v1.StartMigrationRequest
-	(*SplitShard)(nil),              // 37: mortise.placement.v1.SplitShard
-	(*MergeShards)(nil),             // 38: mortise.placement.v1.MergeShards
-	(*IsolateName)(nil),             // 39: mortise.placement.v1.IsolateName
-	(*StartMigrationResponse)(nil),  // 40: mortise.placement.v1.StartMigrationResponse
-	(*InitRequest)(nil),             // 41: mortise.placement.v1.InitRequest
-	(*InitResponse)(nil),            // 42: mortise.placement.v1.InitResponse
-	(*GetMapRequest)(nil),           // 43: mortise.placement.v1.GetMapRequest
-	(*GetMapResponse)(nil),          // 44: mortise.placement.v1.GetMapResponse
-	(*WatchMapRequest)(nil),         // 45: mortise.placement.v1.WatchMapRequest
-	(*WatchMapResponse)(nil),        // 46: mortise.placement.v1.WatchMapResponse
-	(*ClusterStatusRequest)(nil),    // 47: mortise.placement.v1.ClusterStatusRequest
-	(*ClusterStatusResponse)(nil),   // 48: mortise.placement.v1.ClusterStatusResponse
-	(*Health)(nil),                  // 49: mortise.placement.v1.Health
-	(*ShardHealth)(nil),             // 50: mortise.placement.v1.ShardHealth
-	(*NodeStatus)(nil),              // 51: mortise.placement.v1.NodeStatus
-	(*ReplicaStatus)(nil),           // 52: mortise.placement.v1.ReplicaStatus
-	(*VoterProgress)(nil),           // 53: mortise.placement.v1.VoterProgress
-	(*TransferLeaderRequest)(nil),   // 54: mortise.placement.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),  // 55: mortise.placement.v1.TransferLeaderResponse
-	(*PlacementStatusRequest)(nil),  // 56: mortise.placement.v1.PlacementStatusRequest
-	(*PlacementStatusResponse)(nil), // 57: mortise.placement.v1.PlacementStatusResponse
-	(*MigrationStatus)(nil),         // 58: mortise.placement.v1.MigrationStatus
-	(*OperatorStatus)(nil),          // 59: mortise.placement.v1.OperatorStatus
-	(*PlacementEvent)(nil),          // 60: mortise.placement.v1.PlacementEvent
-	(*NodePlacement)(nil),           // 61: mortise.placement.v1.NodePlacement
-	(*LoadsRequest)(nil),            // 62: mortise.placement.v1.LoadsRequest
-	(*LoadsResponse)(nil),           // 63: mortise.placement.v1.LoadsResponse
-	(*Rates)(nil),                   // 64: mortise.placement.v1.Rates
-	(*NodeLoad)(nil),                // 65: mortise.placement.v1.NodeLoad
-	(*ShardLoad)(nil),               // 66: mortise.placement.v1.ShardLoad
-	(*NameLoad)(nil),                // 67: mortise.placement.v1.NameLoad
-	(*SetNodeStateRequest)(nil),     // 68: mortise.placement.v1.SetNodeStateRequest
-	(*SetNodeStateResponse)(nil),    // 69: mortise.placement.v1.SetNodeStateResponse
-	(*UpdateBalanceRequest)(nil),    // 70: mortise.placement.v1.UpdateBalanceRequest
-	(*UpdateBalanceResponse)(nil),   // 71: mortise.placement.v1.UpdateBalanceResponse
-	(*UpdateSettingsRequest)(nil),   // 72: mortise.placement.v1.UpdateSettingsRequest
-	(*UpdateSettingsResponse)(nil),  // 73: mortise.placement.v1.UpdateSettingsResponse
-	(*MoveReplicaRequest)(nil),      // 74: mortise.placement.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 75: mortise.placement.v1.MoveReplicaResponse
-	(*CancelOperatorRequest)(nil),   // 76: mortise.placement.v1.CancelOperatorRequest
-	(*CancelOperatorResponse)(nil),  // 77: mortise.placement.v1.CancelOperatorResponse
-	(*PlanBalanceRequest)(nil),      // 78: mortise.placement.v1.PlanBalanceRequest
-	(*PlanBalanceResponse)(nil),     // 79: mortise.placement.v1.PlanBalanceResponse
-	(*PlannedChange)(nil),           // 80: mortise.placement.v1.PlannedChange
-	(*ApplyPlanRequest)(nil),        // 81: mortise.placement.v1.ApplyPlanRequest
-	(*ApplyPlanResponse)(nil),       // 82: mortise.placement.v1.ApplyPlanResponse
-	(*Policy)(nil),                  // 83: mortise.placement.v1.Policy
-	(*Quotas)(nil),                  // 84: mortise.placement.v1.Quotas
-	(*GetUsageRequest)(nil),         // 85: mortise.placement.v1.GetUsageRequest
-	(*GetUsageResponse)(nil),        // 86: mortise.placement.v1.GetUsageResponse
+	(*RemoveRegionRequest)(nil),     // 25: mortise.placement.v1.RemoveRegionRequest
+	(*RemoveRegionResponse)(nil),    // 26: mortise.placement.v1.RemoveRegionResponse
+	(*FinalizeUpgradeRequest)(nil),  // 27: mortise.placement.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 28: mortise.placement.v1.FinalizeUpgradeResponse
+	(*ExportClusterRequest)(nil),    // 29: mortise.placement.v1.ExportClusterRequest
+	(*ExportClusterResponse)(nil),   // 30: mortise.placement.v1.ExportClusterResponse
+	(*ClusterExport)(nil),           // 31: mortise.placement.v1.ClusterExport
+	(*Rehoming)(nil),                // 32: mortise.placement.v1.Rehoming
+	(*ListPinsRequest)(nil),         // 33: mortise.placement.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),        // 34: mortise.placement.v1.ListPinsResponse
+	(*PinStatus)(nil),               // 35: mortise.placement.v1.PinStatus
+	(*PrefixCallers)(nil),           // 36: mortise.placement.v1.PrefixCallers
+	(*RegionCallers)(nil),           // 37: mortise.placement.v1.RegionCallers
+	(*PinSuggestion)(nil),           // 38: mortise.placement.v1.PinSuggestion
+	(*RegionPairRTT)(nil),           // 39: mortise.placement.v1.RegionPairRTT
+	(*RecoverShardsRequest)(nil),    // 40: mortise.placement.v1.RecoverShardsRequest
+	(*Survivor)(nil),                // 41: mortise.placement.v1.Survivor
+	(*RecoverShardsResponse)(nil),   // 42: mortise.placement.v1.RecoverShardsResponse
+	(*StartMigrationRequest)(nil),   // 43: mortise.placement.v1.StartMigrationRequest
+	(*SplitShard)(nil),              // 44: mortise.placement.v1.SplitShard
+	(*MergeShards)(nil),             // 45: mortise.placement.v1.MergeShards
+	(*IsolateName)(nil),             // 46: mortise.placement.v1.IsolateName
+	(*StartMigrationResponse)(nil),  // 47: mortise.placement.v1.StartMigrationResponse
+	(*InitRequest)(nil),             // 48: mortise.placement.v1.InitRequest
+	(*InitResponse)(nil),            // 49: mortise.placement.v1.InitResponse
+	(*GetMapRequest)(nil),           // 50: mortise.placement.v1.GetMapRequest
+	(*GetMapResponse)(nil),          // 51: mortise.placement.v1.GetMapResponse
+	(*WatchMapRequest)(nil),         // 52: mortise.placement.v1.WatchMapRequest
+	(*WatchMapResponse)(nil),        // 53: mortise.placement.v1.WatchMapResponse
+	(*ClusterStatusRequest)(nil),    // 54: mortise.placement.v1.ClusterStatusRequest
+	(*ClusterStatusResponse)(nil),   // 55: mortise.placement.v1.ClusterStatusResponse
+	(*Health)(nil),                  // 56: mortise.placement.v1.Health
+	(*ShardHealth)(nil),             // 57: mortise.placement.v1.ShardHealth
+	(*NodeStatus)(nil),              // 58: mortise.placement.v1.NodeStatus
+	(*GatewayVersion)(nil),          // 59: mortise.placement.v1.GatewayVersion
+	(*ReplicaStatus)(nil),           // 60: mortise.placement.v1.ReplicaStatus
+	(*VoterProgress)(nil),           // 61: mortise.placement.v1.VoterProgress
+	(*TransferLeaderRequest)(nil),   // 62: mortise.placement.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),  // 63: mortise.placement.v1.TransferLeaderResponse
+	(*PlacementStatusRequest)(nil),  // 64: mortise.placement.v1.PlacementStatusRequest
+	(*PlacementStatusResponse)(nil), // 65: mortise.placement.v1.PlacementStatusResponse
+	(*MigrationStatus)(nil),         // 66: mortise.placement.v1.MigrationStatus
+	(*OperatorStatus)(nil),          // 67: mortise.placement.v1.OperatorStatus
+	(*PlacementEvent)(nil),          // 68: mortise.placement.v1.PlacementEvent
+	(*NodePlacement)(nil),           // 69: mortise.placement.v1.NodePlacement
+	(*LoadsRequest)(nil),            // 70: mortise.placement.v1.LoadsRequest
+	(*LoadsResponse)(nil),           // 71: mortise.placement.v1.LoadsResponse
+	(*Rates)(nil),                   // 72: mortise.placement.v1.Rates
+	(*NodeLoad)(nil),                // 73: mortise.placement.v1.NodeLoad
+	(*ShardLoad)(nil),               // 74: mortise.placement.v1.ShardLoad
+	(*NameLoad)(nil),                // 75: mortise.placement.v1.NameLoad
+	(*SetNodeStateRequest)(nil),     // 76: mortise.placement.v1.SetNodeStateRequest
+	(*SetNodeStateResponse)(nil),    // 77: mortise.placement.v1.SetNodeStateResponse
+	(*UpdateBalanceRequest)(nil),    // 78: mortise.placement.v1.UpdateBalanceRequest
+	(*UpdateBalanceResponse)(nil),   // 79: mortise.placement.v1.UpdateBalanceResponse
+	(*UpdateSettingsRequest)(nil),   // 80: mortise.placement.v1.UpdateSettingsRequest
+	(*UpdateSettingsResponse)(nil),  // 81: mortise.placement.v1.UpdateSettingsResponse
+	(*MoveReplicaRequest)(nil),      // 82: mortise.placement.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 83: mortise.placement.v1.MoveReplicaResponse
+	(*CancelOperatorRequest)(nil),   // 84: mortise.placement.v1.CancelOperatorRequest
+	(*CancelOperatorResponse)(nil),  // 85: mortise.placement.v1.CancelOperatorResponse
+	(*PlanBalanceRequest)(nil),      // 86: mortise.placement.v1.PlanBalanceRequest
+	(*PlanBalanceResponse)(nil),     // 87: mortise.placement.v1.PlanBalanceResponse
+	(*PlannedChange)(nil),           // 88: mortise.placement.v1.PlannedChange
+	(*ApplyPlanRequest)(nil),        // 89: mortise.placement.v1.ApplyPlanRequest
+	(*ApplyPlanResponse)(nil),       // 90: mortise.placement.v1.ApplyPlanResponse
+	(*Policy)(nil),                  // 91: mortise.placement.v1.Policy
+	(*Quotas)(nil),                  // 92: mortise.placement.v1.Quotas
+	(*GetUsageRequest)(nil),         // 93: mortise.placement.v1.GetUsageRequest
+	(*GetUsageResponse)(nil),        // 94: mortise.placement.v1.GetUsageResponse
 }
 var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	9,  // 0: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
@@ -6647,8 +7255,8 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	11, // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
 	7,  // 6: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
 	8,  // 7: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
-	83, // 8: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
-	84, // 9: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
+	91, // 8: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
+	92, // 9: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
 	0,  // 10: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
 	1,  // 11: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
 	2,  // 12: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
@@ -6657,100 +7265,112 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	16, // 15: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
 	14, // 16: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
 	19, // 17: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
-	25, // 18: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	25, // 19: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	28, // 20: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
-	29, // 21: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
-	31, // 22: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
-	32, // 23: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
-	17, // 24: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
-	30, // 25: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
-	34, // 26: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
-	37, // 27: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
-	38, // 28: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
-	39, // 29: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
-	11, // 30: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
-	6,  // 31: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
-	6,  // 32: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,  // 33: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,  // 34: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
-	51, // 35: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
-	49, // 36: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
-	49, // 37: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
-	50, // 38: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
-	3,  // 39: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
-	4,  // 40: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
-	52, // 41: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	53, // 42: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
-	12, // 43: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
-	59, // 44: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
-	80, // 45: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
-	60, // 46: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
-	61, // 47: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	58, // 48: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
-	11, // 49: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
-	10, // 50: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
-	65, // 51: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
-	66, // 52: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
-	67, // 53: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	67, // 54: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
-	64, // 55: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	64, // 56: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	64, // 57: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	64, // 58: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	0,  // 59: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	12, // 60: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
-	7,  // 61: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	7,  // 62: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	80, // 63: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	5,  // 64: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	41, // 65: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	43, // 66: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	45, // 67: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	47, // 68: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	54, // 69: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	56, // 70: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	62, // 71: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	85, // 72: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	68, // 73: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	70, // 74: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
-	72, // 75: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	74, // 76: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	76, // 77: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	78, // 78: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	81, // 79: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	36, // 80: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	18, // 81: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	21, // 82: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	23, // 83: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	26, // 84: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	33, // 85: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	42, // 86: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	44, // 87: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	46, // 88: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	48, // 89: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	55, // 90: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	57, // 91: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	63, // 92: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	86, // 93: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	69, // 94: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	71, // 95: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
-	73, // 96: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	75, // 97: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	77, // 98: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	79, // 99: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	82, // 100: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	40, // 101: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	20, // 102: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	22, // 103: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	24, // 104: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	27, // 105: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	35, // 106: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	86, // [86:107] is the sub-list for method output_type
-	65, // [65:86] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	32, // 18: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	32, // 19: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	31, // 20: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
+	17, // 21: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
+	7,  // 22: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
+	12, // 23: mortise.placement.v1.ClusterExport.balance:type_name -> mortise.placement.v1.Balance
+	35, // 24: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
+	36, // 25: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
+	38, // 26: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
+	39, // 27: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
+	17, // 28: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
+	37, // 29: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
+	41, // 30: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
+	44, // 31: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
+	45, // 32: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
+	46, // 33: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
+	11, // 34: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
+	31, // 35: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
+	6,  // 36: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
+	6,  // 37: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,  // 38: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,  // 39: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
+	58, // 40: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
+	56, // 41: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
+	56, // 42: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
+	57, // 43: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
+	3,  // 44: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
+	4,  // 45: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
+	59, // 46: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
+	60, // 47: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
+	61, // 48: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
+	12, // 49: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
+	67, // 50: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
+	88, // 51: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
+	68, // 52: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
+	69, // 53: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
+	66, // 54: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
+	11, // 55: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
+	10, // 56: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
+	73, // 57: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
+	74, // 58: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
+	75, // 59: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
+	75, // 60: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
+	72, // 61: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	72, // 62: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	72, // 63: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	72, // 64: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	0,  // 65: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	12, // 66: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
+	7,  // 67: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	7,  // 68: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	88, // 69: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	5,  // 70: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	48, // 71: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	50, // 72: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	52, // 73: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	54, // 74: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	62, // 75: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	64, // 76: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	70, // 77: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	93, // 78: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	76, // 79: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	78, // 80: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
+	80, // 81: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	82, // 82: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	84, // 83: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	86, // 84: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	89, // 85: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	43, // 86: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	18, // 87: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	21, // 88: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	23, // 89: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	25, // 90: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
+	27, // 91: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
+	29, // 92: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
+	33, // 93: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	40, // 94: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	49, // 95: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	51, // 96: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	53, // 97: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	55, // 98: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	63, // 99: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	65, // 100: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	71, // 101: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	94, // 102: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	77, // 103: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	79, // 104: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
+	81, // 105: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	83, // 106: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	85, // 107: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	87, // 108: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	90, // 109: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	47, // 110: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	20, // 111: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	22, // 112: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	24, // 113: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	26, // 114: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
+	28, // 115: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
+	30, // 116: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
+	34, // 117: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	42, // 118: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	95, // [95:119] is the sub-list for method output_type
+	71, // [71:95] is the sub-list for method input_type
+	71, // [71:71] is the sub-list for extension type_name
+	71, // [71:71] is the sub-list for extension extendee
+	0,  // [0:71] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
@@ -6761,23 +7381,23 @@ func file_mortise_placement_v1_placement_proto_init() {
 	file_mortise_placement_v1_policy_proto_init()
 	file_mortise_placement_v1_quota_proto_init()
 	file_mortise_placement_v1_placement_proto_msgTypes[12].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[30].OneofWrappers = []any{
+	file_mortise_placement_v1_placement_proto_msgTypes[37].OneofWrappers = []any{
 		(*StartMigrationRequest_Split)(nil),
 		(*StartMigrationRequest_Merge)(nil),
 		(*StartMigrationRequest_Isolate)(nil),
 	}
-	file_mortise_placement_v1_placement_proto_msgTypes[31].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[35].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[54].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[64].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[66].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[38].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[42].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[62].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[72].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[74].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_placement_proto_rawDesc), len(file_mortise_placement_v1_placement_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   77,
+			NumMessages:   85,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -40,6 +40,9 @@ const (
 	PlacementService_SetPin_FullMethodName          = "/mortise.placement.v1.PlacementService/SetPin"
 	PlacementService_RemovePin_FullMethodName       = "/mortise.placement.v1.PlacementService/RemovePin"
 	PlacementService_PromotePin_FullMethodName      = "/mortise.placement.v1.PlacementService/PromotePin"
+	PlacementService_RemoveRegion_FullMethodName    = "/mortise.placement.v1.PlacementService/RemoveRegion"
+	PlacementService_FinalizeUpgrade_FullMethodName = "/mortise.placement.v1.PlacementService/FinalizeUpgrade"
+	PlacementService_ExportCluster_FullMethodName   = "/mortise.placement.v1.PlacementService/ExportCluster"
 	PlacementService_ListPins_FullMethodName        = "/mortise.placement.v1.PlacementService/ListPins"
 	PlacementService_RecoverShards_FullMethodName   = "/mortise.placement.v1.PlacementService/RecoverShards"
 )
@@ -102,6 +105,15 @@ type PlacementServiceClient interface {
 	// the old home issued. It fails with FAILED_PRECONDITION while the old home responds; SetPin then migrates
 	// without loss.
 	PromotePin(ctx context.Context, in *PromotePinRequest, opts ...grpc.CallOption) (*PromotePinResponse, error)
+	// RemoveRegion deletes the shards of a permanently lost region and decommissions its nodes. It fails with
+	// FAILED_PRECONDITION while a node of the region responds, and with INVALID_ARGUMENT until all pins with names
+	// there have been promoted.
+	RemoveRegion(ctx context.Context, in *RemoveRegionRequest, opts ...grpc.CallOption) (*RemoveRegionResponse, error)
+	// FinalizeUpgrade raises the cluster version, after which older builds no longer start. It fails with
+	// FAILED_PRECONDITION unless every node responds, and every node and connected gateway supports the version.
+	FinalizeUpgrade(ctx context.Context, in *FinalizeUpgradeRequest, opts ...grpc.CallOption) (*FinalizeUpgradeResponse, error)
+	// ExportCluster returns the configuration for InitRequest.from. Any node serves it, even without a quorum.
+	ExportCluster(ctx context.Context, in *ExportClusterRequest, opts ...grpc.CallOption) (*ExportClusterResponse, error)
 	// ListPins returns the pins, the regions from which each prefix is used, and pin changes that would reduce
 	// latency.
 	ListPins(ctx context.Context, in *ListPinsRequest, opts ...grpc.CallOption) (*ListPinsResponse, error)
@@ -319,6 +331,36 @@ func (c *placementServiceClient) PromotePin(ctx context.Context, in *PromotePinR
 	return out, nil
 }
 
+func (c *placementServiceClient) RemoveRegion(ctx context.Context, in *RemoveRegionRequest, opts ...grpc.CallOption) (*RemoveRegionResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemoveRegionResponse)
+	err := c.cc.Invoke(ctx, PlacementService_RemoveRegion_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementServiceClient) FinalizeUpgrade(ctx context.Context, in *FinalizeUpgradeRequest, opts ...grpc.CallOption) (*FinalizeUpgradeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FinalizeUpgradeResponse)
+	err := c.cc.Invoke(ctx, PlacementService_FinalizeUpgrade_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementServiceClient) ExportCluster(ctx context.Context, in *ExportClusterRequest, opts ...grpc.CallOption) (*ExportClusterResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ExportClusterResponse)
+	err := c.cc.Invoke(ctx, PlacementService_ExportCluster_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *placementServiceClient) ListPins(ctx context.Context, in *ListPinsRequest, opts ...grpc.CallOption) (*ListPinsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListPinsResponse)
@@ -397,6 +439,15 @@ type PlacementServiceServer interface {
 	// the old home issued. It fails with FAILED_PRECONDITION while the old home responds; SetPin then migrates
 	// without loss.
 	PromotePin(context.Context, *PromotePinRequest) (*PromotePinResponse, error)
+	// RemoveRegion deletes the shards of a permanently lost region and decommissions its nodes. It fails with
+	// FAILED_PRECONDITION while a node of the region responds, and with INVALID_ARGUMENT until all pins with names
+	// there have been promoted.
+	RemoveRegion(context.Context, *RemoveRegionRequest) (*RemoveRegionResponse, error)
+	// FinalizeUpgrade raises the cluster version, after which older builds no longer start. It fails with
+	// FAILED_PRECONDITION unless every node responds, and every node and connected gateway supports the version.
+	FinalizeUpgrade(context.Context, *FinalizeUpgradeRequest) (*FinalizeUpgradeResponse, error)
+	// ExportCluster returns the configuration for InitRequest.from. Any node serves it, even without a quorum.
+	ExportCluster(context.Context, *ExportClusterRequest) (*ExportClusterResponse, error)
 	// ListPins returns the pins, the regions from which each prefix is used, and pin changes that would reduce
 	// latency.
 	ListPins(context.Context, *ListPinsRequest) (*ListPinsResponse, error)
@@ -471,6 +522,15 @@ func (UnimplementedPlacementServiceServer) RemovePin(context.Context, *RemovePin
 }
 func (UnimplementedPlacementServiceServer) PromotePin(context.Context, *PromotePinRequest) (*PromotePinResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PromotePin not implemented")
+}
+func (UnimplementedPlacementServiceServer) RemoveRegion(context.Context, *RemoveRegionRequest) (*RemoveRegionResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RemoveRegion not implemented")
+}
+func (UnimplementedPlacementServiceServer) FinalizeUpgrade(context.Context, *FinalizeUpgradeRequest) (*FinalizeUpgradeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FinalizeUpgrade not implemented")
+}
+func (UnimplementedPlacementServiceServer) ExportCluster(context.Context, *ExportClusterRequest) (*ExportClusterResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ExportCluster not implemented")
 }
 func (UnimplementedPlacementServiceServer) ListPins(context.Context, *ListPinsRequest) (*ListPinsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListPins not implemented")
@@ -834,6 +894,60 @@ func _PlacementService_PromotePin_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PlacementService_RemoveRegion_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RemoveRegionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServiceServer).RemoveRegion(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlacementService_RemoveRegion_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServiceServer).RemoveRegion(ctx, req.(*RemoveRegionRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PlacementService_FinalizeUpgrade_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FinalizeUpgradeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServiceServer).FinalizeUpgrade(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlacementService_FinalizeUpgrade_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServiceServer).FinalizeUpgrade(ctx, req.(*FinalizeUpgradeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PlacementService_ExportCluster_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExportClusterRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServiceServer).ExportCluster(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlacementService_ExportCluster_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServiceServer).ExportCluster(ctx, req.(*ExportClusterRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _PlacementService_ListPins_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListPinsRequest)
 	if err := dec(in); err != nil {
@@ -948,6 +1062,18 @@ var PlacementService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "PromotePin",
 			Handler:    _PlacementService_PromotePin_Handler,
+		},
+		{
+			MethodName: "RemoveRegion",
+			Handler:    _PlacementService_RemoveRegion_Handler,
+		},
+		{
+			MethodName: "FinalizeUpgrade",
+			Handler:    _PlacementService_FinalizeUpgrade_Handler,
+		},
+		{
+			MethodName: "ExportCluster",
+			Handler:    _PlacementService_ExportCluster_Handler,
 		},
 		{
 			MethodName: "ListPins",

@@ -1,0 +1,35 @@
+package driver
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// FinalizeUpgrade raises the cluster version if st, the current status of the cluster, shows that all servers
+// support it.
+func (d *Driver) FinalizeUpgrade(
+	ctx context.Context, q *placementv1.FinalizeUpgradeRequest, st *placementv1.ClusterStatusResponse,
+) (*placementv1.FinalizeUpgradeResponse, error) {
+	if err := checkActor(q.Actor, q.Reason, true); err != nil {
+		return nil, err
+	}
+	raises := q.Version > placement.VersionOf(st.Map)
+	if blockers := placement.UpgradeBlockers(st, q.Version); raises && len(blockers) > 0 {
+		return nil, status.Errorf(codes.FailedPrecondition, "cluster version %d cannot be finalized: %s",
+			q.Version, strings.Join(blockers, "; "))
+	}
+	m, err := d.env.Propose(ctx, placement.FinalizeUpgrade{Version: q.Version, NextNodeID: st.Map.NextNodeId})
+	if err != nil {
+		return nil, err
+	}
+	if raises {
+		d.recordAction(nil, 0, q.Actor, fmt.Sprintf("finalized the upgrade to cluster version %d", q.Version), q.Reason)
+	}
+	return &placementv1.FinalizeUpgradeResponse{MapGeneration: m.Generation}, nil
+}

@@ -1,0 +1,65 @@
+package placement
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/proto"
+)
+
+// TestSuccessorTokenFloor checks the floor against tokens that the old cluster issues after the export.
+func TestSuccessorTokenFloor(t *testing.T) {
+	exported := time.Unix(1_800_000_000, 0)
+	m := threeRegions(t, 1)
+	m.Map().TokenLead = 1 << 48 // a high --token-floor
+	e := Export(m.Map(), nil, exported)
+	for i := range extraPromotions {
+		to, from := "us", uint32(1)
+		if i%2 == 1 {
+			to, from = "ap", 3
+		}
+		must(t, m, PromotePin{Region: to, From: []uint32{from}, Actor: "ann"})
+		must(t, m, RecoverShard{Shard: 2, Replica: m.Map().Shards[2].Replicas[0].Id})
+	}
+	for _, later := range []time.Duration{0, time.Hour, 5 * 365 * 24 * time.Hour} {
+		now := exported.Add(later)
+		if floor, issued := SuccessorTokenFloor(e, now), TokenBound(m.Map(), now); floor <= issued {
+			t.Errorf("after %v: floor %d, want more than %d", later, floor, issued)
+		}
+	}
+	if floor := SuccessorTokenFloor(e, time.Unix(0, 0)); floor <= TokenBound(m.Map(), exported) {
+		t.Errorf("with a clock that was reset: floor %d is too low", floor)
+	}
+	const counter = 1<<51 + 1<<50 // ahead of the map's bound, as after a clock that ran fast
+	nodes := []*placementv1.NodeStatus{{Replicas: []*placementv1.ReplicaStatus{{NextToken: counter}}}}
+	if floor := SuccessorTokenFloor(Export(m.Map(), nodes, exported), exported); floor <= counter {
+		t.Errorf("floor %d, want more than the reported counter %d", floor, counter)
+	}
+}
+
+func TestImport(t *testing.T) {
+	old := threeRegions(t, 1)
+	must(t, old, SetPin{Prefix: "pay/", Region: "us", Fallbacks: []string{"eu"}, Actor: "ann"},
+		UpdateBalance{PausedBy: new("ann"), MaxOperators: new(uint64(7))},
+		UpdateSettings{Sections: &placementv1.Settings{StrictOnly: &placementv1.StrictOnly{Patterns: []string{"a"}}}})
+	e := Export(old.Map(), nil, time.Unix(1, 0))
+	m, err := Import(threeRegions(t, 2).Map(), e)
+	if err != nil || m.Generation != 1 || m.PredecessorId != testCluster || !proto.Equal(m.Pins[1], e.Pins[1]) ||
+		!proto.Equal(m.Settings, e.Settings) || m.Balance.MaxOperators != 7 || m.Balance.PausedBy != "" {
+		t.Errorf("got %v, %v", m, err)
+	}
+	for want, change := range map[string]func(*placementv1.ClusterExport){
+		"start nodes there":      func(e *placementv1.ClusterExport) { e.Pins[1].Region = "mars" },
+		"supports only up to":    func(e *placementv1.ClusterExport) { e.ClusterVersion = MaxClusterVersion + 1 },
+		"mortise cluster export": func(e *placementv1.ClusterExport) { e.Reset() },
+		"the empty prefix":       func(e *placementv1.ClusterExport) { e.Pins = nil },
+	} {
+		bad := proto.CloneOf(e)
+		change(bad)
+		if _, err := Import(threeRegions(t, 2).Map(), bad); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}

@@ -1,0 +1,123 @@
+package placement
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// The range of cluster versions in which this build can run. CONTRIBUTING.md describes when to raise them.
+const (
+	MinClusterVersion = 1
+	MaxClusterVersion = 1
+)
+
+// ErrIncompatible is wrapped by the errors of CheckVersion.
+var ErrIncompatible = errors.New("incompatible build")
+
+// VersionOf returns the cluster version of m.
+func VersionOf(m *placementv1.Map) uint32 { return max(1, m.GetClusterVersion()) }
+
+// CheckVersion returns an error if this build cannot run in the cluster that m describes. Call it before Validate,
+// whose rules hold only for the supported versions.
+func CheckVersion(m *placementv1.Map) error {
+	switch v := VersionOf(m); {
+	case v > MaxClusterVersion:
+		return fmt.Errorf("%w: cluster %s is at cluster version %d, but this build supports only up to %d: run a "+
+			"newer build; a finalized upgrade cannot be rolled back", ErrIncompatible, m.GetClusterId(), v,
+			MaxClusterVersion)
+	case v < MinClusterVersion:
+		return fmt.Errorf("%w: cluster %s is at cluster version %d, but this build needs at least %d: first upgrade "+
+			"to a build that supports both, and run mortise cluster upgrade finalize", ErrIncompatible,
+			m.GetClusterId(), v, MinClusterVersion)
+	}
+	return nil
+}
+
+// gatedCommand is a Command that the builds of some cluster version cannot decode.
+type gatedCommand interface {
+	// clusterVersion returns the version that introduced the command, or the newest of the fields that it sets.
+	clusterVersion() uint32
+}
+
+// CheckEnabled returns a *RuleError if c must not be proposed at the cluster version of m. The state machine cannot
+// make this check, because an older replica stops before it can reject the command.
+func CheckEnabled(m *placementv1.Map, c Command) error {
+	if g, ok := c.(gatedCommand); ok && g.clusterVersion() > VersionOf(m) {
+		return ruleErrorf("cluster_version", "must be at least %d for this change, but is %d: see mortise cluster "+
+			"upgrade status", g.clusterVersion(), VersionOf(m))
+	}
+	return nil
+}
+
+// FinalizeUpgrade raises the cluster version. Builds of every version decode it, and those that do not support the new
+// version stop at it.
+//
+// The proposer must verify with UpgradeBlockers that all nodes support the version; the state machine cannot.
+type FinalizeUpgrade struct {
+	Version uint32
+	// NextNodeID is that of the map whose nodes were verified. The command is rejected if a node has joined since.
+	NextNodeID uint64
+}
+
+func (c FinalizeUpgrade) apply(m *mutableMap) (bool, error) {
+	switch current := VersionOf(m.Map); {
+	case c.Version == current:
+		return false, nil
+	case c.Version < current:
+		return false, ruleErrorf("version", "must not be below the cluster version, %d", current)
+	case c.NextNodeID != m.NextNodeId:
+		return false, &RuleError{"nodes", "must not change while an upgrade is finalized; try again"}
+	}
+	m.ClusterVersion = c.Version
+	return true, nil
+}
+
+func (c FinalizeUpgrade) toProto() *placementv1.Command {
+	return &placementv1.Command{
+		Kind: &placementv1.Command_FinalizeUpgrade{
+			FinalizeUpgrade: &placementv1.FinalizeUpgradeCommand{Version: c.Version, NextNodeId: c.NextNodeID},
+		},
+	}
+}
+
+// UpgradeTarget returns the newest cluster version that any reachable node supports.
+func UpgradeTarget(st *placementv1.ClusterStatusResponse) uint32 {
+	target := VersionOf(st.Map)
+	for _, n := range st.Nodes {
+		target = max(target, n.MaxClusterVersion)
+	}
+	return target
+}
+
+// UpgradeBlockers returns one phrase for each node or connected gateway that is not known to support the version. An
+// unreachable node counts, because its build is unknown and its vote may be needed for a quorum.
+func UpgradeBlockers(st *placementv1.ClusterStatusResponse, version uint32) (blockers []string) {
+	statuses, embedded := make(map[uint64]*placementv1.NodeStatus), make(map[string]bool)
+	for _, s := range st.Nodes {
+		statuses[s.Node] = s
+	}
+	for _, n := range st.Map.Nodes {
+		switch s := statuses[n.Id]; {
+		case !s.GetReachable():
+			blockers = append(blockers, fmt.Sprintf("node %s is unreachable: start or decommission it", n.Name))
+		case s.MaxClusterVersion < version:
+			embedded[n.Name] = true
+			blockers = append(blockers, fmt.Sprintf("node %s supports only up to version %d",
+				n.Name, s.MaxClusterVersion))
+		}
+	}
+	var gateways []string
+	for _, s := range st.Nodes {
+		for _, g := range s.OutdatedGateways {
+			if g.MaxClusterVersion < version && !embedded[g.Name] {
+				gateways = append(gateways, fmt.Sprintf("gateway %s supports only up to version %d",
+					g.Name, g.MaxClusterVersion))
+			}
+		}
+	}
+	slices.Sort(gateways)
+	return append(blockers, slices.Compact(gateways)...)
+}
