@@ -285,6 +285,7 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	})
 	g.work.Go(func() { g.quotas.Run(g.ctx) })
 	g.work.Go(g.reportFastNames)
+	g.work.Go(func() { g.clients.disconnectSlowReaders(g.ctx) })
 	if g.lis != nil {
 		go func() { errs <- g.server.Serve(g.lis) }()
 	}

@@ -81,9 +81,9 @@ func (l *loop) run(stop <-chan struct{}) {
 		batch []core.Input
 		out   core.Output
 		tick  = core.Input{Kind: core.Tick}
-		timer = time.NewTimer(time.Hour)
+		alarm bootclock.Alarm
 	)
-	defer timer.Stop()
+	defer alarm.Stop()
 	for {
 		l.mu.Lock()
 		batch, l.inbox, l.bytes = l.inbox, batch[:0], 0
@@ -110,24 +110,16 @@ func (l *loop) run(stop <-chan struct{}) {
 		clear(batch)
 		out.Reset()
 
-		d := time.Hour
+		var due <-chan time.Time
 		if at, ok := l.g.core.Next(); ok {
-			d = at - now - time.Since(began)
+			due = alarm.Set(at, now+time.Since(began))
 		}
-		if d <= 0 {
-			select {
-			case <-stop:
-				return
-			default:
-				continue
-			}
-		}
-		timer.Reset(d)
 		select {
 		case <-stop:
 			return
 		case <-l.wake:
-		case <-timer.C:
+		case <-due:
+			alarm.Stop()
 		}
 	}
 }

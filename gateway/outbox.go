@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"sync"
+	"sync/atomic"
 
 	"github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -37,8 +38,10 @@ type clientOutbox struct {
 	end      bool
 	failure  *lockv1.Failure
 	wake     chan struct{}
-	slow     chan struct{} // signalled when the backlog exceeds its limits
+	slow     chan struct{} // signalled when the backlog exceeds its limits or a Send times out
 	throttle throttle
+	// sendChecks is 0 between Sends, and otherwise 1 plus the number of sweeps that found the current Send blocked.
+	sendChecks atomic.Int32
 }
 
 func newClientOutbox() *clientOutbox {

@@ -2,11 +2,11 @@ package gateway
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"io"
 	"strconv"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
@@ -75,6 +75,30 @@ func frameMemory(f *lockv1.SessionRequest) int {
 // writeTimeout is how long a Send may block before the client is disconnected.
 const writeTimeout = 20 * time.Second
 
+// disconnectSlowReaders ends the streams whose Send has blocked for at least writeTimeout, until ctx is done. One
+// sweep is much cheaper than a timer for each stream.
+func (t *clientTable) disconnectSlowReaders(ctx context.Context) {
+	const checks = 2 // per writeTimeout
+	ticker := time.NewTicker(writeTimeout / checks)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		t.mu.Lock()
+		for _, o := range t.m {
+			if n := o.sendChecks.Load(); n > checks {
+				wake(o.slow)
+			} else if n > 0 {
+				o.sendChecks.CompareAndSwap(n, n+1)
+			}
+		}
+		t.mu.Unlock()
+	}
+}
+
 // serveSession runs a session stream with one reader and one writer goroutine. The handler itself does no blocking
 // I/O, so it can always return, which makes gRPC unblock both goroutines.
 func (b backend) serveSession(caller api.Caller, stream lockv1.LockService_SessionServer) error {
@@ -113,15 +137,13 @@ func (b backend) serveSession(caller api.Caller, stream lockv1.LockService_Sessi
 			g.loop.postSized(in, frameMemory(f))
 		}
 	}()
-	began := time.Now()
-	var sending atomic.Int64 // start of the current Send in ns since the stream began, or 0
 	go func() {
 		for {
 			f, end, failure := out.take()
 			if f != nil {
-				sending.Store(int64(time.Since(began)))
+				out.sendChecks.Store(1)
 				err := stream.Send(f)
-				sending.Store(0)
+				out.sendChecks.Store(0)
 				if err != nil {
 					ended <- err
 					return
@@ -141,22 +163,14 @@ func (b backend) serveSession(caller api.Caller, stream lockv1.LockService_Sessi
 			}
 		}
 	}()
-	watch := time.NewTicker(writeTimeout / 2)
-	defer watch.Stop()
-	for {
-		select {
-		case err := <-ended:
-			return err
-		case <-stream.Context().Done():
-			return status.FromContextError(stream.Context().Err()).Err()
-		case <-g.ctx.Done():
-			return status.Error(codes.Unavailable, "this gateway is stopping; resume the session at another one")
-		case <-out.slow:
-		case <-watch.C:
-			if since := sending.Load(); since == 0 || time.Since(began)-time.Duration(since) < writeTimeout {
-				continue
-			}
-		}
+	select {
+	case err := <-ended:
+		return err
+	case <-stream.Context().Done():
+		return status.FromContextError(stream.Context().Err()).Err()
+	case <-g.ctx.Done():
+		return status.Error(codes.Unavailable, "this gateway is stopping; resume the session at another one")
+	case <-out.slow:
 		g.metrics.slowReaders.Inc()
 		return status.Error(codes.ResourceExhausted,
 			"the client reads its stream too slowly; resume the session on a new one")

@@ -7,6 +7,7 @@ import (
 
 	"github.com/mortise-lock/mortise/node/eventloop"
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/proto/bootclock"
 	"github.com/prometheus/client_golang/prometheus"
 )
 
@@ -114,8 +115,9 @@ func (l *loop) close() {
 func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeconds prometheus.Observer) {
 	defer close(l.done)
 	spare, out := new(worker.Input), new(worker.Output)
-	timer := time.NewTimer(time.Hour)
-	defer timer.Stop()
+	var alarm bootclock.Alarm
+	defer alarm.Stop()
+	var due <-chan time.Time
 	_, paused := proc.readClock()
 	for {
 		select {
@@ -126,7 +128,8 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 			l.notFull.Broadcast()
 			return
 		case <-l.wake:
-		case <-timer.C:
+		case <-due:
+			alarm.Stop()
 		}
 		l.mu.Lock()
 		in, calls := l.inbox, l.calls
@@ -162,7 +165,7 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 		spare = in
 		if out.Next != 0 {
 			// Measure the step's duration with time.Since, because readClock costs a system call.
-			timer.Reset(max(time.Duration(out.Next-now)-time.Since(wall), 0))
+			due = alarm.Set(time.Duration(out.Next), time.Duration(now)+time.Since(wall))
 		}
 	}
 }
