@@ -88,7 +88,9 @@ func (st *stream) ping() {
 		return
 	}
 	st.replaceToken()
-	if st.now()-st.lastSent >= route.PingInterval {
+	// A frame that follows an unanswered heartbeat postpones the client's failover, and this gateway may be cut off.
+	unanswered := len(st.heartbeat.pending) > 0 && st.lastSent < st.heartbeat.arrived
+	if st.now()-st.lastSent >= route.PingInterval && !unanswered {
 		st.frame()
 	}
 	st.checkDrained()

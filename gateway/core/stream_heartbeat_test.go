@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
@@ -104,4 +106,29 @@ func TestRenewalAcksAreBatched(t *testing.T) {
 	a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: 1000}}})
 	expect("flushed by a rejection", 1, 0)
 	w.settle()
+}
+
+// The SDK takes any frame after a heartbeat as a reason to stay with the gateway.
+func TestCutOffGatewaySendsNoPing(t *testing.T) {
+	w := newSim(5, 3, 3)
+	w.boot()
+	a := w.open(1)
+	a.acquire("a", 0)
+	w.settle()
+	a.poll()
+	framesWithin := func(d time.Duration) (n int) {
+		for end := w.now + d; w.now < end; w.now += 100 * time.Millisecond {
+			var out Output
+			w.core.Step(&Input{Kind: Tick}, w.now, &out)
+			n += len(out.Streams)
+		}
+		return n
+	}
+	if framesWithin(2*route.PingInterval+time.Second) == 0 {
+		t.Fatal("an idle stream got no ping")
+	}
+	a.send(a.renewOp())
+	if n := framesWithin(2*route.PingInterval + time.Second); n != 0 {
+		t.Errorf("got %d frames while the heartbeat was unanswered", n)
+	}
 }
