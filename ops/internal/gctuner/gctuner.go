@@ -6,6 +6,7 @@
 package gctuner
 
 import (
+	"math/rand/v2"
 	"os"
 	"runtime"
 	"runtime/debug"
@@ -51,7 +52,8 @@ func (t *tuner) poll() {
 	metrics.Read(s)
 	if live := max(s[0].Value.Uint64(), minHeap); live != t.live {
 		growth := headroom(live, s[1].Value.Uint64())
-		t.live, t.trigger = live, live+growth
+		// The jitter keeps processes with the same state, such as replicas, from collecting at the same time.
+		t.live, t.trigger = live, live+growth-rand.Uint64N(growth/5)
 		debug.SetGCPercent(int(2 * growth * 100 / live))
 	} else if s[2].Value.Uint64() >= t.trigger {
 		runtime.GC()
@@ -61,4 +63,4 @@ func (t *tuner) poll() {
 // headroom returns the bytes that may be allocated between two collections. The cost of a collection is
 // proportional to the bytes scanned. Lock tables have no pointers and are not scanned, so a heap that
 // consists mostly of them is cheap to collect and is not allowed to double.
-func headroom(live, scanned uint64) uint64 { return max(minHeadroom, min(2*scanned, live), live/4) }
+func headroom(live, scanned uint64) uint64 { return max(minHeadroom, 2*scanned, live/4) }
