@@ -32,6 +32,8 @@ type clientState struct {
 	cfg  Config
 	log  *slog.Logger
 	pool *pool
+	// renewPhase makes all sessions renew together; see core.Config.
+	renewPhase uint64
 	// strictOnly is nil unless Config.FastBackend is set.
 	strictOnly *strictOnlyCache
 
@@ -65,8 +67,9 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 		}
 		cfg.DialOptions = slices.Insert(cfg.DialOptions, 0, grpc.WithTransportCredentials(creds))
 	}
-	c := &Client{ns: cfg.Namespace,
-		clientState: &clientState{cfg: cfg, log: cfg.Logger, pool: newPool(cfg), sessions: map[*Session]struct{}{}}}
+	c := &Client{ns: cfg.Namespace, clientState: &clientState{
+		cfg: cfg, log: cfg.Logger, pool: newPool(cfg), renewPhase: cfg.rand(), sessions: map[*Session]struct{}{},
+	}}
 	if cfg.FastBackend != nil {
 		c.strictOnly = newStrictOnlyCache(c.listStrictOnly, cfg.rand)
 	}

@@ -75,7 +75,7 @@ func newSession(c *Client, ns string, ttl time.Duration) *Session {
 	s.fast = newFastTier(s)
 	s.core = core.New(core.Config{Client: c.cfg.ClientName, TTL: ttl, DriftPPM: c.cfg.DriftPPM,
 		Endpoints: len(c.cfg.Endpoints), RetryBase: c.cfg.Retry.Base, RetryMax: c.cfg.Retry.Max,
-		Rand: c.cfg.rand}, s.clock())
+		Rand: c.cfg.rand, RenewPhase: c.renewPhase}, s.clock())
 	s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Tick(now, out) })
 	return s
 }

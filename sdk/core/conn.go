@@ -29,8 +29,10 @@ type connManager struct {
 	rebalancer   rebalancer
 	overQuota    *lockv1.Failure // ended the previous stream; nil once a stream is established
 
-	ackLatency time.Duration // decaying maximum of the renewal ack latency
-	gatewayRTT time.Duration // fastest response time of the current gateway
+	congestedUntil Time          // until then, the last renewal ack indicates queueing
+	graceUntil     Time          // timeouts are postponed until then; see stalled
+	ackLatency     time.Duration // decaying maximum of the renewal ack latency
+	gatewayRTT     time.Duration // fastest response time of the current gateway
 }
 
 // stream is the state of one gateway stream, starting with its dial.
@@ -85,7 +87,25 @@ func (m *connManager) ackDeadline() Time {
 		// would not help with that, so wait longer.
 		timeout = max(timeout, 2*m.cfg.baseInterval())
 	}
-	return since + timeout
+	return m.withGrace(since + timeout)
+}
+
+// minStall is the lateness of a timer from which the process counts as having stalled.
+const minStall = 100 * time.Millisecond
+
+// stalled records that a timer fired late, as after a garbage collection or CPU throttling. Responses that arrived
+// meanwhile are probably still unread, so timeouts wait as long again. Otherwise all sessions of the process would
+// leave their healthy gateways just when it can least afford the handshakes.
+func (m *connManager) stalled(late time.Duration, now Time) {
+	if late >= minStall {
+		m.graceUntil = max(m.graceUntil, now+min(late, m.cfg.baseInterval()/2))
+	}
+}
+
+// withGrace postpones a timeout that falls within a stall or its grace period. The delay is at most half a
+// renewal interval, so that a process that is always late still fails over within the lease.
+func (m *connManager) withGrace(timeout Time) Time {
+	return max(timeout, min(m.graceUntil, timeout+m.cfg.baseInterval()/2))
 }
 
 // needsFailover reports whether the current stream, which must exist, is unresponsive or received GoAway.
@@ -105,13 +125,13 @@ func (m *connManager) unreachable(now Time) bool {
 // tick times out the dial in flight, and starts a failover dial or a rebalancing probe if one is due.
 func (m *connManager) tick(now Time, closing bool, out *Output) {
 	healthy := m.cur != nil && !m.needsFailover(now)
-	if m.dialing != nil && m.dialing.rebalance && (!healthy || closing || now >= m.dialing.dialDeadline) {
+	if m.dialing != nil && m.dialing.rebalance && (!healthy || closing || now >= m.wake()) {
 		// Drop the rebalancing probe. It must neither delay a failover nor count as a failed dial.
 		out.Drop = append(out.Drop, m.dialing.id)
 		m.dialing = nil
 	}
 	if m.dialing != nil {
-		if now < m.dialing.dialDeadline {
+		if now < m.withGrace(m.dialing.dialDeadline) {
 			return
 		}
 		out.Drop = append(out.Drop, m.dialing.id)
@@ -140,7 +160,7 @@ func (m *connManager) tick(now Time, closing bool, out *Output) {
 func (m *connManager) wake() Time {
 	switch {
 	case m.dialing != nil:
-		return m.dialing.dialDeadline
+		return m.withGrace(m.dialing.dialDeadline)
 	case m.cur == nil || m.cur.goAway:
 		return max(m.dialAt, 1)
 	}
@@ -276,6 +296,9 @@ func (m *connManager) recordAck(number uint64, now Time) {
 		latency := now - m.renewals.sentAt(number)
 		m.ackLatency = min(max(latency, m.ackLatency-m.ackLatency/4), m.cfg.TTL)
 		m.gatewayRTT = min(m.gatewayRTT, latency)
+		if m.congestedUntil = 0; latency > maxNetworkRTT {
+			m.congestedUntil = now + m.cfg.TTL
+		}
 	}
 }
 

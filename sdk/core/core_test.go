@@ -114,10 +114,11 @@ func (r *harness) renewed(number uint64, c *lockv1.RenewAck, want ...string) {
 	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: e}}, want...)
 }
 
-// tick advances the clock by d and checks the output of Tick.
+// tick advances the clock by d and checks the output of Tick. The timers that it skips do not count as a stall.
 func (r *harness) tick(d time.Duration, want ...string) {
 	r.t.Helper()
 	r.now += d
+	r.s.wakeAt = 0
 	r.step(func() { r.s.Tick(r.now, &r.out) }, want...)
 }
 

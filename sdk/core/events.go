@@ -274,7 +274,7 @@ func (s *Session) handleEnded(e *lockv1.EndedEvent, now Time, out *Output) {
 			s.retryWithNewSeq(a, isAmbiguous(e.Failure), d, now, out)
 			if shed {
 				s.timers.set(a, 0)
-				s.retries.push(a, e.Failure, max(d, s.retryDelay(s.retries.failures)), now)
+				s.retries.push(s, a, e.Failure, max(d, s.retryDelay(s.retries.failures)), now)
 			}
 			return
 		}

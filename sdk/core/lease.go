@@ -36,11 +36,26 @@ func (s *Session) renewInterval() time.Duration {
 	return min(s.cfg.baseInterval(), max((s.cfg.TTL-s.Margin()-2*min(s.conn.ackLatency, maxNetworkRTT))/2, s.cfg.TTL/5))
 }
 
+// nextRenewal returns the time of the renewal after one sent now, at most renewInterval later. It returns to the
+// session's phase, so that a mass reconnect does not leave the renewals of all clients synchronized.
+func (s *Session) nextRenewal(now Time) Time {
+	interval := s.renewInterval()
+	if interval < s.cfg.baseInterval() { // the interval varies with the latency
+		return now + interval - s.cfg.jitter(interval/8)
+	}
+	interval -= interval / 16 // the same mean as above
+	wait := interval - (now+time.Duration(s.cfg.RenewPhase%uint64(interval)))%interval
+	if wait < interval/3 {
+		wait = (wait + interval) / 2 // reach the following instant in two steps
+	}
+	return now + wait
+}
+
 // renew sends a renewal and records its send time, from which the leases will be measured (invariant K1).
 func (s *Session) renew(now Time, out *Output) {
 	s.renewals.last++
 	s.renewals.sent[s.renewals.last%renewalLogSize] = now
-	s.renewAt = now + s.renewInterval() - s.cfg.jitter(s.renewInterval()/8)
+	s.renewAt = s.nextRenewal(now)
 	op := &lockv1.RenewOp{Number: s.renewals.last, Known: s.renewalList()}
 	if len(op.Known) > 0 && slices.EqualFunc(op.Known, s.conn.cur.listed, func(a, b *lockv1.KnownEpoch) bool {
 		return a.Shard == b.Shard && a.Registration == b.Registration && a.Epoch == b.Epoch && a.Checksum == b.Checksum

@@ -7,8 +7,17 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// cancelBatch is the number of paced cancels that a session keeps in flight.
+// cancelBatch is the number of paced cancels that a session keeps in flight, unless its renewals are slow.
 const cancelBatch = 16
+
+// cancelWindow returns the current limit of paced cancels in flight. While renewals are slow or unanswered, a whole
+// batch from every session would delay them further, and be repeated after each reconnect.
+func (s *Session) cancelWindow(now Time) int {
+	if now < s.conn.congestedUntil || s.renewals.acked && now-s.renewals.ackedAt > s.cfg.TTL*3/4 {
+		return 1
+	}
+	return cancelBatch
+}
 
 // pausedPollInterval is how often the retry queue checks whether acquires are still paused; see
 // acquiresPaused.
@@ -49,7 +58,7 @@ func (q *cancelQueue) resend(s *Session, a *acquire, now Time, out *Output) {
 	if q.byName[a.req.Name] == a {
 		return
 	}
-	if len(q.batch) >= cancelBatch {
+	if len(q.batch) >= s.cancelWindow(now) {
 		q.push(s, a, out)
 		return
 	}
@@ -72,7 +81,7 @@ func (q *cancelQueue) expedite(s *Session, name string, out *Output) {
 	}
 }
 
-// advance sends queued cancels to keep cancelBatch of them in flight. After the timeout, it stops waiting for
+// advance sends queued cancels to fill the cancelWindow. After the timeout, it stops waiting for
 // the outstanding ones and sends a new batch.
 func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 	// Drop completed cancels even if the queue is empty. Otherwise they would later count as progress of an
@@ -90,7 +99,7 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 			q.batch = nil
 		}
 	}
-	for len(q.queue) > 0 && len(q.batch) < cancelBatch {
+	for len(q.queue) > 0 && len(q.batch) < s.cancelWindow(now) {
 		a := q.queue[0]
 		if q.queue = q.queue[1:]; s.bySeq[a.seq] == a && q.byName[a.req.Name] == a {
 			q.expedite(s, a.req.Name, out)
@@ -118,6 +127,18 @@ func (s *Session) acquiresPaused(now Time) bool {
 	return s.conn.unreachable(now) || s.cancels.draining(s, now)
 }
 
+// leasesAtRisk reports whether renewals are slow, or a lease depends on an inventory. A migrating hold needs two or three
+// round trips within the time that other holds have for one, and only the client sees their end-to-end latency.
+func (s *Session) leasesAtRisk(now Time) bool {
+	if now < s.conn.congestedUntil || s.pruneDetached() {
+		return true
+	}
+	return slices.ContainsFunc(s.shardOrder, func(id uint32) bool {
+		acks := s.shards[id].deferredAcks
+		return len(acks) > 0 && now < acks[len(acks)-1].sent+s.cfg.TTL
+	})
+}
+
 func (q *cancelQueue) wake() Time {
 	if len(q.queue) == 0 {
 		return 0
@@ -127,16 +148,23 @@ func (q *cancelQueue) wake() Time {
 
 // retryQueue holds the blocking acquires that were rejected because of overload, or deferred by holdBack. An
 // eighth of them is retried per backoff interval, and two more for each retry that is admitted, as in TCP
-// slow start, so the retry rate follows the service's capacity.
+// slow start, so the retry rate follows the service's capacity. While the session's leases are at risk, it drops to one
+// retry per renewal interval.
 type retryQueue struct {
 	queue     []*acquire // in phaseBackoff, unless they have been cancelled since
 	next      Time
 	backoff   time.Duration
+	sentAt    Time            // of the last retry
 	rejection *lockv1.Failure // the most recent overload rejection
 	failures  int             // rejections since the last admitted acquire
+	rounds    int             // backoff intervals that have elapsed since then
 }
 
-func (q *retryQueue) push(a *acquire, f *lockv1.Failure, backoff time.Duration, now Time) {
+// push queues a rejected acquire. The server's retry delay doubles with each round of retries of which none was
+// admitted, up to a renewal interval, so that rejections cost the servers no more than renewals do.
+func (q *retryQueue) push(s *Session, a *acquire, f *lockv1.Failure, delay time.Duration, now Time) {
+	limit := s.cfg.baseInterval()
+	backoff := max(delay, min(delay<<min(q.rounds, 8), limit-s.cfg.jitter(limit/4)))
 	if len(q.queue) == 0 {
 		q.next = now + backoff
 	}
@@ -152,7 +180,7 @@ func (q *retryQueue) holdBack(s *Session, a *acquire, now Time, out *Output) boo
 	switch {
 	case a.req.Wait == 0:
 		return false
-	case len(q.queue) > 0 && q.failures >= 2:
+	case len(q.queue) > 0 && (q.failures >= 2 || q.yields(s, now)):
 		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultRetrying, Failure: q.rejection})
 	case !s.acquiresPaused(now):
 		return false
@@ -164,10 +192,15 @@ func (q *retryQueue) holdBack(s *Session, a *acquire, now Time, out *Output) boo
 	return true
 }
 
+// yields reports whether the retries of an overloaded service must make way for the session's leases.
+func (q *retryQueue) yields(s *Session, now Time) bool {
+	return q.rejection != nil && s.leasesAtRisk(now)
+}
+
 // admitted records that the server has granted or queued an acquire. If that acquire came from the retry
 // queue, two more are sent.
 func (q *retryQueue) admitted(s *Session, a *acquire, now Time, out *Output) {
-	if q.failures = 0; a.throttled {
+	if q.failures, q.rounds = 0, 0; a.throttled {
 		a.throttled = false
 		q.retry(s, 2, now, out)
 	}
@@ -178,20 +211,28 @@ func (q *retryQueue) tick(s *Session, now Time, out *Output) {
 	if len(q.queue) == 0 || now < q.next {
 		return
 	}
-	if s.acquiresPaused(now) { // the queue is not advancing, so remove cancelled acquires to bound its size
+	if s.acquiresPaused(now) || q.yields(s, now) { // the queue is not advancing, so remove cancelled acquires to bound its size
 		q.queue = slices.DeleteFunc(q.queue, func(a *acquire) bool { return s.bySeq[a.seq] != a })
+	}
+	if q.failures > 0 {
+		q.rounds++
 	}
 	q.retry(s, 1+len(q.queue)/8, now, out)
 }
 
 // retry sends up to n queued acquires, unless acquires are paused, and restarts the backoff timer.
 func (q *retryQueue) retry(s *Session, n int, now Time, out *Output) {
+	if len(q.queue) > 0 && q.yields(s, now) {
+		if n = 1; now < q.sentAt+s.cfg.baseInterval() {
+			n = 0
+		}
+	}
 	for ; n > 0 && len(q.queue) > 0; q.queue = q.queue[1:] {
 		if a := q.queue[0]; s.bySeq[a.seq] == a && !s.closing {
 			if s.acquiresPaused(now) {
 				break
 			}
-			a.phase = phaseUnsent
+			a.phase, q.sentAt = phaseUnsent, now
 			s.sendAcquire(a, now, out)
 			n--
 		}

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -70,8 +69,12 @@ func TestMassLossCancelsInBatches(t *testing.T) {
 	r.holdMany(holds)
 	r.now += ttl
 	sent := r.count("cancel", func() { r.s.Tick(r.now, &r.out) })
-	if sent != cancelBatch || len(r.out.Results) != holds {
-		t.Fatalf("%d cancels and %d losses", sent, len(r.out.Results))
+	if sent != 1 || len(r.out.Results) != holds {
+		t.Fatalf("without acknowledgements: %d cancels and %d losses", sent, len(r.out.Results))
+	}
+	ack := &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: r.s.renewals.last}}
+	if sent += r.count("cancel", func() { r.frame(&lockv1.SessionEvent{Event: ack}) }); sent != cancelBatch {
+		t.Fatalf("after an acknowledgement: %d cancels", sent)
 	}
 	r.step(func() { r.s.Acquire(r.now, Request{Name: fmt.Sprint(holds)}, &r.out) },
 		fmt.Sprint("cancel ", holds), fmt.Sprint("acquire ", holds+1))
@@ -90,19 +93,13 @@ func TestMassLossCancelsInBatches(t *testing.T) {
 
 func TestOverloadRetriesFollowAdmissions(t *testing.T) {
 	r := newHarness(t)
-	shed := func(seq uint64, want string) {
-		r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: &lockv1.EndedEvent{
-			Seq: seq, Reason: lockv1.EndReason_END_REASON_REJECTED,
-			Failure: &lockv1.Failure{Code: int32(codes.ResourceExhausted),
-				Detail: &lockv1.ErrorDetail{Reason: reason.Overloaded, RetryAfterMs: 200}}}}}, want)
-	}
 	r.s.Acquire(r.now, Request{Name: "try"}, &r.out)
-	shed(1, "failed #1")
+	r.shed(1, "failed #1")
 	for seq := 2; seq <= 100; seq++ {
 		r.acquire(fmt.Sprint("acquire ", seq))
 	}
 	for seq := uint64(2); seq <= 100; seq++ {
-		shed(seq, fmt.Sprint("retrying #", seq))
+		r.shed(seq, fmt.Sprint("retrying #", seq))
 	}
 	r.acquire("retrying #101")
 	r.tick(199 * time.Millisecond)

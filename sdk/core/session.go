@@ -18,6 +18,8 @@ type Session struct {
 	streamGen uint64
 	closed    bool
 	closing   bool
+	tickedAt  Time // time of the last tick
+	wakeAt    Time // the last Output.Wake
 
 	// Acquires.
 	lastID             ID
@@ -44,6 +46,7 @@ type Session struct {
 
 // New returns a session that dials on its first Tick.
 func New(cfg Config, now Time) *Session {
+	cfg.RenewPhase = cmp.Or(cfg.RenewPhase, cfg.Rand())
 	s := &Session{cfg: cfg, nextSeq: 1, firstIncompleteSeq: 1, bySeq: map[uint64]*acquire{}, byID: map[ID]*acquire{},
 		shards: map[uint32]*registration{}}
 	s.conn = connManager{cfg: &s.cfg, renewals: &s.renewals, endpoint: cfg.First % cfg.Endpoints, dialAt: now}
@@ -103,6 +106,10 @@ func (s *Session) tick(now Time, out *Output) {
 	if s.closed {
 		return
 	}
+	if s.wakeAt != 0 && now >= s.wakeAt {
+		s.conn.stalled(now-max(s.wakeAt, s.tickedAt), now)
+	}
+	s.tickedAt = now
 	if s.lateAt != 0 && now >= s.lateAt {
 		s.checkLateRenewals(now, out)
 	}
@@ -141,7 +148,7 @@ func (s *Session) finish(out *Output) {
 	if len(s.timers) > 0 {
 		wake = earlier(wake, s.timers[0].due)
 	}
-	out.Wake = wake
+	out.Wake, s.wakeAt = wake, wake
 }
 
 // earlier returns the earlier of two times, where 0 means never.

@@ -42,6 +42,9 @@ type Config struct {
 	RetryBase time.Duration // initial backoff after a retryable rejection
 	RetryMax  time.Duration // maximum backoff
 	Rand      func() uint64
+	// Sessions with the same RenewPhase and TTL renew at the same instants, so those that share a connection also share
+	// its packets and wakeups. 0 selects a random phase.
+	RenewPhase uint64
 }
 
 // StreamID identifies a dial and the resulting stream. IDs are never reused.
