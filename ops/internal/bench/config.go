@@ -17,7 +17,8 @@ type Config struct {
 	TLSFiles  *mortise.TLSFiles // nil means plaintext
 	Token     BearerToken
 	Processes int           // load processes, at least 1
-	Clients   int           // SDK clients with one connection and session each, at least Processes
+	Clients   int           // SDK clients with one connection each, at least Processes
+	Sessions  int           // sessions of each client, at least 1
 	TTL       time.Duration // session TTL
 	NameBytes int           // length of every lock name, at least MinNameBytes
 	Locks     int           // long-lived locks that Fill acquires
@@ -56,8 +57,9 @@ func MixFastRate(strictRate int) int { return strictRate * 7 / 3 }
 // FleetConfig returns the clients of the fleet workload, the size that Mortise is designed for. Endpoints is unset.
 func FleetConfig() Config {
 	return Config{
-		Processes:  4,
+		Processes:  12,
 		Clients:    1200,
+		Sessions:   1,
 		TTL:        10 * time.Second,
 		NameBytes:  60,
 		Locks:      2_000_000,

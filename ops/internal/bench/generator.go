@@ -22,19 +22,25 @@ const (
 	fillTimeout = 2 * time.Minute
 	// fillBurst is the number of long-lived locks that one client requests in a row, as an instance does at startup.
 	fillBurst = 64
-	// connectInterval paces the handshakes of one process, which stands in for many machines.
-	connectInterval = 4 * time.Millisecond
+	// connectInterval paces the handshakes of all processes together, each of which stands in for many machines.
+	connectInterval = time.Millisecond
 	// failureBackoff keeps a closed-loop worker from spinning on an immediate error.
 	failureBackoff = 10 * time.Millisecond
 	// heldSample is the number of long-lived grants checked for each progress report.
 	heldSample = 256
 )
 
+// locker is a session, or a client with its default session.
+type locker interface {
+	Lock(ctx context.Context, name string, opts ...mortise.AcquireOption) (*mortise.Grant, error)
+}
+
 // generator runs the clients of one load process.
 type generator struct {
 	assignment
-	clients []*mortise.Client
-	serial  atomic.Int64 // counter that makes lock names unique
+	clients  []*mortise.Client
+	sessions []locker
+	serial   atomic.Int64 // counter that makes lock names unique
 	// rejections is not guarded by mu: waiting for mu in a stream's receiver would delay its renewals.
 	rejections [numTiers]atomic.Int64
 
@@ -58,8 +64,15 @@ func (g *generator) connect(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		g.clients = append(g.clients, c)
-		sleep(ctx, connectInterval)
+		g.clients, g.sessions = append(g.clients, c), append(g.sessions, c)
+		for range g.Sessions - 1 {
+			s, err := c.NewSession(ctx)
+			if err != nil {
+				return err
+			}
+			g.sessions = append(g.sessions, s)
+		}
+		sleep(ctx, connectInterval*time.Duration(g.Processes*g.Sessions))
 	}
 	return nil
 }
@@ -99,11 +112,11 @@ func (g *generator) name(suffix string) string {
 	return "bench/" + g.Run + "/" + suffix + "/" + strings.Repeat("x", max(0, padding))
 }
 
-// fresh returns an unused lock name and the client to acquire it. burst is the number of consecutive names
-// that go to the same client.
-func (g *generator) fresh(burst int) (*mortise.Client, string) {
+// fresh returns an unused lock name and the session to acquire it. burst is the number of consecutive names
+// that go to the same session.
+func (g *generator) fresh(burst int) (locker, string) {
 	n := g.serial.Add(1)
-	return g.clients[(n-1)/int64(burst)%int64(len(g.clients))], g.name(fmt.Sprintf("%d/%d", g.Index, n))
+	return g.sessions[(n-1)/int64(burst)%int64(len(g.sessions))], g.name(fmt.Sprintf("%d/%d", g.Index, n))
 }
 
 func (g *generator) fill(ctx context.Context) {
@@ -126,7 +139,7 @@ func (g *generator) fill(ctx context.Context) {
 func (g *generator) hold(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, fillTimeout)
 	defer cancel()
-	c, name := g.fresh(min(max(g.Locks/g.Clients, 1), fillBurst))
+	c, name := g.fresh(min(max(g.Locks/g.Clients/g.Sessions, 1), fillBurst))
 	start := time.Now()
 	grant, err := c.Lock(ctx, name)
 	latency := time.Since(start)
@@ -185,7 +198,7 @@ func (g *generator) closedLoop(ctx context.Context, load Load) {
 				if load.Names > 0 {
 					suffix = fmt.Sprintf("%d/%d/%d", g.Index, i, n%load.Names)
 				}
-				if g.pair(ctx, g.clients[i%len(g.clients)], load.Tier, g.name(suffix), time.Now()) {
+				if g.pair(ctx, g.sessions[i%len(g.sessions)], load.Tier, g.name(suffix), time.Now()) {
 					completed[i]++
 				} else {
 					sleep(ctx, failureBackoff)
@@ -202,7 +215,7 @@ func (g *generator) closedLoop(ctx context.Context, load Load) {
 var tierOptions = [numTiers][]mortise.AcquireOption{mortise.Fast: {mortise.WithTier(mortise.Fast)}}
 
 // pair acquires and releases one lock and reports whether both succeeded.
-func (g *generator) pair(ctx context.Context, c *mortise.Client, tier mortise.Tier, name string, due time.Time) bool {
+func (g *generator) pair(ctx context.Context, c locker, tier mortise.Tier, name string, due time.Time) bool {
 	ctx, cancel := context.WithDeadline(ctx, due.Add(g.Timeout))
 	defer cancel()
 	grant, err := c.Lock(ctx, name, tierOptions[tier]...)

@@ -137,7 +137,8 @@ func (b *benchmark) addFlags(c *cobra.Command) {
 	c.Args = exactArgs(0, "no arguments")
 	f, cfg := b.outputFlags(c).Flags(), &b.cfg
 	f.Lookup("request-timeout").Usage = "deadline of one acquire+release pair"
-	f.IntVar(&cfg.Clients, "clients", cfg.Clients, "SDK clients, each with its own connection and session")
+	f.IntVar(&cfg.Clients, "clients", cfg.Clients, "SDK clients, each with its own connection")
+	f.IntVar(&cfg.Sessions, "sessions", cfg.Sessions, "sessions of each client")
 	f.IntVar(&cfg.Processes, "processes", cfg.Processes, "load processes to spread the clients over")
 	f.IntVar(&cfg.Locks, "locks", cfg.Locks, "long-lived locks to acquire first")
 	f.IntVar(&cfg.InFlight, "in-flight", cfg.InFlight, "concurrent acquires of long-lived locks")
@@ -166,6 +167,7 @@ func (b *benchmark) configure() error {
 	cfg := &b.cfg
 	if err := cmp.Or(
 		flagAtLeast("clients", cfg.Clients, 1),
+		flagAtLeast("sessions", cfg.Sessions, 1),
 		flagBetween("processes", cfg.Processes, 1, 256),
 		flagAtLeast("locks", cfg.Locks, 0),
 		flagAtLeast("in-flight", cfg.InFlight, 1),

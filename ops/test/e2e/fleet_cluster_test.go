@@ -21,6 +21,7 @@ var (
 	fleetProfilesFlag    = flag.String("profiles", "", "directory for profiles and node logs of the fleet scenarios")
 	fleetLocksFlag       = flag.Int("locks", 0, "long-lived locks of the fleet scenarios; 0: their full number")
 	fleetTTLFlag         = flag.Duration("ttl", bench.FleetConfig().TTL, "session TTL of the fleet scenarios")
+	fleetConnectionsFlag = flag.Int("connections", 1250, "clients of TestFleetManySessions; a divisor of 10,000")
 	fleetSustainableFlag = flag.Int("sustainable", 0, "pairs/s that TestFleetOverload triples; 0: search for the rate")
 )
 

@@ -171,7 +171,8 @@ func TestFleetManySessions(t *testing.T) {
 	f := startFleetCluster(t, 3, "--shards", fmt.Sprint(scaled(256)))
 	gateway := f.StartGateway("g1", cluster.FreeAddr(t))
 	cfg := bench.FleetConfig()
-	cfg.Clients, cfg.Locks = 10_000, 100_000
+	cfg.Processes = 4 // their heaps are small, and fewer processes need fewer wakeups
+	cfg.Clients, cfg.Sessions, cfg.Locks = *fleetConnectionsFlag, 10_000 / *fleetConnectionsFlag, 100_000
 	f.fill(t, cfg)
 	f.checkNoLoss(t, f.offerWithFault(t, "gateway-restart", 0, fleetDuration(5*time.Minute), func() {
 		streams := cluster.Metric(t, gateway.HTTP, "mortise_gateway_streams")
