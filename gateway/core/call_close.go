@@ -2,6 +2,7 @@ package core
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"time"
 
@@ -55,7 +56,8 @@ type closer struct {
 	search    *route.Locate // nil unless a search of all shards is running
 	steps     []*closeStep
 	timeout   timer.Timer
-	fallback  timer.Timer // starts the search if the home shard does not respond
+	fallback  timer.Timer // starts the search if the home shard does not respond, or the fencing if any shard does not
+	fencing   bool        // a stream session is being revoked
 	responded bool
 	total     lockv1.RevokeSessionResponse
 }
@@ -96,25 +98,28 @@ func (x *closer) start() *lockv1.Failure {
 }
 
 func (x *closer) startSearch() {
-	isStream := false // a unary session needs no fence, because it ends with its home
 	x.search = x.routes.Locate(x.id.Session, func(l *nodev1.Located) {
-		isStream = isStream || l.StreamGen != 0
-		x.add(&closeStep{shard: shard.ID(l.Shard)}, l.Registration)
+		if x.revoke != nil && l.StreamGen != 0 && !x.fencing { // a unary session ends with its home
+			x.fencing, x.fallback.Fire = true, x.fenceShards
+			x.timers.After(&x.fallback, min(homeTimeout, (x.cl.softDeadline-x.now())/2))
+		}
+		if l.Registration != 0 {
+			x.add(&closeStep{shard: shard.ID(l.Shard)}, l.Registration)
+		}
 	}, func() {
-		x.search = nil
-		if x.revoke != nil && isStream {
-			x.fenceAllShards()
+		if x.search = nil; x.fencing {
+			x.fenceShards()
 		}
 		x.progress()
 	})
 }
 
-// fenceAllShards records the revocation in the shards that the session has not used. A stream client may have missed
-// the notification. It could otherwise acquire a lock in such a shard, and lose it without notice when the lock
+// fenceShards records the revocation in the shards in which the search found no registration. A stream client may have
+// missed the notification. It could otherwise acquire a lock in such a shard, and lose it without notice when the lock
 // migrates to a shard that has the record.
-func (x *closer) fenceAllShards() {
+func (x *closer) fenceShards() {
 	for _, sh := range x.routes.Shards {
-		if !sh.Skippable() {
+		if !sh.Skippable() && (x.search == nil || !x.search.Awaits(sh.ID)) {
 			x.add(&closeStep{shard: sh.ID, fence: true}, 0)
 		}
 	}
@@ -130,6 +135,9 @@ func (x *closer) add(s *closeStep, registration uint64) {
 		return
 	}
 	q := registerRequest(x.id.Session, x.id.Client, x.id.TTL)
+	if s.fence { // the record of an expiry admits only a stream that is not superseded
+		q.GetRegister().StreamGen = math.MaxInt64
+	}
 	x.send(s, q, func(resp *nodev1.Response) {
 		if r := resp.GetRegister(); r != nil {
 			x.close(s, r.Registration)
@@ -142,7 +150,7 @@ func (x *closer) add(s *closeStep, registration uint64) {
 func (x *closer) send(s *closeStep, q *nodev1.Request, next route.OwnerFunc) {
 	s.rpc = x.routes.Call(s.shard, q, func(resp *nodev1.Response) {
 		// LIMIT_REACHED means that there is nothing to close: a full shard rejects only new registrations.
-		if f := resp.Failure; f == nil || isRegistrationGone(f) || reason.Of(f) == reason.LimitReached {
+		if f := resp.Failure; f == nil || isRegistrationGone(f) || reason.Of(f) == reason.LimitReached && !s.fence {
 			next(resp)
 		} else {
 			s.failure = f
@@ -250,7 +258,7 @@ func (x *closer) respond() {
 		x.cl.respond(&lockv1.CloseSessionResponse{}, f)
 	case f != nil && t.Shards == 0:
 		x.cl.fail(f)
-	case len(x.steps) == 0:
+	case !slices.ContainsFunc(x.steps, func(s *closeStep) bool { return !s.fence }):
 		x.cl.fail(fail(codes.NotFound, reason.SessionEnded, "id", "must be a live session",
 			"no shard has a live session with this id"))
 	default:

@@ -3,6 +3,7 @@ package core
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
@@ -24,4 +25,41 @@ func TestRevokeFencesUnusedShards(t *testing.T) {
 	if events := c.poll(); len(events) != 1 || events[0].GetEnded().GetFailure() == nil {
 		t.Errorf("acquire after the revocation: got %v, want a rejection", events)
 	}
+}
+
+func TestRevokeFencesEveryShardThatItReaches(t *testing.T) {
+	w := newSim(29, 4, 3)
+	w.boot()
+	c := w.open(1)
+	c.hold(t, nameIn(w, 1))
+	c.hold(t, nameIn(w, 2))
+	id, _ := plainSessions{}.Verify(c.sessionToken)
+	expired, down := w.shards[1], w.shards[3]
+	for _, r := range expired.regs {
+		expired.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
+	}
+	checkFenced := func(shards ...*modelShard) {
+		t.Helper()
+		for _, s := range shards {
+			if e := s.lastEnd(id.Session); e == nil || e.endReason != lockv1.LostReason_LOST_REASON_REVOKED {
+				t.Errorf("shard %d has no record of the revocation", s.id)
+			}
+		}
+	}
+	revoke := &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"}
+
+	w.elect(down, 0)
+	w.step(Input{Kind: CallStarted, Call: 10, Request: revoke})
+	for len(w.results[10]) == 0 {
+		w.run(time.Second)
+	}
+	if r, _ := w.results[10][0].Response.(*lockv1.RevokeSessionResponse); len(r.GetUnreachableShards()) != 1 {
+		t.Fatalf("revoke: %v, want one unreachable shard", w.results[10])
+	}
+	checkFenced(w.shards[:3]...)
+
+	w.elect(down, 1)
+	w.settle()
+	w.call(t, 11, revoke)
+	checkFenced(down)
 }

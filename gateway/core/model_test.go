@@ -550,6 +550,7 @@ func (w *sim) serve(n *modelNode, req *nodev1.Request) {
 		}
 	}
 	if q := req.GetLocate(); q != nil {
+		const revoked = lockv1.LostReason_LOST_REASON_REVOKED
 		res := &nodev1.LocateResult{MapGeneration: w.m.Generation}
 		id, _ := sessionID(q.SessionId)
 		for _, s := range w.shards {
@@ -569,6 +570,9 @@ func (w *sim) serve(n *modelNode, req *nodev1.Request) {
 						Shard: s.id, Registration: r.num, StreamGen: r.streamGen,
 					})
 				}
+			}
+			if e := s.lastEnd(id); e != nil && e.endReason == revoked && e.streamGen != 0 {
+				res.Located = append(res.Located, &nodev1.Located{Shard: s.id, StreamGen: e.streamGen})
 			}
 		}
 		reply(&nodev1.Response{Result: &nodev1.Response_Locate{Locate: res}})

@@ -89,8 +89,12 @@ func (st *stream) ping() {
 	}
 	st.replaceToken()
 	// A frame that follows an unanswered heartbeat postpones the client's failover, and this gateway may be cut off.
-	unanswered := len(st.heartbeat.pending) > 0 && st.lastSent < st.heartbeat.arrived
-	if st.now()-st.lastSent >= route.PingInterval && !unanswered {
+	// The ping is then withheld for as long as the client's timestamp stays fresh.
+	interval := route.PingInterval
+	if len(st.heartbeat.pending) > 0 && st.lastSent < st.heartbeat.arrived {
+		interval = route.IdleTimeout - 2*route.PingInterval
+	}
+	if st.now()-st.lastSent >= interval {
 		st.frame()
 	}
 	st.checkDrained()

@@ -71,7 +71,7 @@ func (st *stream) close(allListed bool) {
 func (x *streamCloser) startSearch() {
 	st := x.stream
 	x.search = st.routes.Locate(st.sess.id, func(l *nodev1.Located) {
-		if sh := st.routes.Shard(shard.ID(l.Shard)); sh != nil {
+		if sh := st.routes.Shard(shard.ID(l.Shard)); sh != nil && l.Registration != 0 {
 			st.register(st.sess.findOrAdd(sh)) // the response calls advance
 		}
 	}, func() {

@@ -111,6 +111,10 @@ func (rd *reader) dispatch(it *readItem) {
 			it.locate.result.Located = append(it.locate.result.Located, &nodev1.Located{
 				Shard: uint32(rd.r.shard), Registration: uint64(v.Registration), Epoch: v.Epoch,
 				StreamGen: v.StreamGen})
+		} else if e, _ := rd.r.m.Ended(it.locate.session); e.Reason == shard.ReasonRevoked && e.StreamGen != 0 {
+			// Without a registration number, this lets a repeated revocation complete a partial one.
+			it.locate.result.Located = append(it.locate.result.Located,
+				&nodev1.Located{Shard: uint32(rd.r.shard), StreamGen: e.StreamGen})
 		}
 		it.locate.done(rd.w)
 	case it.req.GetInventory() != nil:

@@ -3047,7 +3047,7 @@ func (x *UpdateLinksResult) GetLeaseMs() uint64 {
 	return 0
 }
 
-// Located is one live registration of the session.
+// Located is one live registration of the session or, with registration 0, the record that its stream was revoked.
 type Located struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Shard         uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
