@@ -283,6 +283,17 @@ func (g *generator) sweepHeldLocked() {
 	})
 }
 
+// measureStalls records how late a periodic timer fires, until ctx is done.
+func (g *generator) measureStalls(ctx context.Context) {
+	const interval = 200 * time.Millisecond
+	for last := time.Now(); sleep(ctx, interval); {
+		now := time.Now()
+		g.mu.Lock()
+		g.tallies.stall, last = max(g.tallies.stall, now.Sub(last)-interval), now
+		g.mu.Unlock()
+	}
+}
+
 func (g *generator) resetClocks() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -304,7 +315,7 @@ func (g *generator) report(done bool) report {
 		end = time.Now()
 		g.chargeCPULocked()
 	}
-	r := report{CPU: g.tallies.cpu, Held: len(g.held), Elapsed: end.Sub(g.start), Done: done}
+	r := report{CPU: g.tallies.cpu, Stall: g.tallies.stall, Held: len(g.held), Elapsed: end.Sub(g.start), Done: done}
 	for tier, t := range g.tallies.byTier {
 		t.Rejections += int(g.rejections[tier].Swap(0))
 		r.Tiers[tier] = tierReport{t.Counts, t.acquire.Export(), t.release.Export(), t.perWorker}

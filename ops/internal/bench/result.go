@@ -60,6 +60,9 @@ type Result struct {
 	Fairness float64 `json:"fairness,omitempty"`
 	// ClientCores is the CPU time of all load processes per second.
 	ClientCores float64 `json:"client_cores"`
+	// ClientStallMS is the longest time for which a load process was not scheduled or was collecting garbage. Leases
+	// tolerate about two thirds of a TTL, for this and all delays in the cluster together.
+	ClientStallMS int64 `json:"client_stall_ms"`
 	// Fast is the same measurement for the fast tier, or nil if the phase offered no fast pair. A fast lock that is
 	// dropped before its release counts as both completed and lost.
 	Fast *Result `json:"fast,omitempty"`
@@ -70,6 +73,9 @@ func (r Result) String() string {
 	text := fmt.Sprintf(
 		"%.0f/s, acquire p50 %.1f ms, p99 %.1f ms; %d held, %d lost, %d rejections, %d failed, %d dropped",
 		r.PerSecond, r.Acquire.P50, r.Acquire.P99, r.Held, r.Lost, r.Rejections, r.Failed, r.Dropped)
+	if r.ClientStallMS >= 1000 {
+		text += fmt.Sprintf("; a load process stalled for %d ms", r.ClientStallMS)
+	}
 	if f := r.Fast; f != nil {
 		text += fmt.Sprintf("; fast: %.0f/s, p50 %.1f ms, p99 %.1f ms; %d lost, %d rejections, %d failed, %d dropped",
 			f.PerSecond, f.Acquire.P50, f.Acquire.P99, f.Lost, f.Rejections, f.Failed, f.Dropped)
@@ -87,6 +93,7 @@ const numTiers = 2
 type tallies struct {
 	byTier [numTiers]*tally
 	cpu    time.Duration
+	stall  time.Duration
 }
 
 func newTallies() tallies { return tallies{byTier: [numTiers]*tally{newTally(), newTally()}} }
@@ -95,14 +102,15 @@ func (t *tallies) merge(r report) {
 	for tier, x := range t.byTier {
 		x.merge(r.Tiers[tier])
 	}
-	t.cpu += r.CPU
+	t.cpu, t.stall = t.cpu+r.CPU, max(t.stall, r.Stall)
 }
 
 func (t *tallies) result(elapsed time.Duration, held int) Result {
 	r := t.byTier[mortise.Strict].result(elapsed, t.cpu)
-	r.Held = held
+	r.Held, r.ClientStallMS = held, t.stall.Milliseconds()
 	if fast := t.byTier[mortise.Fast]; fast.Offered > 0 {
 		r.Fast = new(fast.result(elapsed, t.cpu))
+		r.Fast.ClientStallMS = r.ClientStallMS
 	}
 	return r
 }

@@ -45,6 +45,7 @@ type report struct {
 	// Measurements since the previous report.
 	Tiers [numTiers]tierReport
 	CPU   time.Duration
+	Stall time.Duration
 
 	// Current state.
 	Held    int
@@ -69,6 +70,9 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 	gctuner.Start()
 	g := &generator{assignment: a, tallies: newTallies()}
 	defer g.close()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go g.measureStalls(ctx)
 	if err := g.connect(ctx); err != nil {
 		return err
 	}
