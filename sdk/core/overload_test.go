@@ -122,3 +122,27 @@ func (r *harness) shed(seq uint64, want string) {
 		Failure: &lockv1.Failure{Code: int32(codes.ResourceExhausted),
 			Detail: &lockv1.ErrorDetail{Reason: reason.Overloaded, RetryAfterMs: 200}}}}}, want)
 }
+
+// Renewals may be slow for reasons that the session's acquires do not affect.
+func TestRetriesYieldOnlyAfterARecentRejection(t *testing.T) {
+	r := newHarness(t)
+	r.acquire("acquire 1")
+	r.shed(1, "retrying #1")
+	r.s.conn.congestedUntil = r.now + time.Hour
+	if q := &r.s.retries; !q.yields(r.s, r.now) || q.yields(r.s, r.now+ttl) {
+		t.Error("retries must yield for one TTL after a rejection, and no longer")
+	}
+}
+
+func TestCancelsOfAnUnavailableShardDoNotBlockTheQueue(t *testing.T) {
+	r := newHarness(t)
+	r.holdMany(10 * cancelBatch)
+	r.now += ttl
+	r.s.Tick(r.now, &r.out)
+	r.now += 2 * time.Second
+	r.renewed(r.s.renewals.last, nil)
+	r.now += ttl/3 - 2*time.Second
+	if n := r.count("cancel", func() { r.s.Tick(r.now, &r.out) }); n != cancelBatch {
+		t.Errorf("got %d cancels after the timeout, want %d", n, cancelBatch)
+	}
+}

@@ -94,12 +94,18 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 	if len(q.batch) < sent {
 		q.firstDone, q.lastDone = earlier(q.firstDone, now), now
 	}
+	window := s.cancelWindow(now)
 	if now >= q.timeout && s.conn.ready() {
+		// If renewals are acknowledged but no cancel is, the batch waits for an unavailable shard. One cancel per
+		// timeout would then keep those of other shards waiting for too long.
+		if len(q.batch) > 0 && now-s.renewals.ackedAt < s.cfg.TTL/2 {
+			window = cancelBatch
+		}
 		if q.timeout = now + s.cfg.baseInterval(); !s.conn.unreachable(now) {
 			q.batch = nil
 		}
 	}
-	for len(q.queue) > 0 && len(q.batch) < s.cancelWindow(now) {
+	for len(q.queue) > 0 && len(q.batch) < window {
 		a := q.queue[0]
 		if q.queue = q.queue[1:]; s.bySeq[a.seq] == a && q.byName[a.req.Name] == a {
 			q.expedite(s, a.req.Name, out)
@@ -151,13 +157,14 @@ func (q *cancelQueue) wake() Time {
 // slow start, so the retry rate follows the service's capacity. While the session's leases are at risk, it drops to one
 // retry per renewal interval.
 type retryQueue struct {
-	queue     []*acquire // in phaseBackoff, unless they have been cancelled since
-	next      Time
-	backoff   time.Duration
-	sentAt    Time            // of the last retry
-	rejection *lockv1.Failure // the most recent overload rejection
-	failures  int             // rejections since the last admitted acquire
-	rounds    int             // backoff intervals that have elapsed since then
+	queue           []*acquire // in phaseBackoff, unless they have been cancelled since
+	next            Time
+	backoff         time.Duration
+	sentAt          Time            // of the last retry
+	rejection       *lockv1.Failure // the most recent overload rejection
+	overloadedUntil Time            // until then, that rejection counts as current
+	failures        int             // rejections since the last admitted acquire
+	rounds          int             // backoff intervals that have elapsed since then
 }
 
 // push queues a rejected acquire. The server's retry delay doubles with each round of retries of which none was
@@ -171,6 +178,7 @@ func (q *retryQueue) push(s *Session, a *acquire, f *lockv1.Failure, delay time.
 	a.throttled = true
 	q.queue, q.backoff, q.rejection = append(q.queue, a), backoff, f
 	q.failures++
+	q.overloadedUntil = now + 3*limit
 }
 
 // holdBack puts a new blocking acquire in the retry queue instead of sending it, and reports whether it did.
@@ -194,7 +202,7 @@ func (q *retryQueue) holdBack(s *Session, a *acquire, now Time, out *Output) boo
 
 // yields reports whether the retries of an overloaded service must make way for the session's leases.
 func (q *retryQueue) yields(s *Session, now Time) bool {
-	return q.rejection != nil && s.leasesAtRisk(now)
+	return now < q.overloadedUntil && s.leasesAtRisk(now)
 }
 
 // admitted records that the server has granted or queued an acquire. If that acquire came from the retry
