@@ -65,7 +65,7 @@ test: deps tools build ## Run lint, unit tests with -race, the simulator and end
 	  $(subst go test,go test -json,$(RACE)) -timeout $(UNIT_TIMEOUT) -p 3 $$units || failed=1; \
 	  wait $$lint || failed=1; cat $(BIN)/lint.json; \
 	  nice -n 19 go test -json -count=1 -timeout 20m -skip '^TestScale' ./ops/test/sim -args -seeds $(TEST_SEEDS) > $(BIN)/sim.json & sim=$$!; \
-	  MORTISE_BIN=$(CURDIR)/bin/mortise go test -json -count=1 -timeout $(E2E_TIMEOUT) -p 2 -parallel 4 -skip '^TestFleet' ./ops/test/e2e ./ops/test/chaos ./ops/test/wan || failed=1; \
+	  MORTISE_BIN=$(CURDIR)/bin/mortise go test -json -count=1 -timeout $(E2E_TIMEOUT) -p 2 -parallel 4 -skip '^Test(Fleet|SlowIncident)' ./ops/test/e2e ./ops/test/chaos ./ops/test/wan || failed=1; \
 	  wait $$sim || failed=1; cat $(BIN)/sim.json; \
 	  exit $$failed ) | go run ./ops/test/report
 
@@ -81,6 +81,10 @@ e2e: build ## End-to-end tests only, with real processes; ARGS=-long runs the lo
 .PHONY: upgrade-test
 upgrade-test: build ## Upgrade a cluster under load to a build with a new log command, roll it back, and finalize
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 20m ./ops/test/e2e -run '^TestFleetUpgrade$$' -args -upgrade
+
+.PHONY: incidents
+incidents: deps build ## Stage six incidents on real processes and resolve them with the runbook (needs root)
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 10m ./ops/test/e2e -run '^Test(Slow)?Incident'
 
 .PHONY: lint
 lint: tools ## Run golangci-lint and buf, and check the import rules, generated code and documents
@@ -165,7 +169,7 @@ $(BIN)/.buf $(BIN)/.lint: $(BIN)/.%: ops/tools/%/go.mod ops/tools/%/go.sum
 	@touch $@
 
 # PostgreSQL and MariaDB are for the tests of sdk/fence and Redis for those of the fast tier; the race detector needs a
-# C compiler. mariadb-server-core has the server without a system service.
+# C compiler. mariadb-server-core has the server without a system service. Prometheus checks the dashboard.
 # The tests start their own servers, so no system service is left running. redis-server also acts as Sentinel.
 # Installed packages are left unchanged.
 .PHONY: deps
@@ -176,6 +180,7 @@ deps: ## Install the Debian packages that the tests need, if they are missing; w
 	command -v mkfs.ext4 >/dev/null || [ -x /sbin/mkfs.ext4 ] || need="$$need e2fsprogs"; \
 	command -v mariadbd >/dev/null || [ -x /usr/sbin/mariadbd ] || need="$$need mariadb-server-core"; \
 	command -v redis-server >/dev/null || need="$$need redis-server"; \
+	command -v prometheus >/dev/null && command -v promtool >/dev/null || need="$$need prometheus"; \
 	command -v python3 >/dev/null || need="$$need python3"; \
 	command -v gcc >/dev/null || need="$$need gcc libc6-dev"; \
 	if [ -z "$$need" ]; then exit 0; fi; \
@@ -188,7 +193,8 @@ deps: ## Install the Debian packages that the tests need, if they are missing; w
 	  apt-get install -q -y --no-install-recommends postgresql-common; \
 	  sed -i -E 's/^#? *create_main_cluster.*/create_main_cluster = false/' /etc/postgresql-common/createcluster.conf;; esac; \
 	apt-get install -q -y --no-install-recommends $$need; \
-	case "$$need" in *redis-server*) invoke-rc.d redis-server stop; update-rc.d redis-server disable;; esac
+	for s in redis-server prometheus; do \
+	  case "$$need" in *$$s*) invoke-rc.d $$s stop; update-rc.d $$s disable;; esac; done
 
 .PHONY: clean
 clean: ## Remove build outputs and cached tools

@@ -107,15 +107,7 @@ func Preview(m *placementv1.Map, c Command) (*placementv1.Map, error) {
 }
 
 // Hash returns a hash of the state. It is equal on replicas with the same applied index.
-func (m *Machine) Hash() uint64 {
-	var d xxhash.Digest
-	d.Reset()
-	var b [8]byte
-	binary.BigEndian.PutUint64(b[:], m.applied)
-	d.Write(b[:])
-	d.Write(marshal(m.m))
-	return d.Sum64()
-}
+func (m *Machine) Hash() uint64 { return m.Snapshot().Hash() }
 
 // Snapshot is the machine's state at one index. It may be written concurrently with Apply.
 type Snapshot struct {
@@ -128,6 +120,11 @@ func (m *Machine) Snapshot() *Snapshot { return &Snapshot{m.applied, m.m} }
 
 // Index returns the index of the last entry that the snapshot includes.
 func (s *Snapshot) Index() uint64 { return s.applied }
+
+// Hash returns the value of Machine.Hash at the snapshot's index.
+func (s *Snapshot) Hash() uint64 {
+	return xxhash.Sum64(append(binary.BigEndian.AppendUint64(nil, s.applied), marshal(s.m)...))
+}
 
 // Close is a no-op that gives Snapshot the same interface as a lock shard's snapshot.
 func (s *Snapshot) Close() {}

@@ -11,6 +11,9 @@ import (
 // memory per lock, so each page scans all lock records, at tens of milliseconds per million. Locks created or
 // freed during the scan may be missed.
 type Listing struct {
+	// WithWaiters restricts the scan to the locks that have waiters. Set it before the first scan.
+	WithWaiters bool
+
 	prefix, after []byte
 	max           int
 	next          uint32 // handle of the next lock record to scan
@@ -43,7 +46,7 @@ func (m *Machine) ScanListing(x *Listing, limit int) (done bool) {
 	for ; x.next < m.locks.End() && limit > 0; limit-- {
 		l := m.locks.At(x.next)
 		x.next++
-		if l.length == 0 {
+		if l.length == 0 || x.WithWaiters && (l.ext == none || m.exts.At(l.ext).waiters == 0) {
 			continue
 		}
 		name := m.nameOf(l)
@@ -90,8 +93,12 @@ func (m *Machine) ListingPage(x *Listing) (locks []LockView, lastName string, ha
 	return locks, lastName, x.more
 }
 
-// After returns a new scan with the same prefix and page size that starts after name.
-func (x *Listing) After(name string) *Listing { return NewListing(string(x.prefix), name, x.max) }
+// After returns a new scan with the same filter and page size that starts after name.
+func (x *Listing) After(name string) *Listing {
+	next := NewListing(string(x.prefix), name, x.max)
+	next.WithWaiters = x.WithWaiters
+	return next
+}
 
 // List runs a Listing to completion and returns its page.
 func (m *Machine) List(prefix, after string, max int) (locks []LockView, more bool) {

@@ -30,7 +30,9 @@ func listLocks(cl *call, r *lockv1.ListRequest) *lockv1.Failure {
 	if f != nil {
 		return f
 	}
-	return startListing(cl, newLockPage(r.Prefix, after, size), size)
+	p := newLockPage(r.Prefix, after, size)
+	p.withWaiters = r.WithWaiters
+	return startListing(cl, p, size)
 }
 
 func listSessions(cl *call, r *lockv1.ListSessionsRequest) *lockv1.Failure {
@@ -70,7 +72,8 @@ type lockPage struct {
 	// short is set when a round ends with pageShort. The next response clears it and resets p.end.
 	short bool
 	// refills counts the rounds that ended with pageShort. Each quadruples the rows requested per shard.
-	refills int
+	refills     int
+	withWaiters bool
 }
 
 func newLockPage(prefix, after string, size int) *lockPage {
@@ -88,7 +91,9 @@ func (p *lockPage) needs(s *route.Shard) bool {
 func (p *lockPage) quota(shards int) int { return min((2*p.size/shards+8)<<(2*p.refills), p.size) }
 
 func (p *lockPage) request(q *nodev1.Request, quota int) {
-	q.Op = &nodev1.Request_List{List: &nodev1.List{Prefix: p.names.Prefix, After: p.after, Max: uint32(quota)}}
+	q.Op = &nodev1.Request_List{List: &nodev1.List{
+		Prefix: p.names.Prefix, After: p.after, Max: uint32(quota), WithWaiters: p.withWaiters,
+	}}
 }
 
 func (p *lockPage) add(from shard.ID, resp *nodev1.Response) {

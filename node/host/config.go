@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/proto/clusterkey"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/prometheus/client_golang/prometheus"
 )
 
@@ -27,6 +28,10 @@ type Config struct {
 	// Unready, if set, reports on other parts of the process, such as the embedded gateway. It returns the reason why
 	// they are not ready, or "" if they are. It must be safe for concurrent use.
 	Unready func() string
+	// Certificates describes the process's TLS files, and DebugFiles returns its part of a debug bundle. Both are
+	// optional, and must be safe for concurrent use.
+	Certificates func() []*placementv1.Certificate
+	DebugFiles   func() map[string][]byte
 	// ClusterKeys are compared with those of gateways and joining nodes, to detect a mismatch.
 	ClusterKeys *clusterkey.Ring
 	// GatewayAddress and HTTPAddress are the advertised addresses of the embedded gateway, if there is one.
@@ -74,6 +79,12 @@ func (cfg *Config) setDefaults() {
 	}
 	if cfg.Registry == nil {
 		cfg.Registry = prometheus.NewRegistry()
+	}
+	if cfg.Certificates == nil {
+		cfg.Certificates = func() []*placementv1.Certificate { return nil }
+	}
+	if cfg.DebugFiles == nil {
+		cfg.DebugFiles = func() map[string][]byte { return nil }
 	}
 	if cfg.Workers <= 0 {
 		cfg.Workers = max(1, runtime.GOMAXPROCS(0)/2)

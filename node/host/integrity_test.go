@@ -84,7 +84,7 @@ func TestRestoredDirectoryIsQuarantined(t *testing.T) {
 	}
 	c.eventually("n3 has applied the grants", func() bool {
 		holds := uint64(0)
-		for _, r := range c.nodes[2].status(false).Replicas {
+		for _, r := range c.nodes[2].status().Replicas {
 			holds += r.Holds
 		}
 		return holds == 16

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"math"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -131,6 +132,13 @@ func (m *metrics) register() {
 	m.add("leaders", "Shards whose leader is on this node and ready to serve.", func() float64 {
 		_, _, ready := n.leaders.counts()
 		return float64(ready)
+	})
+	m.add("disk_free_bytes", "Space available on the data directory's file system.", func() float64 {
+		free, err := n.storage.log.DiskFree()
+		if err != nil {
+			return math.NaN()
+		}
+		return float64(free)
 	})
 	m.add("gateway_streams", "Connected gateways.", func() float64 { return float64(n.gateways.streamCount()) })
 	m.add("slow_gateways_total", "Gateways disconnected because their outbox overflowed.",

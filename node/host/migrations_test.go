@@ -47,7 +47,7 @@ func TestBootstrapReplica(t *testing.T) {
 	awaitLeader := func(i int, s *placementv1.Shard) (term uint64) {
 		t.Helper()
 		c.eventually("the bootstrap replica is the leader", func() bool { return hosted(c.nodes[i], s.Id) == "LEADER" })
-		for _, r := range c.nodes[i].status(false).Replicas {
+		for _, r := range c.nodes[i].status().Replicas {
 			if r.Shard == s.Id {
 				term = r.Term
 			}

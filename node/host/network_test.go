@@ -198,7 +198,7 @@ func TestSnapshotInterrupted(t *testing.T) {
 			}
 			fill(t, cl.nodes[leader], 1, names, reg)
 			cl.eventually("the log is compacted beyond the stopped replica", func() bool {
-				for _, r := range cl.nodes[leader].status(false).Replicas {
+				for _, r := range cl.nodes[leader].status().Replicas {
 					if r.Shard == 1 && r.FirstIndex > 40 {
 						return true
 					}

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -289,27 +290,21 @@ func TestClusterServesAndSurvivesRestarts(t *testing.T) {
 	checkStateHashes(t, c, len(m.Shards))
 }
 
-// checkStateHashes waits until the three replicas of each shard have applied the same index, and compares
-// their hashes.
+// checkStateHashes waits until VerifyShard has a hash of all three replicas of each shard, and compares them.
 func checkStateHashes(t *testing.T, c *testCluster, shards int) {
 	t.Helper()
-	c.eventually("equal states at equal indexes", func() bool {
-		at := map[[2]uint64]uint64{}
-		seen := 0
-		for _, n := range c.nodes {
-			for _, r := range n.status(true).Replicas {
-				k := [2]uint64{uint64(r.Shard), r.AppliedIndex}
-				if h, ok := at[k]; ok {
-					seen++
-					if h != r.StateHash {
-						t.Fatalf("shard %d at %d: states differ", r.Shard, r.AppliedIndex)
-					}
+	for id := range uint32(shards) {
+		c.eventually("the hashes of all replicas", func() bool {
+			r, _ := placementService{n: c.nodes[0]}.VerifyShard(t.Context(), &placementv1.VerifyShardRequest{Shard: id})
+			hashed := slices.DeleteFunc(r.GetReplicas(), func(h *placementv1.ReplicaHash) bool { return h.Hash == nil })
+			for _, h := range hashed {
+				if *h.Hash != *hashed[0].Hash {
+					t.Fatalf("shard %d at %d: states differ", id, r.Index)
 				}
-				at[k] = r.StateHash
 			}
-		}
-		return seen == 2*shards
-	})
+			return len(hashed) == 3
+		})
+	}
 }
 
 func TestShutdownTransfersLeaderships(t *testing.T) {

@@ -95,8 +95,8 @@ func (s peerService) Identify(context.Context, *nodev1.IdentifyRequest) (*nodev1
 }
 
 // Status implements PeerService.
-func (s peerService) Status(ctx context.Context, q *nodev1.StatusRequest) (*nodev1.StatusResponse, error) {
-	return &nodev1.StatusResponse{ClusterId: s.n.clusterID(), Status: s.n.status(q.StateHashes)}, nil
+func (s peerService) Status(context.Context, *nodev1.StatusRequest) (*nodev1.StatusResponse, error) {
+	return &nodev1.StatusResponse{ClusterId: s.n.clusterID(), Status: s.n.status()}, nil
 }
 
 // Report implements PeerService.

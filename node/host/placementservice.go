@@ -133,7 +133,7 @@ func (a placementService) refreshStatus(ctx context.Context, m *placementv1.Map,
 		}
 		wg.Go(func() {
 			if worker.NodeID(p.Id) == a.n.member.Load().node {
-				statuses[i] = a.n.status(false)
+				statuses[i] = a.n.status()
 				return
 			}
 			r, err := nodev1.NewPeerServiceClient(a.n.peers.conn(p)).Status(ctx, &nodev1.StatusRequest{})

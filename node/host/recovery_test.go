@@ -25,7 +25,7 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	c.eventually("all replicas have all entries", func() bool {
 		last := map[uint32]uint64{}
 		for _, n := range c.nodes {
-			for _, r := range n.status(false).Replicas {
+			for _, r := range n.status().Replicas {
 				if have, ok := last[r.Shard]; ok && have != r.LastIndex {
 					return false
 				}

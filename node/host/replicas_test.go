@@ -86,7 +86,7 @@ func without(rs []*placementv1.Replica, id uint64) []*placementv1.Replica {
 
 // hosted returns the role of a shard's replica on a node, empty if there is none.
 func hosted(n *Node, shard uint32) string {
-	for _, r := range n.status(false).Replicas {
+	for _, r := range n.status().Replicas {
 		if r.Shard == shard {
 			return r.Role
 		}

@@ -71,15 +71,17 @@ func (n *Node) onDiskStall(s disk.Stall) {
 	n.updateHealth()
 }
 
-// status returns the status of the node and its replicas, with their state hashes if requested.
-func (n *Node) status(hashes bool) *placementv1.NodeStatus {
+// status returns the status of the node and its replicas.
+func (n *Node) status() *placementv1.NodeStatus {
 	st := n.storage.log.Stats()
 	s := &placementv1.NodeStatus{
 		Reachable: true, Version: n.proc.cfg.Version, UptimeMs: n.proc.uptimeMS(), Pid: uint64(os.Getpid()),
 		FsyncP50Us: uint64(st.P50 / time.Microsecond), FsyncP99Us: uint64(st.P99 / time.Microsecond),
 		DiskBytes: st.DiskUsage, LowOnSpace: n.storage.log.LowOnSpace(), NotReady: n.Unready(),
+		Certificates: n.proc.cfg.Certificates(),
 	}
 	s.MaxClusterVersion, s.OutdatedGateways = placement.MaxClusterVersion, n.gateways.outdatedGateways()
+	s.DiskFreeBytes, _ = n.storage.log.DiskFree() // 0 if unknown
 	if s.NotReady == "" && n.proc.cfg.Unready != nil {
 		s.NotReady = n.proc.cfg.Unready()
 	}
@@ -104,9 +106,6 @@ func (n *Node) status(hashes bool) *placementv1.NodeStatus {
 				}
 				rep.NextToken = uint64(x.NextToken)
 				rep.PastCommitIndex, rep.Voters = x.PastCommit, voterProgress(w.Members(id))
-				if hashes {
-					rep.AppliedIndex, rep.StateHash, _ = w.Hash(id)
-				}
 				s.Replicas = append(s.Replicas, rep)
 			}
 		})

@@ -23,6 +23,8 @@ type workerPool struct {
 	proc  *process
 	loops []*loop
 	calls pendingCalls
+	// hashing limits the hashing of states to one core.
+	hashing sync.Mutex
 }
 
 func newWorkerPool(proc *process, workers []*worker.Worker) *workerPool {

@@ -52,6 +52,7 @@ func (ls *lister) start(s StreamID, id uint64, q *nodev1.List) {
 	x := listing{
 		s, id, shard.NewListing(q.Prefix, q.After, pageSize(q.Max, maxListedLocks)), q.Prefix, ls.r.m.Generation(),
 	}
+	x.cursor.WithWaiters = q.WithWaiters
 	if ls.checkOwnership(&x) {
 		ls.active = append(ls.active, x)
 		ls.r.Wake()

@@ -39,6 +39,7 @@ type replica struct {
 	plannedTerm     uint64
 	leaderlessTicks int
 	commits         commitHistory
+	captures        []*Capture
 }
 
 func newReplica(w *Worker, c *Replica) (r *replica, err error) {

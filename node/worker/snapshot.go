@@ -56,7 +56,7 @@ type snapshotWriter struct{ machineSnapshot }
 
 type machineSnapshot interface {
 	io.WriterTo
-	Close()
+	StateView
 }
 
 func (s snapshotWriter) WriteSnapshot(to io.Writer) (int64, error) { return s.WriteTo(to) }

@@ -42,6 +42,7 @@ func (r *replica) apply(m *raftpb.Message) {
 				r.shard, r.group.ID, e.GetIndex(), e.GetTerm(), err))
 			return
 		}
+		r.serveCaptures()
 	}
 	for _, resp := range m.GetResponses() {
 		_ = r.group.Raft.Step(resp)

@@ -142,6 +142,7 @@ func (c call) list(ctx context.Context) (api.Response, error) {
 		}
 		c.req = &lockv1.ListRequest{
 			Prefix: prefix, PageToken: req.PageToken, PageSize: new(size - uint32(len(page.Locks))),
+			WithWaiters: req.WithWaiters,
 		}
 		resp, err := c.forward(ctx)
 		if err != nil {

@@ -103,9 +103,12 @@ var methodRules = map[api.Method]rule{
 	placementv1.PlacementService_ExportCluster_FullMethodName:   adminCluster.with(call.exportCluster),
 	placementv1.PlacementService_PromotePin_FullMethodName:      adminCluster,
 	placementv1.PlacementService_RecoverShards_FullMethodName:   adminCluster,
+	placementv1.PlacementService_GetDebugFiles_FullMethodName:   adminCluster,
 
 	// A plan changes nothing, but evicts the plans of other admins.
 	placementv1.PlacementService_PlanBalance_FullMethodName: {verb: policy.Admin, scope: onCluster},
+	// A verification changes nothing, but costs CPU time on several nodes.
+	placementv1.PlacementService_VerifyShard_FullMethodName: {verb: policy.Admin, scope: onCluster},
 }
 
 // fastRules has a rule for every verb of a FastOp. A fast hold has no owner: its token is a secret of the holder.

@@ -14,8 +14,10 @@ import (
 )
 
 func newCluster(a *app) *cobra.Command {
-	return group("cluster", "Check, upgrade and export the cluster", "admin", "mortise cluster status",
-		newClusterStatus(a), newClusterUpgrade(a), newClusterExport(a))
+	return group("cluster", "Check, upgrade and export the cluster", "admin", `
+		mortise cluster status
+		mortise cluster diagnose                     # the cause of a problem, and its remedy`,
+		newClusterStatus(a), newClusterDiagnose(a), newClusterVerify(a), newClusterUpgrade(a), newClusterExport(a))
 }
 
 func (a *app) clusterStatus(ctx context.Context, op string) (*placementv1.ClusterStatusResponse, error) {

@@ -38,7 +38,7 @@ const (
 	// CantExecute, NoCommand: the command is not executable, or was not found.
 	CantExecute
 	NoCommand
-	// Degraded: cluster status --wait timed out on a cluster that is available but not healthy.
+	// Degraded: a check such as cluster diagnose found a problem, or cluster status --wait timed out on one.
 	Degraded
 	// CommandStatus: lock run passes on the exit status of the user's command, in Code. Nothing is printed.
 	CommandStatus

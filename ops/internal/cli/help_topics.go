@@ -17,7 +17,7 @@ var exitCodes = []struct {
 	{0, "success"},
 	{1, "general failure"},
 	{2, "invalid usage"},
-	{3, "cluster degraded (cluster status --wait)"},
+	{3, "the cluster is degraded, or a check found a problem"},
 	{66, "no such lock, session, shard, node, region, pin or pattern"},
 	{69, "cluster unreachable or without quorum"},
 	{75, "lock not acquired: busy with --try, or --timeout expired (override with -E)"},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/mortise-lock/mortise/placement/diagnosis"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/spf13/cobra"
 )
@@ -20,11 +21,9 @@ func newHot(a *app) *cobra.Command {
 // Thresholds for the advice in the HINT column.
 const (
 	// minHintRate is the rate, in acquires or commands per second, below which no hint is shown.
-	minHintRate = 100
+	minHintRate = diagnosis.HotRate
 	// overloadRatio is the ratio to the mean node load above which a node counts as overloaded.
 	overloadRatio = 1.15
-	// dominantShare is the share of a shard's acquires at which a single lock dominates the shard.
-	dominantShare = 0.5
 )
 
 // ratesRow is the JSON output for per-second rates: all commands, acquires, acquires that had to wait, and
@@ -65,15 +64,6 @@ func balancerHint(m *placementv1.Map) string {
 		return "resume the paused balancer ('mortise shard balance resume')"
 	}
 	return "wait for the balancer"
-}
-
-// minShare returns a lower bound on a lock's share of its shard's acquires. The reported rate is an estimate
-// that may be too high by ErrorBound.
-func minShare(n *placementv1.NameLoad) float64 {
-	if n.Rate <= 0 {
-		return 0
-	}
-	return n.Share * (n.Rate - n.ErrorBound) / n.Rate
 }
 
 // hotLimit registers the --limit flag.

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/mortise-lock/mortise/placement/diagnosis"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
@@ -60,7 +61,7 @@ func nameHint(m *placementv1.Map, n *placementv1.NameLoad) string {
 		return "already isolated; " + finerLocksHint
 	case migrationOf(m, n.Shard) != 0:
 		return migratingHint
-	case minShare(n) >= dominantShare:
+	case diagnosis.Dominates(n):
 		return "run 'mortise shard isolate " + shellQuote(n.Name) + "', or " + finerLocksHint
 	}
 	return balancerHint(m) + fmt.Sprintf(", or run 'mortise shard split %d'", n.Shard)

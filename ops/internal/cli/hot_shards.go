@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/mortise-lock/mortise/placement/diagnosis"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/spf13/cobra"
 )
@@ -38,7 +39,7 @@ func shardHint(
 		case n.Shard != s.Shard:
 		case isolated(m, s.Shard):
 			return "all load is on lock " + n.Name + "; see 'mortise hot names'"
-		case minShare(n) >= dominantShare:
+		case diagnosis.Dominates(n):
 			return "most load is on one lock; run 'mortise shard isolate " + shellQuote(n.Name) + "'"
 		}
 	}

@@ -23,7 +23,8 @@ func newLock(a *app) *cobra.Command {
 		mortise lock hold invoice/7                  # hold until standard input ends
 		mortise lock show invoice/7
 		mortise lock ls invoice/`,
-		newLockRun(a), newLockHold(a), newLockLs(a), newLockShow(a), newLockWatch(a), newLockRelease(a))
+		newLockRun(a), newLockHold(a), newLockLs(a), newLockShow(a), newLockWatch(a), newLockWhy(a),
+		newLockDeadlocks(a), newLockRelease(a))
 }
 
 // lockSource is the part of the SDK client that the CLI uses. Tests substitute a fake.

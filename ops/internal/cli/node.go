@@ -13,7 +13,8 @@ func newNode(a *app) *cobra.Command {
 		mortise node ls
 		mortise node drain n2 --wait                 # before maintenance
 		mortise node decommission n2 --wait          # before permanent removal`,
-		newNodeLs(a), newNodeDrain(a), newNodeUndrain(a), newNodeDecommission(a), newNodeReplace(a))
+		newNodeLs(a), newNodeShow(a),
+		newNodeDrain(a), newNodeUndrain(a), newNodeDecommission(a), newNodeReplace(a))
 }
 
 // nodeList is the JSON output of node ls.
@@ -48,20 +49,17 @@ func newNodeLs(a *app) *cobra.Command {
 		nodes = slices.DeleteFunc(nodes, func(n nodeRow) bool { return only.excludes(n.Region) })
 		var table [][]string
 		for _, n := range nodes {
-			state, pid, leads, fsync := "up", fmt.Sprint(n.PID), fmt.Sprintf("%d/%d", n.Leaders, n.Replicas),
-				(time.Duration(n.FsyncP99US) * time.Microsecond).String()
-			if !n.Reachable {
-				pid, leads, fsync = "-", "-", "-"
+			live := []string{"-", "-", "-", "-", "-"}
+			if n.Reachable {
+				live = []string{fmt.Sprint(n.PID), fmt.Sprintf("%d/%d", n.Leaders, n.Replicas),
+					(time.Duration(n.FsyncP99US) * time.Microsecond).String(), orDash(n.Version),
+					formatUptime(n.UptimeMS)}
 			}
-			if n.State != "active" {
-				state = n.State
-			}
-			table = append(table, []string{fmt.Sprint(n.ID), n.Name, n.Region, orDash(n.Zone), state, n.Address,
-				orDash(n.GatewayAddress), orDash(n.HTTPAddress),
-				pid, leads, fsync})
+			table = append(table, append([]string{fmt.Sprint(n.ID), n.Name, n.Region, orDash(n.Zone), n.liveState(),
+				n.Address, orDash(n.GatewayAddress), orDash(n.HTTPAddress)}, live...))
 		}
-		return a.print(nodeList{Nodes: nodes}, "ID NAME REGION ZONE STATE ADDRESS GATEWAY HTTP PID LEADERS FSYNC-P99",
-			table)
+		return a.print(nodeList{Nodes: nodes},
+			"ID NAME REGION ZONE STATE ADDRESS GATEWAY HTTP PID LEADERS FSYNC-P99 VERSION UPTIME", table)
 	}
 	return a.watchable(c)
 }

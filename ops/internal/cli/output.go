@@ -7,6 +7,8 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
+
+	"github.com/mortise-lock/mortise/placement/diagnosis"
 )
 
 // print writes v as JSON, or the rows as a table.
@@ -79,19 +81,7 @@ func formatTime(unixMS uint64) string {
 }
 
 // shellQuote quotes s for a POSIX shell, if necessary.
-func shellQuote(s string) string {
-	plain := func(r rune) bool {
-		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' ||
-			strings.ContainsRune("/._-:@%+,=", r)
-	}
-	switch {
-	case s == "":
-		return `""`
-	case strings.IndexFunc(s, func(r rune) bool { return !plain(r) }) < 0:
-		return s
-	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
-}
+func shellQuote(s string) string { return diagnosis.ShellQuote(s) }
 
 // formatShards formats sorted shard IDs as "shard 3" or "shards 1-3, 7".
 func formatShards(ids []uint32) string {

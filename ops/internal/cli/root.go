@@ -125,7 +125,7 @@ order of precedence. Durations require a unit: 500ms, 30s, 1h30m.
 		newLock(a), newSession(a),
 		newCluster(a), newNode(a), newShard(a), newPin(a), newStrictOnly(a), newPolicy(a), newQuota(a),
 		newRegion(a),
-		newOperator(a), newHot(a),
+		newOperator(a), newHot(a), newDebug(a),
 		newDev(a), newServer(a), newCert(a), newKey(a), newRecover(a), newBench(a),
 		newVersion(a), newExitCodes(), newNames(),
 	)

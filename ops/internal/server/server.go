@@ -40,15 +40,17 @@ type Server struct {
 	watcher *watcher
 	// registry backs /metrics.
 	registry *prometheus.Registry
+	logTail  logTail
 }
 
 // Start starts the configured components. On success, all listeners are open.
 func Start(c *config.Loaded, version string, log *slog.Logger) (*Server, error) {
 	gctuner.Start()
 	reg := prometheus.NewRegistry()
-	s := &Server{log: log, fatal: make(chan error, 1), served: make(chan error, 3), registry: reg}
+	s := &Server{fatal: make(chan error, 1), served: make(chan error, 3), registry: reg}
+	s.log = slog.New(teeHandler{log.Handler(), slog.NewTextHandler(&s.logTail, nil)})
 	reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	s.watcher = newWatcher(log, reg)
+	s.watcher = newWatcher(s.log, reg)
 	deadline := time.Now().Add(busyTimeout)
 	if err := awaitPorts(c, deadline); err != nil {
 		return nil, err
@@ -186,7 +188,8 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 				return ""
 			},
 			ClusterKeys: keys, TokenFloor: c.TokenFloor, Version: version, Logger: s.log.With("part", "node"),
-			Registry: reg,
+			Registry: reg, Certificates: certs.Certificates,
+			DebugFiles: func() map[string][]byte { return s.debugFiles(c) },
 			OnFatal: func(err error) {
 				select {
 				case s.fatal <- err:

@@ -52,7 +52,8 @@ func (f Files) read() (contents, error) {
 type material struct {
 	text           contents
 	cert           tls.Certificate
-	expiry         time.Time // the earliest in the certificate's chain
+	expiring       *x509.Certificate // the first to expire in the certificate's chain
+	hosts          []string          // the certificate's names and addresses, other than peer names
 	peers, clients authorities
 	peerNames      []string
 }
@@ -63,7 +64,13 @@ func (f Files) parse(text contents) (*material, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s with %s: %w", f.Cert, f.Key, err)
 	}
-	m.cert, m.expiry = cert, earliestExpiry(chain)
+	m.cert, m.expiring = cert, firstToExpire(chain)
+	m.hosts = slices.DeleteFunc(slices.Clone(chain[0].DNSNames), func(name string) bool {
+		return slices.Contains(f.PeerNames, name)
+	})
+	for _, ip := range chain[0].IPAddresses {
+		m.hosts = append(m.hosts, ip.String())
+	}
 	if m.peers, err = parseAuthorities(text.ca); err != nil {
 		return nil, fmt.Errorf("%s: %w", f.CA, err)
 	}
@@ -109,9 +116,9 @@ func rootOf(verified [][]*x509.Certificate) *x509.Certificate { return verified[
 
 // authorities is a bundle of trusted CAs.
 type authorities struct {
-	pool   *x509.CertPool
-	keys   map[string]bool // public keys, which stay the same when a CA's certificate is renewed
-	expiry time.Time       // the earliest
+	pool     *x509.CertPool
+	keys     map[string]bool   // public keys, which stay the same when a CA's certificate is renewed
+	expiring *x509.Certificate // the first to expire
 }
 
 func parseAuthorities(text string) (authorities, error) {
@@ -119,7 +126,7 @@ func parseAuthorities(text string) (authorities, error) {
 	if err != nil {
 		return authorities{}, err
 	}
-	a := authorities{pki.NewPool(certs), map[string]bool{}, earliestExpiry(certs)}
+	a := authorities{pki.NewPool(certs), map[string]bool{}, firstToExpire(certs)}
 	for _, c := range certs {
 		a.keys[string(c.RawSubjectPublicKeyInfo)] = true
 	}
@@ -130,6 +137,6 @@ func (a authorities) trusts(root *x509.Certificate) bool {
 	return a.keys[string(root.RawSubjectPublicKeyInfo)]
 }
 
-func earliestExpiry(certs []*x509.Certificate) time.Time {
-	return slices.MinFunc(certs, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }).NotAfter
+func firstToExpire(certs []*x509.Certificate) *x509.Certificate {
+	return slices.MinFunc(certs, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) })
 }

@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
 )
@@ -169,18 +170,41 @@ func (s *Source) sweep() {
 	}
 }
 
-var expiryDesc = prometheus.NewDesc("mortise_tls_expiry_timestamp_seconds",
-	"Unix time at which the first certificate in the loaded version of a file expires.", []string{"file"}, nil)
+// Certificates describes the loaded version of each file. It returns nil for a nil Source.
+func (s *Source) Certificates() []*placementv1.Certificate {
+	if s == nil {
+		return nil
+	}
+	describe := func(file string, c *x509.Certificate, hosts ...string) *placementv1.Certificate {
+		return &placementv1.Certificate{
+			File: file, NotBeforeUnixMs: c.NotBefore.UnixMilli(), NotAfterUnixMs: c.NotAfter.UnixMilli(), Hosts: hosts,
+		}
+	}
+	m := s.current.Load()
+	return []*placementv1.Certificate{
+		describe("cert_file", m.expiring, m.hosts...), describe("ca_file", m.peers.expiring),
+		describe("client_ca_file", m.clients.expiring),
+	}
+}
+
+var (
+	expiryDesc = prometheus.NewDesc("mortise_tls_expiry_timestamp_seconds",
+		"Unix time at which the first certificate in the loaded version of a file expires.", []string{"file"}, nil)
+	lifetimeDesc = prometheus.NewDesc("mortise_tls_lifetime_seconds",
+		"Validity period of the certificate in a file that expires first.", []string{"file"}, nil)
+)
 
 // Describe implements prometheus.Collector.
-func (s *Source) Describe(ch chan<- *prometheus.Desc) { ch <- expiryDesc }
+func (s *Source) Describe(ch chan<- *prometheus.Desc) {
+	ch <- expiryDesc
+	ch <- lifetimeDesc
+}
 
 // Collect implements prometheus.Collector.
 func (s *Source) Collect(ch chan<- prometheus.Metric) {
-	m := s.current.Load()
-	for file, at := range map[string]time.Time{
-		"cert_file": m.expiry, "ca_file": m.peers.expiry, "client_ca_file": m.clients.expiry,
-	} {
-		ch <- prometheus.MustNewConstMetric(expiryDesc, prometheus.GaugeValue, float64(at.Unix()), file)
+	for _, c := range s.Certificates() {
+		start, end := float64(c.NotBeforeUnixMs/1000), float64(c.NotAfterUnixMs/1000)
+		ch <- prometheus.MustNewConstMetric(expiryDesc, prometheus.GaugeValue, end, c.File)
+		ch <- prometheus.MustNewConstMetric(lifetimeDesc, prometheus.GaugeValue, end-start, c.File)
 	}
 }

@@ -16,6 +16,7 @@ var pure = []string{
 	"placement",
 	"placement/locality",
 	"placement/controller",
+	"placement/diagnosis",
 	"placement/executor",
 	"placement/load",
 	"placement/planner",

@@ -4660,8 +4660,10 @@ func (x *Waiter) GetSession() string {
 }
 
 type ListRequest struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Prefix string                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// List only the locks that have waiters.
+	WithWaiters bool   `protobuf:"varint,20,opt,name=with_waiters,json=withWaiters,proto3" json:"with_waiters,omitempty"`
+	Prefix      string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// The previous response's next_page_token; empty for the first page.
 	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	// 1 to 1,000; unset: 100.
@@ -4698,6 +4700,13 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *ListRequest) GetWithWaiters() bool {
+	if x != nil {
+		return x.WithWaiters
+	}
+	return false
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -5779,8 +5788,9 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\apermits\x18\x03 \x01(\rR\apermits\x12\x1d\n" +
 	"\n" +
 	"waiting_ms\x18\x04 \x01(\x04R\twaitingMs\x12\x18\n" +
-	"\asession\x18\x05 \x01(\tR\asession\"t\n" +
-	"\vListRequest\x12\x16\n" +
+	"\asession\x18\x05 \x01(\tR\asession\"\x97\x01\n" +
+	"\vListRequest\x12!\n" +
+	"\fwith_waiters\x18\x14 \x01(\bR\vwithWaiters\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\x02 \x01(\tR\tpageToken\x12 \n" +

@@ -1499,8 +1499,10 @@ func (x *Describe) GetName() string {
 
 // List reads locks of this shard in name order, linearizably.
 type List struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Prefix string                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in mortise.lock.v1.ListRequest.
+	WithWaiters bool   `protobuf:"varint,20,opt,name=with_waiters,json=withWaiters,proto3" json:"with_waiters,omitempty"`
+	Prefix      string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// Names greater than this only.
 	After         string `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
 	Max           uint32 `protobuf:"varint,3,opt,name=max,proto3" json:"max,omitempty"`
@@ -1536,6 +1538,13 @@ func (x *List) ProtoReflect() protoreflect.Message {
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *List) GetWithWaiters() bool {
+	if x != nil {
+		return x.WithWaiters
+	}
+	return false
 }
 
 func (x *List) GetPrefix() string {
@@ -4561,7 +4570,6 @@ func (*BootstrapResponse) Descriptor() ([]byte, []int) {
 
 type StatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	StateHashes   bool                   `protobuf:"varint,1,opt,name=state_hashes,json=stateHashes,proto3" json:"state_hashes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4596,11 +4604,127 @@ func (*StatusRequest) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
-func (x *StatusRequest) GetStateHashes() bool {
+type HashReplicaRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Shard     uint32                 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
+	Replica   uint64                 `protobuf:"varint,3,opt,name=replica,proto3" json:"replica,omitempty"`
+	// The log index at which to hash the state; 0 only requests applied_index.
+	Index         uint64 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashReplicaRequest) Reset() {
+	*x = HashReplicaRequest{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashReplicaRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashReplicaRequest) ProtoMessage() {}
+
+func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
-		return x.StateHashes
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
 	}
-	return false
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashReplicaRequest.ProtoReflect.Descriptor instead.
+func (*HashReplicaRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *HashReplicaRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *HashReplicaRequest) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *HashReplicaRequest) GetReplica() uint64 {
+	if x != nil {
+		return x.Replica
+	}
+	return 0
+}
+
+func (x *HashReplicaRequest) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+type HashReplicaResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Unset if the replica had already applied a later entry, or did not reach the index in time.
+	Hash *uint64 `protobuf:"fixed64,1,opt,name=hash,proto3,oneof" json:"hash,omitempty"`
+	// Set if hash is not.
+	AppliedIndex  uint64 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HashReplicaResponse) Reset() {
+	*x = HashReplicaResponse{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HashReplicaResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HashReplicaResponse) ProtoMessage() {}
+
+func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HashReplicaResponse.ProtoReflect.Descriptor instead.
+func (*HashReplicaResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *HashReplicaResponse) GetHash() uint64 {
+	if x != nil && x.Hash != nil {
+		return *x.Hash
+	}
+	return 0
+}
+
+func (x *HashReplicaResponse) GetAppliedIndex() uint64 {
+	if x != nil {
+		return x.AppliedIndex
+	}
+	return 0
 }
 
 type StatusResponse struct {
@@ -4614,7 +4738,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4626,7 +4750,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4639,7 +4763,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *StatusResponse) GetStatus() *v1.NodeStatus {
@@ -4664,7 +4788,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4676,7 +4800,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4689,7 +4813,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 type IdentifyResponse struct {
@@ -4706,7 +4830,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4718,7 +4842,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4731,7 +4855,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -4776,7 +4900,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4788,7 +4912,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4801,7 +4925,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ReportRequest) GetClusterId() string {
@@ -4849,7 +4973,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4861,7 +4985,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4874,7 +4998,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ReportResponse) GetGeneration() uint64 {
@@ -4903,7 +5027,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4915,7 +5039,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4928,7 +5052,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -4979,7 +5103,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4991,7 +5115,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5004,7 +5128,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -5079,7 +5203,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5091,7 +5215,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5104,7 +5228,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -5181,7 +5305,7 @@ type DriveMigrationRequest struct {
 
 func (x *DriveMigrationRequest) Reset() {
 	*x = DriveMigrationRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5193,7 +5317,7 @@ func (x *DriveMigrationRequest) String() string {
 func (*DriveMigrationRequest) ProtoMessage() {}
 
 func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5206,7 +5330,7 @@ func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
 func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DriveMigrationRequest) GetClusterId() string {
@@ -5245,7 +5369,7 @@ type DriveMigrationResponse struct {
 
 func (x *DriveMigrationResponse) Reset() {
 	*x = DriveMigrationResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5257,7 +5381,7 @@ func (x *DriveMigrationResponse) String() string {
 func (*DriveMigrationResponse) ProtoMessage() {}
 
 func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5270,7 +5394,7 @@ func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
 func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
@@ -5340,7 +5464,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5352,7 +5476,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5365,7 +5489,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -5400,7 +5524,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5412,7 +5536,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5425,7 +5549,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -5461,7 +5585,7 @@ type MigrationStepRequest struct {
 
 func (x *MigrationStepRequest) Reset() {
 	*x = MigrationStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5473,7 +5597,7 @@ func (x *MigrationStepRequest) String() string {
 func (*MigrationStepRequest) ProtoMessage() {}
 
 func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5486,7 +5610,7 @@ func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
 func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *MigrationStepRequest) GetClusterId() string {
@@ -5527,7 +5651,7 @@ type MigrationStepResponse struct {
 
 func (x *MigrationStepResponse) Reset() {
 	*x = MigrationStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5539,7 +5663,7 @@ func (x *MigrationStepResponse) String() string {
 func (*MigrationStepResponse) ProtoMessage() {}
 
 func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5552,7 +5676,7 @@ func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
 func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *MigrationStepResponse) GetStatus() uint32 {
@@ -5613,7 +5737,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5625,7 +5749,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5638,7 +5762,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -5679,7 +5803,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5691,7 +5815,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5704,7 +5828,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -5801,7 +5925,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5813,7 +5937,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5826,7 +5950,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -5858,7 +5982,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5870,7 +5994,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5883,7 +6007,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -5942,7 +6066,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5954,7 +6078,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5967,7 +6091,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -6064,7 +6188,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6076,7 +6200,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6089,7 +6213,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -6150,7 +6274,7 @@ type HotName struct {
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6162,7 +6286,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6175,7 +6299,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *HotName) GetName() string {
@@ -6236,7 +6360,7 @@ type ReportFastNamesRequest struct {
 
 func (x *ReportFastNamesRequest) Reset() {
 	*x = ReportFastNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6248,7 +6372,7 @@ func (x *ReportFastNamesRequest) String() string {
 func (*ReportFastNamesRequest) ProtoMessage() {}
 
 func (x *ReportFastNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6261,7 +6385,7 @@ func (x *ReportFastNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportFastNamesRequest.ProtoReflect.Descriptor instead.
 func (*ReportFastNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ReportFastNamesRequest) GetClusterId() string {
@@ -6307,7 +6431,7 @@ type ReportFastNamesResponse struct {
 
 func (x *ReportFastNamesResponse) Reset() {
 	*x = ReportFastNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6319,7 +6443,7 @@ func (x *ReportFastNamesResponse) String() string {
 func (*ReportFastNamesResponse) ProtoMessage() {}
 
 func (x *ReportFastNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6332,7 +6456,7 @@ func (x *ReportFastNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportFastNamesResponse.ProtoReflect.Descriptor instead.
 func (*ReportFastNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
 }
 
 type JoinRequest struct {
@@ -6355,7 +6479,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6367,7 +6491,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6380,7 +6504,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -6457,7 +6581,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6469,7 +6593,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6482,7 +6606,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -6513,7 +6637,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6525,7 +6649,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6538,7 +6662,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *InitPlan) GetMap() *v1.Map {
@@ -6680,8 +6804,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05actor\x18\x03 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\"\x1e\n" +
 	"\bDescribe\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"F\n" +
-	"\x04List\x12\x16\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"i\n" +
+	"\x04List\x12!\n" +
+	"\fwith_waiters\x18\x14 \x01(\bR\vwithWaiters\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\tR\x05after\x12\x10\n" +
 	"\x03max\x18\x03 \x01(\rR\x03max\"n\n" +
@@ -6911,9 +7036,18 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x1f\n" +
 	"\vtoken_floor\x18\x03 \x01(\x04R\n" +
 	"tokenFloor\"\x13\n" +
-	"\x11BootstrapResponse\"2\n" +
-	"\rStatusRequest\x12!\n" +
-	"\fstate_hashes\x18\x01 \x01(\bR\vstateHashes\"i\n" +
+	"\x11BootstrapResponse\"#\n" +
+	"\rStatusRequestJ\x04\b\x01\x10\x02R\fstate_hashes\"y\n" +
+	"\x12HashReplicaRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
+	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x18\n" +
+	"\areplica\x18\x03 \x01(\x04R\areplica\x12\x14\n" +
+	"\x05index\x18\x04 \x01(\x04R\x05index\"\\\n" +
+	"\x13HashReplicaResponse\x12\x17\n" +
+	"\x04hash\x18\x01 \x01(\x06H\x00R\x04hash\x88\x01\x01\x12#\n" +
+	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndexB\a\n" +
+	"\x05_hash\"i\n" +
 	"\x0eStatusResponse\x128\n" +
 	"\x06status\x18\x01 \x01(\v2 .mortise.placement.v1.NodeStatusR\x06status\x12\x1d\n" +
 	"\n" +
@@ -7097,12 +7231,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x0eLINK_OP_REMOVE\x10\x042\xb6\x01\n" +
 	"\vNodeService\x12S\n" +
 	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x01\x12R\n" +
-	"\tSyncUsage\x12!.mortise.node.v1.SyncUsageRequest\x1a\".mortise.node.v1.SyncUsageResponse2\xc5\b\n" +
+	"\tSyncUsage\x12!.mortise.node.v1.SyncUsageRequest\x1a\".mortise.node.v1.SyncUsageResponse2\x9f\t\n" +
 	"\vPeerService\x12G\n" +
 	"\x04Raft\x12\x1c.mortise.node.v1.RaftRequest\x1a\x1d.mortise.node.v1.RaftResponse(\x010\x01\x12Q\n" +
 	"\bSnapshot\x12 .mortise.node.v1.SnapshotRequest\x1a!.mortise.node.v1.SnapshotResponse(\x01\x12R\n" +
 	"\tBootstrap\x12!.mortise.node.v1.BootstrapRequest\x1a\".mortise.node.v1.BootstrapResponse\x12I\n" +
-	"\x06Status\x12\x1e.mortise.node.v1.StatusRequest\x1a\x1f.mortise.node.v1.StatusResponse\x12O\n" +
+	"\x06Status\x12\x1e.mortise.node.v1.StatusRequest\x1a\x1f.mortise.node.v1.StatusResponse\x12X\n" +
+	"\vHashReplica\x12#.mortise.node.v1.HashReplicaRequest\x1a$.mortise.node.v1.HashReplicaResponse\x12O\n" +
 	"\bIdentify\x12 .mortise.node.v1.IdentifyRequest\x1a!.mortise.node.v1.IdentifyResponse\x12I\n" +
 	"\x06Report\x12\x1e.mortise.node.v1.ReportRequest\x1a\x1f.mortise.node.v1.ReportResponse\x12U\n" +
 	"\n" +
@@ -7128,7 +7263,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(LinkOp)(0),                        // 0: mortise.node.v1.LinkOp
 	(*ExchangeRequest)(nil),            // 1: mortise.node.v1.ExchangeRequest
@@ -7188,68 +7323,70 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*BootstrapRequest)(nil),           // 55: mortise.node.v1.BootstrapRequest
 	(*BootstrapResponse)(nil),          // 56: mortise.node.v1.BootstrapResponse
 	(*StatusRequest)(nil),              // 57: mortise.node.v1.StatusRequest
-	(*StatusResponse)(nil),             // 58: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),            // 59: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),           // 60: mortise.node.v1.IdentifyResponse
-	(*ReportRequest)(nil),              // 61: mortise.node.v1.ReportRequest
-	(*ReportResponse)(nil),             // 62: mortise.node.v1.ReportResponse
-	(*SetMembersRequest)(nil),          // 63: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),         // 64: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),               // 65: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),      // 66: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),     // 67: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),          // 68: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),         // 69: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),       // 70: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),      // 71: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),                // 72: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),               // 73: mortise.node.v1.LoadResponse
-	(*RegionRTT)(nil),                  // 74: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),               // 75: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),            // 76: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),                // 77: mortise.node.v1.CallerCount
-	(*HotName)(nil),                    // 78: mortise.node.v1.HotName
-	(*ReportFastNamesRequest)(nil),     // 79: mortise.node.v1.ReportFastNamesRequest
-	(*ReportFastNamesResponse)(nil),    // 80: mortise.node.v1.ReportFastNamesResponse
-	(*JoinRequest)(nil),                // 81: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),               // 82: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                   // 83: mortise.node.v1.InitPlan
-	(*v1.GatewayVersion)(nil),          // 84: mortise.placement.v1.GatewayVersion
-	(*v11.Failure)(nil),                // 85: mortise.lock.v1.Failure
-	(v11.FastVerb)(0),                  // 86: mortise.lock.v1.FastVerb
-	(v11.Mode)(0),                      // 87: mortise.lock.v1.Mode
-	(v11.LostReason)(0),                // 88: mortise.lock.v1.LostReason
-	(*v11.DescribeResponse)(nil),       // 89: mortise.lock.v1.DescribeResponse
-	(*v11.InventoryEvent)(nil),         // 90: mortise.lock.v1.InventoryEvent
-	(*v11.CheckTokenResponse)(nil),     // 91: mortise.lock.v1.CheckTokenResponse
-	(*v11.ForceReleaseResponse)(nil),   // 92: mortise.lock.v1.ForceReleaseResponse
-	(*v11.FastEvent)(nil),              // 93: mortise.lock.v1.FastEvent
-	(*v11.LostHold)(nil),               // 94: mortise.lock.v1.LostHold
-	(*v11.GrantedEvent)(nil),           // 95: mortise.lock.v1.GrantedEvent
-	(*v11.WaitingEvent)(nil),           // 96: mortise.lock.v1.WaitingEvent
-	(*v11.EndedEvent)(nil),             // 97: mortise.lock.v1.EndedEvent
-	(*v1.Selector)(nil),                // 98: mortise.placement.v1.Selector
-	(*v11.KnownEpoch)(nil),             // 99: mortise.lock.v1.KnownEpoch
-	(*v11.EpochEvent)(nil),             // 100: mortise.lock.v1.EpochEvent
-	(*v11.RenewAck)(nil),               // 101: mortise.lock.v1.RenewAck
-	(*v11.LostEvent)(nil),              // 102: mortise.lock.v1.LostEvent
-	(*v11.RegistrationEndedEvent)(nil), // 103: mortise.lock.v1.RegistrationEndedEvent
-	(v1.QuotaScope)(0),                 // 104: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                     // 105: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),              // 106: mortise.placement.v1.NodeStatus
-	(*v1.Replica)(nil),                 // 107: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),               // 108: mortise.placement.v1.Migration
+	(*HashReplicaRequest)(nil),         // 58: mortise.node.v1.HashReplicaRequest
+	(*HashReplicaResponse)(nil),        // 59: mortise.node.v1.HashReplicaResponse
+	(*StatusResponse)(nil),             // 60: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),            // 61: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),           // 62: mortise.node.v1.IdentifyResponse
+	(*ReportRequest)(nil),              // 63: mortise.node.v1.ReportRequest
+	(*ReportResponse)(nil),             // 64: mortise.node.v1.ReportResponse
+	(*SetMembersRequest)(nil),          // 65: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),         // 66: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),               // 67: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),      // 68: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),     // 69: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),          // 70: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),         // 71: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),       // 72: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),      // 73: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),                // 74: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),               // 75: mortise.node.v1.LoadResponse
+	(*RegionRTT)(nil),                  // 76: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),               // 77: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),            // 78: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),                // 79: mortise.node.v1.CallerCount
+	(*HotName)(nil),                    // 80: mortise.node.v1.HotName
+	(*ReportFastNamesRequest)(nil),     // 81: mortise.node.v1.ReportFastNamesRequest
+	(*ReportFastNamesResponse)(nil),    // 82: mortise.node.v1.ReportFastNamesResponse
+	(*JoinRequest)(nil),                // 83: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),               // 84: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                   // 85: mortise.node.v1.InitPlan
+	(*v1.GatewayVersion)(nil),          // 86: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),                // 87: mortise.lock.v1.Failure
+	(v11.FastVerb)(0),                  // 88: mortise.lock.v1.FastVerb
+	(v11.Mode)(0),                      // 89: mortise.lock.v1.Mode
+	(v11.LostReason)(0),                // 90: mortise.lock.v1.LostReason
+	(*v11.DescribeResponse)(nil),       // 91: mortise.lock.v1.DescribeResponse
+	(*v11.InventoryEvent)(nil),         // 92: mortise.lock.v1.InventoryEvent
+	(*v11.CheckTokenResponse)(nil),     // 93: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil),   // 94: mortise.lock.v1.ForceReleaseResponse
+	(*v11.FastEvent)(nil),              // 95: mortise.lock.v1.FastEvent
+	(*v11.LostHold)(nil),               // 96: mortise.lock.v1.LostHold
+	(*v11.GrantedEvent)(nil),           // 97: mortise.lock.v1.GrantedEvent
+	(*v11.WaitingEvent)(nil),           // 98: mortise.lock.v1.WaitingEvent
+	(*v11.EndedEvent)(nil),             // 99: mortise.lock.v1.EndedEvent
+	(*v1.Selector)(nil),                // 100: mortise.placement.v1.Selector
+	(*v11.KnownEpoch)(nil),             // 101: mortise.lock.v1.KnownEpoch
+	(*v11.EpochEvent)(nil),             // 102: mortise.lock.v1.EpochEvent
+	(*v11.RenewAck)(nil),               // 103: mortise.lock.v1.RenewAck
+	(*v11.LostEvent)(nil),              // 104: mortise.lock.v1.LostEvent
+	(*v11.RegistrationEndedEvent)(nil), // 105: mortise.lock.v1.RegistrationEndedEvent
+	(v1.QuotaScope)(0),                 // 106: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                     // 107: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),              // 108: mortise.placement.v1.NodeStatus
+	(*v1.Replica)(nil),                 // 109: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),               // 110: mortise.placement.v1.Migration
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	6,   // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
 	38,  // 1: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	84,  // 2: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	86,  // 2: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
 	2,   // 3: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
 	21,  // 4: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
 	40,  // 5: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
 	41,  // 6: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
 	4,   // 7: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	85,  // 8: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	87,  // 8: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
 	9,   // 9: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
 	10,  // 10: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
 	11,  // 11: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
@@ -7265,56 +7402,56 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	29,  // 21: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
 	32,  // 22: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
 	7,   // 23: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
-	86,  // 24: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	88,  // 24: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
 	8,   // 25: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
 	5,   // 26: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	87,  // 27: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	89,  // 27: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
 	8,   // 28: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
 	5,   // 29: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
 	8,   // 30: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
 	5,   // 31: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	88,  // 32: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	85,  // 33: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	90,  // 32: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	87,  // 33: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
 	4,   // 34: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
 	24,  // 35: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
 	25,  // 36: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
 	22,  // 37: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	89,  // 38: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	91,  // 38: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
 	26,  // 39: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	90,  // 40: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	92,  // 40: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
 	27,  // 41: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	91,  // 42: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	92,  // 43: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	93,  // 42: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	94,  // 43: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
 	36,  // 44: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
 	23,  // 45: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
 	30,  // 46: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
 	34,  // 47: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
-	93,  // 48: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
-	94,  // 49: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	95,  // 50: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	96,  // 51: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	97,  // 52: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	89,  // 53: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	98,  // 54: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	95,  // 48: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
+	96,  // 49: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	97,  // 50: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	98,  // 51: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	99,  // 52: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	91,  // 53: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	100, // 54: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
 	35,  // 55: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
 	4,   // 56: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	88,  // 57: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	94,  // 58: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
-	99,  // 59: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
+	90,  // 57: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	96,  // 58: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
+	101, // 59: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
 	28,  // 60: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	100, // 61: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
+	102, // 61: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
 	31,  // 62: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
 	33,  // 63: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
 	0,   // 64: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
 	37,  // 65: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
 	39,  // 66: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	99,  // 67: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	101, // 68: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
+	101, // 67: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	103, // 68: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
 	4,   // 69: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	102, // 70: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	103, // 71: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	104, // 70: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	105, // 71: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
 	42,  // 72: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	104, // 73: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	106, // 73: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
 	45,  // 74: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
 	46,  // 75: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
 	43,  // 76: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
@@ -7324,54 +7461,56 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	46,  // 80: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
 	50,  // 81: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
 	53,  // 82: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	105, // 83: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	106, // 84: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	107, // 85: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	65,  // 86: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	108, // 87: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	98,  // 88: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	98,  // 89: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	75,  // 90: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	76,  // 91: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	74,  // 92: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	77,  // 93: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	75,  // 94: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	78,  // 95: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	78,  // 96: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
-	105, // 97: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	105, // 98: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	107, // 83: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	108, // 84: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	109, // 85: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	67,  // 86: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	110, // 87: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	100, // 88: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	100, // 89: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	77,  // 90: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	78,  // 91: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	76,  // 92: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	79,  // 93: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	77,  // 94: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	80,  // 95: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	80,  // 96: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
+	107, // 97: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	107, // 98: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
 	1,   // 99: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
 	44,  // 100: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
 	49,  // 101: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
 	52,  // 102: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
 	55,  // 103: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
 	57,  // 104: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	59,  // 105: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	61,  // 106: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	63,  // 107: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	66,  // 108: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	68,  // 109: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	70,  // 110: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	72,  // 111: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	81,  // 112: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	79,  // 113: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
-	3,   // 114: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	47,  // 115: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	51,  // 116: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	54,  // 117: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	56,  // 118: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	58,  // 119: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	60,  // 120: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	62,  // 121: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	64,  // 122: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	67,  // 123: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	69,  // 124: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	71,  // 125: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	73,  // 126: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	82,  // 127: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	80,  // 128: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
-	114, // [114:129] is the sub-list for method output_type
-	99,  // [99:114] is the sub-list for method input_type
+	58,  // 105: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	61,  // 106: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	63,  // 107: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
+	65,  // 108: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	68,  // 109: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	70,  // 110: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	72,  // 111: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	74,  // 112: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	83,  // 113: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	81,  // 114: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
+	3,   // 115: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	47,  // 116: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	51,  // 117: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	54,  // 118: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	56,  // 119: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	60,  // 120: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	59,  // 121: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	62,  // 122: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	64,  // 123: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
+	66,  // 124: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	69,  // 125: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	71,  // 126: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	73,  // 127: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	75,  // 128: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	84,  // 129: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	82,  // 130: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
+	115, // [115:131] is the sub-list for method output_type
+	99,  // [99:115] is the sub-list for method input_type
 	99,  // [99:99] is the sub-list for extension type_name
 	99,  // [99:99] is the sub-list for extension extendee
 	0,   // [0:99] is the sub-list for field type_name
@@ -7425,13 +7564,14 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Push_RegistrationEnded)(nil),
 		(*Push_Moved)(nil),
 	}
+	file_mortise_node_v1_node_proto_msgTypes[58].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   83,
+			NumMessages:   85,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -174,6 +174,7 @@ const (
 	PeerService_Snapshot_FullMethodName        = "/mortise.node.v1.PeerService/Snapshot"
 	PeerService_Bootstrap_FullMethodName       = "/mortise.node.v1.PeerService/Bootstrap"
 	PeerService_Status_FullMethodName          = "/mortise.node.v1.PeerService/Status"
+	PeerService_HashReplica_FullMethodName     = "/mortise.node.v1.PeerService/HashReplica"
 	PeerService_Identify_FullMethodName        = "/mortise.node.v1.PeerService/Identify"
 	PeerService_Report_FullMethodName          = "/mortise.node.v1.PeerService/Report"
 	PeerService_SetMembers_FullMethodName      = "/mortise.node.v1.PeerService/SetMembers"
@@ -201,6 +202,8 @@ type PeerServiceClient interface {
 	Bootstrap(ctx context.Context, in *BootstrapRequest, opts ...grpc.CallOption) (*BootstrapResponse, error)
 	// Status returns this node's part of ClusterStatus.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
+	// HashReplica waits up to 2 s until a replica has applied the given index, and hashes its state at that index.
+	HashReplica(ctx context.Context, in *HashReplicaRequest, opts ...grpc.CallOption) (*HashReplicaResponse, error)
 	// Identify names the process behind an address, so that a clone of its data
 	// directory can detect it. It waits for neither the workers nor the disk.
 	Identify(ctx context.Context, in *IdentifyRequest, opts ...grpc.CallOption) (*IdentifyResponse, error)
@@ -281,6 +284,16 @@ func (c *peerServiceClient) Status(ctx context.Context, in *StatusRequest, opts 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(StatusResponse)
 	err := c.cc.Invoke(ctx, PeerService_Status_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *peerServiceClient) HashReplica(ctx context.Context, in *HashReplicaRequest, opts ...grpc.CallOption) (*HashReplicaResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HashReplicaResponse)
+	err := c.cc.Invoke(ctx, PeerService_HashReplica_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -393,6 +406,8 @@ type PeerServiceServer interface {
 	Bootstrap(context.Context, *BootstrapRequest) (*BootstrapResponse, error)
 	// Status returns this node's part of ClusterStatus.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
+	// HashReplica waits up to 2 s until a replica has applied the given index, and hashes its state at that index.
+	HashReplica(context.Context, *HashReplicaRequest) (*HashReplicaResponse, error)
 	// Identify names the process behind an address, so that a clone of its data
 	// directory can detect it. It waits for neither the workers nor the disk.
 	Identify(context.Context, *IdentifyRequest) (*IdentifyResponse, error)
@@ -444,6 +459,9 @@ func (UnimplementedPeerServiceServer) Bootstrap(context.Context, *BootstrapReque
 }
 func (UnimplementedPeerServiceServer) Status(context.Context, *StatusRequest) (*StatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
+}
+func (UnimplementedPeerServiceServer) HashReplica(context.Context, *HashReplicaRequest) (*HashReplicaResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method HashReplica not implemented")
 }
 func (UnimplementedPeerServiceServer) Identify(context.Context, *IdentifyRequest) (*IdentifyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Identify not implemented")
@@ -539,6 +557,24 @@ func _PeerService_Status_Handler(srv interface{}, ctx context.Context, dec func(
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PeerServiceServer).Status(ctx, req.(*StatusRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PeerService_HashReplica_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HashReplicaRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).HashReplica(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_HashReplica_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).HashReplica(ctx, req.(*HashReplicaRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -719,6 +755,10 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Status",
 			Handler:    _PeerService_Status_Handler,
+		},
+		{
+			MethodName: "HashReplica",
+			Handler:    _PeerService_HashReplica_Handler,
 		},
 		{
 			MethodName: "Identify",

@@ -4128,6 +4128,10 @@ type NodeStatus struct {
 	Pid        uint64 `protobuf:"varint,10,opt,name=pid,proto3" json:"pid,omitempty"`
 	// The disk is nearly full: the shards that this node leads reject new locks.
 	LowOnSpace bool `protobuf:"varint,11,opt,name=low_on_space,json=lowOnSpace,proto3" json:"low_on_space,omitempty"`
+	// Bytes available on the data directory's file system; 0 if unknown.
+	DiskFreeBytes uint64 `protobuf:"varint,20,opt,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
+	// One entry per TLS file; empty without TLS.
+	Certificates []*Certificate `protobuf:"bytes,21,rep,name=certificates,proto3" json:"certificates,omitempty"`
 	// Why the node is not ready, as reported by /readyz; empty if it is ready.
 	NotReady      string `protobuf:"bytes,12,opt,name=not_ready,json=notReady,proto3" json:"not_ready,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4255,6 +4259,20 @@ func (x *NodeStatus) GetLowOnSpace() bool {
 	return false
 }
 
+func (x *NodeStatus) GetDiskFreeBytes() uint64 {
+	if x != nil {
+		return x.DiskFreeBytes
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetCertificates() []*Certificate {
+	if x != nil {
+		return x.Certificates
+	}
+	return nil
+}
+
 func (x *NodeStatus) GetNotReady() string {
 	if x != nil {
 		return x.NotReady
@@ -4336,8 +4354,6 @@ type ReplicaStatus struct {
 	NextToken  uint64 `protobuf:"varint,30,opt,name=next_token,json=nextToken,proto3" json:"next_token,omitempty"`
 	FirstIndex uint64 `protobuf:"varint,11,opt,name=first_index,json=firstIndex,proto3" json:"first_index,omitempty"`
 	LastIndex  uint64 `protobuf:"varint,12,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
-	// A hash of the state machine at applied_index, for comparing replicas; 0 unless requested.
-	StateHash uint64 `protobuf:"varint,13,opt,name=state_hash,json=stateHash,proto3" json:"state_hash,omitempty"`
 	// The term of the entry at last_index. The replica with the greater (last_term, last_index) has the more
 	// up-to-date log.
 	LastTerm uint64 `protobuf:"varint,14,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
@@ -4468,13 +4484,6 @@ func (x *ReplicaStatus) GetFirstIndex() uint64 {
 func (x *ReplicaStatus) GetLastIndex() uint64 {
 	if x != nil {
 		return x.LastIndex
-	}
-	return 0
-}
-
-func (x *ReplicaStatus) GetStateHash() uint64 {
-	if x != nil {
-		return x.StateHash
 	}
 	return 0
 }
@@ -6553,7 +6562,7 @@ var File_mortise_placement_v1_placement_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
-	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xd5\x05\n" +
+	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a$mortise/placement/v1/diagnosis.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xd5\x05\n" +
 	"\x03Map\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -6860,7 +6869,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"leaderNode\x12\x1d\n" +
 	"\n" +
 	"down_nodes\x18\x04 \x03(\x04R\tdownNodes\x12#\n" +
-	"\rlagging_nodes\x18\x05 \x03(\x04R\flaggingNodes\"\x83\x04\n" +
+	"\rlagging_nodes\x18\x05 \x03(\x04R\flaggingNodes\"\xf2\x04\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1c\n" +
@@ -6880,11 +6889,13 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x03pid\x18\n" +
 	" \x01(\x04R\x03pid\x12 \n" +
 	"\flow_on_space\x18\v \x01(\bR\n" +
-	"lowOnSpace\x12\x1b\n" +
+	"lowOnSpace\x12&\n" +
+	"\x0fdisk_free_bytes\x18\x14 \x01(\x04R\rdiskFreeBytes\x12E\n" +
+	"\fcertificates\x18\x15 \x03(\v2!.mortise.placement.v1.CertificateR\fcertificates\x12\x1b\n" +
 	"\tnot_ready\x18\f \x01(\tR\bnotReady\"T\n" +
 	"\x0eGatewayVersion\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x13max_cluster_version\x18\x02 \x01(\rR\x11maxClusterVersion\"\xcb\x04\n" +
+	"\x13max_cluster_version\x18\x02 \x01(\rR\x11maxClusterVersion\"\xbe\x04\n" +
 	"\rReplicaStatus\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x12\n" +
@@ -6903,13 +6914,12 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\vfirst_index\x18\v \x01(\x04R\n" +
 	"firstIndex\x12\x1d\n" +
 	"\n" +
-	"last_index\x18\f \x01(\x04R\tlastIndex\x12\x1d\n" +
-	"\n" +
-	"state_hash\x18\r \x01(\x04R\tstateHash\x12\x1b\n" +
+	"last_index\x18\f \x01(\x04R\tlastIndex\x12\x1b\n" +
 	"\tlast_term\x18\x0e \x01(\x04R\blastTerm\x12#\n" +
 	"\rleaderless_ms\x18\x0f \x01(\x04R\fleaderlessMs\x12*\n" +
 	"\x11past_commit_index\x18\x10 \x01(\x04R\x0fpastCommitIndex\x12;\n" +
-	"\x06voters\x18\x11 \x03(\v2#.mortise.placement.v1.VoterProgressR\x06voters\"w\n" +
+	"\x06voters\x18\x11 \x03(\v2#.mortise.placement.v1.VoterProgressR\x06votersJ\x04\b\r\x10\x0eR\n" +
+	"state_hash\"w\n" +
 	"\rVoterProgress\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x04R\areplica\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x16\n" +
@@ -7107,12 +7117,14 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x14PLANNED_KIND_MEMBERS\x10\x01\x12\x17\n" +
 	"\x13PLANNED_KIND_LEADER\x10\x02\x12\x17\n" +
 	"\x13PLANNED_KIND_CANCEL\x10\x03\x12\x1a\n" +
-	"\x16PLANNED_KIND_MIGRATION\x10\x042\xdf\x12\n" +
+	"\x16PLANNED_KIND_MIGRATION\x10\x042\xad\x14\n" +
 	"\x10PlacementService\x12M\n" +
 	"\x04Init\x12!.mortise.placement.v1.InitRequest\x1a\".mortise.placement.v1.InitResponse\x12S\n" +
 	"\x06GetMap\x12#.mortise.placement.v1.GetMapRequest\x1a$.mortise.placement.v1.GetMapResponse\x12[\n" +
 	"\bWatchMap\x12%.mortise.placement.v1.WatchMapRequest\x1a&.mortise.placement.v1.WatchMapResponse0\x01\x12h\n" +
-	"\rClusterStatus\x12*.mortise.placement.v1.ClusterStatusRequest\x1a+.mortise.placement.v1.ClusterStatusResponse\x12k\n" +
+	"\rClusterStatus\x12*.mortise.placement.v1.ClusterStatusRequest\x1a+.mortise.placement.v1.ClusterStatusResponse\x12b\n" +
+	"\vVerifyShard\x12(.mortise.placement.v1.VerifyShardRequest\x1a).mortise.placement.v1.VerifyShardResponse\x12h\n" +
+	"\rGetDebugFiles\x12*.mortise.placement.v1.GetDebugFilesRequest\x1a+.mortise.placement.v1.GetDebugFilesResponse\x12k\n" +
 	"\x0eTransferLeader\x12+.mortise.placement.v1.TransferLeaderRequest\x1a,.mortise.placement.v1.TransferLeaderResponse\x12n\n" +
 	"\x0fPlacementStatus\x12,.mortise.placement.v1.PlacementStatusRequest\x1a-.mortise.placement.v1.PlacementStatusResponse\x12P\n" +
 	"\x05Loads\x12\".mortise.placement.v1.LoadsRequest\x1a#.mortise.placement.v1.LoadsResponse\x12Y\n" +
@@ -7243,8 +7255,13 @@ var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(*ApplyPlanResponse)(nil),       // 90: mortise.placement.v1.ApplyPlanResponse
 	(*Policy)(nil),                  // 91: mortise.placement.v1.Policy
 	(*Quotas)(nil),                  // 92: mortise.placement.v1.Quotas
-	(*GetUsageRequest)(nil),         // 93: mortise.placement.v1.GetUsageRequest
-	(*GetUsageResponse)(nil),        // 94: mortise.placement.v1.GetUsageResponse
+	(*Certificate)(nil),             // 93: mortise.placement.v1.Certificate
+	(*VerifyShardRequest)(nil),      // 94: mortise.placement.v1.VerifyShardRequest
+	(*GetDebugFilesRequest)(nil),    // 95: mortise.placement.v1.GetDebugFilesRequest
+	(*GetUsageRequest)(nil),         // 96: mortise.placement.v1.GetUsageRequest
+	(*VerifyShardResponse)(nil),     // 97: mortise.placement.v1.VerifyShardResponse
+	(*GetDebugFilesResponse)(nil),   // 98: mortise.placement.v1.GetDebugFilesResponse
+	(*GetUsageResponse)(nil),        // 99: mortise.placement.v1.GetUsageResponse
 }
 var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	9,  // 0: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
@@ -7295,82 +7312,87 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	4,  // 45: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
 	59, // 46: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
 	60, // 47: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	61, // 48: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
-	12, // 49: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
-	67, // 50: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
-	88, // 51: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
-	68, // 52: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
-	69, // 53: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	66, // 54: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
-	11, // 55: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
-	10, // 56: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
-	73, // 57: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
-	74, // 58: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
-	75, // 59: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	75, // 60: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
-	72, // 61: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	72, // 62: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	72, // 63: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	72, // 64: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	0,  // 65: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	12, // 66: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
-	7,  // 67: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	7,  // 68: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	88, // 69: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	5,  // 70: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	48, // 71: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	50, // 72: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	52, // 73: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	54, // 74: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	62, // 75: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	64, // 76: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	70, // 77: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	93, // 78: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	76, // 79: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	78, // 80: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
-	80, // 81: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	82, // 82: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	84, // 83: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	86, // 84: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	89, // 85: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	43, // 86: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	18, // 87: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	21, // 88: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	23, // 89: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	25, // 90: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
-	27, // 91: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
-	29, // 92: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
-	33, // 93: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	40, // 94: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	49, // 95: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	51, // 96: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	53, // 97: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	55, // 98: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	63, // 99: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	65, // 100: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	71, // 101: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	94, // 102: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	77, // 103: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	79, // 104: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
-	81, // 105: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	83, // 106: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	85, // 107: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	87, // 108: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	90, // 109: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	47, // 110: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	20, // 111: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	22, // 112: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	24, // 113: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	26, // 114: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
-	28, // 115: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
-	30, // 116: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
-	34, // 117: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	42, // 118: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	95, // [95:119] is the sub-list for method output_type
-	71, // [71:95] is the sub-list for method input_type
-	71, // [71:71] is the sub-list for extension type_name
-	71, // [71:71] is the sub-list for extension extendee
-	0,  // [0:71] is the sub-list for field type_name
+	93, // 48: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	61, // 49: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
+	12, // 50: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
+	67, // 51: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
+	88, // 52: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
+	68, // 53: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
+	69, // 54: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
+	66, // 55: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
+	11, // 56: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
+	10, // 57: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
+	73, // 58: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
+	74, // 59: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
+	75, // 60: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
+	75, // 61: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
+	72, // 62: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	72, // 63: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	72, // 64: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	72, // 65: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	0,  // 66: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	12, // 67: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
+	7,  // 68: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	7,  // 69: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	88, // 70: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	5,  // 71: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	48, // 72: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	50, // 73: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	52, // 74: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	54, // 75: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	94, // 76: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
+	95, // 77: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
+	62, // 78: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	64, // 79: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	70, // 80: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	96, // 81: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	76, // 82: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	78, // 83: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
+	80, // 84: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	82, // 85: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	84, // 86: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	86, // 87: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	89, // 88: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	43, // 89: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	18, // 90: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	21, // 91: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	23, // 92: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	25, // 93: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
+	27, // 94: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
+	29, // 95: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
+	33, // 96: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	40, // 97: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	49, // 98: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	51, // 99: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	53, // 100: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	55, // 101: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	97, // 102: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
+	98, // 103: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
+	63, // 104: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	65, // 105: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	71, // 106: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	99, // 107: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	77, // 108: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	79, // 109: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
+	81, // 110: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	83, // 111: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	85, // 112: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	87, // 113: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	90, // 114: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	47, // 115: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	20, // 116: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	22, // 117: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	24, // 118: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	26, // 119: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
+	28, // 120: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
+	30, // 121: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
+	34, // 122: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	42, // 123: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	98, // [98:124] is the sub-list for method output_type
+	72, // [72:98] is the sub-list for method input_type
+	72, // [72:72] is the sub-list for extension type_name
+	72, // [72:72] is the sub-list for extension extendee
+	0,  // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
@@ -7378,6 +7400,7 @@ func file_mortise_placement_v1_placement_proto_init() {
 	if File_mortise_placement_v1_placement_proto != nil {
 		return
 	}
+	file_mortise_placement_v1_diagnosis_proto_init()
 	file_mortise_placement_v1_policy_proto_init()
 	file_mortise_placement_v1_quota_proto_init()
 	file_mortise_placement_v1_placement_proto_msgTypes[12].OneofWrappers = []any{}

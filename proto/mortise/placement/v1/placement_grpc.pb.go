@@ -25,6 +25,8 @@ const (
 	PlacementService_GetMap_FullMethodName          = "/mortise.placement.v1.PlacementService/GetMap"
 	PlacementService_WatchMap_FullMethodName        = "/mortise.placement.v1.PlacementService/WatchMap"
 	PlacementService_ClusterStatus_FullMethodName   = "/mortise.placement.v1.PlacementService/ClusterStatus"
+	PlacementService_VerifyShard_FullMethodName     = "/mortise.placement.v1.PlacementService/VerifyShard"
+	PlacementService_GetDebugFiles_FullMethodName   = "/mortise.placement.v1.PlacementService/GetDebugFiles"
 	PlacementService_TransferLeader_FullMethodName  = "/mortise.placement.v1.PlacementService/TransferLeader"
 	PlacementService_PlacementStatus_FullMethodName = "/mortise.placement.v1.PlacementService/PlacementStatus"
 	PlacementService_Loads_FullMethodName           = "/mortise.placement.v1.PlacementService/Loads"
@@ -63,6 +65,12 @@ type PlacementServiceClient interface {
 	// ClusterStatus collects every node's status and evaluates the cluster's health. It needs no quorum of any
 	// shard.
 	ClusterStatus(ctx context.Context, in *ClusterStatusRequest, opts ...grpc.CallOption) (*ClusterStatusResponse, error)
+	// VerifyShard hashes the state of each of a shard's replicas at one log index, while the shard keeps serving. It
+	// needs no quorum. Different hashes mean that the replicas have diverged.
+	VerifyShard(ctx context.Context, in *VerifyShardRequest, opts ...grpc.CallOption) (*VerifyShardResponse, error)
+	// GetDebugFiles returns one node's part of a debug bundle, which contains no secrets. It fails with
+	// FAILED_PRECONDITION if that node does not respond.
+	GetDebugFiles(ctx context.Context, in *GetDebugFilesRequest, opts ...grpc.CallOption) (*GetDebugFilesResponse, error)
 	// TransferLeader transfers a shard's leadership to the voter on the given node. A lease checkpoint
 	// preserves the remaining lease times of sessions that have stopped renewing.
 	TransferLeader(ctx context.Context, in *TransferLeaderRequest, opts ...grpc.CallOption) (*TransferLeaderResponse, error)
@@ -175,6 +183,26 @@ func (c *placementServiceClient) ClusterStatus(ctx context.Context, in *ClusterS
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ClusterStatusResponse)
 	err := c.cc.Invoke(ctx, PlacementService_ClusterStatus_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementServiceClient) VerifyShard(ctx context.Context, in *VerifyShardRequest, opts ...grpc.CallOption) (*VerifyShardResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VerifyShardResponse)
+	err := c.cc.Invoke(ctx, PlacementService_VerifyShard_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementServiceClient) GetDebugFiles(ctx context.Context, in *GetDebugFilesRequest, opts ...grpc.CallOption) (*GetDebugFilesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetDebugFilesResponse)
+	err := c.cc.Invoke(ctx, PlacementService_GetDebugFiles_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -397,6 +425,12 @@ type PlacementServiceServer interface {
 	// ClusterStatus collects every node's status and evaluates the cluster's health. It needs no quorum of any
 	// shard.
 	ClusterStatus(context.Context, *ClusterStatusRequest) (*ClusterStatusResponse, error)
+	// VerifyShard hashes the state of each of a shard's replicas at one log index, while the shard keeps serving. It
+	// needs no quorum. Different hashes mean that the replicas have diverged.
+	VerifyShard(context.Context, *VerifyShardRequest) (*VerifyShardResponse, error)
+	// GetDebugFiles returns one node's part of a debug bundle, which contains no secrets. It fails with
+	// FAILED_PRECONDITION if that node does not respond.
+	GetDebugFiles(context.Context, *GetDebugFilesRequest) (*GetDebugFilesResponse, error)
 	// TransferLeader transfers a shard's leadership to the voter on the given node. A lease checkpoint
 	// preserves the remaining lease times of sessions that have stopped renewing.
 	TransferLeader(context.Context, *TransferLeaderRequest) (*TransferLeaderResponse, error)
@@ -477,6 +511,12 @@ func (UnimplementedPlacementServiceServer) WatchMap(*WatchMapRequest, grpc.Serve
 }
 func (UnimplementedPlacementServiceServer) ClusterStatus(context.Context, *ClusterStatusRequest) (*ClusterStatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ClusterStatus not implemented")
+}
+func (UnimplementedPlacementServiceServer) VerifyShard(context.Context, *VerifyShardRequest) (*VerifyShardResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method VerifyShard not implemented")
+}
+func (UnimplementedPlacementServiceServer) GetDebugFiles(context.Context, *GetDebugFilesRequest) (*GetDebugFilesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetDebugFiles not implemented")
 }
 func (UnimplementedPlacementServiceServer) TransferLeader(context.Context, *TransferLeaderRequest) (*TransferLeaderResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TransferLeader not implemented")
@@ -620,6 +660,42 @@ func _PlacementService_ClusterStatus_Handler(srv interface{}, ctx context.Contex
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PlacementServiceServer).ClusterStatus(ctx, req.(*ClusterStatusRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PlacementService_VerifyShard_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(VerifyShardRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServiceServer).VerifyShard(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlacementService_VerifyShard_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServiceServer).VerifyShard(ctx, req.(*VerifyShardRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PlacementService_GetDebugFiles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetDebugFilesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServiceServer).GetDebugFiles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlacementService_GetDebugFiles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServiceServer).GetDebugFiles(ctx, req.(*GetDebugFilesRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1002,6 +1078,14 @@ var PlacementService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ClusterStatus",
 			Handler:    _PlacementService_ClusterStatus_Handler,
+		},
+		{
+			MethodName: "VerifyShard",
+			Handler:    _PlacementService_VerifyShard_Handler,
+		},
+		{
+			MethodName: "GetDebugFiles",
+			Handler:    _PlacementService_GetDebugFiles_Handler,
 		},
 		{
 			MethodName: "TransferLeader",

@@ -1,0 +1,33 @@
+package host
+
+import (
+	"context"
+
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// GetDebugFiles implements PlacementService.
+func (a placementService) GetDebugFiles(
+	ctx context.Context, q *placementv1.GetDebugFilesRequest,
+) (*placementv1.GetDebugFilesResponse, error) {
+	self, m := a.n.member.Load(), a.n.maps.get()
+	if self == nil || m == nil {
+		return nil, a.n.peers.noClusterError()
+	}
+	if q.Node == uint64(self.node) {
+		return &placementv1.GetDebugFilesResponse{Files: a.n.proc.cfg.DebugFiles()}, nil
+	}
+	to := placement.NodeByID(m, q.Node)
+	if to == nil || isForwarded(ctx) {
+		return nil, status.Errorf(codes.NotFound, "node: node %d was not found", q.Node)
+	}
+	r, err := placementv1.NewPlacementServiceClient(a.n.peers.conn(to)).GetDebugFiles(markForwarded(ctx), q)
+	if status.Code(err) == codes.Unavailable { // that code would make the gateway retry through every other node
+		err = status.Errorf(codes.FailedPrecondition, "node %s does not respond: %s",
+			to.Name, status.Convert(err).Message())
+	}
+	return r, err
+}

@@ -1,0 +1,183 @@
+package host
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	// captureTimeout bounds a replica's wait for the index at which to hash its state.
+	captureTimeout = 2 * time.Second
+	// maxVerifyRounds bounds the indexes that VerifyShard tries.
+	maxVerifyRounds = 16
+)
+
+// HashReplica implements PeerService. The worker only takes a view of the state, which is hashed on this goroutine.
+func (s peerService) HashReplica(
+	ctx context.Context, q *nodev1.HashReplicaRequest,
+) (*nodev1.HashReplicaResponse, error) {
+	mb, err := s.authorize(q.ClusterId)
+	if err != nil {
+		return nil, err
+	}
+	view, applied, err := mb.workers.capture(ctx, shard.ID(q.Shard), q.Replica, q.Index)
+	if view == nil {
+		return &nodev1.HashReplicaResponse{AppliedIndex: applied}, err
+	}
+	defer view.Close()
+	mb.workers.hashing.Lock()
+	defer mb.workers.hashing.Unlock()
+	if err := ctx.Err(); err != nil {
+		return nil, status.FromContextError(err).Err()
+	}
+	return &nodev1.HashReplicaResponse{Hash: new(view.Hash())}, nil
+}
+
+// capture returns a view of a replica's state at index, or else the replica's applied index.
+func (p *workerPool) capture(
+	ctx context.Context, id shard.ID, replica, index uint64,
+) (view worker.StateView, applied uint64, _ error) {
+	done, found := make(chan struct{}), false
+	c := &worker.Capture{Shard: id, Replica: replica, Index: index, Done: func(v worker.StateView) {
+		view = v
+		close(done)
+	}}
+	if !p.Inspect(id, func(w *worker.Worker) { applied, found = w.StartCapture(c) }) {
+		return nil, 0, errStopping
+	}
+	if !found {
+		return nil, 0, status.Error(codes.NotFound, "the replica has no state yet, or was removed")
+	}
+	if applied < index {
+		select {
+		case <-done:
+		case <-ctx.Done():
+		case <-time.After(captureTimeout):
+		}
+	}
+	// Done cannot run after this call, whether or not the loop has ended.
+	p.Inspect(id, func(w *worker.Worker) { w.StopCapture(c); applied = w.Applied(id) })
+	return view, applied, nil
+}
+
+// VerifyShard implements PlacementService.
+//
+// A replica keeps no earlier states, so all replicas must learn of the index before they apply the next entry. Each
+// round therefore proposes the highest applied index plus a margin. The margin grows when a replica has passed the
+// index, and returns to zero when the log does not reach it. This needs no log entry, and thus no quorum.
+func (a placementService) VerifyShard(
+	ctx context.Context, q *placementv1.VerifyShardRequest,
+) (*placementv1.VerifyShardResponse, error) {
+	m := a.n.maps.get()
+	if m == nil {
+		return nil, a.n.peers.noClusterError()
+	}
+	s := placement.ShardByID(m, q.Shard)
+	if s == nil {
+		return nil, status.Errorf(codes.NotFound, "shard: there is no shard %d", q.Shard)
+	}
+	v := verification{n: a.n, m: m, shard: s, failed: make([]error, len(s.Replicas))}
+	for round, margin := 0, uint64(0); round < maxVerifyRounds && ctx.Err() == nil; round++ {
+		highest := v.highestApplied(ctx)
+		if highest == 0 {
+			return v.response(0, nil), nil
+		}
+		switch results, passed, reached := v.hashAll(ctx, highest+margin); {
+		case passed:
+			margin = 4*margin + 1
+		case !reached:
+			margin = 0
+		default:
+			return v.response(highest+margin, results), nil
+		}
+	}
+	return nil, status.Errorf(codes.Aborted, "shard %d: the replicas did not meet at one index; try again", q.Shard)
+}
+
+// verification is the state of one VerifyShard call. Its slices are in the order of shard.Replicas.
+type verification struct {
+	n      *Node
+	m      *placementv1.Map
+	shard  *placementv1.Shard
+	failed []error // a replica that has failed is not called again
+}
+
+// callAll calls HashReplica on all replicas concurrently, and passes each result to receive.
+func (v *verification) callAll(
+	ctx context.Context, index uint64, receive func(i int, r *nodev1.HashReplicaResponse, err error),
+) {
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for i, replica := range v.shard.Replicas {
+		if v.failed[i] != nil {
+			continue
+		}
+		wg.Go(func() {
+			q := &nodev1.HashReplicaRequest{
+				ClusterId: v.m.ClusterId, Shard: v.shard.Id, Replica: replica.Id, Index: index,
+			}
+			r, err := nodev1.NewPeerServiceClient(v.n.peers.connByID(replica.Node)).HashReplica(ctx, q)
+			mu.Lock()
+			defer mu.Unlock()
+			receive(i, r, err)
+		})
+	}
+	wg.Wait()
+}
+
+// highestApplied returns the highest applied index, or 0 if no replica responds.
+func (v *verification) highestApplied(ctx context.Context) (highest uint64) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	v.callAll(ctx, 0, func(i int, r *nodev1.HashReplicaResponse, err error) {
+		highest, v.failed[i] = max(highest, r.GetAppliedIndex()), err
+	})
+	return highest
+}
+
+// hashAll requests the hashes at index. It reports whether any replica had passed the index, which ends the round, and
+// whether any reached it.
+func (v *verification) hashAll(
+	ctx context.Context, index uint64,
+) (results []*nodev1.HashReplicaResponse, passed, reached bool) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	results = make([]*nodev1.HashReplicaResponse, len(v.shard.Replicas))
+	v.callAll(ctx, index, func(i int, r *nodev1.HashReplicaResponse, err error) {
+		switch results[i] = r; {
+		case passed:
+		case err != nil:
+			v.failed[i] = err
+		case r.Hash != nil:
+			reached = true
+		case r.AppliedIndex >= index:
+			passed = true
+			cancel()
+		}
+	})
+	return results, passed, reached
+}
+
+func (v *verification) response(index uint64, results []*nodev1.HashReplicaResponse) *placementv1.VerifyShardResponse {
+	resp := &placementv1.VerifyShardResponse{Index: index}
+	for i, replica := range v.shard.Replicas {
+		h := &placementv1.ReplicaHash{Replica: replica.Id, Node: placement.NodeName(v.m, replica.Node)}
+		if err := v.failed[i]; err != nil {
+			h.Error = status.Convert(err).Message()
+		} else if h.Hash = results[i].Hash; h.Hash == nil {
+			h.Error = fmt.Sprintf("the replica is behind, at index %d", results[i].AppliedIndex)
+		}
+		resp.Replicas = append(resp.Replicas, h)
+	}
+	return resp
+}

@@ -1,0 +1,236 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/placement/diagnosis"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/pki"
+	mortise "github.com/mortise-lock/mortise/sdk"
+)
+
+func openNamed(c *cluster.Cluster, name string) *mortise.Client {
+	return openWith(c.T, mortise.Config{
+		Endpoints: []string{c.GRPC}, TLSFiles: c.ClientFiles(cluster.Admin), ClientName: name, SessionTTL: time.Minute,
+	})
+}
+
+// holdEveryShard takes one lock in each shard, as a bystander whom no remedy may disturb.
+func holdEveryShard(c *cluster.Cluster) (held []*mortise.Grant) {
+	client := openNamed(c, "bystander")
+	for _, name := range c.NamePerShard("bystander/") {
+		held = append(held, lock(c.T, client, name, 20*time.Second))
+	}
+	return held
+}
+
+// TestIncidents stages the incidents that are quick to resolve. `make incidents` adds the others.
+func TestIncidents(t *testing.T) {
+	t.Parallel()
+	c := cluster.StartSecure(t, cluster.NodeSpecs(3)...)
+	held := holdEveryShard(c)
+	resolveDeadlock := stageDeadlock(c) // it must last for some seconds before it is reported
+	expiringCertificate(c, c.Servers[2])
+	resolveDeadlock()
+	releaseAll(t, held)
+}
+
+// stageDeadlock makes three sessions wait for each other's locks, in three shards.
+func stageDeadlock(c *cluster.Cluster) (resolve func()) {
+	t, names := c.T, slices.Sorted(maps.Values(c.NamePerShard("account/")))[:3]
+	var clients []*mortise.Client
+	var held []*mortise.Grant
+	for i, name := range names {
+		clients = append(clients, openNamed(c, fmt.Sprint("transfer-", i)))
+		held = append(held, lock(t, clients[i], name, 20*time.Second))
+		time.Sleep(300 * time.Millisecond) // the last hold is clearly the most recent
+	}
+	done := make(chan error, len(clients))
+	for i, client := range clients {
+		go func() {
+			second, err := client.Lock(held[i].Context(), names[(i+1)%len(names)])
+			if err == nil {
+				err = errors.Join(second.Release(t.Context()), held[i].Release(t.Context()))
+			}
+			done <- err
+		}()
+	}
+	return func() {
+		in := awaitIncident(c, diagnosis.Deadlocked, names[2],
+			"Deadlock: .*transfer-0 waits for "+names[1]+", held by transfer-1",
+			"LOCK", names[2], "TOKEN", fmt.Sprint(uint64(held[2].Token())))
+		requireMatch(t, in.step(), `(?s)held by transfer-2.*held by transfer-0.*held by transfer-1.*closes a cycle.*`+
+			`\ndeadlock of 3 sessions`)
+		in.step()
+		failed := 0
+		for range clients {
+			select {
+			case err := <-done:
+				if err != nil {
+					failed++
+				}
+			case <-time.After(20 * time.Second):
+				t.Fatal("a session is still blocked")
+			}
+		}
+		// The victim may be granted its second lock before it learns of the loss, but its release then fails.
+		if failed != 1 {
+			t.Errorf("%d sessions failed, want only the victim", failed)
+		}
+		in.awaitResolved()
+	}
+}
+
+func expiringCertificate(c *cluster.Cluster, s *cluster.Server) {
+	t := c.T
+	install := func(p pki.Pair) {
+		base := filepath.Join(c.Dir, s.Name, "node")
+		if err := p.Write(base+".crt", base+".key"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	install(must(c.CA.IssueNode(s.Name, []string{"127.0.0.1"}, 10*time.Minute))(t))
+	in := awaitIncident(c, diagnosis.CertificateExpiring, s.Name,
+		"The certificate in tls.cert_file of node "+s.Name+` expires in \d minutes`,
+		"NODE", s.Name, "HOST", "127.0.0.1")
+	certs := filepath.Join(c.Dir, "certs")
+	if err := errors.Join(os.Mkdir(certs, 0o700), c.CA.Write(certs+"/ca.crt", certs+"/ca.key")); err != nil {
+		t.Fatal(err)
+	}
+	in.step()
+	base := filepath.Join(certs, "node-"+s.Name)
+	install(pki.Pair{Cert: must(os.ReadFile(base + ".crt"))(t), Key: must(os.ReadFile(base + ".key"))(t)})
+	in.step()
+	in.awaitResolved()
+	c.WaitReady(s) // makes a new TLS connection
+}
+
+// TestSlowIncidentFullDisk fills a node's volume except for 64 MiB. With no space at all, the node would exit.
+func TestSlowIncidentFullDisk(t *testing.T) {
+	t.Parallel()
+	volume := t.TempDir()
+	if err := syscall.Mount("tmpfs", volume, "tmpfs", 0, "size=512m"); err != nil {
+		t.Skip("run as root to enable: the test mounts a tmpfs:", err)
+	}
+	t.Cleanup(func() { syscall.Unmount(volume, syscall.MNT_DETACH) })
+	specs := cluster.NodeSpecs(3)
+	specs[1].DataDir = filepath.Join(volume, "data")
+	c := cluster.StartNodes(t, specs...)
+	s, held := c.Servers[1], holdEveryShard(c)
+	client, names := openNamed(c, "writer"), c.NamePerShard("disk/")
+	tryAll := func() (err error) {
+		for _, name := range names {
+			g, failed := client.TryLock(within(t, 10*time.Second), name)
+			if err = errors.Join(err, failed); failed == nil {
+				release(t, g)
+			}
+		}
+		return err
+	}
+	var fs syscall.Statfs_t
+	filler := must(os.Create(filepath.Join(volume, "filler")))(t)
+	err := syscall.Statfs(volume, &fs)
+	err = errors.Join(err, syscall.Fallocate(int(filler.Fd()), 0, 0, int64(fs.Bavail)*fs.Bsize-64<<20), filler.Close())
+	if err != nil {
+		t.Fatal(err)
+	}
+	in := awaitIncident(c, diagnosis.DiskFull, s.Name,
+		"The disk of node "+s.Name+` is nearly full \(6\d MiB free\), so the shards`, "NODE", s.Name)
+	c.SpreadLeaders()
+	if tryAll() == nil {
+		t.Fatal("no acquire was rejected")
+	}
+	in.step()
+	cluster.Eventually(t, 10*time.Second, "all shards to grant locks while the disk is still full", tryAll)
+	if err := os.Remove(filler.Name()); err != nil {
+		t.Fatal(err)
+	}
+	in.step()
+	in.awaitResolved()
+	c.SpreadLeaders()
+	cluster.Eventually(t, 10*time.Second, "the node to grant locks again", tryAll)
+	releaseAll(t, held)
+}
+
+func TestSlowIncidentHotName(t *testing.T) {
+	t.Parallel()
+	const name = "jobs/leader"
+	c := cluster.Start(t, 3)
+	client := openNamed(c, "scheduler")
+	held := lock(t, openNamed(c, "leader"), name, 10*time.Second)
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	for range 16 { // up to 640 attempts per second, which is within the default quota
+		wg.Go(func() {
+			for tick := time.Tick(25 * time.Millisecond); ctx.Err() == nil; <-tick {
+				client.TryLock(ctx, name)
+			}
+		})
+	}
+	in := awaitIncident(c, diagnosis.HotName, name, "Lock "+name+" is hot: .*the busiest client is scheduler",
+		"LOCK", name)
+	requireMatch(t, in.step(), name+" .* scheduler")
+	in.awaitResolved()
+	shardOf := func(name string) uint32 {
+		api := lockv1.NewLockServiceClient(c.Dial(c.GRPC))
+		return must(api.Describe(t.Context(), &lockv1.DescribeRequest{Name: name}))(t).Shard
+	}
+	for i, own := 0, shardOf(name); i < 50; i++ {
+		if other := fmt.Sprint("jobs/", i); shardOf(other) == own {
+			t.Fatalf("%s still shares shard %d with %s", name, own, other)
+		}
+	}
+	if err := held.Err(); err != nil {
+		t.Errorf("the holder lost the lock: %v", err)
+	}
+}
+
+func TestSlowIncidentDeadNode(t *testing.T) {
+	t.Parallel()
+	c := cluster.Start(t, 4)
+	held, dead := holdEveryShard(c), c.Servers[3]
+	c.Kill(dead)
+	in := awaitIncident(c, diagnosis.NodeDown, dead.Name, "Node "+dead.Name+" does not respond at "+dead.Listen,
+		"NODE", dead.Name)
+	requireMatch(t, in.step(), `state +down \(.*connection refused`)
+	requireMatch(t, in.step(), `: healthy\n3 nodes`)
+	in.awaitResolved()
+	requireMatch(t, in.shell("mortise cluster verify", 0), `3/3 +equal`)
+	releaseAll(t, held)
+}
+
+func TestSlowIncidentWrongHomeRegion(t *testing.T) {
+	t.Parallel()
+	w := startRegions(t, 3)
+	held := lock(t, openNamed(w.Cluster, "bystander"), "orders/held", 20*time.Second)
+	var took latencies
+	l := startLoad(t, loadSpec{clients: 4, ttl: 20 * time.Second, think: 100 * time.Millisecond, names: 4,
+		timeout: 20 * time.Second, prefix: "orders",
+		observe: func(_ string, acquire, _ time.Duration) { took.add(acquire) }}, cluster.Endpoints(w.far)...)
+	fastest := func() time.Duration { return slices.Min(took.during(func() { time.Sleep(3 * time.Second) })) }
+	in := awaitIncident(w.Cluster, diagnosis.WrongHomeRegion, "orders/",
+		"Prefix orders/ is homed in eu, but its clients are closer to us", "PREFIX", "orders/", "REGION", "us")
+	before := fastest()
+	in.step()
+	in.awaitResolved()
+	after := fastest()
+	l.stop()
+	figure(t, "the fastest acquire took %v before the move and %v after", before, after)
+	if before < roundTrip || after >= roundTrip {
+		t.Errorf("acquires must cross the link, with its RTT of %v, only before the move", roundTrip)
+	}
+	release(t, held)
+}

@@ -1,0 +1,113 @@
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// promtool runs promtool with the given standard input, and fails the test unless it succeeds.
+func promtool(t *testing.T, input string, args ...string) {
+	t.Helper()
+	if _, err := exec.LookPath("promtool"); err != nil {
+		t.Skip("install Prometheus to enable (apt-get install prometheus): promtool was not found")
+	}
+	cmd := exec.Command("promtool", args...)
+	cmd.Stdin = strings.NewReader(input)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("promtool %s: %v\n%s", strings.Join(args, " "), err, out)
+	}
+}
+
+func TestAlertRules(t *testing.T) {
+	t.Parallel()
+	promtool(t, "", "check", "rules", repository+"/ops/deploy/prometheus/alerts.yml")
+	promtool(t, "", "test", "rules", repository+"/ops/deploy/prometheus/alerts_test.yml")
+}
+
+// dashboardQueries returns the PromQL of the dashboard's panels and variables, with the variables expanded.
+func dashboardQueries(t *testing.T) (queries []string) {
+	var dashboard struct {
+		Panels     []struct{ Targets []struct{ Expr string } }
+		Templating struct {
+			List []struct{ Type, Query string }
+		}
+	}
+	text := must(os.ReadFile(repository + "/ops/deploy/grafana/mortise.json"))(t)
+	if err := json.Unmarshal(text, &dashboard); err != nil {
+		t.Fatal(err)
+	}
+	expand := strings.NewReplacer("$job", "mortise", "$instance", ".+", "$__rate_interval", "1m").Replace
+	for _, p := range dashboard.Panels {
+		for _, target := range p.Targets {
+			queries = append(queries, expand(target.Expr))
+		}
+	}
+	labelValues := regexp.MustCompile(`^label_values\((.*), (\w+)\)$`)
+	for _, v := range dashboard.Templating.List {
+		if v.Type == "query" {
+			queries = append(queries, expand(labelValues.ReplaceAllString(v.Query, "count by ($2) ($1)")))
+		}
+	}
+	if n := strings.Count(string(text), `"expr"`) + 2; len(queries) != n {
+		t.Fatalf("found %d of the dashboard's %d queries", len(queries), n)
+	}
+	return queries
+}
+
+// TestDashboardHasData lets a real Prometheus scrape the demo, and runs every query of the Grafana dashboard.
+func TestDashboardHasData(t *testing.T) {
+	t.Parallel()
+	promtool(t, "", "--version")
+	grpcAddr, web, dir := cluster.FreeAddr(t), cluster.FreeAddr(t), t.TempDir()
+	targets := []string{cluster.FreeAddr(t)}
+	cluster.StartProcess(t, "mortise dev", exec.Command(cluster.Binary, "dev", "--demo", "--data", t.TempDir(),
+		"--grpc", grpcAddr, "--http", targets[0])).WaitLog(t, `\bready\b`, time.Minute)
+	api := placementv1.NewPlacementServiceClient(cluster.Dial(t, grpcAddr))
+	for _, n := range must(api.GetMap(t.Context(), &placementv1.GetMapRequest{}))(t).Map.Nodes {
+		targets = append(targets, n.HttpAddress)
+	}
+	config := fmt.Sprintf("global: {scrape_interval: 1s, evaluation_interval: 1s}\nrule_files: [%q]\n"+
+		"scrape_configs: [{job_name: mortise, static_configs: [{targets: %s}]}]\n",
+		must(filepath.Abs(repository+"/ops/deploy/prometheus/alerts.yml"))(t), must(json.Marshal(targets))(t))
+	if err := os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	cluster.StartProcess(t, "prometheus", exec.Command("prometheus", "--config.file", dir+"/prometheus.yml",
+		"--storage.tsdb.path", dir+"/data", "--web.listen-address", web))
+	poll := func(path string, ok func(body string) bool) {
+		t.Helper()
+		cluster.Eventually(t, time.Minute, path, func() error {
+			_, body, err := cluster.Get(web, path)
+			if err != nil || !ok(body) {
+				time.Sleep(500 * time.Millisecond)
+				return fmt.Errorf("%v: %s", err, body)
+			}
+			return nil
+		})
+	}
+	number := regexp.MustCompile(`"value":\[[\d.]+,"\d`) // excludes NaN
+	queries := dashboardQueries(t)
+	for _, query := range queries {
+		poll("/api/v1/query?query="+url.QueryEscape(query), number.MatchString)
+	}
+	t.Logf("%d queries returned data", len(queries))
+	poll("/api/v1/rules", func(body string) bool {
+		n := strings.Count(body, `"health"`)
+		return n > 0 && n == strings.Count(body, `"health":"ok"`)
+	})
+	for _, target := range targets[:2] { // a standalone gateway and a node
+		_, metrics, err := cluster.Get(target, "/metrics")
+		promtool(t, must(metrics, err)(t), "check", "metrics")
+	}
+}

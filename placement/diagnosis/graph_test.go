@@ -1,0 +1,135 @@
+package diagnosis
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+)
+
+// parseLocks parses locks such as "x/3: a b < c; y: c < a". The limit makes a lock counted, and "<" separates its
+// holders from its queue. A session is a letter followed by options: ~ for shared, *N for permits and @N for an age in
+// seconds. By default holds are 60 s old and waits 30 s.
+func parseLocks(text string) (locks []*lockv1.DescribeResponse) {
+	number := func(word, mark string, unset int) int {
+		if _, digits, ok := strings.Cut(word, mark); ok {
+			unset, _ = strconv.Atoi(digits)
+		}
+		return unset
+	}
+	for part := range strings.SplitSeq(text, "; ") {
+		head, body, _ := strings.Cut(part, ":")
+		holders, waiters, _ := strings.Cut(body, "<")
+		l := &lockv1.DescribeResponse{Name: head[:1], Limit: uint32(number(head, "/", 0))}
+		mode := func(word string) lockv1.Mode {
+			switch {
+			case l.Limit > 0:
+				return lockv1.Mode_MODE_COUNTED
+			case strings.Contains(word, "~"):
+				return lockv1.Mode_MODE_SHARED
+			}
+			return lockv1.Mode_MODE_EXCLUSIVE
+		}
+		for i, h := range strings.Fields(holders) {
+			l.Holders = append(l.Holders, &lockv1.Holder{Client: h[:1], Session: h[:1], Mode: mode(h),
+				Token: uint64(i + 1), Permits: uint32(number(h, "*", 1)), HeldForMs: uint64(1000 * number(h, "@", 60))})
+		}
+		for w := range strings.FieldsSeq(waiters) {
+			l.Queue = append(l.Queue, &lockv1.Waiter{Client: w[:1], Session: w[:1], Mode: mode(w),
+				Permits: uint32(number(w, "*", 1)), WaitingMs: uint64(1000 * number(w, "@", 30))})
+		}
+		l.Waiters = uint64(len(l.Queue))
+		locks = append(locks, l)
+	}
+	return locks
+}
+
+func TestDeadlocks(t *testing.T) {
+	// A cycle is written as its waiters and locks, followed by the victim's lock and by ? if it is suspected.
+	for _, c := range []struct{ name, locks, want string }{
+		{"chain", "x: a < b; y: b < c", ""},
+		{"two sessions", "x: a < b; y: b@40 < a", "bx ay !y"},
+		{"waiters outside the cycle", "w: c < d; x: a < c b; y: b < e; z: e < a", "az ey bx !z"},
+		{"two cycles", "w: c < d; x: a < b; y: b < a; z: d < c", "dw cz !w, bx ay !x"},
+		{"recent wait", "x: a < b; y: b < a@0", ""},
+		{"recent hold", "x: a@0 < b; y: b < a", ""},
+		{"edges that may not have coexisted", "x: a < b; y: b < a@2", ""},
+		{"writer waits for all readers", "x: a~ c~ < b; y: b < a", "bx ay !x"},
+		{"reader queued behind a writer", "x: a~ < c b~; y: b < a", "ay bx !y"},
+		{"both readers in cycles", "x: a~@50 c~@50 < b; y: b < a c", "bx ay !x, bx cy !x"},
+		{"semaphore with a running holder", "x/2: a c < b; y: b < a", ""},
+		{"semaphore that needs both holders", "x/2: a c < b*2; y: b < a", "bx ay !x"},
+		{"semaphore with blocked holders", "x/2: a c < b; y: b < a c", "bx ay !x"},
+		{"semaphore whose holder waits for a running one", "x/2: a c < b; y: b < a; z: d < c", ""},
+		{"several waits", "x: a < b; y: b < a; z: c < a", "bx ay !x?"},
+		{"hold granted during the wait", "x: a@10 < b; y: b < a", "bx ay !x?"},
+		{"own lock", "x: a < a", "ax !x?"},
+		{"own lock does not hide a cycle", "x: a < a b; y: b@50 < a", "ay bx !y?, ax !x?"},
+		{"lock-delay", "x: < b; y: b < a", ""},
+	} {
+		var got []string
+		for _, d := range NewGraph(parseLocks(c.locks), time.Second, 3*time.Second).Deadlocks() {
+			text := ""
+			for i, e := range d.Cycle {
+				if next := d.Cycle[(i+1)%len(d.Cycle)]; e.Holder.Session != next.Waiter.Session {
+					t.Errorf("%s: the edges do not form a cycle: %v", c.name, d.Cycle)
+				}
+				text += e.Waiter.Client + e.Lock + " "
+			}
+			if text += "!" + d.Victim.Lock; d.Suspected != "" {
+				text += "?"
+			}
+			got = append(got, text)
+		}
+		if got := strings.Join(got, ", "); got != c.want {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+		}
+	}
+}
+
+func TestWhy(t *testing.T) {
+	for _, c := range []struct{ locks, want string }{
+		{"x: a", "0 x a running"},
+		{"x: a < b; y: c < a; z: d < c", "0 x a waiting, 1 y c waiting, 2 z d running"},
+		{"x: a < b; y: b < a", "0 x a waiting, 1 y b waiting, 2 x a cycle"},
+		{"x: a~ b~; y: c < a b; z: < c", "0 x a waiting, 1 y c waiting, 2 z  , 0 x b waiting, 1 y c waiting"},
+	} {
+		locks := parseLocks(c.locks)
+		steps, _ := NewGraph(locks, 0, 0).Why(locks[0])
+		var got []string
+		for _, s := range steps {
+			got = append(got, fmt.Sprintf("%d %s %s %s", s.Depth, s.Lock, s.Holder.GetClient(), s.State))
+		}
+		if got := strings.Join(got, ", "); got != c.want {
+			t.Errorf("%s:\n got %s\nwant %s", c.locks, got, c.want)
+		}
+	}
+}
+
+func TestLargeGraphsAreBounded(t *testing.T) {
+	ring := func(n, step int) (locks []*lockv1.DescribeResponse) {
+		for i := range n {
+			l := parseLocks("x: a < b")[0]
+			l.Name, l.Holders[0].Session, l.Queue[0].Session = fmt.Sprint(i), fmt.Sprint(i), fmt.Sprint((i+step)%n)
+			locks = append(locks, l)
+		}
+		return locks
+	}
+	locks := ring(1000, 1)
+	g := NewGraph(locks, 0, 0)
+	if d := g.Deadlocks(); len(d) != 1 || len(d[0].Cycle) != 1000 {
+		t.Errorf("got %d cycles, want one of 1,000 sessions", len(d))
+	}
+	if steps, truncated := g.Why(locks[0]); len(steps) != maxSteps || !truncated {
+		t.Errorf("got %d steps, truncated %v", len(steps), truncated)
+	}
+	if d := NewGraph(ring(1000, 500), 0, 0).Deadlocks(); len(d) != maxDeadlocks {
+		t.Errorf("got %d of 500 cycles, want %d", len(d), maxDeadlocks)
+	}
+	if locks[0].Waiters++; g.Incomplete || !NewGraph(locks, 0, 0).Incomplete {
+		t.Error("only a graph with a truncated queue is incomplete")
+	}
+}
