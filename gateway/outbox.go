@@ -54,7 +54,8 @@ func newClientOutbox() *clientOutbox {
 func eventSize(e *lockv1.SessionEvent) int {
 	const small = 128
 	switch v := e.Event.(type) {
-	case *lockv1.SessionEvent_Inventory, *lockv1.SessionEvent_Failed:
+	case *lockv1.SessionEvent_Inventory, *lockv1.SessionEvent_Failed, *lockv1.SessionEvent_Ended,
+		*lockv1.SessionEvent_Waiting:
 		return small + proto.Size(e)
 	case *lockv1.SessionEvent_Renewed:
 		n := small
@@ -62,8 +63,6 @@ func eventSize(e *lockv1.SessionEvent) int {
 			n += 32 + small*len(c.Events)
 		}
 		return n
-	case *lockv1.SessionEvent_Ended:
-		return small + small*len(v.Ended.Holders)
 	}
 	return small
 }

@@ -36,6 +36,9 @@ type clientState struct {
 	renewPhase uint64
 	// strictOnly is nil unless Config.FastBackend is set.
 	strictOnly *strictOnlyCache
+	// open is cancelled by Close, which ends the blocking calls.
+	open       context.Context
+	cancelOpen context.CancelFunc
 
 	mu             sync.Mutex
 	defaultSession *Session
@@ -70,6 +73,7 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	c := &Client{ns: cfg.Namespace, clientState: &clientState{
 		cfg: cfg, log: cfg.Logger, pool: newPool(cfg), renewPhase: cfg.rand(), sessions: map[*Session]struct{}{},
 	}}
+	c.open, c.cancelOpen = context.WithCancel(context.Background())
 	if cfg.FastBackend != nil {
 		c.strictOnly = newStrictOnlyCache(c.listStrictOnly, cfg.rand)
 	}
@@ -92,6 +96,7 @@ func (c *Client) Close(ctx context.Context) error {
 	c.closed = true
 	list := slices.Collect(maps.Keys(c.sessions))
 	c.mu.Unlock()
+	c.cancelOpen()
 	errs := make([]error, len(list))
 	var wg sync.WaitGroup
 	for i, s := range list {
@@ -197,8 +202,10 @@ func fullName(ns, name string) (string, error) {
 const unaryAttemptTimeout = 3 * time.Second
 
 // unary runs an idempotent call, rotating through the endpoints until it succeeds, fails permanently or ctx
-// ends.
-func (c *clientState) unary(ctx context.Context, call func(context.Context, lockv1.LockServiceClient) error) error {
+// ends. block is the time for which the server may hold the call.
+func (c *clientState) unary(
+	ctx context.Context, block time.Duration, call func(context.Context, lockv1.LockServiceClient) error,
+) error {
 	var last error
 	foreign := map[int]bool{} // endpoints that serve another cluster
 	expired := map[int]bool{} // endpoints that reported an expired credential
@@ -213,7 +220,7 @@ func (c *clientState) unary(ctx context.Context, call func(context.Context, lock
 		if closed {
 			return errClientClosed
 		}
-		err := c.attempt(ctx, ep, call)
+		err := c.attempt(ctx, ep, block, call)
 		if err == nil {
 			return nil
 		}
@@ -254,13 +261,13 @@ func (c *clientState) setPreferred(endpoint int) {
 }
 
 func (c *clientState) attempt(
-	ctx context.Context, ep int, call func(context.Context, lockv1.LockServiceClient) error,
+	ctx context.Context, ep int, block time.Duration, call func(context.Context, lockv1.LockServiceClient) error,
 ) error {
 	cn, err := c.pool.get(ep, false)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, unaryAttemptTimeout)
+	ctx, cancel := context.WithTimeout(ctx, block+unaryAttemptTimeout)
 	defer cancel()
 	err = call(ctx, lockv1.NewLockServiceClient(cn.cc))
 	c.pool.put(cn, err)
@@ -293,68 +300,4 @@ func unavailableError(ctx context.Context, last error) error {
 		return fmt.Errorf("%w: %w", ErrUnavailable, context.Cause(ctx))
 	}
 	return fmt.Errorf("%w: %w; last attempt: %w", ErrUnavailable, context.Cause(ctx), last)
-}
-
-// Holder describes one hold of a lock.
-type Holder struct {
-	ClientName string // the holder's Config.ClientName
-	Token      Token  // gateways do not reveal the token of a fast lock, and report 0
-	Mode       Mode
-	Permits    int // permits held, for a counted lock
-	// HeldFor is the age of the hold on the server's clock, with millisecond resolution.
-	HeldFor time.Duration
-}
-
-func holderFromProto(h *lockv1.Holder) Holder {
-	return Holder{ClientName: h.GetClient(), Token: Token(h.GetToken()), Mode: Mode(h.GetMode()),
-		Permits: int(h.GetPermits()), HeldFor: time.Duration(h.GetHeldForMs()) * time.Millisecond}
-}
-
-// LockInfo is a snapshot of a lock's state.
-type LockInfo struct {
-	Name    string   // including the namespace
-	Mode    Mode     // 0 for a free lock
-	Holders []Holder // empty for a free lock
-	Waiters int      // length of the queue
-	Limit   int      // total permits, for a counted lock
-	Shard   int      // ID of the shard that owns the lock
-	// DelayRemaining is the remaining lock-delay, or 0. See [WithLockDelay].
-	DelayRemaining time.Duration
-}
-
-// Describe returns the state of a lock; a name that is not in use is reported as free. The read is
-// linearizable. Transient failures are retried until ctx ends, and the error then wraps [ErrUnavailable].
-//
-// With WithTier(Fast) it reads the fast lock of that name instead. That read is not linearizable, and reports neither
-// waiters nor the shard.
-func (c *Client) Describe(ctx context.Context, name string, opts ...TierOption) (LockInfo, error) {
-	full, err := fullName(c.ns, name)
-	var set acquireSettings
-	for _, o := range opts {
-		o.applyAcquire(&set)
-	}
-	if err := errors.Join(err, set.checkTier(Exclusive)); err != nil {
-		return LockInfo{}, err
-	}
-	if set.tier == Fast {
-		s, err := c.session()
-		if err != nil {
-			return LockInfo{}, err
-		}
-		return s.fast.describe(ctx, full)
-	}
-	var r *lockv1.DescribeResponse
-	err = c.unary(ctx, func(ctx context.Context, api lockv1.LockServiceClient) (err error) {
-		r, err = api.Describe(ctx, &lockv1.DescribeRequest{Name: full})
-		return err
-	})
-	if err != nil {
-		return LockInfo{}, err
-	}
-	info := LockInfo{Name: full, Mode: Mode(r.Mode), Waiters: int(r.Waiters), Limit: int(r.Limit), Shard: int(r.Shard),
-		DelayRemaining: time.Duration(r.DelayedMs) * time.Millisecond}
-	for _, h := range r.Holders {
-		info.Holders = append(info.Holders, holderFromProto(h))
-	}
-	return info, nil
 }

@@ -20,7 +20,7 @@ func TestUnaryRetriesExpiredCredentialOnce(t *testing.T) {
 	}
 	for failures, want := range []error{nil, nil, ErrDenied} {
 		attempts := 0
-		err := c.unary(t.Context(), func(context.Context, lockv1.LockServiceClient) error {
+		err := c.unary(t.Context(), 0, func(context.Context, lockv1.LockServiceClient) error {
 			if attempts++; attempts <= failures {
 				return expired.Err()
 			}

@@ -21,6 +21,9 @@
 //   - Read-write lock: [Client.RLock] or [Client.TryRLock] for readers, and Lock for writers.
 //   - Semaphore: [Client.Acquire] or [Client.TryAcquire].
 //   - Several mutexes at once: [Client.LockAll].
+//   - Leader election: [Client.Campaign] for candidates, and [Client.Observe] to find the leader.
+//   - A periodic job on one of many hosts: TryLock with [WithMinHold].
+//   - Inspection: [Client.Describe], [Client.Watch] and [Client.List].
 //
 // # Fast locks
 //

@@ -49,8 +49,8 @@ var (
 	errNilFunc       = fmt.Errorf("%w: fn must not be nil", ErrInvalid)
 )
 
-// HeldError reports that a lock was not granted because of a conflicting holder, earlier waiters or a
-// lock-delay. It matches [ErrHeld].
+// HeldError reports that a lock was not granted because of a conflicting holder, earlier waiters, a lock-delay or a
+// minimum hold. It matches [ErrHeld].
 type HeldError struct {
 	// Name is the lock name, including the namespace.
 	Name string

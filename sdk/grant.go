@@ -256,7 +256,7 @@ func (g *Grant) isCurrent(ctx context.Context) (current bool, err error) {
 	if g.fast != nil {
 		return g.fast.isCurrent(ctx)
 	}
-	err = g.s.c.unary(ctx, func(ctx context.Context, api lockv1.LockServiceClient) error {
+	err = g.s.c.unary(ctx, 0, func(ctx context.Context, api lockv1.LockServiceClient) error {
 		r, err := api.CheckToken(ctx, &lockv1.CheckTokenRequest{Name: g.name, Token: uint64(g.token)})
 		current = r.GetCurrent()
 		return err

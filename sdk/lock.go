@@ -199,7 +199,7 @@ func (s *Session) acquire(
 		defer func() { finish(granted, err) }()
 	}
 	req := core.Request{Name: full, Mode: lockv1.Mode(w.mode), LockDelay: set.lockDelay, MaxHold: set.maxHold,
-		NoSuspect: set.onSuspect == nil}
+		MinHold: set.minHold, Value: set.value, NoSuspect: set.onSuspect == nil}
 	if w.mode == Counted {
 		if w.permits.Of < 1 || w.permits.Of > MaxPermits || w.permits.Take < 1 || w.permits.Take > w.permits.Of {
 			set.errs = append(set.errs, fmt.Errorf("%w: permits must have 1 <= Take <= Of <= %d (got %d of %d)",

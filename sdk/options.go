@@ -3,6 +3,7 @@ package mortise
 import (
 	"fmt"
 	"time"
+	"unicode/utf8"
 
 	"github.com/mortise-lock/mortise/sdk/core"
 )
@@ -16,6 +17,8 @@ type acquireSettings struct {
 	lockTTL   time.Duration
 	lockDelay time.Duration
 	maxHold   time.Duration
+	minHold   time.Duration
+	value     string
 	onQueued  func(Queued)
 	onSuspect func(Suspect)
 	errs      []error
@@ -50,6 +53,41 @@ func WithMaxHold(d time.Duration) AcquireOption {
 			s.errs = append(s.errs, fmt.Errorf("%w: maximum hold time must be positive (got %v)", ErrInvalid, d))
 		}
 		s.maxHold = d
+	})
+}
+
+// Bounds of [WithMinHold] and [WithValue].
+const (
+	MaxMinHold    = time.Hour
+	MaxValueBytes = 1024
+)
+
+// WithMinHold keeps the lock unavailable until d after the grant, even if it is released or lost earlier. With
+// [Client.TryLock], this lets many hosts whose clocks differ start a short periodic job, and only one run it. Release
+// does not wait for d.
+//
+// d must be 0 to [MaxMinHold] and is rounded up to a millisecond. The lock must be exclusive and [Strict]. A failover
+// can lengthen the minimum hold by several seconds, and only a forced release shortens it. An acquire that returns an
+// error leaves no minimum hold, unless the session ends before its cancel reaches the server.
+func WithMinHold(d time.Duration) AcquireOption {
+	return acquireOption(func(s *acquireSettings) {
+		if d < 0 || d > MaxMinHold {
+			s.errs = append(s.errs, fmt.Errorf("%w: minimum hold must be 0 to %v (got %v)", ErrInvalid, MaxMinHold, d))
+		}
+		s.minHold = d
+	})
+}
+
+// WithValue attaches data to the hold, such as the holder's address. Other clients see it as Holder.Value in
+// [Client.Describe], [Client.Watch] and [HeldError], so it must not be a secret. It must be at most [MaxValueBytes] of
+// UTF-8, and cannot be changed during the hold. The lock must be [Strict].
+func WithValue(v string) AcquireOption {
+	return acquireOption(func(s *acquireSettings) {
+		if len(v) > MaxValueBytes || !utf8.ValidString(v) {
+			s.errs = append(s.errs, fmt.Errorf("%w: value must be at most %d bytes of UTF-8 (got %d bytes)",
+				ErrInvalid, MaxValueBytes, len(v)))
+		}
+		s.value = v
 	})
 }
 

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// maxFrameOps keeps a frame within the gateway's limits of 1,024 operations and 1 MiB.
-const maxFrameOps = 1000
+// maxFrameOps keeps a frame within the gateway's limit of 1 MiB, even with the longest names and values.
+const maxFrameOps = 500
 
 // stream runs one session stream, with a goroutine that dials and receives and another that sends. Operations
 // queued during a send are batched into the next frame.

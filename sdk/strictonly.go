@@ -87,7 +87,7 @@ func (c *strictOnlyCache) check(ctx context.Context, name string) error {
 }
 
 func (c *clientState) listStrictOnly(ctx context.Context) (r *lockv1.ListStrictOnlyResponse, err error) {
-	err = c.unary(ctx, func(ctx context.Context, api lockv1.LockServiceClient) (err error) {
+	err = c.unary(ctx, 0, func(ctx context.Context, api lockv1.LockServiceClient) (err error) {
 		r, err = api.ListStrictOnly(ctx, &lockv1.ListStrictOnlyRequest{})
 		return err
 	})

@@ -41,8 +41,8 @@ const (
 // TierOption is the result of [WithTier]. It is an [AcquireOption], and an option of [Client.Describe].
 type TierOption struct{ tier Tier }
 
-// WithTier selects the tier of an acquire or of [Client.Describe]. With [Fast], the shared and counted modes and
-// [WithLockDelay] fail with [ErrInvalid].
+// WithTier selects the tier of an acquire or of [Client.Describe]. With [Fast], the shared and counted modes,
+// [WithLockDelay], [WithMinHold] and [WithValue] fail with [ErrInvalid].
 func WithTier(t Tier) TierOption { return TierOption{t} }
 
 func (o TierOption) applyAcquire(s *acquireSettings) { s.tier = o.tier }
@@ -71,6 +71,10 @@ func (s *acquireSettings) checkTier(mode Mode) error {
 		return fmt.Errorf("%w: a fast lock must be exclusive (got %v)", ErrInvalid, mode)
 	case s.tier == Fast && s.lockDelay != 0:
 		return fmt.Errorf("%w: a fast lock cannot have a lock-delay", ErrInvalid)
+	case s.tier == Fast && (s.minHold != 0 || s.value != ""):
+		return fmt.Errorf("%w: a fast lock cannot have a minimum hold or a value", ErrInvalid)
+	case mode != Exclusive && s.minHold != 0:
+		return fmt.Errorf("%w: a lock with a minimum hold must be exclusive (got %v)", ErrInvalid, mode)
 	}
 	return nil
 }

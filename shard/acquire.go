@@ -8,7 +8,7 @@ func validAcquire(c *Command) bool {
 	if c.Wait < 0 || c.Wait > MaxWait || c.LockDelay < 0 || c.LockDelay > MaxLockDelay {
 		return false
 	}
-	return validModeArgs(c)
+	return validModeArgs(c) && acquireOptions{c.Value, c.MinHold}.valid(c.Mode)
 }
 
 // validID reports whether exactly one of Seq and RequestID is set.
@@ -65,6 +65,10 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, limitContendedPerRegistration, res)
 		return
 	}
+	if code := m.checkValueLimits(r, len(c.Value)); code != limitNone {
+		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, code, res)
+		return
+	}
 	lock := m.findLiveLock(c.Name)
 	if lock == none {
 		m.grantNew(slot, c, hash, res)
@@ -81,7 +85,7 @@ func (m *Machine) acquire(c *Command, res *Result) {
 			m.reject(slot, c, hash, ReasonNone, StatusModeConflict, limitNone, res)
 			return
 		}
-		if c.Mode == Counted && x.limit != c.Limit {
+		if c.Mode == Counted && !x.acceptsLimit(c) {
 			m.reject(slot, c, hash, ReasonNone, StatusPermitLimitMismatch, limitNone, res)
 			return
 		}
@@ -149,11 +153,12 @@ func (m *Machine) checkWaitLimits(slot uint32, l *lockRec, x *lockExt) limitCode
 	return limitNone
 }
 
-// setParams stores the mode, lock-delay and fingerprint of c in acquire h.
+// setParams stores the mode, lock-delay, options and fingerprint of c in acquire h.
 func (m *Machine) setParams(h uint32, c *Command) {
 	a := m.acqs.Mut(&m.cow, h)
 	a.mode = c.Mode
 	a.delay = uint16((c.LockDelay + millisecond - 1) / millisecond)
+	m.setOptions(h, acquireOptions{c.Value, c.MinHold})
 	m.setFingerprint(h, fingerprintOf(c))
 }
 

@@ -77,6 +77,7 @@ func (m *Machine) dropAcquire(h uint32) {
 	} else {
 		m.unlinkFromRegistration(h)
 	}
+	m.setOptions(h, acquireOptions{})
 	if a = m.acqs.At(h); resultIndexedByToken(a) {
 		m.byToken.Remove(m.tokenHash(Token(a.token)), h)
 	}
@@ -121,6 +122,7 @@ func (m *Machine) linkToRegistration(h uint32) {
 	}
 	r.checksum += a.checksum()
 	m.countAcquire(a, 1)
+	m.countOptions(r, h, 1)
 	a.prev, a.next = l.tail, none
 	if l.tail != none {
 		m.acqs.Mut(&m.cow, l.tail).next = h
@@ -145,6 +147,7 @@ func (m *Machine) unlinkFromRegistration(h uint32) {
 	}
 	r.checksum -= a.checksum()
 	m.countAcquire(a, -1)
+	m.countOptions(r, h, -1)
 	if prev != none {
 		m.acqs.Mut(&m.cow, prev).next = next
 	} else {

@@ -17,7 +17,7 @@ import (
 // Integers are varints, zigzag-encoded if signed. Strings are length-prefixed. An AcquireID is a tag byte (0
 // none, 1 seq, 2 request ID) and its value. An unknown version or kind is an error, because a replica that
 // skipped a command would diverge.
-const batchVersion = 3
+const batchVersion = 4
 
 // maxTime bounds leader time to about 146 years, so that adding a timeout cannot overflow.
 const maxTime = 1 << 62
@@ -110,6 +110,11 @@ func (c *coder) command(x *Command) {
 		c.varint(&x.Wait)
 		c.varint(&x.LockDelay)
 		c.flag(&x.Poll)
+		c.varint(&x.MinHold)
+		c.text(&x.Value)
+	case KindSetLimit:
+		c.text(&x.Name)
+		c.uvarint32(&x.Limit)
 	case KindWaitTimeout:
 		c.uvarint((*uint64)(&x.Registration))
 		c.id(&x.Acquire)

@@ -13,8 +13,9 @@ func sampleBatch() Batch {
 		{Kind: KindRegister, Session: SessionID{9}, Client: "c", TTL: 1e10, StreamGen: 2, FirstIncompleteSeq: 4},
 		{
 			Kind: KindAcquire, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Acquire: id, Name: "n",
-			Mode: Counted, Permits: 2, Limit: 3, Wait: 4, LockDelay: 5,
+			Mode: Counted, Permits: 2, Limit: 3, Wait: 4, LockDelay: 5, MinHold: 6, Value: "v",
 		},
+		{Kind: KindSetLimit, Name: "n", Limit: 4},
 		{Kind: KindWaitTimeout, Registration: 1, Acquire: rid, Name: "n"},
 		{Kind: KindCancel, Registration: 1, StreamGen: 1, FirstIncompleteSeq: 1, Acquire: rid, Name: "n"},
 		{

@@ -12,13 +12,15 @@ type Command struct {
 	Acquire            AcquireID
 	Name               string
 
-	// Parameters of KindAcquire.
+	// Parameters of KindAcquire. KindSetLimit also uses Limit.
 	Mode      Mode
 	Permits   uint32
 	Limit     uint32
 	Wait      int64 // ns of leader time; 0: do not queue
 	LockDelay int64 // ns of leader time
 	Poll      bool  // long poll: stay queued for Wait plus one TTL; see acquire_poll.go
+	MinHold   int64 // ns of leader time from the grant until the lock may be granted again; exclusive mode only
+	Value     string
 
 	// Token selects the hold for KindRelease and KindForceRelease (where 0 selects all holds). For
 	// KindEndLockDelay it is the token of the hold that started the delay.
@@ -92,6 +94,9 @@ type Result struct {
 	// Mode and Limit are the lock's current values, for StatusModeConflict and StatusPermitLimitMismatch.
 	Mode  Mode
 	Limit uint32
+	// Permits is set by KindSetLimit, which also reports the previous limit in Limit. It is the number of permits in
+	// use, or with StatusPermitLimitMismatch the largest number that a waiter needs.
+	Permits uint32
 	// LimitName and LimitValue identify the limit for StatusLimitExceeded.
 	LimitName  string
 	LimitValue uint64
@@ -99,6 +104,8 @@ type Result struct {
 	NumEnded int
 	// EndedHolds lists up to MaxHoldersShown of the holds that KindForceRelease ended.
 	EndedHolds []HolderView
+	// MinHoldEnded is set if KindForceRelease ended the minimum hold of an ended hold.
+	MinHoldEnded bool
 	// Client and Waits are the client name and wait count of the registration that KindClose ended. Lost
 	// lists the holds of a revoked registration, unless there were more than MaxLostListed.
 	Client string
@@ -181,6 +188,8 @@ type HolderView struct {
 	Permits   uint32
 	HeldFor   int64 // ns of leader time
 	GrantedMS int64 // wall clock of the granting leader
+	// Value is set for all holders by Describe, for the first of Result.Holders and Event.Holders, and otherwise empty.
+	Value string
 }
 
 // WaiterView describes a queued acquire.
@@ -200,7 +209,10 @@ type LockView struct {
 	Holders []HolderView // in order of grant
 	Waiters int
 	Queue   []WaiterView // first MaxQueueShown in order
-	Delayed int64        // ns of lock-delay left
+	Delayed int64        // ns of lock-delay or minimum hold left
+	// MinHoldToken is the token of the ended hold, if Delayed includes its minimum hold.
+	MinHoldToken Token
+	Version      HoldersVersion
 }
 
 // MaxQueueShown is the maximum length of LockView.Queue.

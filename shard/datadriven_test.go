@@ -31,6 +31,7 @@ import (
 //	register|expire|close|drop-idle C
 //	acquire|cancel|release C NAME
 //	release|force-release|end-lock-delay NAME token=T
+//	set-limit NAME limit=N
 //	begin M from=S
 //	freeze M/N to=S prefix=P [lease=C:DURATION]
 //	purge|unfreeze M/N to=S
@@ -193,6 +194,10 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 			c.Wait = int64(p)
 		case "lock-delay":
 			c.LockDelay = int64(p)
+		case "min-hold":
+			c.MinHold = int64(p)
+		case "value":
+			c.Value = v
 		case "mode":
 			c.Mode = map[string]Mode{"shared": Shared, "counted": Counted, "exclusive": Exclusive}[v]
 		case "reason":
@@ -208,12 +213,13 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 	kinds := map[string]Kind{
 		"register": KindRegister, "acquire": KindAcquire, "cancel": KindCancel, "release": KindRelease,
 		"expire": KindExpire, "close": KindClose, "drop-idle": KindDropIdle, "end-lock-delay": KindEndLockDelay,
-		"force-release": KindForceRelease,
+		"force-release": KindForceRelease, "set-limit": KindSetLimit,
 	}
 	if c.Kind = kinds[f[0]]; c.Kind == 0 {
 		d.Fatalf(t, "unknown command %s", f[0])
 	}
-	if c.Kind == KindEndLockDelay || c.Kind == KindForceRelease || c.Kind == KindRelease && len(words) == 1 {
+	if c.Kind == KindEndLockDelay || c.Kind == KindForceRelease || c.Kind == KindSetLimit ||
+		c.Kind == KindRelease && len(words) == 1 {
 		c.Name = words[0]
 		return c
 	}
@@ -284,7 +290,7 @@ func (s *scenario) command(c Command) string {
 	name := map[Kind]string{
 		KindRegister: "register", KindAcquire: "acquire", KindWaitTimeout: "wait-timeout", KindCancel: "cancel",
 		KindRelease: "release", KindExpire: "expire", KindClose: "close", KindDropIdle: "drop-idle",
-		KindEndLockDelay: "end-lock-delay", KindForceRelease: "force-release",
+		KindEndLockDelay: "end-lock-delay", KindForceRelease: "force-release", KindSetLimit: "set-limit",
 	}[c.Kind]
 	if c.Client != "" {
 		name += " " + c.Client
@@ -314,6 +320,9 @@ func (s *scenario) describe(out *strings.Builder, l LockView) {
 	for _, h := range l.Holders {
 		fmt.Fprintf(out, "  held by %s, token %d, permits %d, for %s\n",
 			h.Client, h.Token, h.Permits, time.Duration(h.HeldFor))
+		if h.Value != "" {
+			fmt.Fprintf(out, "    value %s\n", h.Value)
+		}
 	}
 	for _, w := range l.Queue {
 		fmt.Fprintf(out, "  %s waits, permits %d, for %s\n", w.Client, w.Permits, time.Duration(w.Waiting))

@@ -14,6 +14,7 @@ func (s *state) resultLive(a *acqRec) bool {
 // cacheResult converts an acquire into a cached result, or frees it if the client will not retry it. The
 // acquire must already be unlinked from its lock and its registration.
 func (m *Machine) cacheResult(h uint32, hash uint64, reason Reason, status Status, code limitCode) {
+	m.setOptions(h, acquireOptions{})
 	a := m.acqs.Mut(&m.cow, h)
 	if a.bits&flagRequestID == 0 && resultObsolete(a.id, m.regs.At(a.reg).firstIncompleteSeq, a.token, reason) {
 		m.byID.Remove(m.idHash(a.reg, m.acquireID(a)), h)
@@ -148,9 +149,9 @@ func (m *Machine) setFingerprint(h uint32, fingerprint uint32) {
 	}
 }
 
-// fingerprintOf returns a non-zero hash of an acquire's permits, limit, wait timeout and lock-delay.
+// fingerprintOf returns a non-zero hash of an acquire's permits, limit, wait timeout, lock-delay and options.
 func fingerprintOf(c *Command) uint32 {
-	var b [24]byte
+	var b [40]byte
 	binary.LittleEndian.PutUint32(b[0:], permitsOf(c))
 	binary.LittleEndian.PutUint32(b[4:], c.Limit)
 	wait := c.Wait
@@ -159,6 +160,8 @@ func fingerprintOf(c *Command) uint32 {
 	}
 	binary.LittleEndian.PutUint64(b[8:], uint64(wait))
 	binary.LittleEndian.PutUint64(b[16:], uint64(c.LockDelay))
+	binary.LittleEndian.PutUint64(b[24:], uint64(c.MinHold))
+	binary.LittleEndian.PutUint64(b[32:], xxhash.Sum64String(c.Value))
 	return max(uint32(xxhash.Sum64(b[:])), 1)
 }
 

@@ -7,7 +7,9 @@
 //	machine.go, command.go, types.go  Apply, with its inputs and outputs
 //	acquire*.go, release.go           lock commands
 //	mode.go                           lock modes and their compatibility
-//	lock_table.go                     holders, wait queues, lock-delays
+//	lock_table.go                     holders and wait queues
+//	delay.go                          lock-delays and minimum holds
+//	set_limit.go                      changing the limit of a counted lock
 //	dedup.go                          cached results
 //	registration*.go                  the lifecycle of a session in the shard
 //	limits.go                         resource limits and retention periods
@@ -30,7 +32,7 @@
 //
 // To bound the cost of an entry, some records are deleted logically and freed later. This garbage consists of
 // the uncontended holds and cached results of ended registrations, expired cached results and tombstones, and
-// elapsed lock-delays without waiters.
+// elapsed delays without waiters.
 //
 // Records are stored in slabs and addressed by uint32 handles. A registration's handle is called its slot.
 //
@@ -40,7 +42,8 @@
 //
 //  1. An exclusive hold is the only hold of its lock.
 //  2. Shared and counted acquires never mix. All acquires of a counted lock have the same
-//     limit, and the permits held do not exceed it.
+//     limit, and the permits held do not exceed it. After KindSetLimit, only the latter
+//     holds, and only for new grants.
 //  3. Each grant takes the next value of the shard's token counter, which never decreases.
 //     A lock's holds are in token order.
 //  4. Queues are in log order, and the first waiter of a queue is never grantable.

@@ -40,7 +40,7 @@ func (m *Machine) gc() {
 		if !ok || t.at > m.time {
 			break
 		}
-		m.clearLockDelay(m.exts.At(t.h).lock)
+		m.clearDelay(m.exts.At(t.h).lock)
 	}
 }
 
@@ -71,18 +71,17 @@ func (m *Machine) gcRegistrations(budget int) {
 	m.gcQueue = nil
 }
 
-// gcHold frees an uncontended hold of an ended registration. If the hold's lock-delay is still running, the
+// gcHold frees an uncontended hold of an ended registration. If the hold's delay is still running, the
 // lock record stays to enforce it.
 func (m *Machine) gcHold(h uint32) {
 	a := m.acqs.At(h)
-	lock, slot, token := a.lock, a.reg, Token(a.token)
-	until := m.lockDelayEnd(a, m.regs.At(slot))
+	lock, slot, d := a.lock, a.reg, m.delayAfterRegistration(h)
 	l := m.locks.Mut(&m.cow, lock)
 	l.holder, l.mode = none, 0
 	m.dropAcquire(h)
 	m.freeIfEmpty(slot)
-	if until > 0 {
-		m.extendLockDelay(lock, until, token)
+	if d.until > 0 {
+		m.extendDelay(lock, d)
 	} else {
 		m.removeLock(lock)
 	}

@@ -48,7 +48,7 @@ func newHistory(t testing.TB, seed int64) *history {
 			Registrations: 4, WaitersPerName: 3, WaitsPerRegistration: 4, HoldsPerRegistration: 6,
 			ContendedPerRegistration: 5, ResultsPerRegistration: 4, EventsPerRegistration: 2, Tombstones: 3,
 			LostHolds: 4,
-			Holds:     12, Waits: 5,
+			Holds:     12, Waits: 5, ValueBytes: 12, ValueBytesPerRegistration: 8,
 		}
 		l.setDefaults()
 	}
@@ -136,10 +136,20 @@ func (h *history) command() Command {
 		if r.Intn(4) == 0 {
 			c.LockDelay = int64(1+r.Intn(20)) * 1e9
 		}
+		if c.Mode == Exclusive && r.Intn(3) == 0 {
+			c.MinHold = int64(1+r.Intn(30)) * 1e9
+		}
+		if r.Intn(3) == 0 {
+			c.Value = fmt.Sprint(r.Intn(100_000))
+		}
 		if r.Intn(5) == 0 && len(h.old) > 0 { // reuse an acquire ID with different parameters
 			if o := pick(h, h.old); o.Kind == KindAcquire {
 				o.Registration, o.StreamGen = c.Registration, c.StreamGen
-				switch r.Intn(4) {
+				switch r.Intn(6) {
+				case 4:
+					o.Value += "x"
+				case 5:
+					o.MinHold = 0
 				case 0:
 					o.Wait += 1e9
 				case 1:
@@ -152,6 +162,8 @@ func (h *history) command() Command {
 				return o
 			}
 		}
+	case n < 57:
+		return Command{Kind: KindSetLimit, Name: c.Name, Limit: 1 + uint32(r.Intn(6))}
 	case n < 62:
 		c.Kind, c.Acquire = KindCancel, h.id()
 	case n < 80:
@@ -249,7 +261,7 @@ func (h *history) apply(b Batch) {
 	h.model.apply(h.term, b)
 	for i, m := range h.rep {
 		if i == 0 && m.Applied() > 5 { // Check verifies the counts, and the other replicas that they affect no result
-			m.TrackPrefixes([]string{"", "a"})
+			m.TrackPrefixes([][]string{{"", "a"}, {"n"}}[m.Applied()/50%2])
 		}
 		var out ApplyResult
 		if err := m.Apply(m.Applied()+1, h.term, data, &out); err != nil {
@@ -295,10 +307,16 @@ func (h *history) compareReads() {
 	var inUse []string
 	for _, n := range h.names {
 		got := m.Describe(n)
-		want := LockView{Name: n, Holders: mo.holders(n)}
+		want := LockView{Name: n, Holders: mo.holdersWithValues(n, 1000)}
 		if l := mo.locks[n]; l != nil {
 			want.Mode, want.Limit, want.Waiters = l.mode(), l.limit, len(l.queue)
 			want.Delayed = max(0, l.delayUntil-mo.time)
+			if want.Delayed > 0 && l.inMinHold() {
+				want.MinHoldToken = l.delayToken
+			}
+			if k := len(l.holds); k > 0 {
+				want.Version = HoldersVersion{l.holds[k-1].token, uint32(k)}
+			}
 			for _, a := range l.queue {
 				want.Queue = append(want.Queue, WaiterView{
 					Client: a.reg.view.Client, Session: a.reg.view.Session, Mode: a.mode, Permits: a.permits,

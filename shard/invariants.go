@@ -20,6 +20,7 @@ func (m *Machine) Check() error {
 	k.tombstones()
 	k.totals()
 	k.usage()
+	k.values()
 	if k.errs == nil {
 		return nil
 	}
@@ -190,10 +191,14 @@ func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 	if prev != x.lastHolder || holders != x.holders || used != x.used || x.lock != h {
 		k.fail(2, "%q: holds are miscounted", name)
 	}
+	if holders > 0 && x.delay.minHold > 0 {
+		k.fail(1, "%q: a hold during a minimum hold", name)
+	}
 	if l.mode == Exclusive && holders > 1 {
 		k.fail(1, "%q: %d exclusive holds", name, holders)
 	}
-	if (l.mode == Counted) != (x.limit > 0) || l.mode == Counted && used > x.limit {
+	if (l.mode == Counted) != (x.limit > 0) || l.mode == Counted && used > x.limit && !x.limitSet ||
+		x.limitSet && l.mode != Counted {
 		k.fail(2, "%q: %d permits of %d", name, used, x.limit)
 	}
 	prev = none
@@ -205,8 +210,8 @@ func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 		if a.token <= order || a.token >= m.nextArrival || m.waits.At(uint32(a.aux)).acq != i {
 			k.fail(4, "%q: the queue is out of order", name)
 		}
-		if modesConflict(l.mode, a.mode) {
-			k.fail(2, "%q: modes are mixed in the queue", name)
+		if modesConflict(l.mode, a.mode) || a.mode == Counted && a.permits > x.limit {
+			k.fail(2, "%q: a wait conflicts with the lock's mode or limit", name)
 		}
 		waiters, order, prev = waiters+1, a.token, i
 	}
@@ -221,11 +226,11 @@ func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 			k.fail(4, "%q: the first waiter is grantable", name)
 		}
 	}
-	if holders+waiters == 0 && (x.delayUntil == 0 || l.mode != 0) ||
+	if holders+waiters == 0 && (x.delay.until == 0 || l.mode != 0) ||
 		l.mode == Exclusive && holders == 1 && waiters == 0 {
 		k.fail(5, "%q: unnecessary extension record", name)
 	}
-	if x.delayUntil != 0 && (!frozen || m.gcDelayTimers.has(l.ext) || m.delayTimers.has(l.ext)) {
+	if x.delay.until != 0 && (!frozen || m.gcDelayTimers.has(l.ext) || m.delayTimers.has(l.ext)) {
 		if waiters > 0 {
 			k.delays++
 		} else {
@@ -381,10 +386,45 @@ func (k *checker) usage() {
 			}
 		})
 	}
+	minHolds := 0
+	for h := uint32(1); h < m.exts.End(); h++ {
+		x := m.exts.At(h)
+		if x.delay.minHold == 0 {
+			continue
+		}
+		minHolds++
+		for i, prefix := range m.usage.prefixes {
+			if bytes.HasPrefix(m.nameOf(m.locks.At(x.lock)), []byte(prefix)) {
+				prefixes[i].Holds++
+			}
+		}
+	}
+	if minHolds != m.MinHolds() {
+		k.fail(6, "%d minimum holds, counted %d", minHolds, m.MinHolds())
+	}
 	if !maps.EqualFunc(accounts, m.usage.accounts, func(want Usage, got *Usage) bool { return want == *got }) {
 		k.fail(6, "the usage of accounts differs from their registrations")
 	}
 	if !slices.Equal(prefixes, m.usage.byPrefix) {
 		k.fail(6, "prefixes have the usage %v, counted %v", prefixes, m.usage.byPrefix)
+	}
+}
+
+// values compares the sizes of the values with a recount.
+func (k *checker) values() {
+	m, total := k.m, 0
+	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
+		r, size := m.regs.At(slot), 0
+		for _, l := range []list{r.uncontended, r.contended, r.waits} {
+			for h := l.head; h != none; h = m.acqs.At(h).next {
+				size += len(m.optionsOf(h).value)
+			}
+		}
+		if total += size; size != r.valueBytes || size > int(m.limits.ValueBytesPerRegistration) {
+			k.fail(8, "registration %d has %d bytes of values, counted %d", r.number, size, r.valueBytes)
+		}
+	}
+	if total != m.valueBytes || total > int(m.limits.ValueBytes) {
+		k.fail(8, "%d bytes of values, counted %d", total, m.valueBytes)
 	}
 }

@@ -48,6 +48,10 @@ type Limits struct {
 	Selectors uint32
 	// MovedSpans bounds the redirects kept for migrated spans. The oldest are evicted.
 	MovedSpans uint32
+	// ValueBytes and ValueBytesPerRegistration bound the total size of the values of holds and waits ("value_bytes",
+	// "value_bytes_per_registration"). ValueBytes should be well below StagedBytes, since one span may have all values.
+	ValueBytes                uint32
+	ValueBytesPerRegistration uint32
 }
 
 // DefaultLimits returns limits that keep a shard within a few gigabytes.
@@ -70,6 +74,9 @@ func DefaultLimits() Limits {
 		StagedBytes:              64 << 20,
 		Selectors:                1_024,
 		MovedSpans:               1_024,
+
+		ValueBytes:                32 << 20,
+		ValueBytesPerRegistration: 4 << 20,
 	}
 }
 
@@ -80,7 +87,7 @@ func (l *Limits) fields() []*uint32 {
 		&l.ContendedPerRegistration, &l.ResultsPerRegistration, &l.EventsPerRegistration,
 		&l.Tombstones, &l.LostHolds,
 		&l.Holds, &l.Waits, &l.Migrations, &l.SpansPerMigration, &l.FrozenSpans, &l.StagedBytes, &l.Selectors,
-		&l.MovedSpans,
+		&l.MovedSpans, &l.ValueBytes, &l.ValueBytesPerRegistration,
 	}
 }
 
@@ -112,6 +119,8 @@ const (
 	limitFrozenSpans
 	limitStagedBytes
 	limitSelectors
+	limitValueBytes
+	limitValueBytesPerRegistration
 	numLimitCodes
 )
 
@@ -143,6 +152,10 @@ func (l *Limits) name(c limitCode) (string, uint64) {
 		return "staged_bytes", uint64(l.StagedBytes)
 	case limitSelectors:
 		return "selectors", uint64(l.Selectors)
+	case limitValueBytes:
+		return "value_bytes", uint64(l.ValueBytes)
+	case limitValueBytesPerRegistration:
+		return "value_bytes_per_registration", uint64(l.ValueBytesPerRegistration)
 	}
 	return "", 0
 }
@@ -159,6 +172,10 @@ const (
 	MaxWait = int64(24 * time.Hour)
 	// MaxLockDelay is the longest lock-delay. Lock-delays are rounded up to milliseconds.
 	MaxLockDelay = int64(time.Minute)
+	// MaxMinHold is the longest minimum hold.
+	MaxMinHold = int64(time.Hour)
+	// MaxValue is the longest value of a hold in bytes.
+	MaxValue = 1024
 	// MinTTL and MaxTTL bound the TTL of a session.
 	MinTTL = int64(time.Second)
 	MaxTTL = int64(10 * time.Minute)

@@ -1,6 +1,6 @@
 package shard
 
-// A lock has a record while it has a holder, a waiter or a lock-delay. Code that removes one of these must
+// A lock has a record while it has a holder, a waiter or a delay. Code that removes one of these must
 // call Machine.settle afterwards, which grants the lock to unblocked waiters and frees unused records
 // (invariants 4 and 5).
 
@@ -30,8 +30,8 @@ func (m *Machine) findLiveLock(name string) uint32 {
 		l = m.locks.At(h)
 	}
 	if l.ext != none {
-		if x := m.exts.At(l.ext); x.waiters == 0 && x.delayUntil != 0 && x.delayUntil <= m.time {
-			if !m.clearLockDelay(h) {
+		if x := m.exts.At(l.ext); x.waiters == 0 && x.delay.until != 0 && x.delay.until <= m.time {
+			if !m.clearDelay(h) {
 				return none
 			}
 		}
@@ -52,15 +52,16 @@ func (m *Machine) addLock(name string, hash uint64) uint32 {
 // removeLock frees the record of a lock without holders or waiters.
 func (m *Machine) removeLock(h uint32) {
 	l := m.locks.At(h)
-	m.byName.Remove(l.hash, h)
-	m.names.Remove(l.cell, l.length)
 	if l.ext != none {
 		m.dropExt(l.ext)
 	}
+	m.byName.Remove(l.hash, h)
+	m.names.Remove(l.cell, l.length)
 	m.locks.Remove(&m.cow, h)
 }
 
 func (m *Machine) dropExt(x uint32) {
+	m.countMinHold(m.exts.At(x), -1)
 	m.delayTimers.drop(x)
 	m.gcDelayTimers.drop(x)
 	m.exts.Remove(&m.cow, x)
@@ -204,40 +205,6 @@ func (m *Machine) dequeue(h uint32) {
 	m.waits.Remove(&m.cow, w)
 }
 
-// extendLockDelay starts or extends a lock-delay. It never shortens one.
-func (m *Machine) extendLockDelay(lock uint32, until int64, token Token) {
-	x := m.ensureExt(lock)
-	if until > x.delayUntil || until == x.delayUntil && token > x.delayToken {
-		x.delayUntil, x.delayToken = until, token
-	}
-	m.updateDelayTimer(lock)
-}
-
-// clearLockDelay ends a lock-delay, settles the lock and reports whether its record still exists.
-func (m *Machine) clearLockDelay(lock uint32) bool {
-	x := m.exts.Mut(&m.cow, m.locks.At(lock).ext)
-	x.delayUntil, x.delayToken = 0, 0
-	m.settle(lock)
-	return m.locks.At(lock).length != 0
-}
-
-// updateDelayTimer moves a lock-delay's timer to delayTimers if the lock has waiters, and otherwise to
-// gcDelayTimers.
-func (m *Machine) updateDelayTimer(lock uint32) {
-	h := m.locks.At(lock).ext
-	x := m.exts.At(h)
-	if x.delayUntil != 0 && x.waiters > 0 {
-		m.delayTimers.set(h, x.delayUntil)
-	} else {
-		m.delayTimers.drop(h)
-	}
-	if x.delayUntil != 0 && x.waiters == 0 {
-		m.gcDelayTimers.set(h, x.delayUntil)
-	} else {
-		m.gcDelayTimers.drop(h)
-	}
-}
-
 // settle grants the lock to the grantable waiters at the head of its queue, then frees its extension or
 // record if no longer needed. It ignores a lock that is already freed.
 func (m *Machine) settle(lock uint32) {
@@ -262,8 +229,8 @@ func (m *Machine) settle(lock uint32) {
 	}
 	switch {
 	case x.holders == 0 && x.waiters == 0:
-		l.mode, x.limit = 0, 0
-		if x.delayUntil <= m.time {
+		l.mode, x.limit, x.limitSet = 0, 0, false
+		if x.delay.until <= m.time {
 			m.removeLock(lock)
 			return
 		}

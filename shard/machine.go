@@ -32,6 +32,9 @@ type Machine struct {
 
 	uncollected timerHeap // grants that their polling clients have not seen yet, by poll deadline
 
+	// minHoldsEnd is an upper bound of the leader time at which the minimum holds of all holds end.
+	minHoldsEnd int64
+
 	// gcQueue lists the ended registrations whose holds or cached results have not all been freed.
 	gcQueue          []endedReg
 	movedTrimmed     int // number of leading entries of state.moved whose registration lists were dropped
@@ -182,6 +185,8 @@ func (m *Machine) applyCommand(c *Command, res *Result) {
 		m.endLockDelay(c, res)
 	case KindForceRelease:
 		m.forceRelease(c, res)
+	case KindSetLimit:
+		m.setLimit(c, res)
 	case KindLeaseCheckpoint:
 		m.emit(Event{Kind: EventLeaseCheckpoint, LeaseCheckpoint: c.LeaseCheckpoint})
 	case KindBeginMigration, KindFreeze, KindImport, KindPurge, KindRejectSpan, KindUnfreeze:

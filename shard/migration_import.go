@@ -102,11 +102,13 @@ func (m *Machine) canMerge(t *Machine, h *Migration, res *Result) bool {
 			sum.numHolds += d.numHolds
 			sum.numWaits += d.numWaits
 			sum.numContended += d.numContended
+			sum.valueBytes += d.valueBytes
 		} else {
 			fresh++
 		}
 		if m.exceedsLimit(int(sum.numHolds)+int(sum.numWaits), limitHoldsPerRegistration, res) ||
 			m.exceedsLimit(int(sum.numWaits), limitWaitsPerRegistration, res) ||
+			m.exceedsLimit(sum.valueBytes, limitValueBytesPerRegistration, res) ||
 			m.exceedsLimit(int(sum.numContended)+int(sum.numWaits), limitContendedPerRegistration, res) {
 			return false
 		}
@@ -119,6 +121,7 @@ func (m *Machine) canMerge(t *Machine, h *Migration, res *Result) bool {
 	return !m.exceedsLimit(int(m.numRegs)+fresh, limitRegistrations, res) &&
 		!m.exceedsLimit(int(m.numHolds+m.numWaits+t.numHolds+t.numWaits), limitHolds, res) &&
 		!m.exceedsLimit(int(m.numWaits+t.numWaits), limitWaits, res) &&
+		!m.exceedsLimit(m.valueBytes+t.valueBytes, limitValueBytes, res) &&
 		!m.exceedsLimit(len(With(m.owns, f.sel)), limitSelectors, res)
 }
 
@@ -153,7 +156,7 @@ func (m *Machine) merge(t *Machine) {
 		in.lock(t.locks.At(h))
 	}
 	for h := t.results.head; h != none; h = t.acqs.At(h).lnext {
-		in.cachedResult(t.acqs.At(h))
+		in.cachedResult(h)
 	}
 	sel := f.sel
 	for s := t.firstReg; s != none; s = t.regs.At(s).next {
@@ -255,9 +258,9 @@ func (in *merger) lock(l *lockRec) {
 	if !ok {
 		return
 	}
-	x := lockRecord{string(t.nameOf(l)), v.mode, v.limit, v.delayUntil, v.delayToken, v.enqueued}
-	if x.delayUntil != 0 {
-		x.delayUntil = max(in.translateTime(x.delayUntil), 1)
+	x := lockRecord{string(t.nameOf(l)), v.mode, v.limit, v.limitSet, v.delay, v.enqueued}
+	if x.delay.until != 0 {
+		x.delay.until = max(in.translateTime(x.delay.until), 1)
 	}
 	hash := HashName(x.name)
 	in.findLiveLock(x.name) // free any garbage left from an earlier ownership of the name
@@ -268,7 +271,7 @@ func (in *merger) lock(l *lockRec) {
 	}{{v.holder, recHold}, {v.waiter, recWait}} {
 		for h := list.first; h != none; h = t.acqs.At(h).lnext {
 			a := t.acqs.At(h)
-			r := t.acquireRecord(a)
+			r := t.acquireRecord(h)
 			r.at = in.translateTime(r.at)
 			if r.pollDeadline != 0 {
 				r.pollDeadline = max(in.translateTime(r.pollDeadline), 1)
@@ -309,8 +312,8 @@ func (in *merger) dropStaleResult(slot uint32, id AcquireID, hash uint64) bool {
 }
 
 // cachedResult imports a cached result and restarts its retention period.
-func (in *merger) cachedResult(a *acqRec) {
-	r := in.from.acquireRecord(a)
+func (in *merger) cachedResult(h uint32) {
+	a, r := in.from.acqs.At(h), in.from.acquireRecord(h)
 	if in.slots[a.reg].closed {
 		return
 	}

@@ -28,14 +28,17 @@ type lockModel struct {
 
 // acquireModel is an expected hold or wait. endedAt is set if its session ended while the lock was frozen.
 type acquireModel struct {
-	session  SessionID
-	seq      uint64
-	mode     Mode
-	delay    int64
-	token    Token
-	deadline int64 // wait deadline
-	endedAt  int64
-	expired  bool
+	session   SessionID
+	seq       uint64
+	mode      Mode
+	delay     int64
+	minHold   int64
+	value     string
+	grantedAt int64
+	token     Token
+	deadline  int64 // wait deadline
+	endedAt   int64
+	expired   bool
 }
 
 func (a *acquireModel) is(s SessionID, seq uint64) bool { return a.session == s && a.seq == seq }
@@ -52,6 +55,7 @@ func (p *lockModel) grantWaiters(now int64) {
 			return
 		}
 		p.queue = p.queue[1:]
+		a.grantedAt = now
 		p.holds = append(p.holds, a)
 	}
 	if len(p.queue) == 0 && p.delay <= now {
@@ -59,13 +63,16 @@ func (p *lockModel) grantWaiters(now int64) {
 	}
 }
 
-// end removes the acquires that the callback reports as gone, and starts the lock-delays of expired holds.
+// end removes the acquires that the callback reports as gone, and starts their lock-delays and minimum holds.
 func (p *lockModel) end(now int64, over func(a *acquireModel) (at int64, expired, gone bool)) {
 	for _, list := range []*[]acquireModel{&p.holds, &p.queue} {
 		*list = slices.DeleteFunc(slices.Clone(*list), func(a acquireModel) bool {
 			at, expired, gone := over(&a)
 			if gone && expired && a.token != 0 && a.delay > 0 && at+a.delay > now {
 				p.delay = max(p.delay, at+a.delay)
+			}
+			if gone && a.token != 0 && a.grantedAt+a.minHold > now {
+				p.delay = max(p.delay, a.grantedAt+a.minHold)
 			}
 			return gone
 		})
@@ -97,6 +104,7 @@ func (p *lockModel) translateTimes(shift int64) {
 	for _, list := range [][]acquireModel{p.holds, p.queue} {
 		for i := range list {
 			list[i].deadline += shift
+			list[i].grantedAt += shift
 			if list[i].endedAt != 0 {
 				list[i].endedAt += shift
 			}
@@ -168,7 +176,8 @@ func (s *testShard) compare() {
 			t.Fatalf("shard %d: %s\n got %+v\nwant %+v at %d", s.id, name, v, *p, s.time)
 		}
 		for i, h := range v.Holders {
-			if h.Client != s.w.client(p.holds[i].session) || h.Token != p.holds[i].token || h.Mode != p.holds[i].mode {
+			if h.Client != s.w.client(p.holds[i].session) || h.Token != p.holds[i].token || h.Mode != p.holds[i].mode ||
+				h.Value != p.holds[i].value {
 				t.Fatalf("shard %d: %s: holder %+v, want %+v", s.id, name, h, p.holds[i])
 			}
 		}

@@ -269,6 +269,12 @@ func (w *world) acquire() {
 	if w.rng.Intn(3) == 0 {
 		c.LockDelay = int64(1+w.rng.Intn(5)) * 1e9
 	}
+	if w.seq%3 == 0 && c.Mode == Exclusive {
+		c.MinHold = int64(1+w.seq%8) * 1e9
+	}
+	if w.seq%2 == 0 {
+		c.Value = fmt.Sprint("value ", w.seq)
+	}
 	w.sent = append(w.sent, sentAcquire{id, c})
 	w.sendAcquire(id, c)
 }
@@ -307,6 +313,7 @@ func (w *world) sendAcquire(id SessionID, c Command) {
 		p.grantWaiters(now) // a lock-delay without waiters ends without a command
 		p.queue = append(p.queue, acquireModel{
 			session: id, seq: seq, mode: c.Mode, delay: c.LockDelay, deadline: now + c.Wait,
+			minHold: c.MinHold, value: c.Value,
 		})
 		p.grantWaiters(now)
 		if n := len(p.holds); n > 0 && p.holds[n-1].is(id, seq) {
@@ -354,7 +361,12 @@ func (w *world) releaseOrCancel() {
 			return
 		}
 		requireResult(w.t, r.Status == StatusOK, c, r)
-		p.end(now, func(x *acquireModel) (int64, bool, bool) { return 0, false, x.is(a.session, seq) })
+		p.end(now, func(x *acquireModel) (int64, bool, bool) {
+			if c.Kind == KindCancel && x.is(a.session, seq) {
+				x.minHold = 0
+			}
+			return 0, false, x.is(a.session, seq)
+		})
 		w.ended[seq] = true
 	})
 }

@@ -45,7 +45,7 @@ func modesConflict(current, requested Mode) bool {
 // order. A lock-delay with waiters lasts until KindEndLockDelay is applied.
 func (m *Machine) grantable(l *lockRec, x *lockExt, mode Mode, permits uint32) bool {
 	switch {
-	case x.delayUntil > m.time || x.delayUntil != 0 && x.waiters > 0:
+	case x.delay.until > m.time || x.delay.until != 0 && x.waiters > 0:
 		return false
 	case x.holders == 0:
 		return true

@@ -31,6 +31,22 @@ type mLock struct {
 	queue      []*mAcq
 	delayUntil int64
 	delayToken Token
+	// lockDelayUntil is what delayUntil would be without a minimum hold.
+	lockDelayUntil int64
+	limitSet       bool
+}
+
+// inMinHold reports whether the lock's delay is longer than its lock-delay.
+func (l *mLock) inMinHold() bool { return l.delayUntil > l.lockDelayUntil }
+
+// valueBytes returns the size of the values of a registration's holds and waits.
+func (r *mReg) valueBytes() (n uint32) {
+	for _, a := range r.acqs {
+		if a.state != AcquireEnded {
+			n += uint32(len(a.request.Value))
+		}
+	}
+	return n
 }
 
 type mReg struct {
@@ -93,7 +109,7 @@ func (m *model) clean() {
 			l.delayUntil, l.delayToken = 0, 0
 		}
 		if len(l.holds)+len(l.queue) == 0 {
-			l.limit = 0
+			l.limit, l.limitSet = 0, false
 			if l.delayUntil == 0 {
 				delete(m.locks, n)
 			}
@@ -240,6 +256,8 @@ func (m *model) command(c Command) (res Result) {
 		m.grantWaiters(l)
 	case KindForceRelease:
 		m.force(c, &res)
+	case KindSetLimit:
+		return m.setLimit(c)
 	case KindLeaseCheckpoint:
 		m.events = append(m.events, Event{Kind: EventLeaseCheckpoint, LeaseCheckpoint: c.LeaseCheckpoint})
 	}
@@ -305,6 +323,10 @@ func (m *model) acquire(c Command, res *Result) {
 	}
 	inUse := len(in.holds)+len(in.queue) > 0
 	lim := m.limits
+	valueBytes := uint32(len(c.Value))
+	for _, r := range m.regs {
+		valueBytes += r.valueBytes()
+	}
 	switch {
 	case r.count(AcquireEnded, nil) >= lim.ResultsPerRegistration:
 		reject(StatusLimitExceeded, 0, "cached_results_per_registration", lim.ResultsPerRegistration)
@@ -318,10 +340,16 @@ func (m *model) acquire(c Command, res *Result) {
 	case m.numContended(r) >= lim.ContendedPerRegistration && c.Mode != Exclusive:
 		reject(StatusLimitExceeded, 0, "contended_per_registration", lim.ContendedPerRegistration)
 		return
+	case valueBytes > lim.ValueBytes:
+		reject(StatusLimitExceeded, 0, "value_bytes", lim.ValueBytes)
+		return
+	case r.valueBytes()+uint32(len(c.Value)) > lim.ValueBytesPerRegistration:
+		reject(StatusLimitExceeded, 0, "value_bytes_per_registration", lim.ValueBytesPerRegistration)
+		return
 	case inUse && (in.mode() == Counted) != (c.Mode == Counted):
 		reject(StatusModeConflict, 0, "", 0)
 		return
-	case inUse && c.Mode == Counted && in.limit != c.Limit:
+	case inUse && c.Mode == Counted && (!in.limitSet && in.limit != c.Limit || c.Permits > in.limit):
 		reject(StatusPermitLimitMismatch, 0, "", 0)
 		return
 	}
@@ -372,7 +400,7 @@ func (m *model) acquire(c Command, res *Result) {
 
 func sameParams(a, b Command) bool {
 	return max(a.Permits, 1) == max(b.Permits, 1) && a.Limit == b.Limit && a.Wait == b.Wait &&
-		a.LockDelay == b.LockDelay
+		a.LockDelay == b.LockDelay && a.MinHold == b.MinHold && a.Value == b.Value
 }
 
 // ended returns a session's unexpired tombstone, or nil.
@@ -444,7 +472,10 @@ func (m *model) report(a *mAcq, res *Result) {
 	}
 }
 
-func (m *model) holders(name string) (out []HolderView) {
+// holders returns the holders for a result or event, of which only the first has its value.
+func (m *model) holders(name string) []HolderView { return m.holdersWithValues(name, 1) }
+
+func (m *model) holdersWithValues(name string, values int) (out []HolderView) {
 	l := m.locks[name]
 	if l == nil {
 		return nil
@@ -454,6 +485,9 @@ func (m *model) holders(name string) (out []HolderView) {
 			Client: a.reg.view.Client, Session: a.reg.view.Session, Token: a.token, Mode: a.mode, Permits: a.permits,
 			HeldFor: m.time - a.at, GrantedMS: a.wall,
 		})
+		if len(out) <= values {
+			out[len(out)-1].Value = a.request.Value
+		}
 	}
 	return out
 }
@@ -483,10 +517,54 @@ func (m *model) endAcquire(a *mAcq, reason Reason, notify bool) *mLock {
 		last := &m.events[len(m.events)-1]
 		last.Actor, last.Comment = by.Actor, by.Comment
 	}
+	if a.state == AcquireGranted {
+		m.startDelay(l, a, reason)
+	}
 	l.holds, l.queue = without(l.holds, a), without(l.queue, a)
 	a.reg.order = without(a.reg.order, a)
 	a.state, a.reason, a.at = AcquireEnded, reason, m.time
 	return l
+}
+
+// startDelay applies the lock-delay and the minimum hold of an ending hold.
+func (m *model) startDelay(l *mLock, a *mAcq, reason Reason) {
+	lockDelayUntil := m.time
+	if reason == ReasonExpired || reason == ReasonRevoked {
+		lockDelayUntil += a.delay
+	}
+	until := lockDelayUntil
+	if reason != ReasonForced && reason != ReasonCancelled {
+		until = max(until, a.at+a.request.MinHold)
+	}
+	if until > m.time && (until > l.delayUntil || until == l.delayUntil && a.token > l.delayToken) {
+		l.delayUntil, l.lockDelayUntil, l.delayToken = until, lockDelayUntil, a.token
+	}
+}
+
+func (m *model) setLimit(c Command) Result {
+	l := m.locks[c.Name]
+	switch {
+	case !m.owns.Contains(c.Name):
+		return Result{Status: StatusNotOwner}
+	case l == nil:
+		return Result{Status: StatusModeConflict}
+	case l.mode() != Counted:
+		return Result{Status: StatusModeConflict, Mode: l.mode()}
+	}
+	res := Result{Mode: Counted, Limit: l.limit}
+	for _, a := range l.queue {
+		if a.permits > c.Limit {
+			res.Status, res.Permits = StatusPermitLimitMismatch, max(res.Permits, a.permits)
+		}
+	}
+	if res.Status == StatusOK {
+		l.limit, l.limitSet = c.Limit, true
+		m.grantWaiters(l)
+		for _, a := range l.holds {
+			res.Permits += a.permits
+		}
+	}
+	return res
 }
 
 func (m *model) endWait(a *mAcq, reason Reason) {
@@ -599,8 +677,16 @@ func (m *model) force(c Command, res *Result) {
 		return
 	}
 	l := m.locks[c.Name]
+	if l != nil && l.inMinHold() && (c.Token == 0 || c.Token == l.delayToken) {
+		if l.delayUntil = l.lockDelayUntil; l.delayUntil <= m.time {
+			l.delayUntil, l.delayToken = 0, 0
+		}
+		m.grantWaiters(l)
+		res.MinHoldEnded = true
+		return
+	}
 	if l != nil {
-		views := m.holders(c.Name)
+		views := m.holdersWithValues(c.Name, 0)
 		for i, h := range slices.Clone(l.holds) {
 			if c.Token == 0 || c.Token == h.token {
 				res.EndedHolds = append(res.EndedHolds, views[i])
@@ -653,11 +739,7 @@ func (m *model) end(r *mReg, reason Reason, by Command) int {
 		m.emit(EventWaitEnded, a, ReasonRegistrationEnded)
 	}
 	for _, a := range holds {
-		l := m.endAcquire(a, reason, false)
-		if a.delay > 0 && (reason == ReasonExpired || reason == ReasonRevoked) && m.time+a.delay >= l.delayUntil {
-			l.delayUntil, l.delayToken = m.time+a.delay, a.token
-		}
-		names = append(names, l)
+		names = append(names, m.endAcquire(a, reason, false))
 	}
 	for _, a := range slices.Clone(r.order) {
 		names = append(names, m.endAcquire(a, reason, false))

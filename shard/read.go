@@ -25,23 +25,33 @@ func (m *Machine) holderView(a *acqRec) HolderView {
 	}
 }
 
-// holdersOf returns the first MaxHoldersShown holds of a lock.
-func (m *Machine) holdersOf(l *lockRec) []HolderView { return m.holders(l, MaxHoldersShown) }
+// detail bounds the holders, the holders with a value, and the waiters in the description of a lock.
+type detail struct{ holders, values, waiters int }
 
-func (m *Machine) holders(l *lockRec, limit int) []HolderView {
+var (
+	describeDetail  = detail{holders: 1000, values: 1000, waiters: MaxQueueShown}
+	rejectionDetail = detail{holders: MaxHoldersShown, values: 1}
+	listDetail      = detail{holders: MaxHoldersShown}
+)
+
+// holdersOf returns the holds of a lock for a Result or Event.
+func (m *Machine) holdersOf(l *lockRec) []HolderView { return m.holders(l, rejectionDetail) }
+
+func (m *Machine) holders(l *lockRec, limit detail) []HolderView {
 	v, ok := m.logicalLock(l)
 	if !ok || v.holder == none {
 		return nil
 	}
-	out := make([]HolderView, 0, min(int(v.holders), limit))
-	for h := v.holder; h != none && len(out) < limit; h = m.acqs.At(h).lnext {
-		out = append(out, m.holderView(m.acqs.At(h)))
+	out := make([]HolderView, 0, min(int(v.holders), limit.holders))
+	for h := v.holder; h != none && len(out) < limit.holders; h = m.acqs.At(h).lnext {
+		view := m.holderView(m.acqs.At(h))
+		if len(out) < limit.values {
+			view.Value = m.optionsOf(h).value
+		}
+		out = append(out, view)
 	}
 	return out
 }
-
-// maxHoldersDescribed bounds the holders that Describe returns.
-const maxHoldersDescribed = 1000
 
 // Describe returns the state of a lock, with at most 1,000 holders. For a free lock only Name is set.
 func (m *Machine) Describe(name string) LockView {
@@ -49,21 +59,23 @@ func (m *Machine) Describe(name string) LockView {
 	if h == none {
 		return LockView{Name: name}
 	}
-	return m.describe(name, m.locks.At(h), maxHoldersDescribed, MaxQueueShown)
+	return m.describe(name, m.locks.At(h), describeDetail)
 }
 
-func (m *Machine) describe(name string, l *lockRec, holders, queue int) LockView {
+func (m *Machine) describe(name string, l *lockRec, limit detail) LockView {
 	out := LockView{Name: name}
 	v, ok := m.logicalLock(l)
 	if !ok {
 		return out
 	}
 	out.Mode, out.Limit, out.Waiters = v.mode, v.limit, int(v.waiters)
-	out.Holders = m.holders(l, holders)
-	if v.delayUntil > m.time {
-		out.Delayed = v.delayUntil - m.time
+	out.Holders, out.Version = m.holders(l, limit), m.holdersVersion(l)
+	if v.delay.until > m.time {
+		if out.Delayed = v.delay.until - m.time; v.delay.minHold > 0 {
+			out.MinHoldToken = v.delay.token
+		}
 	}
-	for h := v.waiter; h != none && len(out.Queue) < queue; {
+	for h := v.waiter; h != none && len(out.Queue) < limit.waiters; {
 		a := m.acqs.At(h)
 		g := m.regs.At(a.reg)
 		out.Queue = append(out.Queue, WaiterView{
@@ -200,7 +212,7 @@ func (m *Machine) Queue(name string) (waiters int, taken bool) {
 // Stats returns the size of the state without scanning it.
 func (m *Machine) Stats() Stats {
 	b := m.locks.Bytes(20) + m.exts.Bytes(72) + m.acqs.Bytes(64) + m.waits.Bytes(24) + m.requests.Bytes(32) +
-		m.regs.Bytes(240) + m.tombstones.Bytes(136) + m.names.Bytes() +
+		m.regs.Bytes(240) + m.tombstones.Bytes(136) + m.names.Bytes() + m.options.Bytes(24) + m.valueBytes +
 		int(m.numLostHolds)*96 + int(m.numTombstones)*32 + int(m.numRegs)*64 +
 		m.byName.Bytes() + m.byID.Bytes() + m.byToken.Bytes() +
 		m.waitTimers.bytes() + m.delayTimers.bytes() + m.gcDelayTimers.bytes() + m.idleTimers.bytes()
@@ -227,4 +239,32 @@ func (m *Machine) Holds(r Registration, name string, t Token) bool {
 	}
 	h := m.holdByToken(lock, t)
 	return h != none && m.acqs.At(h).reg == slot && m.pollDeadline(m.acqs.At(h)) == 0
+}
+
+// HoldersVersion identifies the set of a lock's holds. Tokens only increase, so two sets with the same newest hold
+// differ only by releases, and therefore in size. The zero value stands for no holds.
+type HoldersVersion struct {
+	Newest  Token
+	Holders uint32
+}
+
+// HoldersVersion returns the version of a lock's holds, in constant time.
+func (m *Machine) HoldersVersion(name string) HoldersVersion {
+	h := m.findLock(name)
+	if h == none {
+		return HoldersVersion{}
+	}
+	return m.holdersVersion(m.locks.At(h))
+}
+
+func (m *Machine) holdersVersion(l *lockRec) HoldersVersion {
+	v, _ := m.logicalLock(l)
+	if v.holders == 0 {
+		return HoldersVersion{}
+	}
+	newest := v.holder
+	if l.ext != none {
+		newest = m.exts.At(l.ext).lastHolder
+	}
+	return HoldersVersion{Token(m.acqs.At(newest).token), v.holders}
 }

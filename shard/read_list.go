@@ -75,8 +75,8 @@ func (m *Machine) ScanListing(x *Listing, limit int) (done bool) {
 }
 
 // ListingPage returns the current state of the locks that the scan x found. Each has at most MaxHoldersShown
-// holders and no queue. If hasMore is true, x.After(lastName) scans for the next page. Locks freed during the
-// scan are omitted, so even an empty page may have a successor.
+// holders, no values and no queue. If hasMore is true, x.After(lastName) scans for the next page. Locks freed during
+// the scan are omitted, so even an empty page may have a successor.
 func (m *Machine) ListingPage(x *Listing) (locks []LockView, lastName string, hasMore bool) {
 	slices.Sort(x.top)
 	x.top = slices.Compact(x.top) // a lock freed and recreated during the scan can appear twice
@@ -87,7 +87,7 @@ func (m *Machine) ListingPage(x *Listing) (locks []LockView, lastName string, ha
 			continue
 		}
 		if _, inUse := m.logicalLock(m.locks.At(h)); inUse {
-			locks = append(locks, m.describe(name, m.locks.At(h), MaxHoldersShown, 0))
+			locks = append(locks, m.describe(name, m.locks.At(h), listDetail))
 		}
 	}
 	return locks, lastName, x.more

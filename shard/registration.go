@@ -203,6 +203,7 @@ func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 	r.events = nil
 	m.numHolds -= uint64(r.numHolds)
 	m.numWaits -= uint64(r.numWaits)
+	m.valueBytes -= r.valueBytes
 	m.unlinkRegistration(slot)
 	m.retainFrozen(slot)
 
@@ -231,16 +232,13 @@ func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 	return ended
 }
 
-// endContended removes a hold of an ended registration and starts its lock-delay, if any. The caller must
+// endContended removes a hold of an ended registration and starts its delay, if any. The caller must
 // settle the lock.
 func (m *Machine) endContended(h uint32) {
-	a := m.acqs.At(h)
-	lock, token, until := a.lock, Token(a.token), m.lockDelayEnd(a, m.regs.At(a.reg))
+	lock, d := m.acqs.At(h).lock, m.delayAfterRegistration(h)
 	m.removeHolder(h)
 	m.dropAcquire(h)
-	if until > 0 {
-		m.extendLockDelay(lock, until, token)
-	}
+	m.extendDelay(lock, d)
 }
 
 // sortedAcquires returns the holds in l by token, or the waits by arrival. The result is valid until the next

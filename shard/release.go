@@ -145,6 +145,7 @@ func (m *Machine) retireHold(h uint32, hash uint64, reason Reason, notify bool) 
 		}, 0)
 	}
 	m.removeHolder(h)
+	m.extendDelay(a.lock, m.delayAfter(h, m.time, reason))
 	m.unlinkFromRegistration(h)
 	m.numHolds--
 	m.cacheResult(h, hash, reason, StatusOK, limitNone)
@@ -211,7 +212,7 @@ func (m *Machine) cancelUnseen(slot uint32, c *Command, hash uint64, res *Result
 }
 
 // forceRelease ends one or all holds of a lock for an admin. It starts no lock-delay, since the admin asserts
-// that the holder has stopped, but a running lock-delay continues.
+// that the holder has stopped, but a running lock-delay continues. It ends a minimum hold, even that of an ended hold.
 func (m *Machine) forceRelease(c *Command, res *Result) {
 	if ValidateName(c.Name) != nil {
 		res.Status = StatusInvalid
@@ -226,6 +227,9 @@ func (m *Machine) forceRelease(c *Command, res *Result) {
 		if c.Token != 0 {
 			res.Status = StatusTokenNotCurrent
 		}
+		return
+	}
+	if res.MinHoldEnded = m.endMinHold(lock, c.Token); res.MinHoldEnded {
 		return
 	}
 	if c.Token != 0 {

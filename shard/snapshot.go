@@ -21,7 +21,7 @@ import (
 // end record with the record counts. Only the current format is readable.
 const (
 	snapshotMagic  = "mortshrd"
-	snapshotFormat = 6
+	snapshotFormat = 7
 	chunkTarget    = 256 << 10
 	maxChunk       = 4 << 20
 )
@@ -49,7 +49,7 @@ func (m *Machine) Snapshot() *Snapshot {
 	s := &Snapshot{state: m.state}
 	s.locks, s.exts, s.acqs = m.locks.View(), m.exts.View(), m.acqs.View()
 	s.waits, s.requests, s.regs = m.waits.View(), m.requests.View(), m.regs.View()
-	s.tombstones = m.tombstones.View()
+	s.tombstones, s.options = m.tombstones.View(), m.options.View()
 	s.names = m.names.View()
 	s.pin = m.cow.Pin()
 	return s

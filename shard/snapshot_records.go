@@ -97,20 +97,22 @@ func (c *coder) change(e *EpochEvent) {
 }
 
 type lockRecord struct {
-	name       string
-	mode       Mode
-	limit      uint32
-	delayUntil int64
-	delayToken Token
-	enqueued   uint64
+	name     string
+	mode     Mode
+	limit    uint32
+	limitSet bool
+	delay    delay
+	enqueued uint64
 }
 
 func (c *coder) lock(x *lockRecord) {
 	c.text(&x.name)
 	c.uint8((*uint8)(&x.mode))
 	c.uvarint32(&x.limit)
-	c.varint(&x.delayUntil)
-	c.uvarint((*uint64)(&x.delayToken))
+	c.flag(&x.limitSet)
+	c.varint(&x.delay.until)
+	c.uvarint((*uint64)(&x.delay.token))
+	c.varint(&x.delay.minHold)
 	c.uvarint(&x.enqueued)
 }
 
@@ -130,6 +132,7 @@ type acquireRecord struct {
 	fingerprint uint32
 
 	pollDeadline int64
+	options      acquireOptions
 }
 
 func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
@@ -144,6 +147,10 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 	}
 	if x.id.Seq == 0 && k != recResult {
 		c.varint(&x.pollDeadline)
+	}
+	if k != recResult {
+		c.varint(&x.options.minHold)
+		c.text(&x.options.value)
 	}
 	switch k {
 	case recHold:
@@ -202,13 +209,13 @@ func (s *state) writeLock(c *coder, h uint32, n *endRecord, flush func()) bool {
 		return false
 	}
 	c.kind(recLock)
-	c.lock(&lockRecord{string(s.nameOf(l)), v.mode, v.limit, v.delayUntil, v.delayToken, v.enqueued})
+	c.lock(&lockRecord{string(s.nameOf(l)), v.mode, v.limit, v.limitSet, v.delay, v.enqueued})
 	n.locks++
 	flush()
 	for h := v.holder; h != none; {
 		a := s.acqs.At(h)
 		c.kind(recHold)
-		r := s.acquireRecord(a)
+		r := s.acquireRecord(h)
 		c.acquireRecord(recHold, &r)
 		n.holds++
 		flush()
@@ -220,7 +227,7 @@ func (s *state) writeLock(c *coder, h uint32, n *endRecord, flush func()) bool {
 	for h := v.waiter; h != none; {
 		a := s.acqs.At(h)
 		c.kind(recWait)
-		r := s.acquireRecord(a)
+		r := s.acquireRecord(h)
 		w := s.waits.At(uint32(a.aux))
 		r.aux, r.deadline, r.place = 0, w.deadline, w.place
 		c.acquireRecord(recWait, &r)
@@ -231,10 +238,11 @@ func (s *state) writeLock(c *coder, h uint32, n *endRecord, flush func()) bool {
 	return true
 }
 
-func (s *state) acquireRecord(a *acqRec) acquireRecord {
+func (s *state) acquireRecord(h uint32) acquireRecord {
+	a := s.acqs.At(h)
 	r := acquireRecord{
 		reg: s.regs.At(a.reg).number, id: s.acquireID(a), token: a.token, at: a.at, aux: a.aux,
-		permits: a.permits, delay: uint32(a.delay), mode: a.mode, pollDeadline: s.pollDeadline(a),
+		permits: a.permits, delay: uint32(a.delay), mode: a.mode, pollDeadline: s.pollDeadline(a), options: s.optionsOf(h),
 	}
 	if a.bits&flagRequestID != 0 {
 		r.fingerprint = s.requests.At(uint32(a.id)).fingerprint
@@ -249,7 +257,7 @@ func (s *state) writeResult(c *coder, h uint32) bool {
 		return false
 	}
 	c.kind(recResult)
-	r := s.acquireRecord(a)
+	r := s.acquireRecord(h)
 	c.acquireRecord(recResult, &r)
 	return true
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"strings"
 )
@@ -239,19 +240,18 @@ func (l *loader) lock(x *lockRecord) error {
 	if m.findLock(x.name) != none {
 		return errors.New("duplicate lock")
 	}
-	if x.mode > maxMode || (x.mode == Counted) != (x.limit > 0) {
+	if x.mode > maxMode || (x.mode == Counted) != (x.limit > 0) || x.limitSet && x.mode != Counted {
 		return errors.New("a lock's mode and limit disagree")
 	}
-	if x.delayUntil < 0 || x.delayUntil > m.time+MaxLockDelay || (x.delayUntil == 0) != (x.delayToken == 0) ||
-		uint64(x.delayToken) >= m.nextToken {
-		return errors.New("a lock-delay is out of range")
+	if !x.delay.valid(m.time) || uint64(x.delay.token) >= m.nextToken {
+		return errors.New("a delay is out of range")
 	}
 	h := m.addLock(x.name, hash)
 	m.locks.Mut(&m.cow, h).mode = x.mode
-	if x.mode != Exclusive || x.delayUntil != 0 || x.enqueued != 0 {
+	if x.mode != Exclusive || x.delay.until != 0 || x.enqueued != 0 {
 		e := m.ensureExt(h)
-		e.limit, e.enqueued = x.limit, x.enqueued
-		e.delayUntil, e.delayToken = x.delayUntil, x.delayToken
+		e.limit, e.limitSet, e.enqueued = x.limit, x.limitSet, x.enqueued
+		m.setDelay(e, x.delay)
 	}
 	l.current, l.lastToken, l.lastArrival, l.lastPlace = h, 0, 0, 0
 	l.n.locks++
@@ -289,7 +289,8 @@ func (l *loader) isDuplicate(k recordKind, slot uint32, x *acquireRecord) bool {
 // addAcquire validates x and adds it to a registration. It returns the handle of a hold or wait.
 func (l *loader) addAcquire(k recordKind, slot uint32, x *acquireRecord) (uint32, error) {
 	m := l.m
-	if x.at < -maxTime || x.at > m.time || int64(x.delay) > MaxLockDelay/millisecond || x.mode > maxMode {
+	if x.at < -maxTime || x.at > m.time || int64(x.delay) > MaxLockDelay/millisecond || x.mode > maxMode ||
+		!x.options.valid(x.mode) {
 		return none, errors.New("acquire field out of range")
 	}
 	if k == recResult {
@@ -303,6 +304,7 @@ func (l *loader) addAcquire(k recordKind, slot uint32, x *acquireRecord) (uint32
 	a.token, a.at, a.permits, a.mode, a.delay, a.lock = x.token, x.at, x.permits, x.mode, uint16(x.delay), l.current
 	m.setFingerprint(h, x.fingerprint)
 	m.setPollDeadline(h, x.pollDeadline)
+	m.setOptions(h, x.options)
 	if k == recHold {
 		return h, l.hold(h, x)
 	}
@@ -343,7 +345,11 @@ func (l *loader) hold(h uint32, x *acquireRecord) error {
 		if e.waiters > 0 {
 			return errors.New("hold record after a wait record")
 		}
-		if lk.mode == Counted && uint64(e.used)+uint64(x.permits) > uint64(e.limit) {
+		limit := uint64(e.limit)
+		if e.limitSet { // the holds may date from any earlier limit
+			limit = math.MaxUint32
+		}
+		if lk.mode == Counted && uint64(e.used)+uint64(x.permits) > limit {
 			return errors.New("more permits in use than the limit")
 		}
 		m.appendHolder(lk, e, h)
@@ -437,7 +443,7 @@ func (l *loader) finishLock(lock uint32) error {
 	}
 	switch {
 	case e.holders == 0 && e.waiters == 0:
-		if e.delayUntil <= m.time || lk.mode != 0 {
+		if e.delay.until <= m.time || lk.mode != 0 {
 			return errors.New("record for a free lock")
 		}
 	case e.waiters > 0:
@@ -448,11 +454,14 @@ func (l *loader) finishLock(lock uint32) error {
 		if m.grantable(lk, e, w.mode, w.permits) {
 			return errors.New("first waiter is grantable")
 		}
-	case e.delayUntil != 0 && e.delayUntil <= m.time:
+	case e.delay.until != 0 && e.delay.until <= m.time:
 		return errors.New("elapsed lock-delay without waiters")
 	}
+	if e.holders > 0 && e.delay.minHold != 0 {
+		return errors.New("a hold during a minimum hold")
+	}
 	if e.holders > 0 && lk.mode == Exclusive {
-		if e.delayUntil != 0 {
+		if e.delay.until != 0 {
 			return errors.New("an exclusive hold during a lock-delay")
 		}
 		if m.acqs.At(lk.holder).bits&flagRetained == 0 {

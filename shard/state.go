@@ -16,7 +16,7 @@ type lockRec struct {
 	hashTop uint8  // top byte of HashName; lets a hash range scan skip most names unhashed
 }
 
-// lockExt extends a lockRec with multiple holders, a wait queue and a lock-delay.
+// lockExt extends a lockRec with multiple holders, a wait queue and a delay.
 type lockExt struct {
 	lastHolder  uint32
 	holders     uint32
@@ -27,8 +27,8 @@ type lockExt struct {
 	waiters     uint32
 	lock        uint32
 	enqueued    uint64 // waits enqueued since the queue was last empty
-	delayUntil  int64  // 0: no lock-delay
-	delayToken  Token
+	delay       delay
+	limitSet    bool // KindSetLimit set the limit, which overrides that of acquires
 }
 
 // acqState is the state of an acquire.
@@ -72,6 +72,7 @@ const (
 	flagRequestID = 0x04 // id is a requestRec handle
 	flagContended = 0x08 // hold is shared, counted or has waiters, so it is in its registration's contended list
 	flagRetained  = 0x10 // the registration has ended, but the acquire is kept because its span is frozen
+	flagOptions   = 0x20 // state.options has a record for the acquire
 )
 
 func (a *acqRec) state() acqState { return acqState(a.bits & stateMask) }
@@ -137,6 +138,7 @@ type regRec struct {
 	firstIncompleteSeq uint64
 	lossEpoch          uint64 // see Machine.UnlistedLossEpoch
 	checksum           uint64 // see RegistrationView.Checksum; derived, not in snapshots
+	valueBytes         int    // of the linked holds and waits; derived, not in snapshots
 	lastUsed           int64
 	endedAt            int64
 	events             []EpochEvent // oldest first; append-only, because snapshots share the array
@@ -183,6 +185,7 @@ type state struct {
 	acqs     slab.Slab[acqRec]
 	waits    slab.Slab[waitRec]
 	requests slab.Slab[requestRec]
+	options  slab.Sparse[acquireOptions] // by acquire handle
 	regs     slab.Slab[regRec]
 	names    *slab.Strings
 
@@ -197,6 +200,8 @@ type state struct {
 	numHolds uint64 // of live registrations only
 	numWaits uint64
 	numRegs  uint64
+
+	valueBytes int // of the holds and waits of live registrations
 }
 
 func (s *state) nameOf(l *lockRec) []byte { return s.names.At(l.cell, l.length) }
@@ -218,19 +223,6 @@ func (s *state) ownsName(name string, hash uint64) bool {
 	return false
 }
 
-// lockDelayEnd returns the leader time at which the lock-delay of a hold ends, given the hold's ended
-// registration r. It returns 0 if no delay applies or the delay has elapsed.
-func (s *state) lockDelayEnd(a *acqRec, r *regRec) int64 {
-	if a.delay == 0 || !isInvoluntary(r.reason) {
-		return 0
-	}
-	until := r.endedAt + int64(a.delay)*millisecond
-	if until <= s.time {
-		return 0
-	}
-	return until
-}
-
 // garbageHold returns the lock's hold and its registration if the registration has ended and the hold awaits
 // GC. Such a lock has no other holds or waits.
 func (s *state) garbageHold(l *lockRec) (*acqRec, *regRec) {
@@ -247,26 +239,23 @@ func (s *state) garbageHold(l *lockRec) (*acqRec, *regRec) {
 
 // lockState is the logical state of a lock, independent of GC progress.
 type lockState struct {
-	holder     uint32
-	holders    uint32
-	waiter     uint32
-	waiters    uint32
-	mode       Mode
-	limit      uint32
-	used       uint32
-	delayUntil int64
-	delayToken Token
-	enqueued   uint64
+	holder   uint32
+	holders  uint32
+	waiter   uint32
+	waiters  uint32
+	mode     Mode
+	limit    uint32
+	used     uint32
+	limitSet bool
+	delay    delay
+	enqueued uint64
 }
 
 // logicalLock returns a lock's state as if its garbage had been freed. ok is false if the lock is free.
 func (s *state) logicalLock(l *lockRec) (v lockState, ok bool) {
-	if a, r := s.garbageHold(l); a != nil {
-		until := s.lockDelayEnd(a, r)
-		if until == 0 {
-			return v, false
-		}
-		return lockState{delayUntil: until, delayToken: Token(a.token)}, true
+	if a, _ := s.garbageHold(l); a != nil {
+		v.delay = s.delayAfterRegistration(l.holder)
+		return v, v.delay.until != 0
 	}
 	if l.ext == none {
 		return lockState{holder: l.holder, holders: 1, mode: l.mode, used: 1}, true
@@ -274,15 +263,14 @@ func (s *state) logicalLock(l *lockRec) (v lockState, ok bool) {
 	x := s.exts.At(l.ext)
 	v = lockState{
 		holder: l.holder, holders: x.holders, waiter: x.firstWaiter, waiters: x.waiters,
-		mode: l.mode, limit: x.limit, used: x.used,
-		delayUntil: x.delayUntil, delayToken: x.delayToken, enqueued: x.enqueued,
+		mode: l.mode, limit: x.limit, used: x.used, limitSet: x.limitSet, delay: x.delay, enqueued: x.enqueued,
 	}
 	if x.waiters == 0 {
 		v.enqueued = 0
-		if x.delayUntil <= s.time {
-			v.delayUntil, v.delayToken = 0, 0
+		if x.delay.until <= s.time {
+			v.delay = delay{}
 		}
-		if x.holders == 0 && v.delayUntil == 0 {
+		if x.holders == 0 && v.delay.until == 0 {
 			return lockState{}, false
 		}
 	}

@@ -27,7 +27,7 @@ func (m *Machine) Due(now LeaderTime, maxCommands int) []Command {
 	m.delayTimers.due(int64(now), func(h uint32) bool {
 		x := m.exts.At(h)
 		out = append(out, Command{
-			Kind: KindEndLockDelay, Name: string(m.nameOf(m.locks.At(x.lock))), Token: x.delayToken,
+			Kind: KindEndLockDelay, Name: string(m.nameOf(m.locks.At(x.lock))), Token: x.delay.token,
 		})
 		return len(out) < maxCommands
 	})
@@ -56,13 +56,13 @@ func (m *Machine) Due(now LeaderTime, maxCommands int) []Command {
 	return out
 }
 
-// HasClientTimers reports whether a wait timeout, a lock-delay with waiters or an uncollected grant depends on leader
-// time advancing. Idle timers are excluded, so that a shard with only idle sessions writes no entries.
+// HasClientTimers reports whether a wait timeout, a lock-delay with waiters, an uncollected grant or a minimum hold may
+// depend on leader time advancing. Idle timers are excluded, so that a shard with only idle sessions writes no entries.
 func (m *Machine) HasClientTimers() bool {
 	_, wait := m.waitTimers.first()
 	_, delay := m.delayTimers.first()
 	_, grant := m.uncollected.first()
-	return wait || delay || grant
+	return wait || delay || grant || m.time < m.minHoldsEnd || m.MinHolds() > 0
 }
 
 // NextDue returns the earliest time at which Due may return a command, or false if no timer is set. It is
@@ -122,9 +122,9 @@ func (m *Machine) endLockDelay(c *Command, res *Result) {
 		return
 	}
 	x := m.exts.At(m.locks.At(lock).ext)
-	if x.delayUntil == 0 || x.delayToken != c.Token || x.delayUntil > m.time {
+	if x.delay.until == 0 || x.delay.token != c.Token || x.delay.until > m.time {
 		return
 	}
-	m.clearLockDelay(lock)
+	m.clearDelay(lock)
 	res.Status = StatusOK
 }

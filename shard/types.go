@@ -46,7 +46,7 @@ const (
 	KindClose Kind = 8
 	// KindDropIdle ends an empty registration that has been unused for IdleTimeout.
 	KindDropIdle Kind = 9
-	// KindEndLockDelay ends an elapsed lock-delay and grants the lock to its waiters.
+	// KindEndLockDelay ends an elapsed lock-delay or minimum hold and grants the lock to its waiters.
 	KindEndLockDelay Kind = 10
 	// KindForceRelease ends holds on behalf of an admin.
 	KindForceRelease Kind = 11
@@ -63,6 +63,8 @@ const (
 	KindAssign Kind = 19
 	// KindUpdateLinks changes the links of a unary session's home registration.
 	KindUpdateLinks Kind = 20
+	// KindSetLimit changes the limit of a counted lock in use on behalf of an admin.
+	KindSetLimit Kind = 21
 )
 
 // Reason is the cause for which a hold, wait or registration ended. The values are persisted.
@@ -105,9 +107,11 @@ const (
 	StatusNotOwner Status = 5
 	// StatusTokenNotCurrent: no current hold of the lock has the given fencing token.
 	StatusTokenNotCurrent Status = 6
-	// StatusModeConflict: counted and non-counted acquires cannot share a lock.
+	// StatusModeConflict: counted and non-counted acquires cannot share a lock. For KindSetLimit, the lock is not
+	// in use as a counted lock.
 	StatusModeConflict Status = 7
-	// StatusPermitLimitMismatch: the counted lock is in use with a different permit limit.
+	// StatusPermitLimitMismatch: the counted lock is in use with a different permit limit. For KindSetLimit, a waiter
+	// needs more permits than the new limit.
 	StatusPermitLimitMismatch Status = 8
 	// StatusLimitExceeded: a limit of the shard was reached; see Result.LimitName.
 	StatusLimitExceeded Status = 9

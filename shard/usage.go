@@ -20,7 +20,8 @@ func AccountOf(session SessionID, client string) Account {
 	return Account{Client: client}
 }
 
-// Usage counts the live state of an account or a prefix in one shard. A prefix has only holds and waits.
+// Usage counts the live state of an account or a prefix in one shard. A prefix has only holds and waits, and its
+// holds include those that have ended but whose minimum hold is still recorded.
 type Usage struct {
 	// Homes counts the home registrations of unary sessions. They are included in Registrations.
 	Registrations, Homes int
@@ -41,6 +42,7 @@ type usageIndex struct {
 	prefixes []string
 	byPrefix []Usage    // parallel to prefixes
 	regs     []regUsage // by slot; zero unless the registration is live
+	minHolds int        // see Machine.MinHolds
 }
 
 // regUsage lets the end of a registration update the index without visiting its holds.
@@ -83,6 +85,30 @@ func (m *Machine) TrackPrefixes(prefixes []string) {
 		x.regs[slot].prefixes = nil
 		if len(prefixes) > 0 {
 			m.eachHoldAndWait(m.regs.At(slot), func(a *acqRec) { m.countInPrefixes(a, 1) })
+		}
+	}
+	if x.minHolds > 0 {
+		x.minHolds = 0
+		for h := uint32(1); h < m.exts.End(); h++ {
+			m.countMinHold(m.exts.At(h), 1)
+		}
+	}
+}
+
+// MinHolds returns the number of locks that are recorded only for the minimum hold of an ended hold. It depends on GC
+// progress, so it must not affect the result of a command.
+func (m *Machine) MinHolds() int { return m.usage.minHolds }
+
+// countMinHold adds (sign 1) or removes (sign -1) a lock's delay if it includes a minimum hold.
+func (m *Machine) countMinHold(x *lockExt, sign int) {
+	if x.delay.minHold == 0 {
+		return
+	}
+	m.usage.minHolds += sign
+	name := string(m.nameOf(m.locks.At(x.lock)))
+	for i, prefix := range m.usage.prefixes {
+		if strings.HasPrefix(name, prefix) {
+			m.usage.byPrefix[i].Holds += sign
 		}
 	}
 }

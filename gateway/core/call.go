@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// callTimeout bounds a unary call, not counting the wait that an acquire requests.
+	// callTimeout bounds a unary call, not counting the wait that an acquire or a Describe requests.
 	callTimeout = 5 * time.Second
 	// deadlineMargin is reserved for delivering the response before the caller's deadline.
 	deadlineMargin = 50 * time.Millisecond
@@ -39,6 +39,7 @@ type call struct {
 	// an acquire or to return a partial result.
 	softDeadline, deadline Time
 	done                   bool
+	blocking               bool // a Describe that waits for a change
 
 	// timer is set to deadline. A handler that accepts the call must assign timer.Fire or stop the timer.
 	timer timer.Timer
@@ -50,8 +51,11 @@ type call struct {
 
 // CallLimit returns the part of a limit on concurrent calls that applies to a request. The last tenth is reserved for
 // calls that renew or free locks, so that waiting acquires cannot starve them. The fast tier ranks below all
-// strict calls, and its acquires lowest.
+// strict calls, and its acquires lowest, together with blocking Describes.
 func CallLimit(request any, limit int) int {
+	if isBlockingDescribe(request) {
+		return max(limit/2, 1)
+	}
 	if isFastCall(request) {
 		if _, ok := request.(*lockv1.AcquireRequest); ok {
 			return max(limit/2, 1)
@@ -71,7 +75,7 @@ func (t *callTable) add(in *Input) *call {
 	cl := &call{env: t.env, table: t, id: in.Call, caller: in.Caller, owner: in.Owner, arrived: now,
 		deadline: now + callTimeout}
 	cl.overQuota = in.OverQuota
-	if a, ok := in.Request.(*lockv1.AcquireRequest); ok && a.GetWaitMs() <= MaxWaitMS {
+	if a, ok := in.Request.(interface{ GetWaitMs() uint64 }); ok && a.GetWaitMs() <= MaxWaitMS {
 		cl.deadline += fromMillis(a.GetWaitMs())
 	}
 	if in.Deadline > 0 {

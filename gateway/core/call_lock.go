@@ -2,6 +2,7 @@ package core
 
 import (
 	"cmp"
+	"fmt"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -15,21 +16,6 @@ func (cl *call) forward(name string, msg *nodev1.Request, done func(*route.RPC, 
 	var rpc *route.RPC
 	rpc = cl.routes.CallByName(name, msg, func(resp *nodev1.Response) { done(rpc, resp) })
 	cl.await(rpc)
-}
-
-func describeLock(cl *call, r *lockv1.DescribeRequest) *lockv1.Failure {
-	if f := checkName(r.Name); f != nil {
-		return f
-	}
-	msg := &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: r.Name}}}
-	cl.forward(r.Name, msg, func(rpc *route.RPC, resp *nodev1.Response) {
-		d := resp.GetDescribe()
-		if d != nil {
-			d.Name, d.Shard = r.Name, uint32(rpc.Target)
-		}
-		cl.respond(d, resp.Failure)
-	})
-	return nil
 }
 
 func checkLockToken(cl *call, r *lockv1.CheckTokenRequest) *lockv1.Failure {
@@ -80,5 +66,17 @@ func forceRelease(cl *call, r *lockv1.ForceReleaseRequest) *lockv1.Failure {
 		}
 		cl.respond(result, f)
 	})
+	return nil
+}
+
+func setLimit(cl *call, r *lockv1.SetLimitRequest) *lockv1.Failure {
+	if f := cmp.Or(checkName(r.Name), checkText("reason", r.Reason, MaxReasonBytes)); f != nil {
+		return f
+	}
+	if r.Limit == 0 || r.Limit > MaxPermits {
+		return invalid("limit", fmt.Sprintf("must be 1 to %d (is %d)", MaxPermits, r.Limit))
+	}
+	msg := &nodev1.Request{Op: &nodev1.Request_SetLimit{SetLimit: &nodev1.SetLimit{Name: r.Name, Limit: r.Limit}}}
+	cl.forward(r.Name, msg, func(_ *route.RPC, resp *nodev1.Response) { cl.respond(resp.GetSetLimit(), resp.Failure) })
 	return nil
 }

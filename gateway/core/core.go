@@ -107,6 +107,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 		c.stopping = true
 		c.streams.shutdown()
 		c.unary.shutdown()
+		c.calls.shutdown()
 	}
 	c.timers.FireDue()
 }
@@ -150,6 +151,8 @@ func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
 		return checkLockToken(cl, r)
 	case *lockv1.ForceReleaseRequest:
 		return forceRelease(cl, r)
+	case *lockv1.SetLimitRequest:
+		return setLimit(cl, r)
 	case *lockv1.ListRequest:
 		return listLocks(cl, r)
 	case *lockv1.ListSessionsRequest:

@@ -61,6 +61,9 @@ func (t *fastTable) startCall(cl *call, in *Input) *lockv1.Failure {
 			cl.respond(&lockv1.ReleaseResponse{}, failureUnlessHeld(e))
 		})
 	case *lockv1.DescribeRequest:
+		if r.GetWaitMs() > 0 {
+			return invalid("wait_ms", "is for the strict tier only; poll a fast lock instead")
+		}
 		t.start(fast.Op{Verb: fast.Describe, Name: r.Name}, func(e *lockv1.FastEvent) {
 			d := &lockv1.DescribeResponse{Name: r.Name}
 			if e.Holder != nil {
@@ -106,6 +109,10 @@ func (t *fastTable) acquireOp(r *lockv1.AcquireRequest, caller string) (fast.Op,
 		return fast.Op{}, invalid("mode", "must be exclusive in the fast tier")
 	case params.delayMS != 0:
 		return fast.Op{}, invalid("lock_delay_ms", "is for the strict tier only")
+	case params.minHoldMS != 0:
+		return fast.Op{}, invalid("min_hold_ms", "is for the strict tier only")
+	case params.value != "":
+		return fast.Op{}, invalid("value", "is for the strict tier only")
 	case r.Poll:
 		return fast.Op{}, invalid("poll", "is for the strict tier only; fast locks have no queue")
 	}

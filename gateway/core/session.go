@@ -240,7 +240,8 @@ func (o *op) encode(kind opKind, id *nodev1.AcquireId) {
 	switch kind {
 	case opAcquire:
 		o.Msg.Op = &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: header, Id: id, Name: o.Name, Mode: p.mode,
-			Permits: p.permits, Limit: p.limit, WaitMs: p.waitMS, LockDelayMs: p.delayMS, Poll: p.poll}}
+			Permits: p.permits, Limit: p.limit, WaitMs: p.waitMS, LockDelayMs: p.delayMS, Poll: p.poll,
+			Value: p.value, MinHoldMs: p.minHoldMS}}
 	case opCancel:
 		o.Msg.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Header: header, Id: id, Name: o.Name}}
 	case opRelease:

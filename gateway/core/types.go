@@ -53,7 +53,8 @@ const (
 	MapUpdate
 	// Tick reports that the time returned by Core.Next has been reached.
 	Tick
-	// Shutdown sends GoAway to all streams, and makes the Core reject new streams and unary acquires.
+	// Shutdown sends GoAway to all streams, and makes the Core reject new streams, unary acquires and blocking
+	// Describes.
 	Shutdown
 	// FastDone delivers the result of a FastCall (Fast).
 	FastDone
@@ -227,18 +228,21 @@ func (l Limits) WithDefaults() Limits {
 
 // Limits and defaults of the LockService API. The Core enforces them for gRPC and HTTP alike.
 const (
-	MaxFrameOps     = 1024
-	MinTTL          = time.Second
-	MaxTTL          = 600 * time.Second
-	DefaultTTL      = 10 * time.Second
-	MaxWaitMS       = 86_400_000
-	MaxLockDelayMS  = 60_000
-	MaxClientBytes  = 256
-	MaxReasonBytes  = 512
-	MaxToken        = 1<<53 - 1
-	MaxPermits      = 1 << 20
-	DefaultPageSize = 100
-	MaxPageSize     = 1000
-	DefaultSessions = 1000
-	MaxSessions     = 10_000
+	MaxFrameOps       = 1024
+	MinTTL            = time.Second
+	MaxTTL            = 600 * time.Second
+	DefaultTTL        = 10 * time.Second
+	MaxWaitMS         = 86_400_000
+	MaxLockDelayMS    = 60_000
+	MaxMinHoldMS      = 3_600_000
+	MaxDescribeWaitMS = 30_000
+	MaxValueBytes     = shard.MaxValue
+	MaxClientBytes    = 256
+	MaxReasonBytes    = 512
+	MaxToken          = 1<<53 - 1
+	MaxPermits        = 1 << 20
+	DefaultPageSize   = 100
+	MaxPageSize       = 1000
+	DefaultSessions   = 1000
+	MaxSessions       = 10_000
 )

@@ -70,7 +70,7 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 			return fail(codes.InvalidArgument, reason.RequestIDReused, "request_id",
 				"must not be used for two acquires",
 				"request_id is in use by an acquire with different parameters (name, mode, permits, limit, wait_ms, "+
-					"lock_delay_ms, poll)")
+					"lock_delay_ms, poll, value, min_hold_ms)")
 		}
 		earlier.fail(fail(codes.Aborted, reason.CallSuperseded, "request_id", "",
 			"a newer call with the same request_id replaced this one and will receive the result"))

@@ -87,13 +87,15 @@ func checkToken(token uint64) *lockv1.Failure {
 
 // acquireParams are the fields that stream and unary acquires share.
 type acquireParams struct {
-	name    string
-	mode    lockv1.Mode
-	permits uint32
-	limit   uint32
-	waitMS  uint64
-	delayMS uint64
-	poll    bool // unary only
+	name      string
+	mode      lockv1.Mode
+	permits   uint32
+	limit     uint32
+	waitMS    uint64
+	delayMS   uint64
+	minHoldMS uint64
+	value     string
+	poll      bool // unary only
 }
 
 // matches reports whether q is a valid retry of p under the same request ID. A poll may change its wait.
@@ -110,11 +112,14 @@ type acquireFields interface {
 	GetMode() lockv1.Mode
 	GetWaitMs() uint64
 	GetLockDelayMs() uint64
+	GetMinHoldMs() uint64
+	GetValue() string
 }
 
 func checkAcquire(m acquireFields, permits, limit *uint32) (acquireParams, *lockv1.Failure) {
 	p := acquireParams{
 		name: m.GetName(), mode: m.GetMode(), permits: 1, waitMS: m.GetWaitMs(), delayMS: m.GetLockDelayMs(),
+		minHoldMS: m.GetMinHoldMs(), value: m.GetValue(),
 	}
 	if f := checkName(p.name); f != nil {
 		return p, f
@@ -150,6 +155,15 @@ func checkAcquire(m acquireFields, permits, limit *uint32) (acquireParams, *lock
 	}
 	if p.delayMS > MaxLockDelayMS {
 		return p, invalid("lock_delay_ms", fmt.Sprintf("must be 0 to %d (is %d)", MaxLockDelayMS, p.delayMS))
+	}
+	switch {
+	case p.minHoldMS > MaxMinHoldMS:
+		return p, invalid("min_hold_ms", fmt.Sprintf("must be 0 to %d (is %d)", MaxMinHoldMS, p.minHoldMS))
+	case p.minHoldMS > 0 && p.mode != lockv1.Mode_MODE_EXCLUSIVE:
+		return p, invalid("min_hold_ms", "is for exclusive locks only")
+	case len(p.value) > MaxValueBytes || !utf8.ValidString(p.value):
+		return p, invalid("value", fmt.Sprintf("must be at most %d bytes of UTF-8 (is %d bytes)",
+			MaxValueBytes, len(p.value)))
 	}
 	return p, nil
 }

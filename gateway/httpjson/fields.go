@@ -91,6 +91,8 @@ var (
 	permitsBounds  = bounds{1, core.MaxPermits, ""}
 	waitBounds     = bounds{0, maxWaitMS, " over HTTP"}
 	delayBounds    = bounds{0, core.MaxLockDelayMS, ""}
+	minHoldBounds  = bounds{0, core.MaxMinHoldMS, ""}
+	describeBounds = bounds{0, core.MaxDescribeWaitMS, ""}
 	pageBounds     = bounds{1, core.MaxPageSize, ""}
 	sessionsBounds = bounds{1, core.MaxSessions, ""}
 )
@@ -132,6 +134,14 @@ func text(p *string) field {
 func u64(p *uint64, b bounds) field {
 	return func(v value) (rule string) {
 		*p, rule = v.number(b, 64)
+		return rule
+	}
+}
+
+func u32(p *uint32, b bounds) field {
+	return func(v value) string {
+		n, rule := v.number(b, 32)
+		*p = uint32(n)
 		return rule
 	}
 }

@@ -21,9 +21,10 @@ var allCalls = []callFields{
 	{"OpenSession", false, []string{"client"}, map[string]string{"ttl_ms": "1000 to 600000"}},
 	{"KeepAlive", false, []string{"session_id"}, nil},
 	{"CloseSession", false, []string{"session_id"}, nil},
-	{"Acquire", false, []string{"session_id", "name", "request_id"}, map[string]string{"permits": "1 to 1048576",
-		"limit":   "1 to 1048576",
-		"wait_ms": "0 to 30000", "lock_delay_ms": "0 to 60000"}},
+	{"Acquire", false, []string{"session_id", "name", "request_id", "value"}, map[string]string{
+		"permits": "1 to 1048576", "limit": "1 to 1048576", "wait_ms": "0 to 30000", "lock_delay_ms": "0 to 60000",
+		"min_hold_ms": "0 to 3600000"}},
+	{"SetLimit", false, []string{"name", "reason"}, map[string]string{"limit": "1 to 1048576"}},
 	{
 		"Release", false, []string{"session_id", "name", "request_id"},
 		map[string]string{"token": "1 to 9007199254740991"},
@@ -33,7 +34,7 @@ var allCalls = []callFields{
 	{"ForceRelease", false, []string{"name", "reason"}, map[string]string{"token": "1 to 9007199254740991"}},
 	{"ListSessions", false, []string{"client_prefix"}, map[string]string{"max_sessions": "1 to 10000"}},
 	{"RevokeSession", false, []string{"id", "reason"}, nil},
-	{"Describe", true, []string{"name"}, nil},
+	{"Describe", true, []string{"name", "version"}, map[string]string{"wait_ms": "0 to 30000"}},
 	{"List", true, []string{"prefix", "page_token"}, map[string]string{"page_size": "1 to 1000"}},
 }
 

@@ -3,8 +3,9 @@
 //
 // Describe and List are GET requests with query parameters; the other calls are POST requests with a JSON
 // object. Field names are snake_case, integers are JSON numbers, and unknown fields are rejected. Responses
-// contain every field, except that "holds", "queued" and "fenced" appear only if the request opted in. Errors have
-// the standard HTTP status for their gRPC code and this body:
+// contain every field, except that "holds", "queued" and "fenced" appear only if the request opted in, and
+// "value", "min_hold_token" and "min_hold_ended" only if an acquire used a value or a minimum hold. Errors have the
+// standard HTTP status for their gRPC code and this body:
 //
 //	{"error":{"code":"FAILED_PRECONDITION","message":"…","field":"token",
 //		"reason":"TOKEN_NOT_CURRENT","retry_after_ms":0}}
@@ -95,6 +96,7 @@ var endpoints = []endpoint{
 		empty[lockv1.CancelRequest, lockv1.CancelResponse]),
 	newEndpoint(http.MethodPost, lockv1.LockService_CheckToken_FullMethodName, checkTokenIn, checkTokenOut),
 	newEndpoint(http.MethodPost, lockv1.LockService_ForceRelease_FullMethodName, forceReleaseIn, forceReleaseOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_SetLimit_FullMethodName, setLimitIn, setLimitOut),
 	newEndpoint(http.MethodPost, lockv1.LockService_ListSessions_FullMethodName, listSessionsIn, listSessionsOut),
 	newEndpoint(http.MethodPost, lockv1.LockService_RevokeSession_FullMethodName, revokeSessionIn, revokeSessionOut),
 	newEndpoint(http.MethodGet, lockv1.LockService_Describe_FullMethodName, describeIn, describeOut),

@@ -107,11 +107,11 @@ func TestShapes(t *testing.T) {
 			want: `{"holder":"payouts-worker-17","token":90412,"waiters":3,"held_for_ms":1840,` +
 				`"mode":"exclusive","holders":[{"holder":"payouts-worker-17","token":90412,"mode":"exclusive",` +
 				`"permits":1,"held_for_ms":1840,"session":"7f2c910000000000000000000000beef"}],"limit":0,` +
-				`"delayed_ms":0,"queue":[]}`},
+				`"delayed_ms":0,"queue":[],"version":""}`},
 		{name: "describe free", method: "GET", path: p + "Describe?name=x", code: 200,
 			describe: &lockv1.DescribeResponse{},
 			want: `{"holder":"","token":0,"waiters":0,"held_for_ms":0,"mode":"","holders":[],"limit":0,` +
-				`"delayed_ms":0,"queue":[]}`},
+				`"delayed_ms":0,"queue":[],"version":""}`},
 		{name: "list", method: "GET", path: p + "List?prefix=invoice/&page_token=", code: 200, describe: held,
 			want: `{"locks":[{"name":"invoice/INV-55102","mode":"exclusive","holder":"payouts-worker-17",` +
 				`"token":90412,"waiters":3,"held_for_ms":1840}],"next_page_token":"bmV4dA","unreachable_shards":[]}`},

@@ -7,7 +7,7 @@ import (
 )
 
 // This file defines the JSON shapes of requests (xIn) and responses (xOut). A response field is omitted only
-// if it belongs to an option that the request did not use.
+// if it belongs to an option that the request, or the acquire of a reported hold, did not use.
 
 type emptyJSON struct{}
 
@@ -80,6 +80,8 @@ func acquireIn(q *lockv1.AcquireRequest) fields {
 		"limit":         optU32(&q.Limit, permitsBounds),
 		"wait_ms":       optU64(&q.WaitMs, waitBounds),
 		"lock_delay_ms": optU64(&q.LockDelayMs, delayBounds),
+		"min_hold_ms":   optU64(&q.MinHoldMs, minHoldBounds),
+		"value":         text(&q.Value),
 		"request_id":    text(&q.RequestId),
 		"poll":          boolean(&q.Poll),
 		"ttl_ms":        optU64(&q.TtlMs, fastTTLBounds),
@@ -95,8 +97,9 @@ func acquireOut(q *lockv1.AcquireRequest, a *lockv1.AcquireResponse) any {
 		return struct {
 			Granted bool   `json:"granted"`
 			Holder  string `json:"holder"`
+			Value   string `json:"value,omitempty"`
 			Queued  *bool  `json:"queued,omitempty"`
-		}{false, first(a.Holders).GetClient(), queued}
+		}{false, first(a.Holders).GetClient(), first(a.Holders).GetValue(), queued}
 	}
 	var fenced *bool
 	if q.Tier == lockv1.Tier_TIER_FAST {
@@ -144,7 +147,10 @@ func checkTokenOut(_ *lockv1.CheckTokenRequest, a *lockv1.CheckTokenResponse) an
 }
 
 func describeIn(q *lockv1.DescribeRequest) fields {
-	return fields{"name": text(&q.Name), "tier": tier(&q.Tier)}
+	return fields{
+		"name": text(&q.Name), "tier": tier(&q.Tier), "version": text(&q.Version),
+		"wait_ms": optU64(&q.WaitMs, describeBounds),
+	}
 }
 
 type holderJSON struct {
@@ -154,12 +160,13 @@ type holderJSON struct {
 	Permits   uint32 `json:"permits"`
 	HeldForMS uint64 `json:"held_for_ms"`
 	Session   string `json:"session"`
+	Value     string `json:"value,omitempty"`
 }
 
 func holdersOut(hs []*lockv1.Holder) []holderJSON {
 	out := []holderJSON{}
 	for _, h := range hs {
-		out = append(out, holderJSON{h.Client, h.Token, modeName(h.Mode), h.Permits, h.HeldForMs, h.Session})
+		out = append(out, holderJSON{h.Client, h.Token, modeName(h.Mode), h.Permits, h.HeldForMs, h.Session, h.Value})
 	}
 	return out
 }
@@ -174,18 +181,21 @@ func first(hs []*lockv1.Holder) *lockv1.Holder {
 func describeOut(_ *lockv1.DescribeRequest, a *lockv1.DescribeResponse) any {
 	h := first(a.Holders)
 	return struct {
-		Holder    string       `json:"holder"`
-		Token     uint64       `json:"token"`
-		Waiters   uint64       `json:"waiters"`
-		HeldForMS uint64       `json:"held_for_ms"`
-		Mode      string       `json:"mode"`
-		Holders   []holderJSON `json:"holders"`
-		Limit     uint32       `json:"limit"`
-		DelayedMS uint64       `json:"delayed_ms"`
-		Queue     []waiterJSON `json:"queue"`
+		Holder       string       `json:"holder"`
+		Token        uint64       `json:"token"`
+		Waiters      uint64       `json:"waiters"`
+		HeldForMS    uint64       `json:"held_for_ms"`
+		Mode         string       `json:"mode"`
+		Holders      []holderJSON `json:"holders"`
+		Limit        uint32       `json:"limit"`
+		DelayedMS    uint64       `json:"delayed_ms"`
+		Queue        []waiterJSON `json:"queue"`
+		Version      string       `json:"version"`
+		Value        string       `json:"value,omitempty"`
+		MinHoldToken uint64       `json:"min_hold_token,omitempty"`
 	}{
 		h.GetClient(), h.GetToken(), a.Waiters, h.GetHeldForMs(), modeName(a.Mode), holdersOut(a.Holders), a.Limit,
-		a.DelayedMs, queueOut(a.Queue),
+		a.DelayedMs, queueOut(a.Queue), a.Version, h.GetValue(), a.MinHoldToken,
 	}
 }
 
@@ -243,7 +253,19 @@ func forceReleaseOut(_ *lockv1.ForceReleaseRequest, a *lockv1.ForceReleaseRespon
 	return struct {
 		Released      []holderJSON `json:"released"`
 		HoldsReleased uint64       `json:"holds_released"`
-	}{holdersOut(a.Released), a.HoldsReleased}
+		MinHoldEnded  bool         `json:"min_hold_ended,omitempty"`
+	}{holdersOut(a.Released), a.HoldsReleased, a.MinHoldEnded}
+}
+
+func setLimitIn(q *lockv1.SetLimitRequest) fields {
+	return fields{"name": text(&q.Name), "limit": u32(&q.Limit, permitsBounds), "reason": text(&q.Reason)}
+}
+
+func setLimitOut(_ *lockv1.SetLimitRequest, a *lockv1.SetLimitResponse) any {
+	return struct {
+		PreviousLimit uint32 `json:"previous_limit"`
+		PermitsHeld   uint32 `json:"permits_held"`
+	}{a.PreviousLimit, a.PermitsHeld}
 }
 
 func listSessionsIn(q *lockv1.ListSessionsRequest) fields {

@@ -130,6 +130,9 @@ func replySize(r *worker.Reply) (size int, bulk bool) {
 	case *nodev1.Response_Describe, *nodev1.Response_ForceRelease, *nodev1.Response_Close:
 		return overhead + proto.Size(r.Response), false
 	}
+	if a := r.Response.GetAcquire(); a != nil && a.GetGranted() == nil || r.Response.GetFailure() != nil {
+		return overhead + proto.Size(r.Response), false // it may list holders and a value
+	}
 	return overhead, false
 }
 

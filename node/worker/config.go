@@ -55,6 +55,11 @@ type Limits struct {
 	// Reads bounds the reads per shard that wait for a ReadIndex round. Renewals are accepted up to twice the
 	// limit. Default: 65,536.
 	Reads int
+	// BlockedDescribes bounds the Describes, over all shards, that wait for a change. Default: 32,768.
+	BlockedDescribes int
+	// MinHolds is the number of a shard's locks within the minimum hold of an ended hold at which acquires with a
+	// minimum hold are rejected. Default: 1,000,000.
+	MinHolds int
 	// BatchCommands and BatchBytes bound one log entry. Default: 4,096 and
 	// 256 KiB.
 	BatchCommands, BatchBytes int
@@ -101,6 +106,8 @@ func (c *Config) setDefaults() {
 	orDefault(&c.Limits.PendingBytes, 16<<20)
 	orDefault(&c.Limits.StepRequests, 2048)
 	orDefault(&c.Limits.Reads, 65536)
+	orDefault(&c.Limits.BlockedDescribes, 32768)
+	orDefault(&c.Limits.MinHolds, 1_000_000)
 	orDefault(&c.Limits.BatchCommands, 4096)
 	orDefault(&c.Limits.BatchBytes, 256<<10)
 	orDefault(&c.Limits.InflightEntries, 8)

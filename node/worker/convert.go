@@ -44,7 +44,7 @@ func holders(hs []shard.HolderView) []*lockv1.Holder {
 	out := make([]*lockv1.Holder, len(hs))
 	for i, h := range hs {
 		out[i] = &lockv1.Holder{Client: h.Client, Token: uint64(h.Token), Mode: lockv1.Mode(h.Mode), Permits: h.Permits,
-			HeldForMs: uint64(max(h.HeldFor, 0) / ms), GrantedUnixMs: h.GrantedMS}
+			HeldForMs: uint64(max(h.HeldFor, 0) / ms), GrantedUnixMs: h.GrantedMS, Value: h.Value}
 	}
 	return out
 }

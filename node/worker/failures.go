@@ -160,7 +160,7 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 			field = "seq"
 		}
 		f = fail(codes.InvalidArgument, reason.RequestIDReused, "%s was already used for an acquire with different "+
-			"parameters (name, mode, permits, limit, wait_ms, lock_delay_ms, poll)", field)
+			"parameters (name, mode, permits, limit, wait_ms, lock_delay_ms, poll, value, min_hold_ms)", field)
 		f.Detail.Field, f.Detail.Rule = field, "must not be used for two acquires"
 	case shard.StatusNotOwner:
 		f = fail(codes.FailedPrecondition, reason.NotOwner, "shard %d does not own the name", r.shard)
@@ -186,14 +186,34 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 		f = fail(codes.FailedPrecondition, reason.LimitMismatch, "the lock is in use with limit %d", res.Limit)
 		f.Detail.Field, f.Detail.Rule, f.Detail.LimitValue = "limit", "must equal the limit in use", uint64(res.Limit)
 	case shard.StatusLimitExceeded:
-		f = fail(codes.ResourceExhausted, reason.LimitReached, "shard %d has reached the limit %s of %d",
-			r.shard, res.LimitName, res.LimitValue)
-		f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = res.LimitName, res.LimitValue, 1000
+		f = r.limitReached(res.LimitName, res.LimitValue)
 	default:
 		f = fail(codes.InvalidArgument, reason.InvalidField, "shard %d rejected the command as invalid", r.shard)
 	}
+	if o.kind == shard.KindSetLimit {
+		explainSetLimit(f, res)
+	}
 	f.Detail.Shard = uint32(r.shard)
 	f.Detail.Holders = holders(res.Holders)
+	return f
+}
+
+// explainSetLimit replaces the texts of a failure that are worded for an acquire.
+func explainSetLimit(f *lockv1.Failure, res *shard.Result) {
+	switch res.Status {
+	case shard.StatusModeConflict:
+		f.Message = "the lock is not in use as a counted lock; a free lock takes its limit from the next acquire"
+		f.Detail.Field, f.Detail.Rule = "name", "must be a counted lock with a holder or a waiter"
+	case shard.StatusPermitLimitMismatch:
+		f.Message = fmt.Sprintf("a waiter needs %d permits, so the limit cannot be lower while it waits", res.Permits)
+		f.Detail.Rule, f.Detail.LimitValue = "must not be below the permits of a waiter", uint64(res.Permits)
+	}
+}
+
+func (r *replica) limitReached(name string, value uint64) *lockv1.Failure {
+	f := fail(codes.ResourceExhausted, reason.LimitReached, "shard %d has reached the limit %s of %d",
+		r.shard, name, value)
+	f.Detail.Shard, f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = uint32(r.shard), name, value, 1000
 	return f
 }
 

@@ -26,6 +26,7 @@ type leader struct {
 	responder responder
 	leases    lessor
 	reads     reader
+	watches   watcher
 	lists     lister
 	source    migrationSource
 	fast      fastServer
@@ -63,6 +64,7 @@ func (r *replica) becomeLeader(entries []*raftpb.Entry) {
 		responder: responder{owners: o, waiters: map[waitKey]waiter{}, streams: map[shard.Registration]StreamID{}},
 		leases:    lessor{owners: o},
 		reads:     reader{owners: o},
+		watches:   watcher{owners: o, byName: map[string]*watchedLock{}},
 		lists:     lister{owners: o},
 		source:    migrationSource{owners: o},
 		fast:      fastServer{owners: o, table: fastlock.NewTable(&r.w.fastBudget)},
@@ -83,6 +85,7 @@ func (r *replica) stepDown() {
 	}
 	l.responder.failWaiters()
 	l.reads.failAll()
+	l.watches.failAll()
 	l.lists.failAll()
 	r.transfer.steppedDown(l.proposer.queue)
 	r.rejectQueued(l.proposer.internal)
@@ -141,6 +144,7 @@ func (l *leader) tick() {
 		l.r.Wake()
 	}
 	l.fast.tick()
+	l.watches.tick()
 	l.checkDisk()
 	if l.ready {
 		l.raft.MaybeLeaveJoint(l.r.sm.Applied())
@@ -182,6 +186,7 @@ func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
 	for i := range out.Events {
 		l.responder.notify(&out.Events[i], p.at)
 	}
+	l.watches.applied(p.ops, out)
 	l.leases.maybeUnblock(e)
 }
 

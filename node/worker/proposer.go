@@ -70,6 +70,7 @@ type proposal struct {
 // commandSize estimates the encoded size of a command, in bytes.
 func commandSize(c *shard.Command) int {
 	n := 96 + len(c.Name) + len(c.Client) + len(c.Actor) + len(c.Comment) + 24*len(c.LeaseCheckpoint) + 16*len(c.Links)
+	n += len(c.Value)
 	if h := c.Migration; h != nil {
 		n += len(h.Data) + 24*len(h.Leases) + len(h.Selector.Prefix)
 		for _, x := range h.Selector.Excluded {

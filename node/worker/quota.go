@@ -98,8 +98,12 @@ func (l *leader) mayConcernHold(c *shard.Command) bool {
 	return m.HoldsOrWaits(c.Registration, c.Acquire, c.Name) || c.Acquire.Seq == 0 && l.proposer.hasPending(c)
 }
 
-// checkNameQuota charges an acquire to the quota of its lock.
+// checkNameQuota charges an acquire to the quota of its lock. It also applies Limits.MinHolds, which the state machine
+// cannot enforce because the count differs between replicas.
 func (l *leader) checkNameQuota(c *shard.Command) *lockv1.Failure {
+	if limit := l.w.cfg.Limits.MinHolds; c.MinHold > 0 && l.r.m.MinHolds() >= limit {
+		return l.r.limitReached("min_holds", uint64(limit))
+	}
 	s := quota.Subject{Scope: quota.Name, Name: c.Name}
 	limits := l.w.quotas.Limits(s)
 	if limits.MaxTTL > 0 {

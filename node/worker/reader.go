@@ -130,9 +130,8 @@ func (rd *reader) serve(it *readItem) {
 	r, resp := rd.r, &nodev1.Response{Id: it.req.Id}
 	switch op := it.req.Op.(type) {
 	case *nodev1.Request_Describe:
-		if !r.failUnlessServed(op.Describe.Name, resp) {
-			resp.Result = &nodev1.Response_Describe{Describe: rd.l.describe(r.m.Describe(op.Describe.Name))}
-		}
+		rd.l.watches.describe(it.stream, it.req.Id, op.Describe)
+		return
 	case *nodev1.Request_CheckToken:
 		if !r.failUnlessServed(op.CheckToken.Name, resp) {
 			resp.Result = &nodev1.Response_CheckToken{CheckToken: &lockv1.CheckTokenResponse{
@@ -187,7 +186,10 @@ func (l *leader) describe(v shard.LockView) *lockv1.DescribeResponse {
 	v.Delayed -= elapsed
 	d := &lockv1.DescribeResponse{Name: v.Name, Holders: holders(v.Holders), Waiters: uint64(v.Waiters),
 		Mode: lockv1.Mode(v.Mode), Limit: v.Limit, Shard: uint32(l.r.shard),
-		DelayedMs: uint64((max(v.Delayed, 0) + ms - 1) / ms)}
+		DelayedMs: uint64((max(v.Delayed, 0) + ms - 1) / ms), Version: formatVersion(v.Version)}
+	if d.DelayedMs > 0 {
+		d.MinHoldToken = uint64(v.MinHoldToken)
+	}
 	for i, h := range v.Holders {
 		d.Holders[i].Session = hex.EncodeToString(h.Session[:])
 	}

@@ -15,15 +15,16 @@ import (
 // Request limits. Gateways enforce them first; the check is repeated here to keep invalid commands out of the
 // log. Durations are in milliseconds and lengths in bytes.
 const (
-	minTTL       = 1_000
-	maxTTL       = 600_000
-	maxWait      = 86_400_000
-	maxLockDelay = 60_000
-	maxClient    = 256
-	maxText      = 512
-	maxToken     = 1<<53 - 1
-	maxPermits   = 1 << 20
-	ms           = int64(time.Millisecond)
+	minTTL          = 1_000
+	maxTTL          = 600_000
+	maxWait         = 86_400_000
+	maxLockDelay    = 60_000
+	maxDescribeWait = 30_000
+	maxClient       = 256
+	maxText         = 512
+	maxToken        = 1<<53 - 1
+	maxPermits      = 1 << 20
+	ms              = int64(time.Millisecond)
 )
 
 // request validates a gateway's request and routes it to its shard.
@@ -163,6 +164,12 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 			return f
 		}
 		return checkName(c.Name)
+	case *nodev1.Request_SetLimit:
+		c.Kind, c.Name, c.Limit = shard.KindSetLimit, op.SetLimit.Name, op.SetLimit.Limit
+		if c.Limit == 0 || c.Limit > maxPermits {
+			return invalid("limit", "must be 1 to 1048576")
+		}
+		return checkName(c.Name)
 	}
 	return invalid("op", "must be an operation that this node supports")
 }
@@ -180,6 +187,7 @@ func checkAuditFields(c *shard.Command) *lockv1.Failure {
 func acquireCommand(q *nodev1.Acquire, c *shard.Command) *lockv1.Failure {
 	c.Kind, c.Name, c.Mode = shard.KindAcquire, q.Name, shard.Mode(q.Mode)
 	c.Wait, c.LockDelay, c.Poll = int64(q.WaitMs)*ms, int64(q.LockDelayMs)*ms, q.Poll
+	c.Value, c.MinHold = q.Value, int64(q.MinHoldMs)*ms
 	copyHeader(q.Header, c)
 	if f := checkRegistration(c); f != nil {
 		return f
@@ -200,6 +208,10 @@ func acquireCommand(q *nodev1.Acquire, c *shard.Command) *lockv1.Failure {
 		return invalid("wait_ms", "must be at most 86400000")
 	case q.LockDelayMs > maxLockDelay:
 		return invalid("lock_delay_ms", "must be at most 60000")
+	case len(q.Value) > shard.MaxValue:
+		return invalid("value", "must be at most 1024 bytes")
+	case q.MinHoldMs > uint64(shard.MaxMinHold/ms) || q.MinHoldMs > 0 && c.Mode != shard.Exclusive:
+		return invalid("min_hold_ms", "must be at most 3600000, and belongs to mode exclusive")
 	}
 	if c.Mode == shard.Counted {
 		c.Permits, c.Limit = q.Permits, q.Limit

@@ -65,7 +65,10 @@ func (rs *responder) respond(o *op, res *shard.Result, proposedAt Time) {
 		}}
 	case shard.KindForceRelease:
 		resp.Result = &nodev1.Response_ForceRelease{ForceRelease: &lockv1.ForceReleaseResponse{
-			Released: holders(res.EndedHolds), HoldsReleased: uint64(res.NumEnded)}}
+			Released: holders(res.EndedHolds), HoldsReleased: uint64(res.NumEnded), MinHoldEnded: res.MinHoldEnded}}
+	case shard.KindSetLimit:
+		resp.Result = &nodev1.Response_SetLimit{SetLimit: &lockv1.SetLimitResponse{
+			PreviousLimit: res.Limit, PermitsHeld: res.Permits}}
 	case shard.KindAcquire:
 		rs.bindStream(o.reg, o.stream)
 		if res.Activated {

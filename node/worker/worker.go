@@ -46,6 +46,8 @@ type Worker struct {
 	closed    closedStreams
 	downUntil map[NodeID]uint64 // tick until which a node counts as down
 
+	blockedDescribes int // of all leaders
+
 	// fastBudget is shared by the fast lock tables of all leaders.
 	fastBudget fastlock.Budget
 
@@ -181,6 +183,7 @@ func (w *Worker) handleRequests(in *Input) {
 		for _, r := range w.replicas {
 			if r.leader != nil {
 				r.leader.responder.streamClosed(s)
+				r.leader.watches.streamClosed(s)
 			}
 		}
 	}

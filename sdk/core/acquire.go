@@ -44,6 +44,7 @@ type acquire struct {
 	// ambiguous is set if this seq was sent more than once, so that a failure may apply to only one copy.
 	ambiguous bool
 	suspect   bool
+	lost      bool // delivered, then lost by the local clock
 	listed    bool // the inventory being handled lists the hold
 
 	due       Time // timer expiry; 0 if no timer is set
@@ -123,7 +124,7 @@ func (s *Session) sendAcquire(a *acquire, now Time, out *Output) {
 	} else {
 		a.ambiguous = true
 	}
-	op := &lockv1.AcquireOp{Seq: a.seq, Name: a.req.Name, Mode: a.req.Mode, Resent: a.ambiguous}
+	op := &lockv1.AcquireOp{Seq: a.seq, Name: a.req.Name, Mode: a.req.Mode, Resent: a.ambiguous, Value: a.req.Value}
 	if a.req.Mode == lockv1.Mode_MODE_COUNTED {
 		op.Permits, op.Limit = &a.req.Permits, &a.req.Limit
 	}
@@ -132,6 +133,9 @@ func (s *Session) sendAcquire(a *acquire, now Time, out *Output) {
 	}
 	if a.req.LockDelay > 0 {
 		op.LockDelayMs = new(uint64((a.req.LockDelay + time.Millisecond - 1) / time.Millisecond))
+	}
+	if a.req.MinHold > 0 {
+		op.MinHoldMs = new(uint64((a.req.MinHold + time.Millisecond - 1) / time.Millisecond))
 	}
 	out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: op}})
 }
@@ -200,8 +204,12 @@ func (s *Session) abandon(a *acquire, out *Output) {
 	s.sendCancel(a, out)
 }
 
+// sendCancel asks the server to end an acquire in phaseCancelling. A cancel voids a minimum hold, which must remain if
+// the application has used the grant, so such a hold is released instead.
 func (s *Session) sendCancel(a *acquire, out *Output) {
-	if s.conn.dialNow(); s.conn.ready() {
+	if a.lost && a.req.MinHold > 0 {
+		s.sendRelease(a, out)
+	} else if s.conn.dialNow(); s.conn.ready() {
 		out.send(&lockv1.SessionOp{
 			Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: a.seq, Name: a.req.Name}},
 		})
@@ -250,6 +258,7 @@ func (s *Session) loseLocally(a *acquire, loss LostReason, now Time, out *Output
 	out.Results = append(out.Results, Result{
 		ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss,
 	})
+	a.lost = true
 	if a.req.LockDelay > 0 {
 		a.phase = phaseLost
 		s.timers.set(a, now+a.req.LockDelay)

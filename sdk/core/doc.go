@@ -58,7 +58,7 @@
 //   - K2: Expired timers fire before any input is handled. After a process pause, holds are reported lost
 //     before buffered acks are read.
 //   - K3: A loss is final. If the server may still have the hold, a cancel is sent after the lock-delay, if
-//     any, and retried until acknowledged.
+//     any, and retried until acknowledged. With a minimum hold, a release takes the place of the cancel.
 //   - K4: A sent acquire is removed only after the server confirms that it has no hold or wait. The expiry of
 //     a wait's registration is no confirmation, since the wait may have migrated; nor is the failure of a seq
 //     that was sent twice. Both require a cancel. first_incomplete_seq passes only removed or delivered

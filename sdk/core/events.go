@@ -334,7 +334,7 @@ func (s *Session) handleCancelled(c *lockv1.CancelledEvent, now Time) {
 
 func (s *Session) handleReleased(r *lockv1.ReleasedEvent, now Time, out *Output) {
 	a := s.bySeq[r.Seq]
-	if a == nil || a.phase != phaseReleasing {
+	if a == nil || a.phase != phaseReleasing && (a.phase != phaseCancelling || !a.lost) { // see sendCancel
 		return
 	}
 	f := r.Failure

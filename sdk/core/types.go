@@ -65,6 +65,8 @@ type Request struct {
 	Wait      time.Duration
 	LockDelay time.Duration
 	MaxHold   time.Duration // 0: no cap
+	MinHold   time.Duration
+	Value     string
 }
 
 // Registration identifies a session's record in one shard.

@@ -279,6 +279,26 @@ func TestRevokedWhileWaiting(t *testing.T) {
 	})
 }
 
+// A blocking Describe must not show a state from after the caller lost the verb read.
+func TestBlockingDescribeRechecksPolicy(t *testing.T) {
+	r := newRig(t)
+	req := &lockv1.DescribeRequest{Name: "a/1", Version: "0-0", WaitMs: new(uint64(1000))}
+	for _, tc := range []struct {
+		next string
+		want codes.Code
+	}{
+		{entry("a", "a/", "read", "force"), codes.OK},
+		{entry("a", "b/", "read"), codes.PermissionDenied},
+	} {
+		r.apply(entry("a", "a/", "read"))
+		r.service.call = func(proto.Message) api.Response {
+			r.apply(tc.next)
+			return api.Response{Message: new(lockv1.DescribeResponse)}
+		}
+		r.expect(tc.want, certified("a"), req)
+	}
+}
+
 func TestTenantAdminRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)

@@ -113,6 +113,11 @@ func (a *auditor) completed(r record, resp proto.Message, err error) {
 	switch resp := resp.(type) {
 	case *lockv1.ForceReleaseResponse:
 		details["released"] = formatHolds(resp.HoldsReleased, resp.Released, (*lockv1.Holder).GetClient)
+		if resp.MinHoldEnded {
+			details["released"] = "the minimum hold of an ended hold"
+		}
+	case *lockv1.SetLimitResponse:
+		details["previous_limit"] = fmt.Sprint(resp.PreviousLimit)
 	case *lockv1.RevokeSessionResponse:
 		details["client"] = resp.Client
 		details["released"] = formatHolds(resp.HoldsReleased, resp.Released, (*lockv1.LostHold).GetName)

@@ -98,6 +98,24 @@ func (c call) acquire(ctx context.Context) (api.Response, error) {
 	return resp, err
 }
 
+// describe checks a blocking Describe again if the policy has changed while it waited, because its response shows a
+// state from after that change.
+func (c call) describe(ctx context.Context) (api.Response, error) {
+	resp, err := c.forward(ctx)
+	current := c.guard.current.Load()
+	if err != nil || current == c.snapshot || c.req.(*lockv1.DescribeRequest).GetWaitMs() == 0 {
+		return resp, err
+	}
+	p, err := current.authenticate(ctx, c.caller.Credential)
+	if err == nil {
+		err = readName.check(p.identity, c.req).Err()
+	}
+	if err != nil {
+		return c.deny(err)
+	}
+	return resp, nil
+}
+
 // release turns a release by token into a forced release if the hold belongs to another identity. The shard checks
 // the owner, atomically with the release.
 func (c call) release(ctx context.Context) (api.Response, error) {

@@ -85,6 +85,7 @@ func (c call) run(ctx context.Context) (api.Response, error) {
 	case *lockv1.CancelRequest:
 		return c.free(ctx, r.SessionId, r.Name)
 	case *lockv1.ForceReleaseRequest, *lockv1.RevokeSessionRequest: // the remedies for a client that is over quota
+	case *lockv1.SetLimitRequest: // limited like all audited calls
 	case *lockv1.ListStrictOnlyRequest: // served from the gateway's map
 	default:
 		if c.method.IsLockService() {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"time"
+	"unicode/utf8"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -24,7 +25,7 @@ func newLock(a *app) *cobra.Command {
 		mortise lock show invoice/7
 		mortise lock ls invoice/`,
 		newLockRun(a), newLockHold(a), newLockLs(a), newLockShow(a), newLockWatch(a), newLockWhy(a),
-		newLockDeadlocks(a), newLockRelease(a))
+		newLockDeadlocks(a), newLockRelease(a), newLockSetLimit(a))
 }
 
 // lockSource is the part of the SDK client that the CLI uses. Tests substitute a fake.
@@ -41,6 +42,8 @@ type lockRequest struct {
 	shared    bool
 	permits   mortise.Permits // zero unless the lock is counted
 	lockDelay time.Duration
+	minHold   time.Duration
+	value     string
 	fastTTL   time.Duration // 0 in the strict tier
 	queued    func(mortise.Queued)
 }
@@ -68,9 +71,8 @@ func openSDK(ctx context.Context, cfg mortise.Config) (lockSource, error) {
 type sdkSource struct{ client *mortise.Client }
 
 func (s sdkSource) acquire(ctx context.Context, r lockRequest) (heldLock, error) {
-	var opts []mortise.AcquireOption
-	if r.lockDelay > 0 {
-		opts = append(opts, mortise.WithLockDelay(r.lockDelay))
+	opts := []mortise.AcquireOption{
+		mortise.WithLockDelay(r.lockDelay), mortise.WithMinHold(r.minHold), mortise.WithValue(r.value),
 	}
 	if r.fastTTL > 0 {
 		opts = append(opts, mortise.WithTier(mortise.Fast), mortise.WithLockTTL(r.fastTTL))
@@ -114,9 +116,12 @@ type acquireFlags struct {
 	try       bool
 	timeout   time.Duration
 	busyCode  int
+	busyOK    bool // -E 0
 	shared    bool
 	permits   string
 	lockDelay time.Duration
+	minHold   time.Duration
+	value     string
 	ttl       time.Duration
 	owner     string
 	verbose   bool
@@ -127,11 +132,15 @@ func (f *acquireFlags) add(c *cobra.Command) {
 	fl := c.Flags()
 	fl.BoolVar(&f.try, "try", false, "fail if the lock is busy; waits up to 10s for the cluster to respond")
 	fl.DurationVar(&f.timeout, "timeout", 0, "maximum time to wait for the lock, such as 30s (default: no limit)")
-	fl.IntVarP(&f.busyCode, "busy-code", "E", 0, "exit code when the lock is not acquired, instead of 75")
+	fl.IntVarP(&f.busyCode, "busy-code", "E", 0,
+		"exit code when the lock is not acquired, instead of 75; 0 also silences the message")
 	fl.BoolVar(&f.shared, "shared", false, "acquire in shared mode")
 	fl.StringVar(&f.permits, "permits", "", "acquire permits of a counted lock (semaphore): 2/10 takes two of ten")
 	fl.DurationVar(&f.lockDelay, "lock-delay", 0,
 		"keep the lock unavailable for this long if the session expires, such as 5s")
+	fl.DurationVar(&f.minHold, "min-hold", 0,
+		"keep the lock unavailable until this long after the grant, even once released; at most 1h")
+	fl.StringVar(&f.value, "value", "", "text that others see while the lock is held, at most 1 KiB")
 	fl.DurationVar(&f.ttl, "ttl", 10*time.Second,
 		"how long the lock outlives the last renewal, 1s to 10m; 8s with --tier fast")
 	fl.StringVar(&f.owner, "owner", "", "client name shown in listings (default: host and process)")
@@ -149,7 +158,9 @@ func (f *acquireFlags) acquireTimeout() time.Duration {
 
 // request validates the flags and builds the request.
 func (f *acquireFlags) request(cmd *cobra.Command, name string) (lockRequest, error) {
-	r := lockRequest{name: name, try: f.try, shared: f.shared, lockDelay: f.lockDelay}
+	r := lockRequest{name: name, try: f.try, shared: f.shared, lockDelay: f.lockDelay, minHold: f.minHold,
+		value: f.value}
+	f.busyOK = cmd.Flags().Changed("busy-code") && f.busyCode == 0
 	operands := " NAME"
 	if cmd.Name() == "run" {
 		operands += " -- COMMAND"
@@ -164,8 +175,17 @@ func (f *acquireFlags) request(cmd *cobra.Command, name string) (lockRequest, er
 		return r, usagef(hint("--lock-delay 5s"), "--lock-delay must not be negative, got %v", f.lockDelay)
 	case f.ttl < time.Second || f.ttl > 10*time.Minute:
 		return r, usagef(hint("--ttl 10s"), "--ttl must be 1s to 10m, got %v", f.ttl)
-	case cmd.Flags().Changed("busy-code") && (f.busyCode < 1 || f.busyCode > 255):
-		return r, usagef(hint("-E 75"), "-E must be 1 to 255, got %d", f.busyCode)
+	case f.busyCode < 0 || f.busyCode > 255:
+		return r, usagef(hint("-E 75"), "-E must be 0 to 255, got %d", f.busyCode)
+	case f.minHold < 0 || f.minHold > mortise.MaxMinHold:
+		return r, usagef(hint("--min-hold 30s"), "--min-hold must be 0 to 1h, got %v", f.minHold)
+	case f.minHold > 0 && (f.shared || f.permits != ""):
+		return r, usagef(hint("--min-hold 30s"), "--min-hold requires an exclusive lock")
+	case len(f.value) > mortise.MaxValueBytes || !utf8.ValidString(f.value):
+		return r, usagef(hint("--value TEXT"), "--value must be at most %d bytes of UTF-8, got %d bytes",
+			mortise.MaxValueBytes, len(f.value))
+	case f.tier.Tier == mortise.Fast && (f.minHold > 0 || f.value != ""):
+		return r, usagef(hint("--tier strict"), "--min-hold and --value require the strict tier")
 	case f.shared && f.permits != "":
 		return r, usagef(hint("--shared"), "--shared and --permits are mutually exclusive")
 	case f.tier.Tier == mortise.Fast && (f.shared || f.permits != "" || f.lockDelay > 0):
@@ -309,6 +329,10 @@ func (a *app) sdkError(err error, f *acquireFlags, name string, healthErr error)
 		e.Kind, e.Code = NotAcquired, f.busyCode
 		if f.timeout > 0 {
 			e.Err = fmt.Errorf("lock %s was not acquired within %v%s", name, f.timeout, heldBy(held))
+		} else if held != nil && held.Holder == (mortise.Holder{}) && f.tier.Tier != mortise.Fast {
+			e.Err = fmt.Errorf("lock %s has no holder, but is within a minimum hold or a lock-delay", name)
+		} else if held != nil && held.Holder.Value != "" {
+			e.Err = fmt.Errorf("%w, with the value %q", e.Err, held.Holder.Value)
 		}
 	case errors.Is(err, mortise.ErrInvalid):
 		e.Kind, e.Next = Usage, "mortise help names" // the flags are already validated, so the name is at fault
@@ -349,6 +373,12 @@ func (a *app) sdkError(err error, f *acquireFlags, name string, healthErr error)
 		e.Err = fmt.Errorf("lock %s was not acquired within %v", name, f.acquireTimeout())
 	case errors.Is(err, context.Canceled):
 		e.Kind, e.Code, e.Err = Interrupted, 130, interrupted(name, err)
+	}
+	if e.Kind == NotAcquired && f.busyOK {
+		if f.verbose { // cron mails all output, so a skipped run is silent by default
+			a.logf("%v", e.Err)
+		}
+		return &Error{Kind: CommandStatus}
 	}
 	return e
 }

@@ -20,7 +20,7 @@ func newLockRelease(a *app) *cobra.Command {
 		Long: example("mortise lock release --force --reason 'worker 17 is gone' invoice/7") +
 			`Lists the lock's current holds (at most 1,000), asks for confirmation, and releases
 them. With --token, releases only that hold. Holds granted in the meantime are not
-affected.
+affected. It also ends a minimum hold, even after the holder has released the lock.
 
 The holder is notified but may keep running; only a store that checks fencing tokens
 will reject its writes. The gateway logs the release and its reason as a warning
@@ -46,6 +46,9 @@ with audit=true.
 		r, err := a.describe(cmd.Context(), name, tierFlag{})
 		if err != nil {
 			return err
+		}
+		if r.MinHoldToken != 0 && (token == 0 || token == r.MinHoldToken) {
+			return a.endMinHold(cmd, r, reason, yes)
 		}
 		if len(r.Holders) == 0 {
 			return &Error{
@@ -99,4 +102,25 @@ with audit=true.
 		return nil
 	}
 	return c
+}
+
+// endMinHold ends the minimum hold of a lock that has no holder.
+func (a *app) endMinHold(cmd *cobra.Command, r lockRow, reason string, yes bool) error {
+	plan := fmt.Sprintf("this will end the minimum hold of %s, which has %s left", r.Name, formatMillis(r.DelayedMS))
+	if err := a.confirm(cmd, yes, plan); err != nil {
+		return err
+	}
+	req := &lockv1.ForceReleaseRequest{Name: r.Name, Token: &r.MinHoldToken, Reason: withUser(reason)}
+	_, err := call(cmd.Context(), a, "lock release "+r.Name,
+		func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.ForceReleaseResponse, error) {
+			res, err := lockClient(cc).ForceRelease(ctx, req)
+			if tokenNotCurrent(err) {
+				return nil, nil // it has elapsed
+			}
+			return res, err
+		})
+	if err == nil {
+		a.logf("the minimum hold of %s has ended", r.Name)
+	}
+	return err
 }

@@ -28,6 +28,7 @@ func newLockRun(a *app) *cobra.Command {
 		Long: example(`
 			mortise lock run invoice/7 -- ./pay.sh
 			mortise lock run --try nightly -- ./backup.sh
+			mortise lock run --try --min-hold 30s -E 0 cron/report -- ./report.sh
 			mortise lock run --permits 2/10 gpu -- ./train
 			mortise lock run --tier fast --try cache/home -- ./rebuild.sh`) +
 			`Acquires the lock, runs the command without a shell, and releases the lock. As under
@@ -46,6 +47,10 @@ the lock can be granted again: TERM at the deadline minus --grace, and KILL at t
 deadline. The exit code is then 80. They are also stopped in time if mortise is
 killed or suspended. Processes of other users (sudo) cannot be signalled; macOS may
 miss a daemon.
+
+To run a periodic job on one of many hosts, combine --try, -E 0 and --min-hold. The
+minimum hold must exceed the spread of the hosts' start times, and be shorter than
+the period minus that spread. Leave about 10s more for a failover.
 
 With --tier fast the lock is best effort: after a failover, a second command can
 start before this one is stopped. The token is then random and the sequencer empty,

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -23,6 +24,7 @@ type holderRow struct {
 	HeldForMS uint64 `json:"held_for_ms"`
 	GrantedAt string `json:"granted_at"`
 	Session   string `json:"session"`
+	Value     string `json:"value,omitempty"`
 }
 
 type waiterRow struct {
@@ -42,6 +44,10 @@ type lockRow struct {
 	Queue     []waiterRow `json:"queue"`
 	DelayedMS uint64      `json:"delayed_ms"`
 	Shard     uint32      `json:"shard"`
+	// MinHoldToken is set if DelayedMS is due to the minimum hold of the ended hold with that token.
+	MinHoldToken uint64 `json:"min_hold_token,omitempty"`
+
+	version string // for a blocking Describe
 }
 
 func modeName(m lockv1.Mode) string {
@@ -54,12 +60,13 @@ func modeName(m lockv1.Mode) string {
 func lockRowOf(d *lockv1.DescribeResponse) lockRow {
 	r := lockRow{
 		Name: d.Name, Mode: modeName(d.Mode), Limit: d.Limit, Holders: []holderRow{}, Waiters: d.Waiters,
-		Queue: []waiterRow{}, DelayedMS: d.DelayedMs, Shard: d.Shard,
+		Queue: []waiterRow{}, DelayedMS: d.DelayedMs, Shard: d.Shard, MinHoldToken: d.MinHoldToken,
+		version: d.Version,
 	}
 	for _, h := range d.Holders {
 		r.Holders = append(r.Holders, holderRow{
 			h.Client, h.Token, modeName(h.Mode), h.Permits, h.HeldForMs,
-			time.UnixMilli(h.GrantedUnixMs).UTC().Format(time.RFC3339Nano), h.Session,
+			time.UnixMilli(h.GrantedUnixMs).UTC().Format(time.RFC3339Nano), h.Session, h.Value,
 		})
 	}
 	for _, w := range d.Queue {
@@ -72,7 +79,9 @@ func lockRowOf(d *lockv1.DescribeResponse) lockRow {
 func (r lockRow) cells() [][]string {
 	if len(r.Holders) == 0 {
 		holder := "-"
-		if r.DelayedMS > 0 {
+		if r.MinHoldToken != 0 {
+			holder = "(minimum hold: " + formatMillis(r.DelayedMS) + " left)"
+		} else if r.DelayedMS > 0 {
 			holder = "(lock-delay: " + formatMillis(r.DelayedMS) + " left)"
 		}
 		return [][]string{{r.Name, orDash(r.Mode), "-", holder, "-", "-", fmt.Sprint(r.Waiters)}}
@@ -104,6 +113,18 @@ func (r lockRow) cellsWithSession() [][]string {
 	return rows
 }
 
+// withValues adds a VALUE column to the lock's table if a holder has a value. Values are quoted, because they may
+// contain control characters.
+func (r lockRow) withValues(header string, rows [][]string) (string, [][]string) {
+	if !slices.ContainsFunc(r.Holders, func(h holderRow) bool { return h.Value != "" }) {
+		return header, rows
+	}
+	for i, h := range r.Holders {
+		rows[i] = append(rows[i], strconv.Quote(h.Value))
+	}
+	return header + " VALUE", rows
+}
+
 const lockHeader = "NAME MODE PERMITS HOLDER TOKEN HELD WAITERS"
 
 // formatPermits formats the permits of a counted lock in the syntax of --permits.
@@ -129,8 +150,8 @@ func newLockLs(a *app) *cobra.Command {
 		Use:   "ls [PREFIX]",
 		Short: "List the locks in use",
 		Long: example("mortise lock ls invoice/ -o json") +
-			`Lists strict locks that have a holder, a waiter or a lock-delay, sorted by name.
-With PREFIX, lists only names that start with it.
+			`Lists strict locks that have a holder, a waiter, a lock-delay or a minimum hold,
+sorted by name. With PREFIX, lists only names that start with it.
 ` +
 			partialListHelp + exitCodesHelp(69),
 		Aliases: []string{"list"},
@@ -183,9 +204,21 @@ With PREFIX, lists only names that start with it.
 }
 
 func (a *app) describe(ctx context.Context, name string, tier tierFlag) (lockRow, error) {
+	return a.describeChange(ctx, name, tier, "", 0)
+}
+
+// describeChange is like describe, but blocks for up to wait while the lock's holders have the given version, unless
+// that is empty.
+func (a *app) describeChange(
+	ctx context.Context, name string, tier tierFlag, version string, wait time.Duration,
+) (lockRow, error) {
+	req := &lockv1.DescribeRequest{Name: name, Tier: tier.proto()}
+	if version != "" {
+		req.Version, req.WaitMs = version, new(uint64(min(wait, 30*time.Second).Milliseconds()))
+	}
 	d, err := call(ctx, a, "lock show "+name,
 		func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.DescribeResponse, error) {
-			return lockClient(cc).Describe(ctx, &lockv1.DescribeRequest{Name: name, Tier: tier.proto()})
+			return lockClient(cc).Describe(ctx, req)
 		})
 	if err != nil {
 		return lockRow{}, err
@@ -215,9 +248,10 @@ With --tier fast, shows the fast lock of that name. That read is not linearizabl
 		if err != nil {
 			return err
 		}
+		header, table := r.withValues(lockHeader+" SESSION", r.cellsWithSession())
 		if a.output == "json" {
 			err = a.printJSON(r, "  ")
-		} else if err = a.print(nil, lockHeader+" SESSION", r.cellsWithSession()); err == nil && len(r.Queue) > 0 {
+		} else if err = a.print(nil, header, table); err == nil && len(r.Queue) > 0 {
 			var rows [][]string
 			for i, w := range r.Queue {
 				rows = append(rows, []string{
@@ -242,24 +276,26 @@ func newLockWatch(a *app) *cobra.Command {
 		Use:   "watch NAME",
 		Short: "Show a lock whenever it changes",
 		Long: example("mortise lock watch invoice/7 -o json") +
-			`Polls a lock until interrupted, and prints it whenever its holders or waiters have
-changed. Changes between polls can be missed. With -o json, prints one line per
-change, with a timestamp in "at".
+			`Prints a lock whenever its holders or waiters have changed, until interrupted. A
+change of holders is reported at once; waiters and fast locks are polled. Short-lived
+states can be missed. With -o json, prints one line per change, with a timestamp in
+"at".
 ` + exitCodesHelp(69),
 		Args: exactArgs(1, "one name"),
 	}
 	a.complete(a.outputFlags(c), a.lockNames)
 	var tier tierFlag
 	tier.add(c)
-	c.Flags().DurationVar(&interval, "interval", 500*time.Millisecond, "polling interval, at least 100ms")
+	c.Flags().DurationVar(&interval, "interval", 500*time.Millisecond,
+		"polling interval for waiters and fast locks, at least 100ms")
 	c.RunE = func(cmd *cobra.Command, args []string) error {
 		if interval < 100*time.Millisecond {
 			return usagef("mortise lock watch --interval 500ms NAME", "--interval must be at least 100ms, got %v",
 				interval)
 		}
-		last := ""
+		last, version := "", ""
 		for {
-			r, err := a.describe(cmd.Context(), args[0], tier)
+			r, err := a.describeChange(cmd.Context(), args[0], tier, version, interval)
 			if e, ok := errors.AsType[*Error](err); ok && e.Kind == Interrupted {
 				return nil
 			}
@@ -275,13 +311,14 @@ change, with a timestamp in "at".
 					}{time.Now().UTC().Format(time.RFC3339Nano), r}, "")
 				} else {
 					fmt.Fprintln(a.Out, time.Now().Format(time.TimeOnly))
-					err = a.print(nil, lockHeader, r.cells())
+					header, table := r.withValues(lockHeader, r.cells())
+					err = a.print(nil, header, table)
 				}
 				if err != nil {
 					return err
 				}
 			}
-			if a.sleep(cmd.Context(), interval) != nil {
+			if version = r.version; version == "" && a.sleep(cmd.Context(), interval) != nil {
 				return nil
 			}
 		}

@@ -15,7 +15,7 @@ type Options struct {
 	Shards []uint32
 	// FreeWithin is the time allowed, beyond the session's TTL and with no fault active, to free the holds of
 	// dead sessions and orphaned holds, and to grant a free lock to a waiter. It must exceed the sum of an
-	// election, the latency of a cancel and the longest lock-delay in use. Zero disables these checks.
+	// election, the latency of a cancel and the longest lock-delay or minimum hold in use. Zero disables these checks.
 	FreeWithin history.Time
 	// ForgivePaused treats a client as not acting as holder while it is paused. Set it if the observer cannot
 	// tell when a paused client's lease ran out and so records BeliefEnds only when the client resumes.
@@ -63,8 +63,10 @@ var Checks = map[string]string{
 	"fence":   "The fenced store accepts a write if and only if it has seen no greater token.",
 	"held": "A hold excludes conflicting holds and appears in every describe from its grant to its end, and in " +
 		"none after.",
-	"order": "The grants, hold ends and describes of each lock are linearizable.",
-	"fifo":  "An acquire invoked after another was acknowledged as queued is granted after it.",
+	"order":    "The grants, hold ends and describes of each lock are linearizable.",
+	"min-hold": "No lock is granted during a minimum hold that was neither cancelled nor force-released.",
+	"value":    "A describe shows each hold with the value of its acquire.",
+	"fifo":     "An acquire invoked after another was acknowledged as queued is granted after it.",
 	"orphan": "Every hold stems from an acquire, and a hold that its client abandoned or never received is " +
 		"freed in time.",
 	"stuck":     "With no fault active, a free lock is granted to a waiter in time.",
@@ -94,6 +96,7 @@ func Check(events []history.Event, opts Options) []Violation {
 		bad := len(x.violations)
 		x.checkBeliefs(l)
 		x.checkTokens(l)
+		x.checkValues(l)
 		x.checkFIFO(l)
 		x.checkOrphans(l)
 		x.checkStuckWaiters(l)

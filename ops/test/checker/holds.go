@@ -30,6 +30,7 @@ type observation struct {
 // linearizability search.
 func (x *index) checkHolds(l *lock) {
 	holds, seen := x.holdsOf(l)
+	x.checkMinHolds(l, holds)
 	for range 4 {
 		if !tighten(holds) {
 			break

@@ -29,6 +29,7 @@ type acquire struct {
 	belief     *belief
 	released   int    // the Return event of the release that freed the hold
 	cancelled  int    // the Return of a confirmed Cancel
+	cancelling bool   // a Cancel was invoked
 	floor      uint64 // greatest fencing token of the lock observed before the call
 	floorEvent int    // the event in which that fencing token was observed
 }
@@ -122,6 +123,10 @@ func newIndex(events []history.Event, opts Options) *index {
 			switch e.Op {
 			case history.ForceRelease, history.Revoke:
 				forced = append(forced, i)
+			case history.Cancel:
+				if a := x.acquires[e.Of]; a != nil {
+					a.cancelling = true
+				}
 			case history.CloseSession:
 				if s := x.session(e.Session); s.closing == none {
 					s.closing = i

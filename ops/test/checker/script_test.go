@@ -76,6 +76,7 @@ func parse(text string) ([]history.Event, error) {
 			e.Kind = history.SessionOpened
 		case "acquires":
 			e.Kind, e.Op, e.Mode = history.Invoke, history.Acquire, history.Exclusive
+			e.MinHold, e.Value = duration("min-hold"), args["value"]
 			if args["mode"] == "shared" {
 				e.Mode = history.Shared
 			}
@@ -122,7 +123,7 @@ func parse(text string) ([]history.Event, error) {
 				}
 				t, mode, _ := strings.Cut(t, ":")
 				n, _ := strconv.ParseUint(t, 10, 64)
-				holder := history.Holder{Session: s, Client: s, Token: n}
+				holder := history.Holder{Session: s, Client: s, Token: n, Value: args["value"]}
 				if mode == "shared" {
 					holder.Mode = history.Shared
 				}

@@ -16,11 +16,11 @@ type Kind uint8
 
 // Kinds of events, and the fields that each uses besides At and Client.
 const (
-	// Invoke starts an operation. Fields: Op, Call, Session, Name; Mode, Permits, Limit and WaitFor for an
-	// acquire; Token for a release; Of for a cancel.
+	// Invoke starts an operation. Fields: Op, Call, Session, Name; Mode, Permits, Limit, WaitFor, MinHold and
+	// Value for an acquire; Token for a release; Of for a cancel.
 	Invoke Kind = iota + 1
 	// Return ends an operation. Fields: Op, Call, Outcome, Name; Token and Seq for a grant; Holders and Waiters
-	// for a Describe call.
+	// for a Describe call, and Listed if its result is from a List, which omits values.
 	Return
 	// BeliefBegins marks when the client starts to act as the lock's holder. Fields: Call (of the acquire),
 	// Session, Name, Mode, Permits, Limit, Token.
@@ -112,6 +112,7 @@ type Holder struct {
 	Token   uint64
 	Mode    Mode
 	Permits uint32
+	Value   string // in the result of a Describe call only
 }
 
 // Event is one entry of a history. The Kind constants list the fields that each kind uses.
@@ -139,11 +140,13 @@ type Event struct {
 	Token   uint64
 	TTL     Time
 	WaitFor Time // 0: don't wait; -1: without limit
+	MinHold Time
+	Value   string
 
 	Holders []Holder
 	Waiters int
 
-	Accepted, Unchecked bool
+	Accepted, Unchecked, Listed bool
 
 	Shard uint32
 	Index uint64

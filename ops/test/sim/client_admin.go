@@ -89,7 +89,7 @@ func (c *Client) List(prefix, token string) {
 				case len(d.Holders) >= shard.MaxHoldersShown:
 					continue // the holder list may be truncated
 				}
-				c.recordDescribe(calls[n.name], sentAt, n.name, d)
+				c.recordDescribe(calls[n.name], sentAt, n.name, d, true)
 			}
 			if r.NextPageToken != "" && !c.scripted {
 				c.List(prefix, r.NextPageToken)
@@ -142,6 +142,16 @@ func (c *Client) ForceRelease(name string, token uint64) {
 	})
 }
 
+// setRandomLimit changes the limit of a workload lock, which fails unless it is a counted lock in use. The checker
+// compares holds with the limit of the acquires, so the new limit is not higher.
+func (c *Client) setRandomLimit() {
+	n := c.w.randomName()
+	limit := max(n.limit, 2) // at least the permits of one acquire
+	limit = max(min(n.limit, 2+c.w.rng.Uint32N(limit-1)), 1)
+	req := &lockv1.SetLimitRequest{Name: n.name, Limit: limit, Reason: "injected by simulator"}
+	c.unary(c.randomGateway(), req, 3*second, func(any, *lockv1.Failure) {})
+}
+
 // Revoke revokes a session, given the ID and client name that ListSessions reports.
 func (c *Client) Revoke(id, client string) {
 	w := c.w
@@ -177,6 +187,7 @@ func holdersOf(hs []*lockv1.Holder) []history.Holder {
 	for _, h := range hs {
 		all = append(all, history.Holder{
 			Session: h.Client, Client: h.Client, Token: h.Token, Mode: modeOf(h.Mode), Permits: h.Permits,
+			Value: h.Value,
 		})
 	}
 	return all

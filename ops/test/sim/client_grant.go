@@ -58,6 +58,7 @@ func (s *Session) Acquire(req core.Request) *Grant {
 		Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Acquire,
 		Call: g.call, Session: s.Name, Name: req.Name, Mode: modeOf(req.Mode),
 		Permits: req.Permits, Limit: req.Limit, WaitFor: history.Time(req.Wait),
+		MinHold: history.Time(req.MinHold), Value: req.Value,
 	}
 	w.record(e)
 	w.stats.Ops++

@@ -173,7 +173,8 @@ func (u *unarySession) acquire(req core.Request, ownID bool) *unaryHold {
 // polls, it waits in a single call.
 func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHold {
 	w := u.w
-	r := &lockv1.AcquireRequest{SessionId: u.id, Name: req.Name, Mode: req.Mode, Poll: polls > 0}
+	r := &lockv1.AcquireRequest{SessionId: u.id, Name: req.Name, Mode: req.Mode, Poll: polls > 0,
+		Value: req.Value, MinHoldMs: new(uint64(req.MinHold / ms))}
 	if ownID {
 		r.RequestId = w.newRequestID()
 	}
@@ -196,6 +197,7 @@ func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHo
 		Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.Acquire,
 		Call: h.call, Session: u.Name, Name: r.Name, Mode: modeOf(req.Mode),
 		Permits: req.Permits, Limit: req.Limit, WaitFor: history.Time(req.Wait),
+		MinHold: history.Time(req.MinHold), Value: req.Value,
 	})
 	h.sendAcquire()
 	return h
@@ -208,6 +210,7 @@ func (h *unaryHold) sendAcquire() {
 	r := &lockv1.AcquireRequest{
 		SessionId: h.req.SessionId, Name: h.req.Name, Mode: h.req.Mode, Permits: h.req.Permits,
 		Limit: h.req.Limit, WaitMs: h.req.WaitMs, RequestId: h.req.RequestId, Poll: h.req.Poll,
+		Value: h.req.Value, MinHoldMs: h.req.MinHoldMs,
 	}
 	slack := u.timeoutSlack
 	if slack == 0 {

@@ -62,6 +62,12 @@ func (w *World) randomRequest(l *Load) core.Request {
 	if w.chance(l.MaxHold) {
 		r.MaxHold = ms + w.upTo(3*second)
 	}
+	if l.MinHold > 0 && r.Mode == lockv1.Mode_MODE_EXCLUSIVE && w.chance(l.MinHold) {
+		r.MinHold = ms * Time(1+w.rng.IntN(3000))
+	}
+	if l.Value > 0 && w.chance(l.Value) {
+		r.Value = fmt.Sprintf("%0*d", 1<<w.rng.IntN(11), w.rng.Uint32())
+	}
 	return r
 }
 
@@ -74,6 +80,16 @@ func (c *Client) runWorkload(l *Load) {
 		c.randomOp(l)
 		if l.Fast > 0 && c.w.chance(l.Fast) {
 			c.randomFastOp(l)
+		}
+		if l.Watch > 0 && c.w.chance(l.Watch) {
+			calls := 1 + c.w.rng.IntN(5)
+			c.Watch(c.w.randomName().name, second+c.w.upTo(2*second), func(*lockv1.DescribeResponse) bool {
+				calls--
+				return calls > 0 && !c.w.workloadStopped
+			})
+		}
+		if l.SetLimit > 0 && c.w.chance(l.SetLimit) {
+			c.setRandomLimit()
 		}
 		c.runWorkload(l)
 	})
@@ -167,7 +183,7 @@ func (c *Client) describe(name string, onSuccess func([]*lockv1.Holder)) {
 		if !ok || f != nil {
 			return
 		}
-		c.recordDescribe(id, sentAt, name, r)
+		c.recordDescribe(id, sentAt, name, r, false)
 		if onSuccess != nil {
 			onSuccess(r.Holders)
 		}
@@ -175,11 +191,11 @@ func (c *Client) describe(name string, onSuccess func([]*lockv1.Holder)) {
 }
 
 // recordDescribe adds a Describe response to the history and checks it against the ledger of completed
-// acquires.
-func (c *Client) recordDescribe(call uint64, sentAt Time, name string, r *lockv1.DescribeResponse) {
+// acquires. listed is set if the response is part of a List.
+func (c *Client) recordDescribe(call uint64, sentAt Time, name string, r *lockv1.DescribeResponse, listed bool) {
 	c.w.record(history.Event{
 		Kind: history.Return, Client: c.Index, Node: -1, Op: history.Describe, Call: call,
-		Name: name, Outcome: history.OK, Waiters: int(r.Waiters), Holders: holdersOf(r.Holders),
+		Name: name, Outcome: history.OK, Waiters: int(r.Waiters), Holders: holdersOf(r.Holders), Listed: listed,
 	})
 	c.w.checkHolders(name, sentAt, r.Holders)
 }

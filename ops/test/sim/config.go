@@ -111,6 +111,11 @@ type Load struct {
 	Cancel float64
 	// Fractions of acquires that set a lock-delay, set a maximum hold time, and hold for more than two TTLs.
 	LockDelay, MaxHold, LongHold float64
+	// MinHold is the fraction of exclusive acquires with a minimum hold, and Value that of all acquires with a value.
+	MinHold, Value float64
+	// Watch is the fraction of operations that are accompanied by a series of blocking Describes, and SetLimit by a
+	// change of a counted lock's limit.
+	Watch, SetLimit float64
 	// TTLs are the session TTLs to choose from.
 	TTLs []Time
 }

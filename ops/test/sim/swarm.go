@@ -85,6 +85,7 @@ func Swarm(seed uint64) Config {
 			(minInFlight+c.Limits.InflightEntries-1)/c.Limits.InflightEntries)
 	}
 	c.Load = swarmLoad(r, &c)
+	swarmOptions(seed, c.Load)
 	c.Faults = swarmFaults(r)
 	if c.Driver && chance(0.2) {
 		// Focus on membership changes, with a few other faults. A small workload keeps these runs fast.
@@ -213,6 +214,13 @@ func swarmLoad(r *rand.Rand, c *Config) *Load {
 	}
 	l.LongHold = 0.1 * r.Float64()
 	return l
+}
+
+// swarmOptions adds minimum holds, values, blocking Describes and limit changes to a third of the seeds.
+func swarmOptions(seed uint64, l *Load) {
+	if r := rand.New(rand.NewPCG(seed, 24)); r.IntN(3) == 0 {
+		l.MinHold, l.Value, l.Watch, l.SetLimit = 0.3*r.Float64(), r.Float64(), 0.05*r.Float64(), 0.05*r.Float64()
+	}
 }
 
 func swarmFaults(r *rand.Rand) *FaultMix {

@@ -65,7 +65,7 @@ type Dispatcher struct {
 	nodes      map[uint64]*Node
 
 	inFlight map[uint64]*Request // by attempt ID
-	waiting  int                 // requests in inFlight that are queued for a lock
+	waiting  int                 // requests in inFlight that have Waiting set
 	lastID   uint64
 	lastSeq  uint64
 

@@ -146,7 +146,7 @@ func (n *Node) checkHealth() {
 	d.timers.After(&n.healthTimer, healthCheckInterval)
 }
 
-// responseOverdue reports whether a request to the node has timed out. Acquires that are queued for a lock never do.
+// responseOverdue reports whether a request to the node has timed out. Waiting requests never do.
 func (n *Node) responseOverdue() bool {
 	for _, r := range n.d.inFlight {
 		if r.node == n && n.d.timers.Now-r.sentAt > n.Timeout(responseTimeout) && !r.Waiting {
@@ -168,6 +168,10 @@ func (n *Node) send(r *Request) {
 	d.lastID++
 	r.id, r.node, r.sentAt, r.Waiting, r.delayed = d.lastID, n, d.timers.Now, false, false
 	d.inFlight[r.id] = r
+	if r.Msg.GetDescribe().GetWaitMs() > 0 {
+		r.Waiting = true
+		d.waiting++
+	}
 	n.countFast(r, 1)
 	msg := &nodev1.Request{Id: r.id, MapGeneration: d.generation, Op: r.Msg.Op, OverQuota: r.Msg.OverQuota}
 	if s != nil {

@@ -55,7 +55,7 @@ type Request struct {
 	Shard *Shard
 	// Seq orders requests by their latest Start.
 	Seq uint64
-	// Waiting is set if the latest attempt was reported as queued for the lock.
+	// Waiting is set if the latest attempt was reported as queued for the lock, or is a blocking Describe.
 	Waiting bool
 	// Frozen is set while the request is being retried because of FROZEN.
 	Frozen bool

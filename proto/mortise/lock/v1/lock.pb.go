@@ -584,7 +584,10 @@ type Holder struct {
 	// The granting leader's wall clock, for display only.
 	GrantedUnixMs int64 `protobuf:"varint,6,opt,name=granted_unix_ms,json=grantedUnixMs,proto3" json:"granted_unix_ms,omitempty"`
 	// The holder's SessionInfo.id. Set by Describe and List; empty in rejections and events.
-	Session       string `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"`
+	Session string `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"`
+	// The value of the hold's acquire. Describe sets it for every holder, rejections and events for the first holder
+	// only, and List for none.
+	Value         string `protobuf:"bytes,8,opt,name=value,proto3" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -664,6 +667,13 @@ func (x *Holder) GetGrantedUnixMs() int64 {
 func (x *Holder) GetSession() string {
 	if x != nil {
 		return x.Session
+	}
+	return ""
+}
+
+func (x *Holder) GetValue() string {
+	if x != nil {
+		return x.Value
 	}
 	return ""
 }
@@ -1194,6 +1204,12 @@ type AcquireOp struct {
 	WaitMs *uint64 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
 	// How long the lock stays unavailable if this hold expires. At most 60,000.
 	LockDelayMs *uint64 `protobuf:"varint,7,opt,name=lock_delay_ms,json=lockDelayMs,proto3,oneof" json:"lock_delay_ms,omitempty"`
+	// Data that other clients see in Holder.value, such as a leader's address. At most 1,024 bytes.
+	Value string `protobuf:"bytes,12,opt,name=value,proto3" json:"value,omitempty"`
+	// For MODE_EXCLUSIVE only: the lock is not granted again until this long after the grant, even if the hold is
+	// released or expires earlier. At most 3,600,000. A cancel or a forced release ends the minimum hold, so a client
+	// must release, not cancel, a hold that its application has seen.
+	MinHoldMs *uint64 `protobuf:"varint,13,opt,name=min_hold_ms,json=minHoldMs,proto3,oneof" json:"min_hold_ms,omitempty"`
 	// This seq was sent before, so it may already hold or wait. An overloaded
 	// gateway forwards it instead of rejecting it.
 	Resent        bool `protobuf:"varint,15,opt,name=resent,proto3" json:"resent,omitempty"`
@@ -1276,6 +1292,20 @@ func (x *AcquireOp) GetWaitMs() uint64 {
 func (x *AcquireOp) GetLockDelayMs() uint64 {
 	if x != nil && x.LockDelayMs != nil {
 		return *x.LockDelayMs
+	}
+	return 0
+}
+
+func (x *AcquireOp) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *AcquireOp) GetMinHoldMs() uint64 {
+	if x != nil && x.MinHoldMs != nil {
+		return *x.MinHoldMs
 	}
 	return 0
 }
@@ -3884,12 +3914,13 @@ type AcquireRequest struct {
 	// Over HTTP at most 30,000; over gRPC at most 86,400,000.
 	WaitMs      *uint64 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
 	LockDelayMs *uint64 `protobuf:"varint,7,opt,name=lock_delay_ms,json=lockDelayMs,proto3,oneof" json:"lock_delay_ms,omitempty"`
-	// With TIER_FAST the mode must be exclusive, lock_delay_ms and poll are not allowed, and waiters are not ordered.
-	// session_id is then optional and only names the holder. A retry with the same request_id gets the same token.
+	// With TIER_FAST the mode must be exclusive, waiters are not ordered, and lock_delay_ms, poll, value and min_hold_ms
+	// are not allowed. session_id is then optional and only names the holder. A retry with the same request_id gets the
+	// same token.
 	Tier Tier `protobuf:"varint,8,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
 	// An optional idempotency key: 32 hexadecimal digits, not all zero, unique within the session. A retry
 	// returns the original result while the hold or wait lasts and for four minutes afterwards. It must have
-	// the same name, mode, permits, limit, wait_ms and lock_delay_ms.
+	// the same name, mode, permits, limit, wait_ms, lock_delay_ms, value and min_hold_ms.
 	//
 	// With a request_id, the acquire may still hold or wait after a disconnect or timeout, so the client must
 	// retry or cancel it. Without one, a disconnect cancels the acquire.
@@ -3900,6 +3931,8 @@ type AcquireRequest struct {
 	Poll bool `protobuf:"varint,10,opt,name=poll,proto3" json:"poll,omitempty"`
 	// For TIER_FAST only: the lock's TTL, 100 to 600,000; unset: 8,000. See Extend.
 	TtlMs         *uint64 `protobuf:"varint,11,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
+	Value         string  `protobuf:"bytes,12,opt,name=value,proto3" json:"value,omitempty"`
+	MinHoldMs     *uint64 `protobuf:"varint,13,opt,name=min_hold_ms,json=minHoldMs,proto3,oneof" json:"min_hold_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4007,6 +4040,20 @@ func (x *AcquireRequest) GetPoll() bool {
 func (x *AcquireRequest) GetTtlMs() uint64 {
 	if x != nil && x.TtlMs != nil {
 		return *x.TtlMs
+	}
+	return 0
+}
+
+func (x *AcquireRequest) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *AcquireRequest) GetMinHoldMs() uint64 {
+	if x != nil && x.MinHoldMs != nil {
+		return *x.MinHoldMs
 	}
 	return 0
 }
@@ -4426,9 +4473,14 @@ func (*CancelResponse) Descriptor() ([]byte, []int) {
 }
 
 type DescribeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Tier          Tier                   `protobuf:"varint,2,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Tier  Tier                   `protobuf:"varint,2,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
+	// For the strict tier only: block while the lock's version equals `version`, for up to wait_ms (at most 30,000).
+	// The call then returns the current state, so a timeout is not an error. A hold that begins and ends between two
+	// calls is not reported. If too many calls are blocked, the call fails with RESOURCE_EXHAUSTED instead of blocking.
+	Version       string  `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	WaitMs        *uint64 `protobuf:"varint,4,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4477,6 +4529,20 @@ func (x *DescribeRequest) GetTier() Tier {
 	return Tier_TIER_UNSPECIFIED
 }
 
+func (x *DescribeRequest) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *DescribeRequest) GetWaitMs() uint64 {
+	if x != nil && x.WaitMs != nil {
+		return *x.WaitMs
+	}
+	return 0
+}
+
 type DescribeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4487,10 +4553,15 @@ type DescribeResponse struct {
 	// The semaphore's capacity, for MODE_COUNTED.
 	Limit uint32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
 	Shard uint32 `protobuf:"varint,6,opt,name=shard,proto3" json:"shard,omitempty"`
-	// The remaining lock-delay.
+	// The remaining lock-delay or minimum hold of an ended hold.
 	DelayedMs uint64 `protobuf:"varint,7,opt,name=delayed_ms,json=delayedMs,proto3" json:"delayed_ms,omitempty"`
 	// The first waiters in queue order, at most 100.
-	Queue         []*Waiter `protobuf:"bytes,8,rep,name=queue,proto3" json:"queue,omitempty"`
+	Queue []*Waiter `protobuf:"bytes,8,rep,name=queue,proto3" json:"queue,omitempty"`
+	// An opaque identifier of the set of holds, valid at every gateway and across leader changes and migrations. Empty
+	// in the fast tier.
+	Version string `protobuf:"bytes,9,opt,name=version,proto3" json:"version,omitempty"`
+	// If delayed_ms is due to a minimum hold, the fencing token of the ended hold, which ForceRelease accepts.
+	MinHoldToken  uint64 `protobuf:"varint,10,opt,name=min_hold_token,json=minHoldToken,proto3" json:"min_hold_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4579,6 +4650,20 @@ func (x *DescribeResponse) GetQueue() []*Waiter {
 		return x.Queue
 	}
 	return nil
+}
+
+func (x *DescribeResponse) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *DescribeResponse) GetMinHoldToken() uint64 {
+	if x != nil {
+		return x.MinHoldToken
+	}
+	return 0
 }
 
 // Waiter describes one queued acquire.
@@ -5069,6 +5154,8 @@ type ForceReleaseResponse struct {
 	Released []*Holder `protobuf:"bytes,1,rep,name=released,proto3" json:"released,omitempty"`
 	// The total number of released holds.
 	HoldsReleased uint64 `protobuf:"varint,2,opt,name=holds_released,json=holdsReleased,proto3" json:"holds_released,omitempty"`
+	// The call ended the minimum hold of a hold that had already ended.
+	MinHoldEnded  bool `protobuf:"varint,3,opt,name=min_hold_ended,json=minHoldEnded,proto3" json:"min_hold_ended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5117,6 +5204,129 @@ func (x *ForceReleaseResponse) GetHoldsReleased() uint64 {
 	return 0
 }
 
+func (x *ForceReleaseResponse) GetMinHoldEnded() bool {
+	if x != nil {
+		return x.MinHoldEnded
+	}
+	return false
+}
+
+type SetLimitRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// 1 to 1,048,576.
+	Limit uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	// A justification for the audit log, 1 to 512 bytes.
+	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetLimitRequest) Reset() {
+	*x = SetLimitRequest{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetLimitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetLimitRequest) ProtoMessage() {}
+
+func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetLimitRequest.ProtoReflect.Descriptor instead.
+func (*SetLimitRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *SetLimitRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetLimitRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *SetLimitRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type SetLimitResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// It equals the new limit if the call was retried after it had taken effect.
+	PreviousLimit uint32 `protobuf:"varint,1,opt,name=previous_limit,json=previousLimit,proto3" json:"previous_limit,omitempty"`
+	// The permits in use after the change. They may exceed a lowered limit.
+	PermitsHeld   uint32 `protobuf:"varint,2,opt,name=permits_held,json=permitsHeld,proto3" json:"permits_held,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetLimitResponse) Reset() {
+	*x = SetLimitResponse{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetLimitResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetLimitResponse) ProtoMessage() {}
+
+func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetLimitResponse.ProtoReflect.Descriptor instead.
+func (*SetLimitResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *SetLimitResponse) GetPreviousLimit() uint32 {
+	if x != nil {
+		return x.PreviousLimit
+	}
+	return 0
+}
+
+func (x *SetLimitResponse) GetPermitsHeld() uint32 {
+	if x != nil {
+		return x.PermitsHeld
+	}
+	return 0
+}
+
 type ListSessionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Only sessions whose client name begins with this.
@@ -5129,7 +5339,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5141,7 +5351,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5154,7 +5364,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{66}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -5185,7 +5395,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5197,7 +5407,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5210,7 +5420,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{67}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -5250,7 +5460,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5262,7 +5472,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5275,7 +5485,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{68}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -5332,7 +5542,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5344,7 +5554,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5357,7 +5567,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{69}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -5392,7 +5602,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5404,7 +5614,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5417,7 +5627,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{70}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -5482,7 +5692,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\n" +
 	"limit_name\x18\b \x01(\tR\tlimitName\x12\x1f\n" +
 	"\vlimit_value\x18\t \x01(\x04R\n" +
-	"limitValue\"\xdd\x01\n" +
+	"limitValue\"\xf3\x01\n" +
 	"\x06Holder\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12)\n" +
@@ -5490,7 +5700,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\apermits\x18\x04 \x01(\rR\apermits\x12\x1e\n" +
 	"\vheld_for_ms\x18\x05 \x01(\x04R\theldForMs\x12&\n" +
 	"\x0fgranted_unix_ms\x18\x06 \x01(\x03R\rgrantedUnixMs\x12\x18\n" +
-	"\asession\x18\a \x01(\tR\asession\"\x89\x01\n" +
+	"\asession\x18\a \x01(\tR\asession\x12\x14\n" +
+	"\x05value\x18\b \x01(\tR\x05value\"\x89\x01\n" +
 	"\x0eSessionRequest\x12\x17\n" +
 	"\aecho_ms\x18\x01 \x01(\x04R\x06echoMs\x120\n" +
 	"\x14first_incomplete_seq\x18\x02 \x01(\x04R\x12firstIncompleteSeq\x12,\n" +
@@ -5524,7 +5735,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x1a\n" +
-	"\bchecksum\x18\x04 \x01(\x04R\bchecksum\"\xaf\x02\n" +
+	"\bchecksum\x18\x04 \x01(\x04R\bchecksum\"\xfa\x02\n" +
 	"\tAcquireOp\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12)\n" +
@@ -5532,14 +5743,17 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\apermits\x18\x04 \x01(\rH\x00R\apermits\x88\x01\x01\x12\x19\n" +
 	"\x05limit\x18\x05 \x01(\rH\x01R\x05limit\x88\x01\x01\x12\x1c\n" +
 	"\await_ms\x18\x06 \x01(\x04H\x02R\x06waitMs\x88\x01\x01\x12'\n" +
-	"\rlock_delay_ms\x18\a \x01(\x04H\x03R\vlockDelayMs\x88\x01\x01\x12\x16\n" +
+	"\rlock_delay_ms\x18\a \x01(\x04H\x03R\vlockDelayMs\x88\x01\x01\x12\x14\n" +
+	"\x05value\x18\f \x01(\tR\x05value\x12#\n" +
+	"\vmin_hold_ms\x18\r \x01(\x04H\x04R\tminHoldMs\x88\x01\x01\x12\x16\n" +
 	"\x06resent\x18\x0f \x01(\bR\x06resentB\n" +
 	"\n" +
 	"\b_permitsB\b\n" +
 	"\x06_limitB\n" +
 	"\n" +
 	"\b_wait_msB\x10\n" +
-	"\x0e_lock_delay_msJ\x04\b\b\x10\t\"0\n" +
+	"\x0e_lock_delay_msB\x0e\n" +
+	"\f_min_hold_msJ\x04\b\b\x10\t\"0\n" +
 	"\bCancelOp\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"G\n" +
@@ -5713,7 +5927,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x13CloseSessionRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\"\x16\n" +
-	"\x14CloseSessionResponse\"\xa8\x03\n" +
+	"\x14CloseSessionResponse\"\xf3\x03\n" +
 	"\x0eAcquireRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
@@ -5728,14 +5942,17 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"request_id\x18\t \x01(\tR\trequestId\x12\x12\n" +
 	"\x04poll\x18\n" +
 	" \x01(\bR\x04poll\x12\x1a\n" +
-	"\x06ttl_ms\x18\v \x01(\x04H\x04R\x05ttlMs\x88\x01\x01B\n" +
+	"\x06ttl_ms\x18\v \x01(\x04H\x04R\x05ttlMs\x88\x01\x01\x12\x14\n" +
+	"\x05value\x18\f \x01(\tR\x05value\x12#\n" +
+	"\vmin_hold_ms\x18\r \x01(\x04H\x05R\tminHoldMs\x88\x01\x01B\n" +
 	"\n" +
 	"\b_permitsB\b\n" +
 	"\x06_limitB\n" +
 	"\n" +
 	"\b_wait_msB\x10\n" +
 	"\x0e_lock_delay_msB\t\n" +
-	"\a_ttl_ms\"\xf5\x01\n" +
+	"\a_ttl_msB\x0e\n" +
+	"\f_min_hold_ms\"\xf5\x01\n" +
 	"\x0fAcquireResponse\x12\x18\n" +
 	"\agranted\x18\x01 \x01(\bR\agranted\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12 \n" +
@@ -5768,10 +5985,14 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x03 \x01(\tR\trequestId\"\x10\n" +
-	"\x0eCancelResponse\"P\n" +
+	"\x0eCancelResponse\"\x94\x01\n" +
 	"\x0fDescribeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
-	"\x04tier\x18\x02 \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tier\"\x98\x02\n" +
+	"\x04tier\x18\x02 \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tier\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\tR\aversion\x12\x1c\n" +
+	"\await_ms\x18\x04 \x01(\x04H\x00R\x06waitMs\x88\x01\x01B\n" +
+	"\n" +
+	"\b_wait_ms\"\xd8\x02\n" +
 	"\x10DescribeResponse\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
 	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x18\n" +
@@ -5781,7 +6002,10 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05shard\x18\x06 \x01(\rR\x05shard\x12\x1d\n" +
 	"\n" +
 	"delayed_ms\x18\a \x01(\x04R\tdelayedMs\x12-\n" +
-	"\x05queue\x18\b \x03(\v2\x17.mortise.lock.v1.WaiterR\x05queue\"\x9e\x01\n" +
+	"\x05queue\x18\b \x03(\v2\x17.mortise.lock.v1.WaiterR\x05queue\x12\x18\n" +
+	"\aversion\x18\t \x01(\tR\aversion\x12$\n" +
+	"\x0emin_hold_token\x18\n" +
+	" \x01(\x04R\fminHoldToken\"\x9e\x01\n" +
 	"\x06Waiter\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x12)\n" +
 	"\x04mode\x18\x02 \x01(\x0e2\x15.mortise.lock.v1.ModeR\x04mode\x12\x18\n" +
@@ -5816,10 +6040,18 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\x05token\x18\x02 \x01(\x04H\x00R\x05token\x88\x01\x01\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reasonB\b\n" +
-	"\x06_token\"r\n" +
+	"\x06_token\"\x98\x01\n" +
 	"\x14ForceReleaseResponse\x123\n" +
 	"\breleased\x18\x01 \x03(\v2\x17.mortise.lock.v1.HolderR\breleased\x12%\n" +
-	"\x0eholds_released\x18\x02 \x01(\x04R\rholdsReleased\"s\n" +
+	"\x0eholds_released\x18\x02 \x01(\x04R\rholdsReleased\x12$\n" +
+	"\x0emin_hold_ended\x18\x03 \x01(\bR\fminHoldEnded\"S\n" +
+	"\x0fSetLimitRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"\\\n" +
+	"\x10SetLimitResponse\x12%\n" +
+	"\x0eprevious_limit\x18\x01 \x01(\rR\rpreviousLimit\x12!\n" +
+	"\fpermits_held\x18\x02 \x01(\rR\vpermitsHeld\"s\n" +
 	"\x13ListSessionsRequest\x12#\n" +
 	"\rclient_prefix\x18\x01 \x01(\tR\fclientPrefix\x12&\n" +
 	"\fmax_sessions\x18\x02 \x01(\rH\x00R\vmaxSessions\x88\x01\x01B\x0f\n" +
@@ -5882,7 +6114,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x16HOLD_STATE_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fHOLD_STATE_HELD\x10\x01\x12\x13\n" +
 	"\x0fHOLD_STATE_LOST\x10\x02\x12\x16\n" +
-	"\x12HOLD_STATE_UNKNOWN\x10\x032\x86\n" +
+	"\x12HOLD_STATE_UNKNOWN\x10\x032\xd7\n" +
 	"\n" +
 	"\vLockService\x12P\n" +
 	"\aSession\x12\x1f.mortise.lock.v1.SessionRequest\x1a .mortise.lock.v1.SessionResponse(\x010\x01\x12X\n" +
@@ -5898,7 +6130,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\n" +
 	"CheckToken\x12\".mortise.lock.v1.CheckTokenRequest\x1a#.mortise.lock.v1.CheckTokenResponse\x12a\n" +
 	"\x0eListStrictOnly\x12&.mortise.lock.v1.ListStrictOnlyRequest\x1a'.mortise.lock.v1.ListStrictOnlyResponse\x12[\n" +
-	"\fForceRelease\x12$.mortise.lock.v1.ForceReleaseRequest\x1a%.mortise.lock.v1.ForceReleaseResponse\x12[\n" +
+	"\fForceRelease\x12$.mortise.lock.v1.ForceReleaseRequest\x1a%.mortise.lock.v1.ForceReleaseResponse\x12O\n" +
+	"\bSetLimit\x12 .mortise.lock.v1.SetLimitRequest\x1a!.mortise.lock.v1.SetLimitResponse\x12[\n" +
 	"\fListSessions\x12$.mortise.lock.v1.ListSessionsRequest\x1a%.mortise.lock.v1.ListSessionsResponse\x12^\n" +
 	"\rRevokeSession\x12%.mortise.lock.v1.RevokeSessionRequest\x1a&.mortise.lock.v1.RevokeSessionResponseB>Z<github.com/mortise-lock/mortise/proto/mortise/lock/v1;lockv1b\x06proto3"
 
@@ -5915,7 +6148,7 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
@@ -5989,11 +6222,13 @@ var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(*ListStrictOnlyResponse)(nil), // 69: mortise.lock.v1.ListStrictOnlyResponse
 	(*ForceReleaseRequest)(nil),    // 70: mortise.lock.v1.ForceReleaseRequest
 	(*ForceReleaseResponse)(nil),   // 71: mortise.lock.v1.ForceReleaseResponse
-	(*ListSessionsRequest)(nil),    // 72: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 73: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 74: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 75: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 76: mortise.lock.v1.RevokeSessionResponse
+	(*SetLimitRequest)(nil),        // 72: mortise.lock.v1.SetLimitRequest
+	(*SetLimitResponse)(nil),       // 73: mortise.lock.v1.SetLimitResponse
+	(*ListSessionsRequest)(nil),    // 74: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 75: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 76: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 77: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 78: mortise.lock.v1.RevokeSessionResponse
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	7,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
@@ -6065,7 +6300,7 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	62, // 66: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
 	1,  // 67: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
 	8,  // 68: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	74, // 69: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	76, // 69: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
 	29, // 70: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
 	9,  // 71: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
 	45, // 72: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
@@ -6080,25 +6315,27 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	66, // 81: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
 	68, // 82: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
 	70, // 83: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	72, // 84: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	75, // 85: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	21, // 86: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	46, // 87: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	50, // 88: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	52, // 89: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	54, // 90: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	56, // 91: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	58, // 92: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	60, // 93: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	62, // 94: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	65, // 95: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	67, // 96: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	69, // 97: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	71, // 98: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	73, // 99: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	76, // 100: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	86, // [86:101] is the sub-list for method output_type
-	71, // [71:86] is the sub-list for method input_type
+	72, // 84: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
+	74, // 85: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	77, // 86: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	21, // 87: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	46, // 88: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	50, // 89: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	52, // 90: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	54, // 91: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	56, // 92: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	58, // 93: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	60, // 94: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	62, // 95: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	65, // 96: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	67, // 97: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	69, // 98: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	71, // 99: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	73, // 100: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
+	75, // 101: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	78, // 102: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	87, // [87:103] is the sub-list for method output_type
+	71, // [71:87] is the sub-list for method input_type
 	71, // [71:71] is the sub-list for extension type_name
 	71, // [71:71] is the sub-list for extension extendee
 	0,  // [0:71] is the sub-list for field type_name
@@ -6146,16 +6383,17 @@ func file_mortise_lock_v1_lock_proto_init() {
 	file_mortise_lock_v1_lock_proto_msgTypes[39].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[47].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[49].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[55].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[58].OneofWrappers = []any{}
 	file_mortise_lock_v1_lock_proto_msgTypes[64].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[66].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[68].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   71,
+			NumMessages:   73,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

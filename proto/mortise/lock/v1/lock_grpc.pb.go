@@ -37,6 +37,7 @@ const (
 	LockService_CheckToken_FullMethodName     = "/mortise.lock.v1.LockService/CheckToken"
 	LockService_ListStrictOnly_FullMethodName = "/mortise.lock.v1.LockService/ListStrictOnly"
 	LockService_ForceRelease_FullMethodName   = "/mortise.lock.v1.LockService/ForceRelease"
+	LockService_SetLimit_FullMethodName       = "/mortise.lock.v1.LockService/SetLimit"
 	LockService_ListSessions_FullMethodName   = "/mortise.lock.v1.LockService/ListSessions"
 	LockService_RevokeSession_FullMethodName  = "/mortise.lock.v1.LockService/RevokeSession"
 )
@@ -81,7 +82,8 @@ type LockServiceClient interface {
 	// applied. Otherwise it fails with SESSION_ENDED: an acquire in flight through another gateway may still be
 	// granted, and expires within one TTL unless the session is renewed.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
-	// Describe returns a lock's holders and waiters. In the strict tier it is linearizable.
+	// Describe returns a lock's holders and waiters. In the strict tier it is linearizable, and can block until the
+	// holders change.
 	Describe(ctx context.Context, in *DescribeRequest, opts ...grpc.CallOption) (*DescribeResponse, error)
 	// List returns a page of the strict locks in use whose names have a prefix, sorted by name. It is linearizable
 	// per shard.
@@ -93,8 +95,16 @@ type LockServiceClient interface {
 	ListStrictOnly(ctx context.Context, in *ListStrictOnlyRequest, opts ...grpc.CallOption) (*ListStrictOnlyResponse, error)
 	// ForceRelease lets an admin end another session's hold. It is written to the audit log and does not
 	// advance the fencing token. The former holder may still be running; only fencing stops its writes. It
-	// starts no lock-delay, and does not shorten one that an earlier expiry started.
+	// starts no lock-delay, and does not shorten one that an earlier expiry started. It ends the minimum hold,
+	// even if the hold itself has already ended.
 	ForceRelease(ctx context.Context, in *ForceReleaseRequest, opts ...grpc.CallOption) (*ForceReleaseResponse, error)
+	// SetLimit lets an admin change the limit of a counted lock that has holders or waiters, and is written to the audit
+	// log. A higher limit admits waiters at once. A lower one ends no hold: grants resume when enough permits have been
+	// released. The limit overrides that of all acquires until the lock has no holder and no waiter.
+	//
+	// It fails with MODE_CONFLICT if the lock is not in use as a counted lock, and with LIMIT_MISMATCH if a waiter needs
+	// more permits than the new limit.
+	SetLimit(ctx context.Context, in *SetLimitRequest, opts ...grpc.CallOption) (*SetLimitResponse, error)
 	// ListSessions lists live registrations, grouped by session.
 	ListSessions(ctx context.Context, in *ListSessionsRequest, opts ...grpc.CallOption) (*ListSessionsResponse, error)
 	// RevokeSession lets an admin end a session. Lock-delays apply as for an expiry. Later unary calls are
@@ -244,6 +254,16 @@ func (c *lockServiceClient) ForceRelease(ctx context.Context, in *ForceReleaseRe
 	return out, nil
 }
 
+func (c *lockServiceClient) SetLimit(ctx context.Context, in *SetLimitRequest, opts ...grpc.CallOption) (*SetLimitResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetLimitResponse)
+	err := c.cc.Invoke(ctx, LockService_SetLimit_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *lockServiceClient) ListSessions(ctx context.Context, in *ListSessionsRequest, opts ...grpc.CallOption) (*ListSessionsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListSessionsResponse)
@@ -304,7 +324,8 @@ type LockServiceServer interface {
 	// applied. Otherwise it fails with SESSION_ENDED: an acquire in flight through another gateway may still be
 	// granted, and expires within one TTL unless the session is renewed.
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
-	// Describe returns a lock's holders and waiters. In the strict tier it is linearizable.
+	// Describe returns a lock's holders and waiters. In the strict tier it is linearizable, and can block until the
+	// holders change.
 	Describe(context.Context, *DescribeRequest) (*DescribeResponse, error)
 	// List returns a page of the strict locks in use whose names have a prefix, sorted by name. It is linearizable
 	// per shard.
@@ -316,8 +337,16 @@ type LockServiceServer interface {
 	ListStrictOnly(context.Context, *ListStrictOnlyRequest) (*ListStrictOnlyResponse, error)
 	// ForceRelease lets an admin end another session's hold. It is written to the audit log and does not
 	// advance the fencing token. The former holder may still be running; only fencing stops its writes. It
-	// starts no lock-delay, and does not shorten one that an earlier expiry started.
+	// starts no lock-delay, and does not shorten one that an earlier expiry started. It ends the minimum hold,
+	// even if the hold itself has already ended.
 	ForceRelease(context.Context, *ForceReleaseRequest) (*ForceReleaseResponse, error)
+	// SetLimit lets an admin change the limit of a counted lock that has holders or waiters, and is written to the audit
+	// log. A higher limit admits waiters at once. A lower one ends no hold: grants resume when enough permits have been
+	// released. The limit overrides that of all acquires until the lock has no holder and no waiter.
+	//
+	// It fails with MODE_CONFLICT if the lock is not in use as a counted lock, and with LIMIT_MISMATCH if a waiter needs
+	// more permits than the new limit.
+	SetLimit(context.Context, *SetLimitRequest) (*SetLimitResponse, error)
 	// ListSessions lists live registrations, grouped by session.
 	ListSessions(context.Context, *ListSessionsRequest) (*ListSessionsResponse, error)
 	// RevokeSession lets an admin end a session. Lock-delays apply as for an expiry. Later unary calls are
@@ -372,6 +401,9 @@ func (UnimplementedLockServiceServer) ListStrictOnly(context.Context, *ListStric
 }
 func (UnimplementedLockServiceServer) ForceRelease(context.Context, *ForceReleaseRequest) (*ForceReleaseResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ForceRelease not implemented")
+}
+func (UnimplementedLockServiceServer) SetLimit(context.Context, *SetLimitRequest) (*SetLimitResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetLimit not implemented")
 }
 func (UnimplementedLockServiceServer) ListSessions(context.Context, *ListSessionsRequest) (*ListSessionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSessions not implemented")
@@ -623,6 +655,24 @@ func _LockService_ForceRelease_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _LockService_SetLimit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetLimitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).SetLimit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: LockService_SetLimit_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).SetLimit(ctx, req.(*SetLimitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _LockService_ListSessions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListSessionsRequest)
 	if err := dec(in); err != nil {
@@ -713,6 +763,10 @@ var LockService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ForceRelease",
 			Handler:    _LockService_ForceRelease_Handler,
+		},
+		{
+			MethodName: "SetLimit",
+			Handler:    _LockService_SetLimit_Handler,
 		},
 		{
 			MethodName: "ListSessions",

@@ -513,6 +513,7 @@ type Request struct {
 	//	*Request_Probe
 	//	*Request_UpdateLinks
 	//	*Request_Fast
+	//	*Request_SetLimit
 	Op            isRequest_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -725,6 +726,15 @@ func (x *Request) GetFast() *Fast {
 	return nil
 }
 
+func (x *Request) GetSetLimit() *SetLimit {
+	if x != nil {
+		if x, ok := x.Op.(*Request_SetLimit); ok {
+			return x.SetLimit
+		}
+	}
+	return nil
+}
+
 type isRequest_Op interface {
 	isRequest_Op()
 }
@@ -789,6 +799,10 @@ type Request_Fast struct {
 	Fast *Fast `protobuf:"bytes,22,opt,name=fast,proto3,oneof"`
 }
 
+type Request_SetLimit struct {
+	SetLimit *SetLimit `protobuf:"bytes,23,opt,name=set_limit,json=setLimit,proto3,oneof"`
+}
+
 func (*Request_Register) isRequest_Op() {}
 
 func (*Request_Acquire) isRequest_Op() {}
@@ -818,6 +832,8 @@ func (*Request_Probe) isRequest_Op() {}
 func (*Request_UpdateLinks) isRequest_Op() {}
 
 func (*Request_Fast) isRequest_Op() {}
+
+func (*Request_SetLimit) isRequest_Op() {}
 
 // Fast is an operation on the leader's table of fast locks. It writes nothing to the log. Fields are as in FastOp,
 // except that ttl_ms has no default.
@@ -1066,7 +1082,9 @@ type Acquire struct {
 	LockDelayMs uint64                 `protobuf:"varint,8,opt,name=lock_delay_ms,json=lockDelayMs,proto3" json:"lock_delay_ms,omitempty"`
 	// As in AcquireRequest. A grant to a queued poll is provisional until the request is sent again to collect
 	// it.
-	Poll          bool `protobuf:"varint,12,opt,name=poll,proto3" json:"poll,omitempty"`
+	Poll          bool   `protobuf:"varint,12,opt,name=poll,proto3" json:"poll,omitempty"`
+	Value         string `protobuf:"bytes,13,opt,name=value,proto3" json:"value,omitempty"`
+	MinHoldMs     uint64 `protobuf:"varint,14,opt,name=min_hold_ms,json=minHoldMs,proto3" json:"min_hold_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1162,6 +1180,20 @@ func (x *Acquire) GetPoll() bool {
 		return x.Poll
 	}
 	return false
+}
+
+func (x *Acquire) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *Acquire) GetMinHoldMs() uint64 {
+	if x != nil {
+		return x.MinHoldMs
+	}
+	return 0
 }
 
 // Cancel ends an acquire's hold or wait and prevents a later grant.
@@ -1452,17 +1484,73 @@ func (x *ForceRelease) GetReason() string {
 	return ""
 }
 
-// Describe reads one lock, linearizably.
-type Describe struct {
+// SetLimit changes the limit of a counted lock on behalf of an admin.
+type SetLimit struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Limit         uint32                 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetLimit) Reset() {
+	*x = SetLimit{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetLimit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetLimit) ProtoMessage() {}
+
+func (x *SetLimit) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetLimit.ProtoReflect.Descriptor instead.
+func (*SetLimit) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *SetLimit) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetLimit) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+// Describe reads one lock, linearizably.
+type Describe struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// As in DescribeRequest.
+	Version       string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
+	WaitMs        uint64 `protobuf:"varint,3,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Describe) Reset() {
 	*x = Describe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1474,7 +1562,7 @@ func (x *Describe) String() string {
 func (*Describe) ProtoMessage() {}
 
 func (x *Describe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1487,7 +1575,7 @@ func (x *Describe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Describe.ProtoReflect.Descriptor instead.
 func (*Describe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Describe) GetName() string {
@@ -1495,6 +1583,20 @@ func (x *Describe) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *Describe) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *Describe) GetWaitMs() uint64 {
+	if x != nil {
+		return x.WaitMs
+	}
+	return 0
 }
 
 // List reads locks of this shard in name order, linearizably.
@@ -1512,7 +1614,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1524,7 +1626,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1537,7 +1639,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *List) GetWithWaiters() bool {
@@ -1582,7 +1684,7 @@ type Inventory struct {
 
 func (x *Inventory) Reset() {
 	*x = Inventory{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1594,7 +1696,7 @@ func (x *Inventory) String() string {
 func (*Inventory) ProtoMessage() {}
 
 func (x *Inventory) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1607,7 +1709,7 @@ func (x *Inventory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inventory.ProtoReflect.Descriptor instead.
 func (*Inventory) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Inventory) GetRegistration() uint64 {
@@ -1642,7 +1744,7 @@ type Locate struct {
 
 func (x *Locate) Reset() {
 	*x = Locate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1654,7 +1756,7 @@ func (x *Locate) String() string {
 func (*Locate) ProtoMessage() {}
 
 func (x *Locate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1667,7 +1769,7 @@ func (x *Locate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Locate.ProtoReflect.Descriptor instead.
 func (*Locate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Locate) GetSessionId() []byte {
@@ -1688,7 +1790,7 @@ type CheckToken struct {
 
 func (x *CheckToken) Reset() {
 	*x = CheckToken{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1700,7 +1802,7 @@ func (x *CheckToken) String() string {
 func (*CheckToken) ProtoMessage() {}
 
 func (x *CheckToken) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1713,7 +1815,7 @@ func (x *CheckToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckToken.ProtoReflect.Descriptor instead.
 func (*CheckToken) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CheckToken) GetName() string {
@@ -1742,7 +1844,7 @@ type ListRegistrations struct {
 
 func (x *ListRegistrations) Reset() {
 	*x = ListRegistrations{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1754,7 +1856,7 @@ func (x *ListRegistrations) String() string {
 func (*ListRegistrations) ProtoMessage() {}
 
 func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1767,7 +1869,7 @@ func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrations.ProtoReflect.Descriptor instead.
 func (*ListRegistrations) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListRegistrations) GetMax() uint32 {
@@ -1815,6 +1917,7 @@ type Response struct {
 	//	*Response_Probe
 	//	*Response_UpdateLinks
 	//	*Response_Fast
+	//	*Response_SetLimit
 	Result        isResponse_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1822,7 +1925,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1834,7 +1937,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1847,7 +1950,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Response) GetId() uint64 {
@@ -2011,6 +2114,15 @@ func (x *Response) GetFast() *v11.FastEvent {
 	return nil
 }
 
+func (x *Response) GetSetLimit() *v11.SetLimitResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Response_SetLimit); ok {
+			return x.SetLimit
+		}
+	}
+	return nil
+}
+
 type isResponse_Result interface {
 	isResponse_Result()
 }
@@ -2072,6 +2184,10 @@ type Response_Fast struct {
 	Fast *v11.FastEvent `protobuf:"bytes,22,opt,name=fast,proto3,oneof"`
 }
 
+type Response_SetLimit struct {
+	SetLimit *v11.SetLimitResponse `protobuf:"bytes,23,opt,name=set_limit,json=setLimit,proto3,oneof"`
+}
+
 func (*Response_Register) isResponse_Result() {}
 
 func (*Response_Acquire) isResponse_Result() {}
@@ -2100,6 +2216,8 @@ func (*Response_UpdateLinks) isResponse_Result() {}
 
 func (*Response_Fast) isResponse_Result() {}
 
+func (*Response_SetLimit) isResponse_Result() {}
+
 // Done is the result of a successful Cancel or Release.
 type Done struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2109,7 +2227,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2121,7 +2239,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2134,7 +2252,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 type CloseResult struct {
@@ -2153,7 +2271,7 @@ type CloseResult struct {
 
 func (x *CloseResult) Reset() {
 	*x = CloseResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2165,7 +2283,7 @@ func (x *CloseResult) String() string {
 func (*CloseResult) ProtoMessage() {}
 
 func (x *CloseResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2178,7 +2296,7 @@ func (x *CloseResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseResult.ProtoReflect.Descriptor instead.
 func (*CloseResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CloseResult) GetHoldsReleased() uint64 {
@@ -2229,7 +2347,7 @@ type RegisterResult struct {
 
 func (x *RegisterResult) Reset() {
 	*x = RegisterResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2241,7 +2359,7 @@ func (x *RegisterResult) String() string {
 func (*RegisterResult) ProtoMessage() {}
 
 func (x *RegisterResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2254,7 +2372,7 @@ func (x *RegisterResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterResult.ProtoReflect.Descriptor instead.
 func (*RegisterResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RegisterResult) GetRegistration() uint64 {
@@ -2293,7 +2411,7 @@ type AcquireResult struct {
 
 func (x *AcquireResult) Reset() {
 	*x = AcquireResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2305,7 +2423,7 @@ func (x *AcquireResult) String() string {
 func (*AcquireResult) ProtoMessage() {}
 
 func (x *AcquireResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2318,7 +2436,7 @@ func (x *AcquireResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResult.ProtoReflect.Descriptor instead.
 func (*AcquireResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *AcquireResult) GetState() isAcquireResult_State {
@@ -2394,7 +2512,7 @@ type ListResult struct {
 
 func (x *ListResult) Reset() {
 	*x = ListResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2406,7 +2524,7 @@ func (x *ListResult) String() string {
 func (*ListResult) ProtoMessage() {}
 
 func (x *ListResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2419,7 +2537,7 @@ func (x *ListResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResult.ProtoReflect.Descriptor instead.
 func (*ListResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListResult) GetLocks() []*v11.DescribeResponse {
@@ -2459,7 +2577,7 @@ type LocateResult struct {
 
 func (x *LocateResult) Reset() {
 	*x = LocateResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2471,7 +2589,7 @@ func (x *LocateResult) String() string {
 func (*LocateResult) ProtoMessage() {}
 
 func (x *LocateResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2484,7 +2602,7 @@ func (x *LocateResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResult.ProtoReflect.Descriptor instead.
 func (*LocateResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LocateResult) GetLocated() []*Located {
@@ -2524,7 +2642,7 @@ type EndedRegistration struct {
 
 func (x *EndedRegistration) Reset() {
 	*x = EndedRegistration{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2536,7 +2654,7 @@ func (x *EndedRegistration) String() string {
 func (*EndedRegistration) ProtoMessage() {}
 
 func (x *EndedRegistration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2549,7 +2667,7 @@ func (x *EndedRegistration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndedRegistration.ProtoReflect.Descriptor instead.
 func (*EndedRegistration) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *EndedRegistration) GetRegistration() uint64 {
@@ -2614,7 +2732,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2626,7 +2744,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2639,7 +2757,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Probe) GetSessionId() []byte {
@@ -2705,7 +2823,7 @@ type ProbeResult struct {
 
 func (x *ProbeResult) Reset() {
 	*x = ProbeResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2717,7 +2835,7 @@ func (x *ProbeResult) String() string {
 func (*ProbeResult) ProtoMessage() {}
 
 func (x *ProbeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2730,7 +2848,7 @@ func (x *ProbeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResult.ProtoReflect.Descriptor instead.
 func (*ProbeResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ProbeResult) GetRegistration() uint64 {
@@ -2832,7 +2950,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2844,7 +2962,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2857,7 +2975,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Link) GetShard() uint32 {
@@ -2901,7 +3019,7 @@ type UpdateLinks struct {
 
 func (x *UpdateLinks) Reset() {
 	*x = UpdateLinks{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2913,7 +3031,7 @@ func (x *UpdateLinks) String() string {
 func (*UpdateLinks) ProtoMessage() {}
 
 func (x *UpdateLinks) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2926,7 +3044,7 @@ func (x *UpdateLinks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateLinks.ProtoReflect.Descriptor instead.
 func (*UpdateLinks) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *UpdateLinks) GetSessionId() []byte {
@@ -2962,7 +3080,7 @@ type LinkUpdate struct {
 
 func (x *LinkUpdate) Reset() {
 	*x = LinkUpdate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2974,7 +3092,7 @@ func (x *LinkUpdate) String() string {
 func (*LinkUpdate) ProtoMessage() {}
 
 func (x *LinkUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2987,7 +3105,7 @@ func (x *LinkUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkUpdate.ProtoReflect.Descriptor instead.
 func (*LinkUpdate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *LinkUpdate) GetShard() uint32 {
@@ -3021,7 +3139,7 @@ type UpdateLinksResult struct {
 
 func (x *UpdateLinksResult) Reset() {
 	*x = UpdateLinksResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3033,7 +3151,7 @@ func (x *UpdateLinksResult) String() string {
 func (*UpdateLinksResult) ProtoMessage() {}
 
 func (x *UpdateLinksResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3046,7 +3164,7 @@ func (x *UpdateLinksResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateLinksResult.ProtoReflect.Descriptor instead.
 func (*UpdateLinksResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *UpdateLinksResult) GetLeaseMs() uint64 {
@@ -3069,7 +3187,7 @@ type Located struct {
 
 func (x *Located) Reset() {
 	*x = Located{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3081,7 +3199,7 @@ func (x *Located) String() string {
 func (*Located) ProtoMessage() {}
 
 func (x *Located) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3094,7 +3212,7 @@ func (x *Located) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Located.ProtoReflect.Descriptor instead.
 func (*Located) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Located) GetShard() uint32 {
@@ -3137,7 +3255,7 @@ type ListRegistrationsResult struct {
 
 func (x *ListRegistrationsResult) Reset() {
 	*x = ListRegistrationsResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3149,7 +3267,7 @@ func (x *ListRegistrationsResult) String() string {
 func (*ListRegistrationsResult) ProtoMessage() {}
 
 func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3162,7 +3280,7 @@ func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrationsResult.ProtoReflect.Descriptor instead.
 func (*ListRegistrationsResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListRegistrationsResult) GetRegistrations() []*RegistrationInfo {
@@ -3193,7 +3311,7 @@ type RegistrationInfo struct {
 
 func (x *RegistrationInfo) Reset() {
 	*x = RegistrationInfo{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3205,7 +3323,7 @@ func (x *RegistrationInfo) String() string {
 func (*RegistrationInfo) ProtoMessage() {}
 
 func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3218,7 +3336,7 @@ func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistrationInfo.ProtoReflect.Descriptor instead.
 func (*RegistrationInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RegistrationInfo) GetSessionId() []byte {
@@ -3273,7 +3391,7 @@ type RenewBatch struct {
 
 func (x *RenewBatch) Reset() {
 	*x = RenewBatch{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3285,7 +3403,7 @@ func (x *RenewBatch) String() string {
 func (*RenewBatch) ProtoMessage() {}
 
 func (x *RenewBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3298,7 +3416,7 @@ func (x *RenewBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewBatch.ProtoReflect.Descriptor instead.
 func (*RenewBatch) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RenewBatch) GetRenewals() []*Renew {
@@ -3325,7 +3443,7 @@ type Renew struct {
 
 func (x *Renew) Reset() {
 	*x = Renew{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3337,7 +3455,7 @@ func (x *Renew) String() string {
 func (*Renew) ProtoMessage() {}
 
 func (x *Renew) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3350,7 +3468,7 @@ func (x *Renew) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renew.ProtoReflect.Descriptor instead.
 func (*Renew) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Renew) GetSessionId() []byte {
@@ -3407,7 +3525,7 @@ type Renewed struct {
 
 func (x *Renewed) Reset() {
 	*x = Renewed{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3419,7 +3537,7 @@ func (x *Renewed) String() string {
 func (*Renewed) ProtoMessage() {}
 
 func (x *Renewed) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3432,7 +3550,7 @@ func (x *Renewed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renewed.ProtoReflect.Descriptor instead.
 func (*Renewed) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Renewed) GetSessionId() []byte {
@@ -3500,7 +3618,7 @@ type Push struct {
 
 func (x *Push) Reset() {
 	*x = Push{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3512,7 +3630,7 @@ func (x *Push) String() string {
 func (*Push) ProtoMessage() {}
 
 func (x *Push) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3525,7 +3643,7 @@ func (x *Push) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Push.ProtoReflect.Descriptor instead.
 func (*Push) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Push) GetSessionId() []byte {
@@ -3605,7 +3723,7 @@ type Moved struct {
 
 func (x *Moved) Reset() {
 	*x = Moved{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3617,7 +3735,7 @@ func (x *Moved) String() string {
 func (*Moved) ProtoMessage() {}
 
 func (x *Moved) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3630,7 +3748,7 @@ func (x *Moved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moved.ProtoReflect.Descriptor instead.
 func (*Moved) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Moved) GetShard() uint32 {
@@ -3665,7 +3783,7 @@ type QuotaSubject struct {
 
 func (x *QuotaSubject) Reset() {
 	*x = QuotaSubject{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3677,7 +3795,7 @@ func (x *QuotaSubject) String() string {
 func (*QuotaSubject) ProtoMessage() {}
 
 func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3690,7 +3808,7 @@ func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaSubject.ProtoReflect.Descriptor instead.
 func (*QuotaSubject) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *QuotaSubject) GetScope() v1.QuotaScope {
@@ -3726,7 +3844,7 @@ type SyncUsageRequest struct {
 
 func (x *SyncUsageRequest) Reset() {
 	*x = SyncUsageRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3738,7 +3856,7 @@ func (x *SyncUsageRequest) String() string {
 func (*SyncUsageRequest) ProtoMessage() {}
 
 func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3751,7 +3869,7 @@ func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageRequest.ProtoReflect.Descriptor instead.
 func (*SyncUsageRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SyncUsageRequest) GetClusterId() string {
@@ -3817,7 +3935,7 @@ type AccountReport struct {
 
 func (x *AccountReport) Reset() {
 	*x = AccountReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3829,7 +3947,7 @@ func (x *AccountReport) String() string {
 func (*AccountReport) ProtoMessage() {}
 
 func (x *AccountReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3842,7 +3960,7 @@ func (x *AccountReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountReport.ProtoReflect.Descriptor instead.
 func (*AccountReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AccountReport) GetSubject() *QuotaSubject {
@@ -3906,7 +4024,7 @@ type Traffic struct {
 
 func (x *Traffic) Reset() {
 	*x = Traffic{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3918,7 +4036,7 @@ func (x *Traffic) String() string {
 func (*Traffic) ProtoMessage() {}
 
 func (x *Traffic) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3931,7 +4049,7 @@ func (x *Traffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Traffic.ProtoReflect.Descriptor instead.
 func (*Traffic) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Traffic) GetSubject() *QuotaSubject {
@@ -3970,7 +4088,7 @@ type SyncUsageResponse struct {
 
 func (x *SyncUsageResponse) Reset() {
 	*x = SyncUsageResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3982,7 +4100,7 @@ func (x *SyncUsageResponse) String() string {
 func (*SyncUsageResponse) ProtoMessage() {}
 
 func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3995,7 +4113,7 @@ func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageResponse.ProtoReflect.Descriptor instead.
 func (*SyncUsageResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SyncUsageResponse) GetAccounts() []*AccountTotal {
@@ -4045,7 +4163,7 @@ type AccountTotal struct {
 
 func (x *AccountTotal) Reset() {
 	*x = AccountTotal{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4057,7 +4175,7 @@ func (x *AccountTotal) String() string {
 func (*AccountTotal) ProtoMessage() {}
 
 func (x *AccountTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4070,7 +4188,7 @@ func (x *AccountTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountTotal.ProtoReflect.Descriptor instead.
 func (*AccountTotal) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *AccountTotal) GetBacklogUs() uint64 {
@@ -4134,7 +4252,7 @@ type RaftRequest struct {
 
 func (x *RaftRequest) Reset() {
 	*x = RaftRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4146,7 +4264,7 @@ func (x *RaftRequest) String() string {
 func (*RaftRequest) ProtoMessage() {}
 
 func (x *RaftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4159,7 +4277,7 @@ func (x *RaftRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftRequest.ProtoReflect.Descriptor instead.
 func (*RaftRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RaftRequest) GetHello() *RaftHello {
@@ -4189,7 +4307,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4201,7 +4319,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4214,7 +4332,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -4254,7 +4372,7 @@ type RaftResponse struct {
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4266,7 +4384,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4279,7 +4397,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -4301,7 +4419,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4313,7 +4431,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4326,7 +4444,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -4365,7 +4483,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4377,7 +4495,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4390,7 +4508,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -4443,7 +4561,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4455,7 +4573,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4468,7 +4586,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 type BootstrapRequest struct {
@@ -4483,7 +4601,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4495,7 +4613,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4508,7 +4626,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *BootstrapRequest) GetMap() *v1.Map {
@@ -4540,7 +4658,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4552,7 +4670,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4565,7 +4683,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 type StatusRequest struct {
@@ -4576,7 +4694,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4588,7 +4706,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4601,7 +4719,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 type HashReplicaRequest struct {
@@ -4617,7 +4735,7 @@ type HashReplicaRequest struct {
 
 func (x *HashReplicaRequest) Reset() {
 	*x = HashReplicaRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4629,7 +4747,7 @@ func (x *HashReplicaRequest) String() string {
 func (*HashReplicaRequest) ProtoMessage() {}
 
 func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4642,7 +4760,7 @@ func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaRequest.ProtoReflect.Descriptor instead.
 func (*HashReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *HashReplicaRequest) GetClusterId() string {
@@ -4685,7 +4803,7 @@ type HashReplicaResponse struct {
 
 func (x *HashReplicaResponse) Reset() {
 	*x = HashReplicaResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4697,7 +4815,7 @@ func (x *HashReplicaResponse) String() string {
 func (*HashReplicaResponse) ProtoMessage() {}
 
 func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4710,7 +4828,7 @@ func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaResponse.ProtoReflect.Descriptor instead.
 func (*HashReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *HashReplicaResponse) GetHash() uint64 {
@@ -4738,7 +4856,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4750,7 +4868,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4763,7 +4881,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *StatusResponse) GetStatus() *v1.NodeStatus {
@@ -4788,7 +4906,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4800,7 +4918,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4813,7 +4931,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 type IdentifyResponse struct {
@@ -4830,7 +4948,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4842,7 +4960,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4855,7 +4973,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -4900,7 +5018,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4912,7 +5030,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4925,7 +5043,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ReportRequest) GetClusterId() string {
@@ -4973,7 +5091,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4985,7 +5103,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4998,7 +5116,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ReportResponse) GetGeneration() uint64 {
@@ -5027,7 +5145,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5039,7 +5157,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5052,7 +5170,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -5103,7 +5221,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5115,7 +5233,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5128,7 +5246,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -5203,7 +5321,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5215,7 +5333,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5228,7 +5346,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -5305,7 +5423,7 @@ type DriveMigrationRequest struct {
 
 func (x *DriveMigrationRequest) Reset() {
 	*x = DriveMigrationRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5317,7 +5435,7 @@ func (x *DriveMigrationRequest) String() string {
 func (*DriveMigrationRequest) ProtoMessage() {}
 
 func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5330,7 +5448,7 @@ func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
 func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DriveMigrationRequest) GetClusterId() string {
@@ -5369,7 +5487,7 @@ type DriveMigrationResponse struct {
 
 func (x *DriveMigrationResponse) Reset() {
 	*x = DriveMigrationResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5381,7 +5499,7 @@ func (x *DriveMigrationResponse) String() string {
 func (*DriveMigrationResponse) ProtoMessage() {}
 
 func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5394,7 +5512,7 @@ func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
 func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
@@ -5464,7 +5582,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5476,7 +5594,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5489,7 +5607,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -5524,7 +5642,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5536,7 +5654,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5549,7 +5667,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -5585,7 +5703,7 @@ type MigrationStepRequest struct {
 
 func (x *MigrationStepRequest) Reset() {
 	*x = MigrationStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5597,7 +5715,7 @@ func (x *MigrationStepRequest) String() string {
 func (*MigrationStepRequest) ProtoMessage() {}
 
 func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5610,7 +5728,7 @@ func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
 func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *MigrationStepRequest) GetClusterId() string {
@@ -5651,7 +5769,7 @@ type MigrationStepResponse struct {
 
 func (x *MigrationStepResponse) Reset() {
 	*x = MigrationStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5663,7 +5781,7 @@ func (x *MigrationStepResponse) String() string {
 func (*MigrationStepResponse) ProtoMessage() {}
 
 func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5676,7 +5794,7 @@ func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
 func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *MigrationStepResponse) GetStatus() uint32 {
@@ -5737,7 +5855,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5749,7 +5867,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5762,7 +5880,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -5803,7 +5921,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5815,7 +5933,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5828,7 +5946,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -5925,7 +6043,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5937,7 +6055,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5950,7 +6068,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -5982,7 +6100,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5994,7 +6112,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6007,7 +6125,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -6066,7 +6184,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6078,7 +6196,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6091,7 +6209,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -6188,7 +6306,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6200,7 +6318,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6213,7 +6331,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -6274,7 +6392,7 @@ type HotName struct {
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6286,7 +6404,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6299,7 +6417,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *HotName) GetName() string {
@@ -6360,7 +6478,7 @@ type ReportFastNamesRequest struct {
 
 func (x *ReportFastNamesRequest) Reset() {
 	*x = ReportFastNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6372,7 +6490,7 @@ func (x *ReportFastNamesRequest) String() string {
 func (*ReportFastNamesRequest) ProtoMessage() {}
 
 func (x *ReportFastNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6385,7 +6503,7 @@ func (x *ReportFastNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportFastNamesRequest.ProtoReflect.Descriptor instead.
 func (*ReportFastNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ReportFastNamesRequest) GetClusterId() string {
@@ -6431,7 +6549,7 @@ type ReportFastNamesResponse struct {
 
 func (x *ReportFastNamesResponse) Reset() {
 	*x = ReportFastNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6443,7 +6561,7 @@ func (x *ReportFastNamesResponse) String() string {
 func (*ReportFastNamesResponse) ProtoMessage() {}
 
 func (x *ReportFastNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6456,7 +6574,7 @@ func (x *ReportFastNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportFastNamesResponse.ProtoReflect.Descriptor instead.
 func (*ReportFastNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
 }
 
 type JoinRequest struct {
@@ -6479,7 +6597,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6491,7 +6609,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6504,7 +6622,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -6581,7 +6699,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6593,7 +6711,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6606,7 +6724,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -6637,7 +6755,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6649,7 +6767,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6662,7 +6780,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *InitPlan) GetMap() *v1.Map {
@@ -6724,7 +6842,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\x95\b\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\xcf\b\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12%\n" +
@@ -6748,7 +6866,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x12list_registrations\x18\x10 \x01(\v2\".mortise.node.v1.ListRegistrationsH\x00R\x11listRegistrations\x12.\n" +
 	"\x05probe\x18\x14 \x01(\v2\x16.mortise.node.v1.ProbeH\x00R\x05probe\x12A\n" +
 	"\fupdate_links\x18\x15 \x01(\v2\x1c.mortise.node.v1.UpdateLinksH\x00R\vupdateLinks\x12+\n" +
-	"\x04fast\x18\x16 \x01(\v2\x15.mortise.node.v1.FastH\x00R\x04fastB\x04\n" +
+	"\x04fast\x18\x16 \x01(\v2\x15.mortise.node.v1.FastH\x00R\x04fast\x128\n" +
+	"\tset_limit\x18\x17 \x01(\v2\x19.mortise.node.v1.SetLimitH\x00R\bsetLimitB\x04\n" +
 	"\x02op\"\x8e\x01\n" +
 	"\x04Fast\x12-\n" +
 	"\x04verb\x18\x01 \x01(\x0e2\x19.mortise.lock.v1.FastVerbR\x04verb\x12\x12\n" +
@@ -6770,7 +6889,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"stream_gen\x18\x04 \x01(\x04R\tstreamGen\x12\x1b\n" +
 	"\thas_state\x18\x05 \x01(\bR\bhasState\x12\x12\n" +
 	"\x04home\x18\n" +
-	" \x01(\bR\x04home\"\xad\x02\n" +
+	" \x01(\bR\x04home\"\xe3\x02\n" +
 	"\aAcquire\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
@@ -6780,7 +6899,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05limit\x18\x06 \x01(\rR\x05limit\x12\x17\n" +
 	"\await_ms\x18\a \x01(\x04R\x06waitMs\x12\"\n" +
 	"\rlock_delay_ms\x18\b \x01(\x04R\vlockDelayMs\x12\x12\n" +
-	"\x04poll\x18\f \x01(\bR\x04poll\"\x80\x01\n" +
+	"\x04poll\x18\f \x01(\bR\x04poll\x12\x14\n" +
+	"\x05value\x18\r \x01(\tR\x05value\x12\x1e\n" +
+	"\vmin_hold_ms\x18\x0e \x01(\x04R\tminHoldMs\"\x80\x01\n" +
 	"\x06Cancel\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
@@ -6802,9 +6923,14 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x14\n" +
 	"\x05actor\x18\x03 \x01(\tR\x05actor\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\"\x1e\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"4\n" +
+	"\bSetLimit\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\"Q\n" +
 	"\bDescribe\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"i\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\tR\aversion\x12\x17\n" +
+	"\await_ms\x18\x03 \x01(\x04R\x06waitMs\"i\n" +
 	"\x04List\x12!\n" +
 	"\fwith_waiters\x18\x14 \x01(\bR\vwithWaiters\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x14\n" +
@@ -6824,7 +6950,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\"J\n" +
 	"\x11ListRegistrations\x12\x10\n" +
 	"\x03max\x18\x01 \x01(\rR\x03max\x12#\n" +
-	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\"\x96\b\n" +
+	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\"\xd8\b\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x122\n" +
 	"\afailure\x18\x02 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\x123\n" +
@@ -6845,7 +6971,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05close\x18\x0e \x01(\v2\x1c.mortise.node.v1.CloseResultH\x00R\x05close\x124\n" +
 	"\x05probe\x18\x14 \x01(\v2\x1c.mortise.node.v1.ProbeResultH\x00R\x05probe\x12G\n" +
 	"\fupdate_links\x18\x15 \x01(\v2\".mortise.node.v1.UpdateLinksResultH\x00R\vupdateLinks\x120\n" +
-	"\x04fast\x18\x16 \x01(\v2\x1a.mortise.lock.v1.FastEventH\x00R\x04fastB\b\n" +
+	"\x04fast\x18\x16 \x01(\v2\x1a.mortise.lock.v1.FastEventH\x00R\x04fast\x12@\n" +
+	"\tset_limit\x18\x17 \x01(\v2!.mortise.lock.v1.SetLimitResponseH\x00R\bsetLimitB\b\n" +
 	"\x06result\"\x06\n" +
 	"\x04Done\"\xc4\x01\n" +
 	"\vCloseResult\x12%\n" +
@@ -7263,7 +7390,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(LinkOp)(0),                        // 0: mortise.node.v1.LinkOp
 	(*ExchangeRequest)(nil),            // 1: mortise.node.v1.ExchangeRequest
@@ -7280,240 +7407,244 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*Release)(nil),                    // 12: mortise.node.v1.Release
 	(*CloseRegistration)(nil),          // 13: mortise.node.v1.CloseRegistration
 	(*ForceRelease)(nil),               // 14: mortise.node.v1.ForceRelease
-	(*Describe)(nil),                   // 15: mortise.node.v1.Describe
-	(*List)(nil),                       // 16: mortise.node.v1.List
-	(*Inventory)(nil),                  // 17: mortise.node.v1.Inventory
-	(*Locate)(nil),                     // 18: mortise.node.v1.Locate
-	(*CheckToken)(nil),                 // 19: mortise.node.v1.CheckToken
-	(*ListRegistrations)(nil),          // 20: mortise.node.v1.ListRegistrations
-	(*Response)(nil),                   // 21: mortise.node.v1.Response
-	(*Done)(nil),                       // 22: mortise.node.v1.Done
-	(*CloseResult)(nil),                // 23: mortise.node.v1.CloseResult
-	(*RegisterResult)(nil),             // 24: mortise.node.v1.RegisterResult
-	(*AcquireResult)(nil),              // 25: mortise.node.v1.AcquireResult
-	(*ListResult)(nil),                 // 26: mortise.node.v1.ListResult
-	(*LocateResult)(nil),               // 27: mortise.node.v1.LocateResult
-	(*EndedRegistration)(nil),          // 28: mortise.node.v1.EndedRegistration
-	(*Probe)(nil),                      // 29: mortise.node.v1.Probe
-	(*ProbeResult)(nil),                // 30: mortise.node.v1.ProbeResult
-	(*Link)(nil),                       // 31: mortise.node.v1.Link
-	(*UpdateLinks)(nil),                // 32: mortise.node.v1.UpdateLinks
-	(*LinkUpdate)(nil),                 // 33: mortise.node.v1.LinkUpdate
-	(*UpdateLinksResult)(nil),          // 34: mortise.node.v1.UpdateLinksResult
-	(*Located)(nil),                    // 35: mortise.node.v1.Located
-	(*ListRegistrationsResult)(nil),    // 36: mortise.node.v1.ListRegistrationsResult
-	(*RegistrationInfo)(nil),           // 37: mortise.node.v1.RegistrationInfo
-	(*RenewBatch)(nil),                 // 38: mortise.node.v1.RenewBatch
-	(*Renew)(nil),                      // 39: mortise.node.v1.Renew
-	(*Renewed)(nil),                    // 40: mortise.node.v1.Renewed
-	(*Push)(nil),                       // 41: mortise.node.v1.Push
-	(*Moved)(nil),                      // 42: mortise.node.v1.Moved
-	(*QuotaSubject)(nil),               // 43: mortise.node.v1.QuotaSubject
-	(*SyncUsageRequest)(nil),           // 44: mortise.node.v1.SyncUsageRequest
-	(*AccountReport)(nil),              // 45: mortise.node.v1.AccountReport
-	(*Traffic)(nil),                    // 46: mortise.node.v1.Traffic
-	(*SyncUsageResponse)(nil),          // 47: mortise.node.v1.SyncUsageResponse
-	(*AccountTotal)(nil),               // 48: mortise.node.v1.AccountTotal
-	(*RaftRequest)(nil),                // 49: mortise.node.v1.RaftRequest
-	(*RaftHello)(nil),                  // 50: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),               // 51: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),            // 52: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),             // 53: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),           // 54: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),           // 55: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),          // 56: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),              // 57: mortise.node.v1.StatusRequest
-	(*HashReplicaRequest)(nil),         // 58: mortise.node.v1.HashReplicaRequest
-	(*HashReplicaResponse)(nil),        // 59: mortise.node.v1.HashReplicaResponse
-	(*StatusResponse)(nil),             // 60: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),            // 61: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),           // 62: mortise.node.v1.IdentifyResponse
-	(*ReportRequest)(nil),              // 63: mortise.node.v1.ReportRequest
-	(*ReportResponse)(nil),             // 64: mortise.node.v1.ReportResponse
-	(*SetMembersRequest)(nil),          // 65: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),         // 66: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),               // 67: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),      // 68: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),     // 69: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),          // 70: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),         // 71: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),       // 72: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),      // 73: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),                // 74: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),               // 75: mortise.node.v1.LoadResponse
-	(*RegionRTT)(nil),                  // 76: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),               // 77: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),            // 78: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),                // 79: mortise.node.v1.CallerCount
-	(*HotName)(nil),                    // 80: mortise.node.v1.HotName
-	(*ReportFastNamesRequest)(nil),     // 81: mortise.node.v1.ReportFastNamesRequest
-	(*ReportFastNamesResponse)(nil),    // 82: mortise.node.v1.ReportFastNamesResponse
-	(*JoinRequest)(nil),                // 83: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),               // 84: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                   // 85: mortise.node.v1.InitPlan
-	(*v1.GatewayVersion)(nil),          // 86: mortise.placement.v1.GatewayVersion
-	(*v11.Failure)(nil),                // 87: mortise.lock.v1.Failure
-	(v11.FastVerb)(0),                  // 88: mortise.lock.v1.FastVerb
-	(v11.Mode)(0),                      // 89: mortise.lock.v1.Mode
-	(v11.LostReason)(0),                // 90: mortise.lock.v1.LostReason
-	(*v11.DescribeResponse)(nil),       // 91: mortise.lock.v1.DescribeResponse
-	(*v11.InventoryEvent)(nil),         // 92: mortise.lock.v1.InventoryEvent
-	(*v11.CheckTokenResponse)(nil),     // 93: mortise.lock.v1.CheckTokenResponse
-	(*v11.ForceReleaseResponse)(nil),   // 94: mortise.lock.v1.ForceReleaseResponse
-	(*v11.FastEvent)(nil),              // 95: mortise.lock.v1.FastEvent
-	(*v11.LostHold)(nil),               // 96: mortise.lock.v1.LostHold
-	(*v11.GrantedEvent)(nil),           // 97: mortise.lock.v1.GrantedEvent
-	(*v11.WaitingEvent)(nil),           // 98: mortise.lock.v1.WaitingEvent
-	(*v11.EndedEvent)(nil),             // 99: mortise.lock.v1.EndedEvent
-	(*v1.Selector)(nil),                // 100: mortise.placement.v1.Selector
-	(*v11.KnownEpoch)(nil),             // 101: mortise.lock.v1.KnownEpoch
-	(*v11.EpochEvent)(nil),             // 102: mortise.lock.v1.EpochEvent
-	(*v11.RenewAck)(nil),               // 103: mortise.lock.v1.RenewAck
-	(*v11.LostEvent)(nil),              // 104: mortise.lock.v1.LostEvent
-	(*v11.RegistrationEndedEvent)(nil), // 105: mortise.lock.v1.RegistrationEndedEvent
-	(v1.QuotaScope)(0),                 // 106: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                     // 107: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),              // 108: mortise.placement.v1.NodeStatus
-	(*v1.Replica)(nil),                 // 109: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),               // 110: mortise.placement.v1.Migration
+	(*SetLimit)(nil),                   // 15: mortise.node.v1.SetLimit
+	(*Describe)(nil),                   // 16: mortise.node.v1.Describe
+	(*List)(nil),                       // 17: mortise.node.v1.List
+	(*Inventory)(nil),                  // 18: mortise.node.v1.Inventory
+	(*Locate)(nil),                     // 19: mortise.node.v1.Locate
+	(*CheckToken)(nil),                 // 20: mortise.node.v1.CheckToken
+	(*ListRegistrations)(nil),          // 21: mortise.node.v1.ListRegistrations
+	(*Response)(nil),                   // 22: mortise.node.v1.Response
+	(*Done)(nil),                       // 23: mortise.node.v1.Done
+	(*CloseResult)(nil),                // 24: mortise.node.v1.CloseResult
+	(*RegisterResult)(nil),             // 25: mortise.node.v1.RegisterResult
+	(*AcquireResult)(nil),              // 26: mortise.node.v1.AcquireResult
+	(*ListResult)(nil),                 // 27: mortise.node.v1.ListResult
+	(*LocateResult)(nil),               // 28: mortise.node.v1.LocateResult
+	(*EndedRegistration)(nil),          // 29: mortise.node.v1.EndedRegistration
+	(*Probe)(nil),                      // 30: mortise.node.v1.Probe
+	(*ProbeResult)(nil),                // 31: mortise.node.v1.ProbeResult
+	(*Link)(nil),                       // 32: mortise.node.v1.Link
+	(*UpdateLinks)(nil),                // 33: mortise.node.v1.UpdateLinks
+	(*LinkUpdate)(nil),                 // 34: mortise.node.v1.LinkUpdate
+	(*UpdateLinksResult)(nil),          // 35: mortise.node.v1.UpdateLinksResult
+	(*Located)(nil),                    // 36: mortise.node.v1.Located
+	(*ListRegistrationsResult)(nil),    // 37: mortise.node.v1.ListRegistrationsResult
+	(*RegistrationInfo)(nil),           // 38: mortise.node.v1.RegistrationInfo
+	(*RenewBatch)(nil),                 // 39: mortise.node.v1.RenewBatch
+	(*Renew)(nil),                      // 40: mortise.node.v1.Renew
+	(*Renewed)(nil),                    // 41: mortise.node.v1.Renewed
+	(*Push)(nil),                       // 42: mortise.node.v1.Push
+	(*Moved)(nil),                      // 43: mortise.node.v1.Moved
+	(*QuotaSubject)(nil),               // 44: mortise.node.v1.QuotaSubject
+	(*SyncUsageRequest)(nil),           // 45: mortise.node.v1.SyncUsageRequest
+	(*AccountReport)(nil),              // 46: mortise.node.v1.AccountReport
+	(*Traffic)(nil),                    // 47: mortise.node.v1.Traffic
+	(*SyncUsageResponse)(nil),          // 48: mortise.node.v1.SyncUsageResponse
+	(*AccountTotal)(nil),               // 49: mortise.node.v1.AccountTotal
+	(*RaftRequest)(nil),                // 50: mortise.node.v1.RaftRequest
+	(*RaftHello)(nil),                  // 51: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),               // 52: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),            // 53: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),             // 54: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),           // 55: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),           // 56: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),          // 57: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),              // 58: mortise.node.v1.StatusRequest
+	(*HashReplicaRequest)(nil),         // 59: mortise.node.v1.HashReplicaRequest
+	(*HashReplicaResponse)(nil),        // 60: mortise.node.v1.HashReplicaResponse
+	(*StatusResponse)(nil),             // 61: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),            // 62: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),           // 63: mortise.node.v1.IdentifyResponse
+	(*ReportRequest)(nil),              // 64: mortise.node.v1.ReportRequest
+	(*ReportResponse)(nil),             // 65: mortise.node.v1.ReportResponse
+	(*SetMembersRequest)(nil),          // 66: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),         // 67: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),               // 68: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),      // 69: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),     // 70: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),          // 71: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),         // 72: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),       // 73: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),      // 74: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),                // 75: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),               // 76: mortise.node.v1.LoadResponse
+	(*RegionRTT)(nil),                  // 77: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),               // 78: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),            // 79: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),                // 80: mortise.node.v1.CallerCount
+	(*HotName)(nil),                    // 81: mortise.node.v1.HotName
+	(*ReportFastNamesRequest)(nil),     // 82: mortise.node.v1.ReportFastNamesRequest
+	(*ReportFastNamesResponse)(nil),    // 83: mortise.node.v1.ReportFastNamesResponse
+	(*JoinRequest)(nil),                // 84: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),               // 85: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                   // 86: mortise.node.v1.InitPlan
+	(*v1.GatewayVersion)(nil),          // 87: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),                // 88: mortise.lock.v1.Failure
+	(v11.FastVerb)(0),                  // 89: mortise.lock.v1.FastVerb
+	(v11.Mode)(0),                      // 90: mortise.lock.v1.Mode
+	(v11.LostReason)(0),                // 91: mortise.lock.v1.LostReason
+	(*v11.DescribeResponse)(nil),       // 92: mortise.lock.v1.DescribeResponse
+	(*v11.InventoryEvent)(nil),         // 93: mortise.lock.v1.InventoryEvent
+	(*v11.CheckTokenResponse)(nil),     // 94: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil),   // 95: mortise.lock.v1.ForceReleaseResponse
+	(*v11.FastEvent)(nil),              // 96: mortise.lock.v1.FastEvent
+	(*v11.SetLimitResponse)(nil),       // 97: mortise.lock.v1.SetLimitResponse
+	(*v11.LostHold)(nil),               // 98: mortise.lock.v1.LostHold
+	(*v11.GrantedEvent)(nil),           // 99: mortise.lock.v1.GrantedEvent
+	(*v11.WaitingEvent)(nil),           // 100: mortise.lock.v1.WaitingEvent
+	(*v11.EndedEvent)(nil),             // 101: mortise.lock.v1.EndedEvent
+	(*v1.Selector)(nil),                // 102: mortise.placement.v1.Selector
+	(*v11.KnownEpoch)(nil),             // 103: mortise.lock.v1.KnownEpoch
+	(*v11.EpochEvent)(nil),             // 104: mortise.lock.v1.EpochEvent
+	(*v11.RenewAck)(nil),               // 105: mortise.lock.v1.RenewAck
+	(*v11.LostEvent)(nil),              // 106: mortise.lock.v1.LostEvent
+	(*v11.RegistrationEndedEvent)(nil), // 107: mortise.lock.v1.RegistrationEndedEvent
+	(v1.QuotaScope)(0),                 // 108: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                     // 109: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),              // 110: mortise.placement.v1.NodeStatus
+	(*v1.Replica)(nil),                 // 111: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),               // 112: mortise.placement.v1.Migration
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	6,   // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
-	38,  // 1: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	86,  // 2: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	39,  // 1: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
+	87,  // 2: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
 	2,   // 3: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
-	21,  // 4: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
-	40,  // 5: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
-	41,  // 6: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
+	22,  // 4: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
+	41,  // 5: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
+	42,  // 6: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
 	4,   // 7: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	87,  // 8: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	88,  // 8: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
 	9,   // 9: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
 	10,  // 10: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
 	11,  // 11: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
 	12,  // 12: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
 	13,  // 13: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
 	14,  // 14: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
-	15,  // 15: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
-	16,  // 16: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
-	17,  // 17: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
-	18,  // 18: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
-	19,  // 19: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
-	20,  // 20: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	29,  // 21: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
-	32,  // 22: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
+	16,  // 15: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
+	17,  // 16: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
+	18,  // 17: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
+	19,  // 18: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
+	20,  // 19: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
+	21,  // 20: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
+	30,  // 21: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
+	33,  // 22: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
 	7,   // 23: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
-	88,  // 24: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
-	8,   // 25: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
-	5,   // 26: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	89,  // 27: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	8,   // 28: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
-	5,   // 29: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	8,   // 30: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
-	5,   // 31: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	90,  // 32: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	87,  // 33: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	4,   // 34: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	24,  // 35: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
-	25,  // 36: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	22,  // 37: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	91,  // 38: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	26,  // 39: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	92,  // 40: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	27,  // 41: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	93,  // 42: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	94,  // 43: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	36,  // 44: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	23,  // 45: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	30,  // 46: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
-	34,  // 47: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
-	95,  // 48: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
-	96,  // 49: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	97,  // 50: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	98,  // 51: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	99,  // 52: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	91,  // 53: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	100, // 54: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	35,  // 55: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	4,   // 56: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	90,  // 57: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	96,  // 58: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
-	101, // 59: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
-	28,  // 60: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	102, // 61: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
-	31,  // 62: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
-	33,  // 63: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
-	0,   // 64: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
-	37,  // 65: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	39,  // 66: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	101, // 67: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	103, // 68: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
-	4,   // 69: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	104, // 70: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	105, // 71: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	42,  // 72: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	106, // 73: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
-	45,  // 74: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	46,  // 75: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
-	43,  // 76: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	43,  // 77: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	48,  // 78: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	43,  // 79: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	46,  // 80: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	50,  // 81: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	53,  // 82: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	107, // 83: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	108, // 84: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	109, // 85: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	67,  // 86: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	110, // 87: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	100, // 88: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	100, // 89: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	77,  // 90: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	78,  // 91: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	76,  // 92: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	79,  // 93: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	77,  // 94: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	80,  // 95: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	80,  // 96: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
-	107, // 97: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	107, // 98: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	1,   // 99: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	44,  // 100: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	49,  // 101: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	52,  // 102: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	55,  // 103: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	57,  // 104: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	58,  // 105: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	61,  // 106: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	63,  // 107: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	65,  // 108: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	68,  // 109: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	70,  // 110: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	72,  // 111: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	74,  // 112: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	83,  // 113: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	81,  // 114: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
-	3,   // 115: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	47,  // 116: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	51,  // 117: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	54,  // 118: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	56,  // 119: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	60,  // 120: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	59,  // 121: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	62,  // 122: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	64,  // 123: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	66,  // 124: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	69,  // 125: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	71,  // 126: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	73,  // 127: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	75,  // 128: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	84,  // 129: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	82,  // 130: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
-	115, // [115:131] is the sub-list for method output_type
-	99,  // [99:115] is the sub-list for method input_type
-	99,  // [99:99] is the sub-list for extension type_name
-	99,  // [99:99] is the sub-list for extension extendee
-	0,   // [0:99] is the sub-list for field type_name
+	15,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
+	89,  // 25: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	8,   // 26: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
+	5,   // 27: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
+	90,  // 28: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	8,   // 29: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
+	5,   // 30: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
+	8,   // 31: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
+	5,   // 32: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
+	91,  // 33: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	88,  // 34: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	4,   // 35: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	25,  // 36: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
+	26,  // 37: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	23,  // 38: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	92,  // 39: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	27,  // 40: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	93,  // 41: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	28,  // 42: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	94,  // 43: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	95,  // 44: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	37,  // 45: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	24,  // 46: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	31,  // 47: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
+	35,  // 48: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
+	96,  // 49: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
+	97,  // 50: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	98,  // 51: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	99,  // 52: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	100, // 53: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	101, // 54: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	92,  // 55: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	102, // 56: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	36,  // 57: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	4,   // 58: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	91,  // 59: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	98,  // 60: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
+	103, // 61: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
+	29,  // 62: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
+	104, // 63: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
+	32,  // 64: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
+	34,  // 65: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
+	0,   // 66: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
+	38,  // 67: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	40,  // 68: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	103, // 69: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	105, // 70: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
+	4,   // 71: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	106, // 72: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	107, // 73: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	43,  // 74: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
+	108, // 75: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	46,  // 76: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	47,  // 77: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	44,  // 78: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	44,  // 79: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	49,  // 80: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	44,  // 81: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	47,  // 82: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	51,  // 83: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	54,  // 84: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	109, // 85: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	110, // 86: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	111, // 87: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	68,  // 88: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	112, // 89: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	102, // 90: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	102, // 91: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	78,  // 92: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	79,  // 93: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	77,  // 94: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	80,  // 95: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	78,  // 96: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	81,  // 97: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	81,  // 98: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
+	109, // 99: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	109, // 100: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	1,   // 101: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	45,  // 102: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	50,  // 103: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	53,  // 104: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	56,  // 105: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	58,  // 106: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	59,  // 107: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	62,  // 108: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	64,  // 109: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
+	66,  // 110: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	69,  // 111: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	71,  // 112: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	73,  // 113: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	75,  // 114: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	84,  // 115: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	82,  // 116: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
+	3,   // 117: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	48,  // 118: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	52,  // 119: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	55,  // 120: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	57,  // 121: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	61,  // 122: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	60,  // 123: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	63,  // 124: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	65,  // 125: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
+	67,  // 126: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	70,  // 127: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	72,  // 128: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	74,  // 129: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	76,  // 130: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	85,  // 131: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	83,  // 132: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
+	117, // [117:133] is the sub-list for method output_type
+	101, // [101:117] is the sub-list for method input_type
+	101, // [101:101] is the sub-list for extension type_name
+	101, // [101:101] is the sub-list for extension extendee
+	0,   // [0:101] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -7537,8 +7668,9 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Request_Probe)(nil),
 		(*Request_UpdateLinks)(nil),
 		(*Request_Fast)(nil),
+		(*Request_SetLimit)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[20].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[21].OneofWrappers = []any{
 		(*Response_Register)(nil),
 		(*Response_Acquire)(nil),
 		(*Response_Done)(nil),
@@ -7553,25 +7685,26 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Response_Probe)(nil),
 		(*Response_UpdateLinks)(nil),
 		(*Response_Fast)(nil),
+		(*Response_SetLimit)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[24].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[25].OneofWrappers = []any{
 		(*AcquireResult_Granted)(nil),
 		(*AcquireResult_Waiting)(nil),
 		(*AcquireResult_Ended)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[40].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[41].OneofWrappers = []any{
 		(*Push_Lost)(nil),
 		(*Push_RegistrationEnded)(nil),
 		(*Push_Moved)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[58].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[59].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   85,
+			NumMessages:   86,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -1,0 +1,174 @@
+package mortise
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+)
+
+// Holder describes one hold of a lock.
+type Holder struct {
+	ClientName string // the holder's Config.ClientName
+	Token      Token  // gateways do not reveal the token of a fast lock, and report 0
+	Mode       Mode
+	Permits    int // permits held, for a counted lock
+	// HeldFor is the age of the hold on the server's clock, with millisecond resolution.
+	HeldFor time.Duration
+	Value   string // see [WithValue]
+}
+
+func holderFromProto(h *lockv1.Holder) Holder {
+	return Holder{ClientName: h.GetClient(), Token: Token(h.GetToken()), Mode: Mode(h.GetMode()),
+		Permits: int(h.GetPermits()), HeldFor: time.Duration(h.GetHeldForMs()) * time.Millisecond, Value: h.GetValue()}
+}
+
+// LockInfo is a snapshot of a lock's state.
+type LockInfo struct {
+	Name    string   // including the namespace
+	Mode    Mode     // 0 for a free lock
+	Holders []Holder // empty for a free lock
+	Waiters int      // length of the queue
+	Limit   int      // total permits, for a counted lock
+	Shard   int      // ID of the shard that owns the lock
+	// DelayRemaining is the time until a lock-delay or minimum hold ends, or 0. See [WithLockDelay] and [WithMinHold].
+	DelayRemaining time.Duration
+}
+
+// Describe returns the state of a lock; a name that is not in use is reported as free. The read is
+// linearizable. Transient failures are retried until ctx ends, and the error then wraps [ErrUnavailable].
+//
+// With WithTier(Fast) it reads the fast lock of that name instead. That read is not linearizable, and reports neither
+// waiters nor the shard.
+func (c *Client) Describe(ctx context.Context, name string, opts ...TierOption) (LockInfo, error) {
+	full, err := fullName(c.ns, name)
+	var set acquireSettings
+	for _, o := range opts {
+		o.applyAcquire(&set)
+	}
+	if err := errors.Join(err, set.checkTier(Exclusive)); err != nil {
+		return LockInfo{}, err
+	}
+	if set.tier == Fast {
+		s, err := c.session()
+		if err != nil {
+			return LockInfo{}, err
+		}
+		return s.fast.describe(ctx, full)
+	}
+	info, _, err := c.describe(ctx, full, "")
+	return info, err
+}
+
+func lockInfoFromProto(r *lockv1.DescribeResponse) LockInfo {
+	info := LockInfo{Name: r.Name, Mode: Mode(r.Mode), Waiters: int(r.Waiters), Limit: int(r.Limit),
+		Shard: int(r.Shard), DelayRemaining: time.Duration(r.DelayedMs) * time.Millisecond}
+	for _, h := range r.Holders {
+		info.Holders = append(info.Holders, holderFromProto(h))
+	}
+	return info
+}
+
+// describe reads a strict lock. If version is not empty, it blocks for up to watchWait while the lock has that version.
+func (c *clientState) describe(ctx context.Context, name, version string) (LockInfo, string, error) {
+	req, wait := &lockv1.DescribeRequest{Name: name}, time.Duration(0)
+	if version != "" {
+		req.Version, req.WaitMs, wait = version, new(uint64(watchWait.Milliseconds())), watchWait
+	}
+	var r *lockv1.DescribeResponse
+	err := c.unary(ctx, wait, func(ctx context.Context, api lockv1.LockServiceClient) (err error) {
+		r, err = api.Describe(ctx, req)
+		return err
+	})
+	if err != nil {
+		return LockInfo{}, "", err
+	}
+	r.Name = name
+	return lockInfoFromProto(r), r.Version, nil
+}
+
+// watchWait is the duration of one blocking Describe. It also bounds how long Watch waits for a gateway that has
+// silently failed.
+const watchWait = 10 * time.Second
+
+// Watch yields the state of a strict lock, and then its state after each change of its holders. It blocks in the server
+// instead of polling, and continues across gateway failures, leader changes and migrations.
+//
+// Every state is a linearizable read, and the latest change is always reported. Earlier ones may be skipped: a
+// hold that begins and ends while the loop body runs is not seen. Changes of the queue alone are not reported. While
+// the cluster is unreachable, Watch retries and yields nothing.
+//
+// The sequence ends after its first error, which is the cause of ctx, [ErrSessionEnded] if the client was closed, or a
+// permanent failure such as [ErrDenied].
+func (c *Client) Watch(ctx context.Context, name string) iter.Seq2[LockInfo, error] {
+	return func(yield func(LockInfo, error) bool) {
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		defer context.AfterFunc(c.open, func() { cancel(errClientClosed) })()
+		full, err := fullName(c.ns, name)
+		for seen := ""; err == nil; {
+			var info LockInfo
+			var version string
+			if info, version, err = c.describe(ctx, full, seen); err == nil && version != seen && !yield(info, nil) {
+				return
+			}
+			seen = version
+		}
+		if ctx.Err() != nil {
+			err = context.Cause(ctx)
+		}
+		yield(LockInfo{}, err)
+	}
+}
+
+// listPageSize is the largest page that the service returns. Each page costs a scan of every shard.
+const listPageSize = 1000
+
+// List yields the strict locks in use whose names start with prefix, in name order. The prefix is relative to the
+// namespace and may be empty. Each lock has at most 16 holders, without their values.
+//
+// Locks are fetched in pages, so the result is not a snapshot: a lock that is acquired or freed meanwhile may be
+// missing. The sequence ends after its first error. If some shards were unreachable, List yields the locks of the
+// others and then an error that wraps [ErrUnavailable].
+func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, error] {
+	if c.ns != "" {
+		prefix = strings.TrimSuffix(c.ns, "/") + "/" + prefix
+	}
+	return func(yield func(LockInfo, error) bool) {
+		req := &lockv1.ListRequest{Prefix: prefix, PageSize: new(uint32(listPageSize))}
+		if err := checkText(prefix, MaxNameBytes); err != nil && prefix != "" {
+			yield(LockInfo{}, fmt.Errorf("%w: prefix including namespace %w", ErrInvalid, err))
+			return
+		}
+		var unreachable []uint32
+		for more := true; more; more = req.PageToken != "" {
+			var page *lockv1.ListResponse
+			err := c.unary(ctx, listWait, func(ctx context.Context, api lockv1.LockServiceClient) (err error) {
+				page, err = api.List(ctx, req)
+				return err
+			})
+			if err != nil {
+				yield(LockInfo{}, err)
+				return
+			}
+			for _, l := range page.Locks {
+				if !yield(lockInfoFromProto(l), nil) {
+					return
+				}
+			}
+			req.PageToken, unreachable = page.NextPageToken, append(unreachable, page.UnreachableShards...)
+		}
+		if slices.Sort(unreachable); len(unreachable) > 0 {
+			yield(LockInfo{}, fmt.Errorf("%w: the list lacks the locks of shards %v", ErrUnavailable,
+				slices.Compact(unreachable)))
+		}
+	}
+}
+
+// listWait is how long a gateway may wait for a shard without a leader before it returns a partial page.
+const listWait = 2 * time.Second

@@ -1,0 +1,135 @@
+package mortise
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/proto/reason"
+)
+
+// DefaultStepDownGrace is the default of Candidate.StepDownGrace.
+const DefaultStepDownGrace = 10 * time.Second
+
+// ErrResigned is the cause of a [Term]'s context after [Term.Resign].
+var ErrResigned = errors.New("mortise: resigned")
+
+// Candidate describes this process's part in an election. See [Client.Campaign].
+type Candidate struct {
+	// Name identifies the election. It is the name of an exclusive lock, whose holder is the leader.
+	Name string
+	// Value is published to observers while this process leads, as by [WithValue].
+	Value string
+	// Lead runs once per term. It must stop its work and return when ctx ends, which happens when the lock is lost,
+	// after [Term.Resign], and when the campaign's context ends. Unless lost, the lock is held until Lead returns.
+	Lead func(ctx context.Context, t *Term) error
+	// StepDownGrace is how long Lead may run after its context has ended. Default: [DefaultStepDownGrace].
+	StepDownGrace time.Duration
+	// OnStuck is called on a new goroutine if Lead exceeds StepDownGrace. A process that does not use fencing tokens
+	// should exit here, because there may be another leader. By default the client logs an error.
+	OnStuck func(*Term)
+	// Options apply to the acquire of each term, for example [WithLockDelay]. The tier must be [Strict].
+	Options []AcquireOption
+}
+
+// Term is one period of leadership. Its methods are safe for concurrent use.
+type Term struct {
+	grant  *Grant
+	resign context.CancelCauseFunc
+}
+
+// Token returns the term's fencing token, which exceeds that of every earlier term of the election.
+func (t *Term) Token() Token { return t.grant.Token() }
+
+// Grant returns the term's hold of the lock, for example to read its deadline.
+func (t *Term) Grant() *Grant { return t.grant }
+
+// Resign ends the context of Lead with the cause [ErrResigned], and does not wait. Once Lead has returned, the next
+// candidate takes over and this one joins the back of the queue. Resign has no effect on later terms.
+func (t *Term) Resign() { t.resign(ErrResigned) }
+
+// Campaign waits in FIFO order to become the leader, and then calls cand.Lead. If the term ends by a loss or by
+// [Term.Resign], Campaign waits for Lead to return, logs its error, and campaigns again.
+//
+// It returns the cause of ctx when ctx ends, and the result of Lead if Lead returns before its term has ended. In both
+// cases it has released the lock. It also returns the permanent failures of [Client.Lock], except for the revocation of
+// the session.
+func (c *Client) Campaign(ctx context.Context, cand Candidate) error {
+	opts := append(slices.Clip(cand.Options), WithValue(cand.Value), acquireOption(func(s *acquireSettings) {
+		if s.tier != Strict {
+			s.errs = append(s.errs, fmt.Errorf("%w: an election requires the strict tier", ErrInvalid))
+		}
+	}))
+	if cand.Lead == nil || cand.StepDownGrace < 0 {
+		return fmt.Errorf("%w: Candidate.Lead must not be nil, and StepDownGrace not negative", ErrInvalid)
+	}
+	for {
+		again, err := c.runTerm(ctx, &cand, opts)
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		if !again {
+			return err
+		}
+		c.log.Info("campaigning again", "name", cand.Name, "reason", err)
+	}
+}
+
+// runTerm waits for one term and leads it. It reports whether the campaign continues.
+func (c *Client) runTerm(ctx context.Context, cand *Candidate, opts []AcquireOption) (again bool, err error) {
+	ctx, resign := context.WithCancelCause(ctx)
+	defer resign(nil)
+	led := false
+	err = c.Do(ctx, cand.Name, func(ctx context.Context, g *Grant) error {
+		t, returned := &Term{g, resign}, make(chan struct{})
+		defer close(returned)
+		defer context.AfterFunc(ctx, func() { c.awaitStepDown(cand, t, returned) })()
+		err := cand.Lead(ctx, t)
+		led, again = true, ctx.Err() != nil
+		return err
+	}, opts...)
+	// After a revocation, the next acquire starts a new session.
+	return again || !led && (Reason(err) == reason.SessionRevoked || Reason(err) == reason.SessionEnded), err
+}
+
+// awaitStepDown reports a Lead that does not return within the grace period.
+func (c *Client) awaitStepDown(cand *Candidate, t *Term, returned <-chan struct{}) {
+	grace := cmp.Or(cand.StepDownGrace, DefaultStepDownGrace)
+	select {
+	case <-returned:
+	case <-time.After(grace):
+		if cand.OnStuck != nil {
+			cand.OnStuck(t)
+		} else {
+			c.log.Error("the leader is still running after its term ended", "name", cand.Name, "grace", grace)
+		}
+	}
+}
+
+// Leader identifies the leader of an election. The zero value means that there is none.
+type Leader struct {
+	ClientName string // the leader's Config.ClientName
+	Value      string // its Candidate.Value
+	Token      Token  // its fencing token
+}
+
+// Observe yields the current leader of an election, and then each new one, with the guarantees and errors of
+// [Client.Watch]. A leader may lose its lock at any time, so the result does not prove leadership.
+func (c *Client) Observe(ctx context.Context, name string) iter.Seq2[Leader, error] {
+	return func(yield func(Leader, error) bool) {
+		for info, err := range c.Watch(ctx, name) {
+			var l Leader
+			if len(info.Holders) > 0 {
+				h := info.Holders[0]
+				l = Leader{h.ClientName, h.Value, h.Token}
+			}
+			if !yield(l, err) {
+				return
+			}
+		}
+	}
+}
