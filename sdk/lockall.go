@@ -14,7 +14,8 @@ import (
 // acquire. names must not be empty.
 //
 // LockAll is not atomic: other clients see the first locks held while it waits for the rest. If an acquire fails, or
-// one of the first locks is lost meanwhile, LockAll releases the others and returns that error.
+// one of the first locks is lost meanwhile, LockAll releases the others and returns that error. With
+// [WithMinHold], the released locks stay unavailable for their minimum hold.
 func (c *Client) LockAll(ctx context.Context, names []string, opts ...AcquireOption) (*Grants, error) {
 	return lockAll(ctx, c.Lock, c.ns, names, opts)
 }

@@ -19,7 +19,7 @@ func (s *state) delayAfter(h uint32, endedAt int64, reason Reason) delay {
 		d.until += int64(a.delay) * millisecond
 	}
 	// After a cancel, or the timeout of an uncollected grant, the application has not seen the grant. A minimum hold
-	// would then suppress work that nobody has done.
+	// would then suppress work that was never started.
 	unseen := reason == ReasonCancelled || reason == ReasonWaitTimeout
 	if minHold := s.optionsOf(h).minHold; minHold > 0 && !unseen && reason != ReasonForced {
 		d.minHold = max(a.at+minHold-d.until, 0)

@@ -95,8 +95,7 @@ func (s *fastServer) serve(op *nodev1.Fast, resp *nodev1.Response) {
 		}
 		l := s.table.Acquire(now, op.Name, op.Token, ttl, op.Client)
 		if l == nil {
-			resp.Failure = s.r.failure(nil, &shard.Result{Status: shard.StatusLimitExceeded,
-				LimitName: "fast_lock_bytes", LimitValue: uint64(s.w.fastBudget.MaxBytes)})
+			resp.Failure = s.r.limitReached("fast_lock_bytes", uint64(s.w.fastBudget.MaxBytes))
 			return
 		}
 		if result.Ok = l.Token == op.Token; !result.Ok {

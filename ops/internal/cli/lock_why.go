@@ -112,7 +112,7 @@ Exits with 66 if the lock is free.
 			add := func(text string) { lines, indent = append(lines, strings.Repeat("  ", indent)+text), s.Depth+1 }
 			r.Steps = append(r.Steps, row)
 			if add(row.String()); s.Delay > 0 {
-				add("a lock-delay has " + formatMillis(uint64(row.DelayedMS)) + " left")
+				add("a lock-delay or minimum hold has " + formatMillis(uint64(row.DelayedMS)) + " left")
 			}
 			switch s.State {
 			case diagnosis.Running:
