@@ -26,7 +26,7 @@ FUZZTIME := 20s
 # except ops/test/crash, whose node code is race-tested in node/host.
 SERIAL := ./gateway/core ./node/worker ./ops/test/checker ./ops/test/crash ./ops/test/placementsim ./sdk/core ./sdk/fence
 # Pattern of all packages excluded from the race run: SERIAL, lint and the system tests.
-APART := /ops/(demo|test/(lint|mutants|e2e|chaos|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
+APART := /ops/(demo|test/(lint|mutants|browser|e2e|chaos|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
 # Duration of fault injection in `make chaos`.
 DURATION := 5m
 # `make test` simulates this many seeds, from 0, on the CPU time that the end-to-end tests leave idle.
@@ -50,7 +50,7 @@ cross: ## Check that the binary compiles for darwin/arm64 and linux/arm64, and t
 	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build ./sdk/...
 
 .PHONY: run
-run: build ## Build and run a three-node cluster in one process: gRPC on 127.0.0.1:7420, HTTP on 7421
+run: build ## Build and run a three-node cluster in one process: gRPC on 127.0.0.1:7420, HTTP and the console on 7421
 	bin/mortise dev
 
 .PHONY: demo
@@ -65,7 +65,7 @@ test: deps tools build ## Run lint, unit tests with -race, the simulator and end
 	  $(subst go test,go test -json,$(RACE)) -timeout $(UNIT_TIMEOUT) -p 3 $$units || failed=1; \
 	  wait $$lint || failed=1; cat $(BIN)/lint.json; \
 	  nice -n 19 go test -json -count=1 -timeout 20m -skip '^TestScale' ./ops/test/sim -args -seeds $(TEST_SEEDS) > $(BIN)/sim.json & sim=$$!; \
-	  MORTISE_BIN=$(CURDIR)/bin/mortise go test -json -count=1 -timeout $(E2E_TIMEOUT) -p 2 -parallel 4 -skip '^Test(Fleet|SlowIncident)' ./ops/test/e2e ./ops/test/chaos ./ops/test/wan || failed=1; \
+	  MORTISE_BIN=$(CURDIR)/bin/mortise go test -json -count=1 -timeout $(E2E_TIMEOUT) -p 2 -parallel 4 -skip '^Test(Fleet|SlowIncident)' ./ops/test/e2e ./ops/test/browser ./ops/test/chaos ./ops/test/wan || failed=1; \
 	  wait $$sim || failed=1; cat $(BIN)/sim.json; \
 	  exit $$failed ) | go run ./ops/test/report
 
@@ -85,6 +85,10 @@ upgrade-test: build ## Upgrade a cluster under load to a build with a new log co
 .PHONY: incidents
 incidents: deps build ## Stage six incidents on real processes and resolve them with the runbook (needs root)
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 10m ./ops/test/e2e -run '^Test(Slow)?Incident'
+
+.PHONY: browser
+browser: build ## Test the web console in headless Chromium
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v ./ops/test/browser
 
 .PHONY: lint
 lint: tools ## Run golangci-lint and buf, and check the import rules, generated code and documents
@@ -170,6 +174,7 @@ $(BIN)/.buf $(BIN)/.lint: $(BIN)/.%: ops/tools/%/go.mod ops/tools/%/go.sum
 
 # PostgreSQL and MariaDB are for the tests of sdk/fence and Redis for those of the fast tier; the race detector needs a
 # C compiler. mariadb-server-core has the server without a system service. Prometheus checks the dashboard.
+# Chromium is for the tests of the web console.
 # The tests start their own servers, so no system service is left running. redis-server also acts as Sentinel.
 # Installed packages are left unchanged.
 .PHONY: deps
@@ -181,6 +186,7 @@ deps: ## Install the Debian packages that the tests need, if they are missing; w
 	command -v mariadbd >/dev/null || [ -x /usr/sbin/mariadbd ] || need="$$need mariadb-server-core"; \
 	command -v redis-server >/dev/null || need="$$need redis-server"; \
 	command -v prometheus >/dev/null && command -v promtool >/dev/null || need="$$need prometheus"; \
+	command -v $${CHROMIUM:-chromium} >/dev/null || need="$$need chromium"; \
 	command -v python3 >/dev/null || need="$$need python3"; \
 	command -v gcc >/dev/null || need="$$need gcc libc6-dev"; \
 	if [ -z "$$need" ]; then exit 0; fi; \

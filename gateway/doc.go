@@ -3,6 +3,7 @@
 // A request passes through these layers:
 //
 //	internal/grpcapi, httpjson   decode the request and identify the caller
+//	console                      renders the web console from the same calls
 //	api.Service middleware       metrics, access control and quotas, assembled by newService
 //	backend                      posts lock requests to the event loop and proxies admin calls
 //	core                         validates, routes and retries; a pure state machine

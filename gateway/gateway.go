@@ -16,6 +16,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/connlimit"
+	"github.com/mortise-lock/mortise/gateway/console"
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/gateway/httpjson"
 	"github.com/mortise-lock/mortise/gateway/internal/access"
@@ -250,10 +251,14 @@ func (g *Gateway) Unready() string {
 	return "the gateway cannot reach the leader of every shard in its region"
 }
 
-// httpHandler serves the HTTP/JSON API, /livez, /readyz and /metrics.
+// httpHandler serves the HTTP/JSON API, the console, /livez, /readyz and /metrics.
 func (g *Gateway) httpHandler() http.Handler {
 	return httpjson.New(httpjson.Config{
-		Service:          g.service,
+		Service: g.service,
+		Console: console.New(console.Config{
+			Service: g.service, Identify: g.guard.Identify, Unready: g.Unready, ClusterKeys: g.cfg.ClusterKeys,
+			Logger: g.log,
+		}),
 		Cluster:          clusterGuard{g.clusterID}.check,
 		Metrics:          promhttp.HandlerFor(g.cfg.Registry, promhttp.HandlerOpts{}),
 		AuthorizeMetrics: g.guard.AuthorizeMetrics,

@@ -160,6 +160,7 @@ type Event struct {
 	Reason          Reason
 	Actor, Comment  string // audit fields of a forced release or a revocation
 	TTL             int64  // ns; set for EventRegistered
+	Client          string // set for EventRegistrationEnded and the events that raise the epoch
 	Holders         []HolderView
 	LeaseCheckpoint []LeaseRemainder
 	Selector        *Selector // read-only

@@ -445,6 +445,9 @@ func (m *model) emit(k EventKind, a *mAcq, reason Reason) {
 		Kind: k, Session: a.reg.view.Session, Registration: a.reg.view.Registration, Epoch: a.reg.view.Epoch,
 		Acquire: a.id, Name: a.name, Reason: reason,
 	}
+	if k == EventLost {
+		e.Client = a.reg.view.Client
+	}
 	if k != EventWaitEnded {
 		e.Token = a.token
 	} else if reason == ReasonWaitTimeout {
@@ -704,7 +707,7 @@ func (m *model) force(c Command, res *Result) {
 func (m *model) end(r *mReg, reason Reason, by Command) int {
 	m.events = append(m.events, Event{
 		Kind: EventRegistrationEnded, Session: r.view.Session, Registration: r.view.Registration, Epoch: r.view.Epoch,
-		Reason: reason, Actor: by.Actor, Comment: by.Comment,
+		Reason: reason, Actor: by.Actor, Comment: by.Comment, Client: r.view.Client,
 	})
 	var holds []*mAcq
 	for _, a := range r.acqs {

@@ -134,7 +134,7 @@ func (m *Machine) addEpochEvent(slot uint32, seqs []uint64, e EpochEvent, leaseR
 		Kind:    [numChanges]EventKind{EventLost, EventFrozen, EventUnfrozen, EventMoved, EventImported}[e.Change],
 		Session: r.session, Registration: r.number, Epoch: r.epoch,
 		Acquire: e.Acquire, Name: e.Name, Token: e.Token, Reason: e.Reason, Actor: e.Actor, Comment: e.Comment,
-		Selector: e.Selector, Shard: e.Shard, LeaseRemaining: leaseRemaining,
+		Selector: e.Selector, Shard: e.Shard, LeaseRemaining: leaseRemaining, Client: r.client,
 	})
 }
 
@@ -194,7 +194,7 @@ func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 	ended := int(r.numHolds)
 	m.emit(Event{
 		Kind: EventRegistrationEnded, Session: r.session, Registration: r.number, Epoch: r.epoch, Reason: reason,
-		Actor: m.cmd.Actor, Comment: m.cmd.Comment,
+		Actor: m.cmd.Actor, Comment: m.cmd.Comment, Client: r.client,
 	})
 	m.putTombstone(tombstone{session: r.session, number: r.number, at: m.time, reason: reason, streamGen: r.streamGen,
 		actor: strings.Clone(m.cmd.Actor), comment: strings.Clone(m.cmd.Comment), holds: r.numHolds,

@@ -24,6 +24,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -37,8 +38,9 @@ const (
 	// maxBody bounds a request's body in bytes.
 	maxBody = 64 << 10
 	// maxWaitMS bounds a wait over HTTP.
-	maxWaitMS = 30_000
-	prefix    = "/v1/LockService/"
+	maxWaitMS     = 30_000
+	prefix        = "/v1/LockService/"
+	consolePrefix = "/ui/"
 )
 
 // Config configures the handler.
@@ -50,6 +52,8 @@ type Config struct {
 	// Metrics, if set, serves /metrics to the requests for which AuthorizeMetrics returns no gRPC status error.
 	Metrics          http.Handler
 	AuthorizeMetrics func(*http.Request) error
+	// Console, if set, serves the paths under /ui/.
+	Console http.Handler
 	// Ready provides the status of /readyz and an explanation. Nil means always ready.
 	Ready func() (ok bool, why string)
 }
@@ -111,7 +115,16 @@ func New(cfg Config) http.Handler {
 	for path, serve := range monitoring {
 		mux.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) { serve(h, w, r) })
 	}
-	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) { writeError(w, errNoSuchPath) })
+	if cfg.Console != nil {
+		mux.Handle(consolePrefix, cfg.Console)
+	}
+	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+		if cfg.Console != nil && r.URL.Path == "/" && strings.Contains(r.Header.Get("Accept"), "text/html") {
+			http.Redirect(w, r, consolePrefix, http.StatusFound)
+		} else {
+			writeError(w, errNoSuchPath)
+		}
+	})
 	return mux
 }
 
@@ -122,7 +135,7 @@ var monitoring = map[string]func(*handler, http.ResponseWriter, *http.Request){
 	"/livez": (*handler).live, "/readyz": (*handler).ready, "/metrics": (*handler).metrics,
 }
 
-// Routes returns the HTTP method of every path that the handler serves.
+// Routes returns the HTTP method of every path that the handler serves, except those of the console.
 func Routes() map[string]string {
 	routes := map[string]string{}
 	for path := range monitoring {

@@ -3,6 +3,7 @@ package host
 import (
 	"cmp"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -27,6 +28,8 @@ type callerCounts struct {
 	mu     sync.Mutex
 	window *locality.Window
 	total  map[string]uint64 // acquires by region, since the start
+	// latency covers all acquires since the start.
+	latency locality.Histogram
 }
 
 func newCallerCounts(region string) *callerCounts {
@@ -47,6 +50,7 @@ func (c *callerCounts) add(now time.Duration, region string, samples []*nodev1.C
 		latency := locality.HistogramOf(s.LatencyBuckets, s.LatencySumUs)
 		c.window.Add(now, s.Prefix, region, &latency)
 		c.total[label] += latency.Total()
+		c.latency.Add(&latency)
 	}
 }
 
@@ -60,6 +64,12 @@ func (c *callerCounts) totals() map[string]uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return maps.Clone(c.total)
+}
+
+func (c *callerCounts) latencyBuckets() []uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(locality.Trim(c.latency.Counts[:]))
 }
 
 func (c *callerCounts) register(reg *prometheus.Registry) {

@@ -16,8 +16,8 @@ const (
 	maxHealthAge = 3 * healthInterval
 )
 
-// healthMonitor exports the cluster's health as metrics. An evaluation queries every node, so only the nodes with a
-// replica of the meta shard run it. They do so whether or not that shard has a leader.
+// healthMonitor exports the cluster's health as metrics, and records its history. An evaluation queries every node, so
+// only the nodes with a replica of the meta shard run it. They do so whether or not that shard has a leader.
 type healthMonitor struct {
 	n      *Node
 	latest atomic.Pointer[healthSample]
@@ -56,16 +56,17 @@ func (m *healthMonitor) gauge(name, help string, value func(*healthSample) int) 
 }
 
 func (m *healthMonitor) evaluate() {
-	if !m.hostsMetaShard() {
+	if !m.n.hostsMetaShard() {
 		return
 	}
 	if st, err := (placementService{n: m.n}).ClusterStatus(m.n.proc.ctx, nil); err == nil && m.n.proc.ctx.Err() == nil {
 		m.latest.Store(&healthSample{st.Health, time.Now()})
+		m.n.history.add(time.Now(), st)
 	}
 }
 
-func (m *healthMonitor) hostsMetaShard() bool {
-	self, shards := m.n.member.Load(), m.n.maps.get().GetShards()
+func (n *Node) hostsMetaShard() bool {
+	self, shards := n.member.Load(), n.maps.get().GetShards()
 	return self != nil && len(shards) > 0 && slices.ContainsFunc(shards[0].Replicas, func(r *placementv1.Replica) bool {
 		return r.Node == uint64(self.node)
 	})

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore"
@@ -59,6 +60,9 @@ func (n *Node) dispatch(l *loop, out *worker.Output) {
 	}
 	for _, m := range out.MigrationProgress {
 		mb.workers.calls.complete(m.ID, m)
+	}
+	if len(out.Losses) > 0 {
+		n.losses.add(time.Now(), out.Losses)
 	}
 	for _, g := range out.Logs {
 		n.proc.log.Log(context.Background(), slog.Level(g.Level), g.Message, append([]any{"shard", uint32(g.Shard)},

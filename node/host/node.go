@@ -42,6 +42,8 @@ type Node struct {
 	boot        *bootstrapper
 	initializer *initializer
 	metrics     *metrics
+	losses      lossLog
+	history     clusterHistory
 
 	lis    net.Listener
 	server *grpc.Server

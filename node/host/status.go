@@ -90,8 +90,14 @@ func (n *Node) status() *placementv1.NodeStatus {
 		return s
 	}
 	s.Node = uint64(mb.node)
+	a := &placementv1.NodeActivity{LatencyBuckets: n.gateways.callers.latencyBuckets()}
+	a.Losses, a.RecentLosses = n.losses.report(time.Now())
+	s.Activity = a
 	for _, l := range mb.workers.loops {
 		l.call(func(w *worker.Worker) {
+			c := w.Counters()
+			a.Acquires, a.Queued = a.Acquires+c.Acquires, a.Queued+c.Waits
+			a.HoldsExpired, a.HoldsForced = a.HoldsExpired+c.HoldsExpired, a.HoldsForced+c.HoldsForced
 			for _, id := range w.Shards() {
 				x, ok := w.Status(id)
 				if !ok {
@@ -103,6 +109,7 @@ func (n *Node) status() *placementv1.NodeStatus {
 					CommitIndex: x.Commit, AppliedIndex: x.Applied,
 					FirstIndex: x.FirstIndex, LastIndex: x.LastIndex, LastTerm: x.LastTerm,
 					Holds: uint64(x.Holds), Waits: uint64(x.Waits), Registrations: uint64(x.Sessions),
+					Acquires: x.Acquires,
 				}
 				rep.NextToken = uint64(x.NextToken)
 				rep.PastCommitIndex, rep.Voters = x.PastCommit, voterProgress(w.Members(id))

@@ -314,6 +314,8 @@ type Output struct {
 	// MigrationStepsDone are the responses to Input.MigrationSteps.
 	MigrationSteps     []MigrationStep
 	MigrationStepsDone []MigrationStepDone
+	// Losses are the holds that expired or that an admin ended, in the shards led here. Their time is not set.
+	Losses []*placementv1.Loss
 	// Map is set when a newer placement map was applied (meta shard).
 	Map  *placementv1.Map
 	Logs []Log
@@ -331,8 +333,8 @@ func (o *Output) reset() {
 		Appends: emptied(o.Appends), Messages: emptied(o.Messages), Replies: emptied(o.Replies),
 		Snapshots: emptied(o.Snapshots), MapProposed: emptied(o.MapProposed), MembersSet: emptied(o.MembersSet),
 		MigrationProgress: emptied(o.MigrationProgress), MigrationSteps: emptied(o.MigrationSteps),
-		MigrationStepsDone: emptied(o.MigrationStepsDone),
-		RemoveFiles:        o.RemoveFiles[:0], Leaders: o.Leaders[:0], Transfers: o.Transfers[:0], Logs: o.Logs[:0],
+		MigrationStepsDone: emptied(o.MigrationStepsDone), Losses: emptied(o.Losses),
+		RemoveFiles: o.RemoveFiles[:0], Leaders: o.Leaders[:0], Transfers: o.Transfers[:0], Logs: o.Logs[:0],
 	}
 }
 

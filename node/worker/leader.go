@@ -185,6 +185,7 @@ func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
 	}
 	for i := range out.Events {
 		l.responder.notify(&out.Events[i], p.at)
+		l.reportLosses(&out.Events[i])
 	}
 	l.watches.applied(p.ops, out)
 	l.leases.maybeUnblock(e)

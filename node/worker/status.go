@@ -36,6 +36,8 @@ type Status struct {
 	// PastCommit is an earlier commit index, whose age is one to two times CommitSampleInterval. It is 0 just after a
 	// start.
 	PastCommit uint64
+	// Acquires counts the acquires that a leader admitted in its term.
+	Acquires uint64
 }
 
 // CommitSampleInterval is the minimum age of Status.PastCommit.
@@ -74,6 +76,7 @@ func (w *Worker) Status(id shard.ID) (Status, bool) {
 		Queued: len(r.transfer.parked), PastCommit: r.commits.past, StalledNS: int64(r.group.SyncDelay())}
 	if l := r.leader; l != nil {
 		s.Pending, s.Queued, s.Waiters = len(l.proposer.inflight), len(l.proposer.queue), len(l.responder.waiters)
+		s.Acquires = l.stats.Acquires
 	}
 	s.FirstIndex, _ = r.group.Log.FirstIndex()
 	s.LastTerm, _ = r.group.Log.Term(s.LastIndex)
@@ -150,6 +153,8 @@ type Counters struct {
 	Acquires, Waits uint64
 	// Expired counts the registration expiries applied by leaders.
 	Expired uint64
+	// These count the holds that leaders ended by expiry, and by a forced release or a revocation.
+	HoldsExpired, HoldsForced uint64
 
 	Renewals        uint64 // renewals acknowledged
 	Reads           uint64 // reads served

@@ -132,6 +132,19 @@ func (g *Guard) Call(
 	return c.serve(ctx, r)
 }
 
+// Identify authenticates a caller. The result only tells a user interface what to offer: it authorizes nothing.
+func (g *Guard) Identify(ctx context.Context, caller api.Caller) (*policy.Identity, error) {
+	s := g.current.Load()
+	if !s.known {
+		return nil, errNoMap
+	}
+	p, err := s.authenticate(ctx, caller.Credential)
+	if err != nil {
+		return nil, g.audit.denied(caller, p, "console", nil, err)
+	}
+	return p.identity, nil
+}
+
 // AuthorizeMetrics returns nil if the request may read the gateway's metrics. A gateway without a placement map has
 // served no tenant, so its metrics are protected only if it has superusers.
 func (g *Guard) AuthorizeMetrics(r *http.Request) error {

@@ -158,6 +158,25 @@ func (c call) listPins(ctx context.Context) (api.Response, error) {
 	})
 }
 
+// listLosses returns the losses of a tenant's own locks. It omits the count of the session's other holds, which may
+// have had other prefixes.
+func (c call) listLosses(ctx context.Context) (api.Response, error) {
+	if c.identity.Allows(view, "") {
+		return c.forward(ctx)
+	}
+	return forwardRedacted(ctx, c, func(r *placementv1.ListLossesResponse) *placementv1.ListLossesResponse {
+		out := new(placementv1.ListLossesResponse)
+		for _, l := range r.Losses {
+			if c.identity.Allows(view, l.Hold.GetName()) {
+				out.Losses = append(out.Losses, &placementv1.Loss{
+					UnixMs: l.UnixMs, Client: l.Client, Session: l.Session, Hold: l.Hold, Holds: 1,
+				})
+			}
+		}
+		return out
+	})
+}
+
 // visible removes the rows whose prefix is not entirely within the identity's prefixes.
 func visible[R interface{ GetPrefix() string }](rows []R, id *policy.Identity) []R {
 	return slices.DeleteFunc(rows, func(r R) bool { return !id.Allows(view, r.GetPrefix()) })

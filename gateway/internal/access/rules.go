@@ -85,6 +85,8 @@ var methodRules = map[api.Method]rule{
 	placementv1.PlacementService_Loads_FullMethodName:           viewPrefixes.with(call.loads),
 	placementv1.PlacementService_ListPins_FullMethodName:        viewPrefixes.with(call.listPins),
 	placementv1.PlacementService_GetUsage_FullMethodName:        viewPrefixes.with(call.getUsage),
+	placementv1.PlacementService_ListLosses_FullMethodName:      viewPrefixes.with(call.listLosses),
+	placementv1.PlacementService_GetHistory_FullMethodName:      readCluster,
 	placementv1.PlacementService_WatchMap_FullMethodName:        readCluster, // see guardedStream.SendMsg
 	placementv1.PlacementService_ClusterStatus_FullMethodName:   readCluster.with(call.clusterStatus),
 	placementv1.PlacementService_PlacementStatus_FullMethodName: readCluster,

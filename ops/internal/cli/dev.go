@@ -51,8 +51,9 @@ func newDev(a *app) *cobra.Command {
 			mortise dev --secure                         # with TLS and generated certificates
 			mortise dev --regions eu,us                  # three nodes in each of two regions`) +
 			`Runs a cluster on loopback and prints a line containing "ready" once it serves
-requests. Without --data, all data is deleted on exit. If the --data directory
-already contains a cluster, that cluster is restarted.
+requests. The web console is at /ui/ on the --http address. Without --data, all data
+is deleted on exit. If the --data directory already contains a cluster, that cluster
+is restarted.
 
 With --demo, sample clients make about 150 acquires per second. They include a hot
 name, a client that crashes, and one that exceeds its quota. A cluster without quotas
@@ -66,7 +67,7 @@ Linux, the nodes that dev started also exit if it is killed.
 
 With --secure, all listeners use TLS. The CA and certificates are in DATA/certs, and
 the environment variables of the client "admin" are printed. The first policy denies
-all other clients; see 'mortise policy'.
+all other clients; see 'mortise policy'. DATA/console.token signs in to the console.
 
 With several --regions, each has --nodes nodes and --shards shards. The first region
 hosts the gateway and owns all locks until 'mortise pin set' moves some. To act as a
@@ -91,7 +92,7 @@ client in another region, use a gateway from 'mortise node ls'.
 		"serve Go profiles of each process on a free loopback port, and print the URLs")
 	fl.StringVar(&f.data, "data", "", "data directory (default: a temporary directory, removed on exit)")
 	fl.StringVar(&f.grpc, "grpc", defaultEndpoint, "gRPC listen address; must be loopback")
-	fl.StringVar(&f.http, "http", "127.0.0.1:7421", "HTTP/JSON listen address; must be loopback")
+	fl.StringVar(&f.http, "http", "127.0.0.1:7421", "address of HTTP/JSON and the console; must be loopback")
 	fl.StringSliceVar(&f.redis.Primaries, "redis", nil,
 		"keep fast locks in these running Redis primaries, host:port (default: in the nodes' memory)")
 	fl.StringSliceVar(&f.strictOnly, "strict-only", nil,
@@ -176,6 +177,13 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 	for _, n := range nodes {
 		gw.Gateway.Seeds = append(gw.Gateway.Seeds, n.loaded.Listen)
 	}
+	if f.secure {
+		hash, err := f.issueToken()
+		if err != nil {
+			return &Error{Err: err}
+		}
+		gw.Auth.Superusers = append(gw.Auth.Superusers, hash)
+	}
 	if f.pprof {
 		if gw.PprofListen, err = a.pprofAddress(f, "dev"); err != nil {
 			return &Error{Err: err}
@@ -241,6 +249,7 @@ func (a *app) dev(ctx context.Context, f *devFlags) (err error) {
 	if f.secure {
 		f.printClientEnv(a.Out)
 	}
+	fmt.Fprintf(a.Out, "console: %s://%s/ui/%s\n", f.scheme(), f.http, f.signInHint())
 	fmt.Fprintf(a.Out, "mortise is ready: gRPC %s, HTTP %s://%s, %s, data in %s (%v)\n", f.grpc, f.scheme(), f.http,
 		f.summary(nodes), f.data, time.Since(start).Round(time.Millisecond))
 	select {

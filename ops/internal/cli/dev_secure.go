@@ -73,6 +73,23 @@ func (f *devFlags) issueCerts() error {
 	return dir.write("client-"+devClient, client)
 }
 
+func (f *devFlags) tokenFile() string { return filepath.Join(f.data, "console.token") }
+
+// issueToken writes a new bearer token for the console, and returns its hash. A token is easier to give to a browser
+// than a client certificate.
+func (f *devFlags) issueToken() (hash string, err error) {
+	token := newToken()
+	return policy.HashToken(token).String(), pki.WriteFile(f.tokenFile(), []byte(token+"\n"), 0o600)
+}
+
+// signInHint returns the text that follows the console's URL.
+func (f *devFlags) signInHint() string {
+	if !f.secure {
+		return ""
+	}
+	return " (sign in with the token in " + f.tokenFile() + ")"
+}
+
 // serverConfig returns the settings that all servers of the cluster share.
 func (f *devFlags) serverConfig() config.Config {
 	c := config.Default()

@@ -240,6 +240,9 @@ func decide(p *policy.Policy, subject string, verb policy.Verb, name string) (po
 	return d, fmt.Sprintf("denied: %s has %v on no prefix of %q", id.Name, verb, name)
 }
 
+// newToken returns a random bearer token. Its prefix is for secret scanners.
+func newToken() string { return "mortise_" + strings.ToLower(rand.Text()) }
+
 func newPolicyToken(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "token",
@@ -253,7 +256,7 @@ Exit codes are 0, 1 and 2 (see 'mortise help exit-codes').
 `,
 		Args: exactArgs(0, "no arguments"),
 		RunE: func(*cobra.Command, []string) error {
-			token := "mortise_" + strings.ToLower(rand.Text()) // the prefix is for secret scanners
+			token := newToken()
 			hash := policy.HashToken(token).String()
 			return a.printResult(map[string]string{"token": token, "hash": hash}, "token: "+token+"\nhash:  "+hash)
 		},

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/console"
 	"github.com/mortise-lock/mortise/gateway/httpjson"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
@@ -317,6 +318,12 @@ func (c *tenantCluster) attackSurface(t *testing.T) {
 				t.Errorf("%s: public route %s: %s", a.name, route, body)
 			}
 			tried[1]++
+		}
+		for _, route := range console.Routes() {
+			if !skip(nil) {
+				a.consoleRoute(t, c.URL(c.HTTP, ""), route, holder.Session)
+				tried[1] += 2
+			}
 		}
 		ownSession()
 		for i, op := range a.streamOps() {

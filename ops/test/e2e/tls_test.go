@@ -30,12 +30,13 @@ func TestDevSecure(t *testing.T) {
 	dev, _ := start("--secure")
 	dev.Signal(syscall.SIGTERM)
 	dev.Wait(t, 30*time.Second)
-	_, env := start() // the data directory stays secure
+	dev, env := start() // the data directory stays secure
 
 	node, err := config.Load(config.Sources{File: filepath.Join(dir, "n1", "config.yaml")})
 	if err != nil {
 		t.Fatal(err)
 	}
+	checkConsoleToken(t, dir, dev.WaitLog(t, "is ready", time.Minute))
 	foreign := t.TempDir()
 	const show = "lock show --request-timeout 2s x "
 	for _, c := range []struct {

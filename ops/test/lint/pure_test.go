@@ -18,6 +18,7 @@ var pure = []string{
 	"placement/controller",
 	"placement/diagnosis",
 	"placement/executor",
+	"placement/history",
 	"placement/load",
 	"placement/planner",
 	"placement/policy",

@@ -4133,7 +4133,9 @@ type NodeStatus struct {
 	// One entry per TLS file; empty without TLS.
 	Certificates []*Certificate `protobuf:"bytes,21,rep,name=certificates,proto3" json:"certificates,omitempty"`
 	// Why the node is not ready, as reported by /readyz; empty if it is ready.
-	NotReady      string `protobuf:"bytes,12,opt,name=not_ready,json=notReady,proto3" json:"not_ready,omitempty"`
+	NotReady string `protobuf:"bytes,12,opt,name=not_ready,json=notReady,proto3" json:"not_ready,omitempty"`
+	// Unset if the node belongs to no cluster.
+	Activity      *NodeActivity `protobuf:"bytes,60,opt,name=activity,proto3" json:"activity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4280,6 +4282,13 @@ func (x *NodeStatus) GetNotReady() string {
 	return ""
 }
 
+func (x *NodeStatus) GetActivity() *NodeActivity {
+	if x != nil {
+		return x.Activity
+	}
+	return nil
+}
+
 // GatewayVersion is the newest cluster version that a gateway's build supports.
 type GatewayVersion struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4362,7 +4371,9 @@ type ReplicaStatus struct {
 	// The commit index of 3 to 6 s ago; 0 just after a start.
 	PastCommitIndex uint64 `protobuf:"varint,16,opt,name=past_commit_index,json=pastCommitIndex,proto3" json:"past_commit_index,omitempty"`
 	// Set on a leader: every voter of the raft configuration, itself included.
-	Voters        []*VoterProgress `protobuf:"bytes,17,rep,name=voters,proto3" json:"voters,omitempty"`
+	Voters []*VoterProgress `protobuf:"bytes,17,rep,name=voters,proto3" json:"voters,omitempty"`
+	// Set on a leader: the acquires that it admitted in this term.
+	Acquires      uint64 `protobuf:"varint,60,opt,name=acquires,proto3" json:"acquires,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4514,6 +4525,13 @@ func (x *ReplicaStatus) GetVoters() []*VoterProgress {
 		return x.Voters
 	}
 	return nil
+}
+
+func (x *ReplicaStatus) GetAcquires() uint64 {
+	if x != nil {
+		return x.Acquires
+	}
+	return 0
 }
 
 // VoterProgress is a leader's view of one voter.
@@ -6562,7 +6580,7 @@ var File_mortise_placement_v1_placement_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
-	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a$mortise/placement/v1/diagnosis.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xd5\x05\n" +
+	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a#mortise/placement/v1/activity.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xd5\x05\n" +
 	"\x03Map\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -6869,7 +6887,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"leaderNode\x12\x1d\n" +
 	"\n" +
 	"down_nodes\x18\x04 \x03(\x04R\tdownNodes\x12#\n" +
-	"\rlagging_nodes\x18\x05 \x03(\x04R\flaggingNodes\"\xf2\x04\n" +
+	"\rlagging_nodes\x18\x05 \x03(\x04R\flaggingNodes\"\xb2\x05\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1c\n" +
@@ -6892,10 +6910,11 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"lowOnSpace\x12&\n" +
 	"\x0fdisk_free_bytes\x18\x14 \x01(\x04R\rdiskFreeBytes\x12E\n" +
 	"\fcertificates\x18\x15 \x03(\v2!.mortise.placement.v1.CertificateR\fcertificates\x12\x1b\n" +
-	"\tnot_ready\x18\f \x01(\tR\bnotReady\"T\n" +
+	"\tnot_ready\x18\f \x01(\tR\bnotReady\x12>\n" +
+	"\bactivity\x18< \x01(\v2\".mortise.placement.v1.NodeActivityR\bactivity\"T\n" +
 	"\x0eGatewayVersion\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x13max_cluster_version\x18\x02 \x01(\rR\x11maxClusterVersion\"\xbe\x04\n" +
+	"\x13max_cluster_version\x18\x02 \x01(\rR\x11maxClusterVersion\"\xda\x04\n" +
 	"\rReplicaStatus\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x12\n" +
@@ -6918,7 +6937,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\tlast_term\x18\x0e \x01(\x04R\blastTerm\x12#\n" +
 	"\rleaderless_ms\x18\x0f \x01(\x04R\fleaderlessMs\x12*\n" +
 	"\x11past_commit_index\x18\x10 \x01(\x04R\x0fpastCommitIndex\x12;\n" +
-	"\x06voters\x18\x11 \x03(\v2#.mortise.placement.v1.VoterProgressR\x06votersJ\x04\b\r\x10\x0eR\n" +
+	"\x06voters\x18\x11 \x03(\v2#.mortise.placement.v1.VoterProgressR\x06voters\x12\x1a\n" +
+	"\bacquires\x18< \x01(\x04R\bacquiresJ\x04\b\r\x10\x0eR\n" +
 	"state_hash\"w\n" +
 	"\rVoterProgress\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x04R\areplica\x12\x12\n" +
@@ -7117,14 +7137,18 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x14PLANNED_KIND_MEMBERS\x10\x01\x12\x17\n" +
 	"\x13PLANNED_KIND_LEADER\x10\x02\x12\x17\n" +
 	"\x13PLANNED_KIND_CANCEL\x10\x03\x12\x1a\n" +
-	"\x16PLANNED_KIND_MIGRATION\x10\x042\xad\x14\n" +
+	"\x16PLANNED_KIND_MIGRATION\x10\x042\xef\x15\n" +
 	"\x10PlacementService\x12M\n" +
 	"\x04Init\x12!.mortise.placement.v1.InitRequest\x1a\".mortise.placement.v1.InitResponse\x12S\n" +
 	"\x06GetMap\x12#.mortise.placement.v1.GetMapRequest\x1a$.mortise.placement.v1.GetMapResponse\x12[\n" +
 	"\bWatchMap\x12%.mortise.placement.v1.WatchMapRequest\x1a&.mortise.placement.v1.WatchMapResponse0\x01\x12h\n" +
 	"\rClusterStatus\x12*.mortise.placement.v1.ClusterStatusRequest\x1a+.mortise.placement.v1.ClusterStatusResponse\x12b\n" +
 	"\vVerifyShard\x12(.mortise.placement.v1.VerifyShardRequest\x1a).mortise.placement.v1.VerifyShardResponse\x12h\n" +
-	"\rGetDebugFiles\x12*.mortise.placement.v1.GetDebugFilesRequest\x1a+.mortise.placement.v1.GetDebugFilesResponse\x12k\n" +
+	"\rGetDebugFiles\x12*.mortise.placement.v1.GetDebugFilesRequest\x1a+.mortise.placement.v1.GetDebugFilesResponse\x12_\n" +
+	"\n" +
+	"GetHistory\x12'.mortise.placement.v1.GetHistoryRequest\x1a(.mortise.placement.v1.GetHistoryResponse\x12_\n" +
+	"\n" +
+	"ListLosses\x12'.mortise.placement.v1.ListLossesRequest\x1a(.mortise.placement.v1.ListLossesResponse\x12k\n" +
 	"\x0eTransferLeader\x12+.mortise.placement.v1.TransferLeaderRequest\x1a,.mortise.placement.v1.TransferLeaderResponse\x12n\n" +
 	"\x0fPlacementStatus\x12,.mortise.placement.v1.PlacementStatusRequest\x1a-.mortise.placement.v1.PlacementStatusResponse\x12P\n" +
 	"\x05Loads\x12\".mortise.placement.v1.LoadsRequest\x1a#.mortise.placement.v1.LoadsResponse\x12Y\n" +
@@ -7256,143 +7280,153 @@ var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(*Policy)(nil),                  // 91: mortise.placement.v1.Policy
 	(*Quotas)(nil),                  // 92: mortise.placement.v1.Quotas
 	(*Certificate)(nil),             // 93: mortise.placement.v1.Certificate
-	(*VerifyShardRequest)(nil),      // 94: mortise.placement.v1.VerifyShardRequest
-	(*GetDebugFilesRequest)(nil),    // 95: mortise.placement.v1.GetDebugFilesRequest
-	(*GetUsageRequest)(nil),         // 96: mortise.placement.v1.GetUsageRequest
-	(*VerifyShardResponse)(nil),     // 97: mortise.placement.v1.VerifyShardResponse
-	(*GetDebugFilesResponse)(nil),   // 98: mortise.placement.v1.GetDebugFilesResponse
-	(*GetUsageResponse)(nil),        // 99: mortise.placement.v1.GetUsageResponse
+	(*NodeActivity)(nil),            // 94: mortise.placement.v1.NodeActivity
+	(*VerifyShardRequest)(nil),      // 95: mortise.placement.v1.VerifyShardRequest
+	(*GetDebugFilesRequest)(nil),    // 96: mortise.placement.v1.GetDebugFilesRequest
+	(*GetHistoryRequest)(nil),       // 97: mortise.placement.v1.GetHistoryRequest
+	(*ListLossesRequest)(nil),       // 98: mortise.placement.v1.ListLossesRequest
+	(*GetUsageRequest)(nil),         // 99: mortise.placement.v1.GetUsageRequest
+	(*VerifyShardResponse)(nil),     // 100: mortise.placement.v1.VerifyShardResponse
+	(*GetDebugFilesResponse)(nil),   // 101: mortise.placement.v1.GetDebugFilesResponse
+	(*GetHistoryResponse)(nil),      // 102: mortise.placement.v1.GetHistoryResponse
+	(*ListLossesResponse)(nil),      // 103: mortise.placement.v1.ListLossesResponse
+	(*GetUsageResponse)(nil),        // 104: mortise.placement.v1.GetUsageResponse
 }
 var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
-	9,  // 0: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
-	13, // 1: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
-	17, // 2: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
-	10, // 3: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
-	12, // 4: mortise.placement.v1.Map.balance:type_name -> mortise.placement.v1.Balance
-	11, // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
-	7,  // 6: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
-	8,  // 7: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
-	91, // 8: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
-	92, // 9: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
-	0,  // 10: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
-	1,  // 11: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
-	2,  // 12: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
-	15, // 13: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
-	15, // 14: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
-	16, // 15: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
-	14, // 16: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
-	19, // 17: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
-	32, // 18: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	32, // 19: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	31, // 20: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
-	17, // 21: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
-	7,  // 22: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
-	12, // 23: mortise.placement.v1.ClusterExport.balance:type_name -> mortise.placement.v1.Balance
-	35, // 24: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
-	36, // 25: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
-	38, // 26: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
-	39, // 27: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
-	17, // 28: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
-	37, // 29: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
-	41, // 30: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
-	44, // 31: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
-	45, // 32: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
-	46, // 33: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
-	11, // 34: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
-	31, // 35: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
-	6,  // 36: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
-	6,  // 37: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,  // 38: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,  // 39: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
-	58, // 40: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
-	56, // 41: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
-	56, // 42: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
-	57, // 43: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
-	3,  // 44: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
-	4,  // 45: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
-	59, // 46: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
-	60, // 47: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	93, // 48: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
-	61, // 49: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
-	12, // 50: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
-	67, // 51: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
-	88, // 52: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
-	68, // 53: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
-	69, // 54: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	66, // 55: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
-	11, // 56: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
-	10, // 57: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
-	73, // 58: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
-	74, // 59: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
-	75, // 60: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	75, // 61: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
-	72, // 62: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	72, // 63: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	72, // 64: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	72, // 65: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	0,  // 66: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	12, // 67: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
-	7,  // 68: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	7,  // 69: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	88, // 70: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	5,  // 71: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	48, // 72: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	50, // 73: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	52, // 74: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	54, // 75: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	94, // 76: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
-	95, // 77: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
-	62, // 78: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	64, // 79: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	70, // 80: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	96, // 81: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	76, // 82: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	78, // 83: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
-	80, // 84: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	82, // 85: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	84, // 86: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	86, // 87: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	89, // 88: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	43, // 89: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	18, // 90: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	21, // 91: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	23, // 92: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	25, // 93: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
-	27, // 94: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
-	29, // 95: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
-	33, // 96: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	40, // 97: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	49, // 98: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	51, // 99: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	53, // 100: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	55, // 101: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	97, // 102: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
-	98, // 103: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
-	63, // 104: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	65, // 105: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	71, // 106: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	99, // 107: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	77, // 108: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	79, // 109: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
-	81, // 110: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	83, // 111: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	85, // 112: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	87, // 113: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	90, // 114: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	47, // 115: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	20, // 116: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	22, // 117: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	24, // 118: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	26, // 119: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
-	28, // 120: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
-	30, // 121: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
-	34, // 122: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	42, // 123: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	98, // [98:124] is the sub-list for method output_type
-	72, // [72:98] is the sub-list for method input_type
-	72, // [72:72] is the sub-list for extension type_name
-	72, // [72:72] is the sub-list for extension extendee
-	0,  // [0:72] is the sub-list for field type_name
+	9,   // 0: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
+	13,  // 1: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
+	17,  // 2: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
+	10,  // 3: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
+	12,  // 4: mortise.placement.v1.Map.balance:type_name -> mortise.placement.v1.Balance
+	11,  // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
+	7,   // 6: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
+	8,   // 7: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
+	91,  // 8: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
+	92,  // 9: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
+	0,   // 10: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
+	1,   // 11: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
+	2,   // 12: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
+	15,  // 13: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
+	15,  // 14: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
+	16,  // 15: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
+	14,  // 16: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
+	19,  // 17: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
+	32,  // 18: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	32,  // 19: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	31,  // 20: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
+	17,  // 21: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
+	7,   // 22: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
+	12,  // 23: mortise.placement.v1.ClusterExport.balance:type_name -> mortise.placement.v1.Balance
+	35,  // 24: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
+	36,  // 25: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
+	38,  // 26: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
+	39,  // 27: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
+	17,  // 28: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
+	37,  // 29: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
+	41,  // 30: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
+	44,  // 31: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
+	45,  // 32: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
+	46,  // 33: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
+	11,  // 34: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
+	31,  // 35: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
+	6,   // 36: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 37: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 38: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 39: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
+	58,  // 40: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
+	56,  // 41: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
+	56,  // 42: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
+	57,  // 43: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
+	3,   // 44: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
+	4,   // 45: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
+	59,  // 46: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
+	60,  // 47: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
+	93,  // 48: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	94,  // 49: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
+	61,  // 50: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
+	12,  // 51: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
+	67,  // 52: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
+	88,  // 53: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
+	68,  // 54: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
+	69,  // 55: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
+	66,  // 56: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
+	11,  // 57: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
+	10,  // 58: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
+	73,  // 59: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
+	74,  // 60: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
+	75,  // 61: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
+	75,  // 62: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
+	72,  // 63: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	72,  // 64: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	72,  // 65: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	72,  // 66: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	0,   // 67: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	12,  // 68: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
+	7,   // 69: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	7,   // 70: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	88,  // 71: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	5,   // 72: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	48,  // 73: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	50,  // 74: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	52,  // 75: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	54,  // 76: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	95,  // 77: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
+	96,  // 78: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
+	97,  // 79: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
+	98,  // 80: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
+	62,  // 81: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	64,  // 82: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	70,  // 83: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	99,  // 84: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	76,  // 85: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	78,  // 86: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
+	80,  // 87: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	82,  // 88: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	84,  // 89: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	86,  // 90: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	89,  // 91: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	43,  // 92: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	18,  // 93: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	21,  // 94: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	23,  // 95: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	25,  // 96: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
+	27,  // 97: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
+	29,  // 98: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
+	33,  // 99: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	40,  // 100: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	49,  // 101: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	51,  // 102: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	53,  // 103: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	55,  // 104: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	100, // 105: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
+	101, // 106: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
+	102, // 107: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
+	103, // 108: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
+	63,  // 109: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	65,  // 110: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	71,  // 111: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	104, // 112: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	77,  // 113: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	79,  // 114: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
+	81,  // 115: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	83,  // 116: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	85,  // 117: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	87,  // 118: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	90,  // 119: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	47,  // 120: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	20,  // 121: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	22,  // 122: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	24,  // 123: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	26,  // 124: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
+	28,  // 125: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
+	30,  // 126: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
+	34,  // 127: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	42,  // 128: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	101, // [101:129] is the sub-list for method output_type
+	73,  // [73:101] is the sub-list for method input_type
+	73,  // [73:73] is the sub-list for extension type_name
+	73,  // [73:73] is the sub-list for extension extendee
+	0,   // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
@@ -7400,6 +7434,7 @@ func file_mortise_placement_v1_placement_proto_init() {
 	if File_mortise_placement_v1_placement_proto != nil {
 		return
 	}
+	file_mortise_placement_v1_activity_proto_init()
 	file_mortise_placement_v1_diagnosis_proto_init()
 	file_mortise_placement_v1_policy_proto_init()
 	file_mortise_placement_v1_quota_proto_init()

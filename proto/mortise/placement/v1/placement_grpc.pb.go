@@ -27,6 +27,8 @@ const (
 	PlacementService_ClusterStatus_FullMethodName   = "/mortise.placement.v1.PlacementService/ClusterStatus"
 	PlacementService_VerifyShard_FullMethodName     = "/mortise.placement.v1.PlacementService/VerifyShard"
 	PlacementService_GetDebugFiles_FullMethodName   = "/mortise.placement.v1.PlacementService/GetDebugFiles"
+	PlacementService_GetHistory_FullMethodName      = "/mortise.placement.v1.PlacementService/GetHistory"
+	PlacementService_ListLosses_FullMethodName      = "/mortise.placement.v1.PlacementService/ListLosses"
 	PlacementService_TransferLeader_FullMethodName  = "/mortise.placement.v1.PlacementService/TransferLeader"
 	PlacementService_PlacementStatus_FullMethodName = "/mortise.placement.v1.PlacementService/PlacementStatus"
 	PlacementService_Loads_FullMethodName           = "/mortise.placement.v1.PlacementService/Loads"
@@ -71,6 +73,12 @@ type PlacementServiceClient interface {
 	// GetDebugFiles returns one node's part of a debug bundle, which contains no secrets. It fails with
 	// FAILED_PRECONDITION if that node does not respond.
 	GetDebugFiles(ctx context.Context, in *GetDebugFilesRequest, opts ...grpc.CallOption) (*GetDebugFilesResponse, error)
+	// GetHistory returns the rates, latencies and shard loads of the last hour. Each node with a replica of the meta
+	// shard samples them every 5 s and keeps them in memory. The call needs one of those nodes, but no quorum.
+	GetHistory(ctx context.Context, in *GetHistoryRequest, opts ...grpc.CallOption) (*GetHistoryResponse, error)
+	// ListLosses returns the last holds that expired or that an admin ended, from the same samples. It is a
+	// diagnostic aid, and omits some holds when many are lost at once.
+	ListLosses(ctx context.Context, in *ListLossesRequest, opts ...grpc.CallOption) (*ListLossesResponse, error)
 	// TransferLeader transfers a shard's leadership to the voter on the given node. A lease checkpoint
 	// preserves the remaining lease times of sessions that have stopped renewing.
 	TransferLeader(ctx context.Context, in *TransferLeaderRequest, opts ...grpc.CallOption) (*TransferLeaderResponse, error)
@@ -203,6 +211,26 @@ func (c *placementServiceClient) GetDebugFiles(ctx context.Context, in *GetDebug
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetDebugFilesResponse)
 	err := c.cc.Invoke(ctx, PlacementService_GetDebugFiles_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementServiceClient) GetHistory(ctx context.Context, in *GetHistoryRequest, opts ...grpc.CallOption) (*GetHistoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetHistoryResponse)
+	err := c.cc.Invoke(ctx, PlacementService_GetHistory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementServiceClient) ListLosses(ctx context.Context, in *ListLossesRequest, opts ...grpc.CallOption) (*ListLossesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListLossesResponse)
+	err := c.cc.Invoke(ctx, PlacementService_ListLosses_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -431,6 +459,12 @@ type PlacementServiceServer interface {
 	// GetDebugFiles returns one node's part of a debug bundle, which contains no secrets. It fails with
 	// FAILED_PRECONDITION if that node does not respond.
 	GetDebugFiles(context.Context, *GetDebugFilesRequest) (*GetDebugFilesResponse, error)
+	// GetHistory returns the rates, latencies and shard loads of the last hour. Each node with a replica of the meta
+	// shard samples them every 5 s and keeps them in memory. The call needs one of those nodes, but no quorum.
+	GetHistory(context.Context, *GetHistoryRequest) (*GetHistoryResponse, error)
+	// ListLosses returns the last holds that expired or that an admin ended, from the same samples. It is a
+	// diagnostic aid, and omits some holds when many are lost at once.
+	ListLosses(context.Context, *ListLossesRequest) (*ListLossesResponse, error)
 	// TransferLeader transfers a shard's leadership to the voter on the given node. A lease checkpoint
 	// preserves the remaining lease times of sessions that have stopped renewing.
 	TransferLeader(context.Context, *TransferLeaderRequest) (*TransferLeaderResponse, error)
@@ -517,6 +551,12 @@ func (UnimplementedPlacementServiceServer) VerifyShard(context.Context, *VerifyS
 }
 func (UnimplementedPlacementServiceServer) GetDebugFiles(context.Context, *GetDebugFilesRequest) (*GetDebugFilesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetDebugFiles not implemented")
+}
+func (UnimplementedPlacementServiceServer) GetHistory(context.Context, *GetHistoryRequest) (*GetHistoryResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetHistory not implemented")
+}
+func (UnimplementedPlacementServiceServer) ListLosses(context.Context, *ListLossesRequest) (*ListLossesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListLosses not implemented")
 }
 func (UnimplementedPlacementServiceServer) TransferLeader(context.Context, *TransferLeaderRequest) (*TransferLeaderResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TransferLeader not implemented")
@@ -696,6 +736,42 @@ func _PlacementService_GetDebugFiles_Handler(srv interface{}, ctx context.Contex
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PlacementServiceServer).GetDebugFiles(ctx, req.(*GetDebugFilesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PlacementService_GetHistory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetHistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServiceServer).GetHistory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlacementService_GetHistory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServiceServer).GetHistory(ctx, req.(*GetHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PlacementService_ListLosses_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListLossesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServiceServer).ListLosses(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlacementService_ListLosses_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServiceServer).ListLosses(ctx, req.(*ListLossesRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1086,6 +1162,14 @@ var PlacementService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetDebugFiles",
 			Handler:    _PlacementService_GetDebugFiles_Handler,
+		},
+		{
+			MethodName: "GetHistory",
+			Handler:    _PlacementService_GetHistory_Handler,
+		},
+		{
+			MethodName: "ListLosses",
+			Handler:    _PlacementService_ListLosses_Handler,
 		},
 		{
 			MethodName: "TransferLeader",

@@ -1,0 +1,88 @@
+package console
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"net/http"
+	"slices"
+
+	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
+)
+
+// Prefix is the path under which the console is served.
+const Prefix = "/ui/"
+
+const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; " +
+	"connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+
+// maxFormBytes bounds the body of a POST request.
+const maxFormBytes = 32 << 10
+
+// Config configures the console. All fields are required.
+type Config struct {
+	Service api.Service
+	// Identify authenticates a caller, or returns a gRPC status error.
+	Identify func(context.Context, api.Caller) (*policy.Identity, error)
+	// Unready returns the reason why the gateway cannot serve all locks, or "". It is shown to all viewers.
+	Unready func() string
+	// ClusterKeys encrypt the sign-in cookie, so that it works at every gateway.
+	ClusterKeys *clusterkey.Ring
+	Logger      *slog.Logger
+}
+
+// pages has the routes that need an identity. Each handler makes its calls and then renders a template or redirects.
+var pages = map[string]func(*visit){
+	"GET /ui/{$}":      (*visit).overview,
+	"GET /ui/locks":    (*visit).locks,
+	"GET /ui/lock":     (*visit).lock,
+	"GET /ui/release":  (*visit).confirmRelease,
+	"POST /ui/release": (*visit).release,
+	"GET /ui/load":     (*visit).load,
+	"GET /ui/topology": (*visit).topology,
+	"GET /ui/shards":   (*visit).shards,
+	"GET /ui/plan":     (*visit).plan,
+	"GET /ui/sessions": (*visit).sessions,
+	"GET /ui/losses":   (*visit).losses,
+}
+
+// public has the routes that need no identity. They make no calls.
+var public = map[string]func(*visit){
+	"GET /ui/static/":   (*visit).asset,
+	"GET /ui/sign-in":   (*visit).signInForm,
+	"POST /ui/sign-in":  (*visit).signIn,
+	"POST /ui/sign-out": (*visit).signOut,
+}
+
+// Routes returns the http.ServeMux pattern of every route, sorted.
+func Routes() []string {
+	return slices.Sorted(slices.Values(slices.AppendSeq(slices.Collect(maps.Keys(pages)), maps.Keys(public))))
+}
+
+// New returns the handler for the paths under Prefix. It is safe for concurrent use.
+func New(cfg Config) http.Handler {
+	mux := http.NewServeMux()
+	for pattern, serve := range public {
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) { serve(&visit{cfg: &cfg, w: w, r: r}) })
+	}
+	for pattern, serve := range pages {
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+			if v := (&visit{cfg: &cfg, w: w, r: r}); v.authenticate() {
+				defer v.limitTime()()
+				serve(v)
+			}
+		})
+	}
+	// SameSite cookies alone would not do (U4): a browser presents its client certificate to any site's request.
+	protected := http.MaxBytesHandler(http.NewCrossOriginProtection().Handler(mux), maxFormBytes)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		h := w.Header()
+		h.Set("Content-Security-Policy", contentSecurityPolicy)
+		h.Set("X-Content-Type-Options", "nosniff")
+		h.Set("Referrer-Policy", "same-origin")
+		h.Set("Cache-Control", "no-store")
+		protected.ServeHTTP(w, r)
+	})
+}

@@ -1,0 +1,167 @@
+package console
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/health"
+	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/proto/clusterkey"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// service responds to the methods in the map, by name. Other calls block until their context ends.
+type service struct {
+	api.Service
+	responses map[string]proto.Message
+}
+
+func (s service) Call(ctx context.Context, _ api.Caller, method api.Method, _ proto.Message) (api.Response, error) {
+	if resp := s.responses[method.Name()]; resp != nil {
+		return api.Response{Message: proto.Clone(resp)}, nil
+	}
+	<-ctx.Done()
+	return api.Response{}, status.FromContextError(ctx.Err()).Err()
+}
+
+func get(t *testing.T, responses map[string]proto.Message, path string, refresh bool) string {
+	t.Helper()
+	h := New(Config{
+		Service: service{responses: responses}, ClusterKeys: clusterkey.Fixed("key"), Logger: slog.Default(),
+		Identify: func(context.Context, api.Caller) (*policy.Identity, error) { return policy.Unrestricted(""), nil },
+		Unready:  func() string { return "" },
+	})
+	w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, path, nil)
+	if refresh {
+		r.Header.Set("HX-Request", "true")
+	}
+	if h.ServeHTTP(w, r); w.Code != http.StatusOK {
+		t.Fatalf("%s: status %d: %s", path, w.Code, w.Body)
+	}
+	return w.Body.String()
+}
+
+// TestUnresponsiveCluster checks U2.
+func TestUnresponsiveCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for route := range pages {
+			path, ok := strings.CutPrefix(strings.TrimSuffix(route, "{$}"), "GET ")
+			if !ok {
+				continue
+			}
+			start := time.Now()
+			body := get(t, nil, path, false)
+			if time.Since(start) != firstPaint || !strings.Contains(body, "data-pending") {
+				t.Errorf("%s after %v: %s", path, time.Since(start), body)
+			}
+			if body := get(t, nil, path, true); !strings.Contains(body, "No response within") {
+				t.Errorf("the refresh of %s does not explain the timeout: %s", path, body)
+			}
+		}
+	})
+}
+
+// TestLargeClusterInTrouble checks U3, and renders the rows that a healthy cluster rarely has.
+func TestLargeClusterInTrouble(t *testing.T) {
+	var nodes []placement.NodeInfo
+	for i := range 90 {
+		nodes = append(nodes, placement.NodeInfo{
+			Name: fmt.Sprint("n", i), Address: fmt.Sprintf("10.0.0.%d:7400", i), Region: "eu", Zone: fmt.Sprint(i % 3),
+		})
+	}
+	m, err := placement.InitialMap(strings.Repeat("1", 32), nodes, 4096, 5)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var reports []*placementv1.NodeStatus
+	for _, n := range m.Nodes {
+		reports = append(reports, &placementv1.NodeStatus{Node: n.Id, Reachable: n.Id%9 != 0, LowOnSpace: n.Id == 1})
+	}
+	moves, plan := new(placementv1.PlacementStatusResponse), &placementv1.PlanBalanceResponse{Id: "7-1"}
+	pins := new(placementv1.ListPinsResponse)
+	for i := range uint32(1000) {
+		change := &placementv1.PlannedChange{Shard: i, FromNodes: []uint64{1}, ToNodes: []uint64{2}, Reason: "skew"}
+		plan.Changes, moves.Transfers = append(plan.Changes, change), append(moves.Transfers, change)
+		moves.Operators = append(moves.Operators, &placementv1.OperatorStatus{
+			Operator: &placementv1.Operator{Kind: placementv1.OperatorKind_OPERATOR_KIND_GROW}, CaughtUpPercent: 42,
+		})
+		moves.Migrations = append(moves.Migrations, &placementv1.MigrationStatus{
+			Migration: &placementv1.Migration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT}, Names: 1234,
+		})
+		moves.Events = append(moves.Events, &placementv1.PlacementEvent{Shard: &i, Text: fmt.Sprint("event ", i)})
+		pins.Pins = append(pins.Pins, &placementv1.PinStatus{
+			Pin: &placementv1.Pin{Prefix: fmt.Sprint(i), Region: "eu"}, MisplacedShards: []uint32{1, 2},
+		})
+	}
+	responses := map[string]proto.Message{
+		"ClusterStatus": health.Evaluate(m, reports), "GetMap": &placementv1.GetMapResponse{Map: m},
+		"PlacementStatus": moves, "PlanBalance": plan, "ListPins": pins, "Loads": new(placementv1.LoadsResponse),
+		"GetUsage": new(placementv1.GetUsageResponse), "GetHistory": new(placementv1.GetHistoryResponse),
+	}
+	for path, parts := range map[string][]string{
+		"/ui/":               {"unavailable", "node-down", "disk-full", "80 <small>/ 90"},
+		"/ui/topology":       {"disk full", "4,096 lock", ">grow<", "42%", ">split<", "event 999", "from 2 shards"},
+		"/ui/shards?page=99": {"no leader", "4051–4097 of 4,097"},
+		"/ui/plan":           {"skew", "900 more", "balance apply 7-1"},
+	} {
+		body := get(t, responses, path, true)
+		if len(body) > 128<<10 {
+			t.Errorf("%s has %d bytes", path, len(body))
+		}
+		for _, part := range parts {
+			if !strings.Contains(body, part) {
+				t.Errorf("%s lacks %q", path, part)
+			}
+		}
+	}
+}
+
+func TestCookie(t *testing.T) {
+	const token = "mortise_secret"
+	now, old := time.Unix(1_800_000_000, 0), clusterkey.Generate(clusterkey.Primary)
+	cookie := sealToken(clusterkey.Keys{old}, token, now.Add(time.Hour))
+	next := clusterkey.Generate(clusterkey.Primary)
+	old.Role = clusterkey.Retired
+	for _, c := range []struct {
+		name, cookie string
+		keys         clusterkey.Keys
+		at           time.Time
+		want         string
+	}{
+		{"during a key rotation", cookie, clusterkey.Keys{next, old}, now, token},
+		{"after a key rotation", cookie, clusterkey.Keys{next}, now, ""},
+		{"expired", cookie, clusterkey.Keys{old}, now.Add(time.Hour), ""},
+		{"truncated", cookie[:len(cookie)-4], clusterkey.Keys{old}, now, ""},
+		{"unencrypted", token, clusterkey.Keys{old}, now, ""},
+	} {
+		if got := openToken(c.keys, c.cookie, c.at); got != c.want {
+			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+		}
+	}
+	largest := sealToken(clusterkey.Keys{next}, strings.Repeat("x", maxTokenBytes), now)
+	if size := len(cookieName) + len(largest); size > 4096 {
+		t.Errorf("the largest cookie has %d bytes", size)
+	}
+}
+
+func TestSignInRedirectsOnlyToPages(t *testing.T) {
+	for target, want := range map[string]string{
+		"/ui/lock?name=a%2Fb": "/ui/lock?name=a%2Fb", "/ui/?period=1h": "/ui/?period=1h", "": "/ui/",
+		"https://example.org/ui/locks": "/ui/locks", "//example.org": "/ui/", `/ui/../\example.org`: "/ui/",
+	} {
+		if got := pageOrOverview(target); got != want {
+			t.Errorf("%q: got %q, want %q", target, got, want)
+		}
+	}
+}

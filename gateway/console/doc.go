@@ -1,0 +1,17 @@
+// Package console is the gateway's web console. docs/console.md describes it for users.
+//
+// The server renders each page with html/template. htmx fetches the same URL again every few seconds and replaces the
+// elements that have the attribute hx-swap-oob, so a page has one handler and one template. static/console.js draws the
+// charts from data attributes of those elements.
+//
+// The files in static/third_party are unmodified copies from the npm packages htmx.org and uplot.
+//
+// # Invariants
+//
+//	U1  All data comes from api.Service calls with the viewer's credential. The console stores none, so the policy,
+//	    redaction and audit apply as for the CLI, and one viewer cannot see the data of another.
+//	U2  A navigation waits at most firstPaint for the cluster. Slower calls are repeated by the first refresh.
+//	U3  The size of a page does not grow with the number of locks, sessions or shards.
+//	U4  Only POST requests change state, and only from the console's own origin.
+//	U5  Pages contain no inline script or style, which their content security policy forbids.
+package console

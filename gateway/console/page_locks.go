@@ -1,0 +1,131 @@
+package console
+
+import (
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/mortise-lock/mortise/placement/diagnosis"
+	"github.com/mortise-lock/mortise/placement/diagnosis/collect"
+	"github.com/mortise-lock/mortise/placement/policy"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+type locksData struct {
+	*result[*lockv1.ListResponse]
+	Prefix           string
+	Contended, Paged bool
+}
+
+func (v *visit) locks() {
+	d := locksData{Prefix: v.param("prefix"), Contended: v.param("contended") != "", Paged: v.param("page") != ""}
+	d.result = fetch[*lockv1.ListResponse](v, lockv1.LockService_List_FullMethodName, &lockv1.ListRequest{
+		Prefix: d.Prefix, WithWaiters: d.Contended, PageToken: v.param("page"), PageSize: new(uint32(pageSize)),
+	})
+	v.render(page{Template: "locks", Section: "locks", Title: "Locks", Data: d})
+}
+
+type lockData struct {
+	*result[*lockv1.DescribeResponse]
+	Name     string
+	MayForce bool
+	// Released is the token of the hold that the viewer has just force-released, or 0.
+	Released uint64
+	Losses   *result[*placementv1.ListLossesResponse]
+	// Why is nil unless the viewer asked for it, because it scans all lock tables.
+	Why *result[waitTree]
+}
+
+type waitTree struct {
+	Steps      []diagnosis.Step
+	Incomplete bool
+}
+
+func (v *visit) describe(name string) *result[*lockv1.DescribeResponse] {
+	return fetch[*lockv1.DescribeResponse](v, lockv1.LockService_Describe_FullMethodName,
+		&lockv1.DescribeRequest{Name: name})
+}
+
+func (v *visit) lock() {
+	name := v.param("name")
+	d := lockData{
+		result: v.describe(name), Name: name, MayForce: v.identity.Allows(policy.Force, name),
+		Losses: v.fetchLosses(name),
+	}
+	v.calls.Wait()
+	if r := d.Losses.Value; r != nil {
+		r.Losses = slices.DeleteFunc(r.Losses, func(l *placementv1.Loss) bool { return l.Hold.GetName() != name })
+	}
+	if token, _ := strconv.ParseUint(v.param("released"), 10, 64); d.Value != nil && holder(d.Value, token) == nil {
+		d.Released = token
+	}
+	if d.Value != nil && v.param("why") != "" {
+		d.Why = new(result[waitTree])
+		if graph, err := collect.Waits(v.ctx, v.invoke, 0); err != nil {
+			d.Why.Problem = v.explain(err)
+		} else {
+			steps, truncated := graph.Why(d.Value)
+			d.Why.Value = waitTree{steps, truncated || graph.Incomplete}
+		}
+	}
+	v.render(page{Template: "lock", Section: "locks", Title: name, Data: d})
+}
+
+// holder returns the hold with the given fencing token, or nil.
+func holder(lock *lockv1.DescribeResponse, token uint64) *lockv1.Holder {
+	for _, h := range lock.GetHolders() {
+		if h.Token == token {
+			return h
+		}
+	}
+	return nil
+}
+
+// releaseData describes the forced release of one hold. The form names the hold by its fencing token, so that it cannot
+// release a later holder's.
+type releaseData struct {
+	*result[*lockv1.DescribeResponse]
+	Name, Reason string
+	Token        uint64
+	// Failure is the error of the submitted form.
+	Failure *problem
+}
+
+// Holder returns the hold to release, or nil if it has ended.
+func (d releaseData) Holder() *lockv1.Holder { return holder(d.Value, d.Token) }
+
+func (v *visit) releaseForm() releaseData {
+	token, _ := strconv.ParseUint(v.param("token"), 10, 64) // the gateway rejects 0
+	return releaseData{Name: v.param("name"), Token: token, Reason: strings.TrimSpace(v.r.PostFormValue("reason"))}
+}
+
+func (v *visit) confirmRelease() { v.renderRelease(v.releaseForm(), http.StatusOK) }
+
+func (v *visit) renderRelease(d releaseData, code int) {
+	d.result = v.describe(d.Name)
+	v.render(page{Template: "release", Section: "locks", Title: "Force release", Static: true, Status: code, Data: d})
+}
+
+func (v *visit) release() {
+	d := v.releaseForm()
+	_, err := v.invoke(v.ctx, lockv1.LockService_ForceRelease_FullMethodName,
+		&lockv1.ForceReleaseRequest{Name: d.Name, Token: &d.Token, Reason: d.Reason})
+	if err == nil {
+		v.redirect(link("lock", "name", d.Name, "released", d.Token))
+		return
+	}
+	d.Failure = v.explain(err)
+	switch status.Code(err) {
+	case codes.PermissionDenied:
+		v.renderRelease(d, http.StatusForbidden)
+	case codes.InvalidArgument, codes.FailedPrecondition:
+		v.renderRelease(d, http.StatusBadRequest)
+	default:
+		d.Failure.Detail += ". The hold may have been released; it is safe to submit the form again."
+		v.renderRelease(d, http.StatusServiceUnavailable)
+	}
+}

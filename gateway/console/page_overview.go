@@ -1,0 +1,53 @@
+package console
+
+import (
+	"github.com/mortise-lock/mortise/placement/diagnosis"
+	"github.com/mortise-lock/mortise/placement/diagnosis/collect"
+)
+
+type overviewData struct {
+	result[diagnosis.State]
+	Findings []diagnosis.Finding
+	History  *history
+}
+
+func (v *visit) overview() {
+	if !v.seesCluster() {
+		v.redirect(link("locks"))
+		return
+	}
+	d := &overviewData{History: v.fetchHistory(false)}
+	if state, err := collect.State(v.ctx, v.invoke); err != nil {
+		d.Problem = v.explain(err)
+	} else {
+		d.Value, d.Findings = state, diagnosis.Findings(state)
+	}
+	v.render(page{Template: "overview", Section: "overview", Title: "Overview", Data: d})
+}
+
+// NodesUp returns the number of nodes that respond.
+func (d *overviewData) NodesUp() int {
+	h := d.Value.Cluster.Health
+	return int(h.Nodes) - len(h.NodesDown)
+}
+
+// ShardsAvailable returns the number of shards with a leader and a quorum.
+func (d *overviewData) ShardsAvailable() int {
+	h := d.Value.Cluster.Health
+	return int(h.Shards) - len(h.ShardsWithoutLeader) - len(h.ShardsWithoutQuorum)
+}
+
+// Link returns the page with the details of a finding.
+func (*overviewData) Link(f diagnosis.Finding) string {
+	switch f.Kind {
+	case diagnosis.HotName:
+		return link("lock", "name", f.Object)
+	case diagnosis.Deadlocked:
+		return link("lock", "name", f.Object, "why", 1)
+	case diagnosis.ClientThrottled:
+		return link("load")
+	case diagnosis.ShardUnavailable, diagnosis.ShardDegraded:
+		return link("shards")
+	}
+	return link("topology")
+}

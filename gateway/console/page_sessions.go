@@ -1,0 +1,39 @@
+package console
+
+import (
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+type sessionsData struct {
+	*result[*lockv1.ListSessionsResponse]
+	Client string
+}
+
+func (v *visit) sessions() {
+	d := sessionsData{Client: v.param("client")}
+	d.result = fetch[*lockv1.ListSessionsResponse](v, lockv1.LockService_ListSessions_FullMethodName,
+		&lockv1.ListSessionsRequest{ClientPrefix: d.Client, MaxSessions: new(uint32(pageSize))})
+	v.render(page{Template: "sessions", Section: "sessions", Title: "Sessions", Data: d})
+}
+
+type lossesData struct {
+	Problem *problem
+	Prefix  string
+	Rows    []*placementv1.Loss
+	Pager   pager
+}
+
+func (v *visit) losses() {
+	d := lossesData{Prefix: v.param("prefix")}
+	r := v.fetchLosses(d.Prefix)
+	v.calls.Wait()
+	d.Problem = r.Problem
+	d.Rows, d.Pager = paginate(v, r.Value.GetLosses())
+	v.render(page{Template: "losses", Section: "losses", Title: "Losses", Data: d})
+}
+
+func (v *visit) fetchLosses(prefix string) *result[*placementv1.ListLossesResponse] {
+	return fetch[*placementv1.ListLossesResponse](v, placementv1.PlacementService_ListLosses_FullMethodName,
+		&placementv1.ListLossesRequest{Prefix: prefix})
+}

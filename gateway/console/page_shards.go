@@ -1,0 +1,138 @@
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+type shardsData struct {
+	Problem *problem
+	Filter  string
+	ByLoad  bool
+	Rows    []shardRow
+	Pager   pager
+}
+
+type shardRow struct {
+	Shard  *placementv1.Shard
+	Health *placementv1.ShardHealth
+	// Leader and Load are nil if they are unknown.
+	Leader *placementv1.ReplicaStatus
+	Load   *placementv1.Rates
+
+	cluster *placementv1.Map
+}
+
+func (v *visit) shards() {
+	status, loads := v.fetchStatus(), v.fetchLoads(1)
+	v.calls.Wait()
+	d := shardsData{Problem: status.Problem, Filter: v.param("filter"), ByLoad: v.param("sort") == "load"}
+	rows := slices.DeleteFunc(shardRows(status.Value, loads.Value), func(s shardRow) bool {
+		return !s.matches(d.Filter)
+	})
+	if d.ByLoad {
+		slices.SortStableFunc(rows, func(a, b shardRow) int {
+			return cmp.Compare(b.Load.GetAcquires(), a.Load.GetAcquires())
+		})
+	}
+	d.Rows, d.Pager = paginate(v, rows)
+	v.render(page{Template: "shards", Section: "topology", Title: "Shards", Data: d})
+}
+
+// shardRows returns all shards, the least healthy first. Either argument may be nil.
+func shardRows(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsResponse) (rows []shardRow) {
+	type replicaKey struct {
+		shard uint32
+		node  uint64
+	}
+	replicas, rates := map[replicaKey]*placementv1.ReplicaStatus{}, map[uint32]*placementv1.Rates{}
+	for _, n := range st.GetNodes() {
+		for _, r := range n.Replicas {
+			replicas[replicaKey{r.Shard, n.Node}] = r
+		}
+	}
+	for _, l := range loads.GetShards() {
+		rates[l.Shard] = l.Recent
+	}
+	for i, h := range st.GetShards() {
+		rows = append(rows, shardRow{
+			Shard: st.Map.Shards[i], Health: h, Leader: replicas[replicaKey{h.Shard, h.LeaderNode}],
+			Load: rates[h.Shard], cluster: st.Map,
+		})
+	}
+	slices.SortStableFunc(rows, func(a, b shardRow) int { return cmp.Compare(b.Health.State, a.Health.State) })
+	return rows
+}
+
+// matches reports whether the filter is empty, or is the shard's ID, its region or the name of one of its nodes.
+func (s shardRow) matches(filter string) bool {
+	return filter == "" || filter == fmt.Sprint(s.Shard.Id) || filter == s.Shard.Region ||
+		slices.ContainsFunc(s.Replicas(), func(r replicaChip) bool { return r.Node == filter })
+}
+
+// Level returns the severity of the shard's state, as in nodeCard.
+func (s shardRow) Level() string {
+	switch state := s.Health.State; {
+	case state >= placementv1.ShardState_SHARD_STATE_NO_QUORUM:
+		return "critical"
+	case state > placementv1.ShardState_SHARD_STATE_HEALTHY:
+		return "warning"
+	}
+	return "ok"
+}
+
+// replicaChip is one replica. Role is "leader", "follower", "learner", "lagging" or "down".
+type replicaChip struct{ Node, Role string }
+
+// Replicas returns the shard's replicas, sorted by node name.
+func (s shardRow) Replicas() (chips []replicaChip) {
+	for _, r := range s.Shard.Replicas {
+		role := "follower"
+		switch {
+		case r.Node == s.Health.LeaderNode:
+			role = "leader"
+		case slices.Contains(s.Health.DownNodes, r.Node):
+			role = "down"
+		case slices.Contains(s.Health.LaggingNodes, r.Node):
+			role = "lagging"
+		case r.Learner:
+			role = "learner"
+		}
+		chips = append(chips, replicaChip{placement.NodeName(s.cluster, r.Node), role})
+	}
+	slices.SortFunc(chips, func(a, b replicaChip) int { return cmp.Compare(a.Node, b.Node) })
+	return chips
+}
+
+// Names summarizes the lock names that the shard owns, as its share of each prefix's hash range.
+func (s shardRow) Names() string {
+	const maxPrefixes = 3
+	switch owns := s.Shard.Owns; {
+	case s.Shard.Id == 0:
+		return "placement map"
+	case len(owns) == 0:
+		return "none"
+	case len(owns) == 1 && owns[0].HashFirst == owns[0].HashLast:
+		return "one isolated name"
+	}
+	shares := map[string]float64{}
+	for _, o := range s.Shard.Owns {
+		shares[o.Prefix] += float64(o.HashLast-o.HashFirst) / math.MaxUint64
+	}
+	var parts []string
+	for i, prefix := range slices.Sorted(maps.Keys(shares)) {
+		if i == maxPrefixes {
+			parts = append(parts, "…")
+			break
+		}
+		parts = append(parts, formatNumber(100*shares[prefix])+"% of "+cmp.Or(prefix, "all names"))
+	}
+	return strings.Join(parts, ", ")
+}

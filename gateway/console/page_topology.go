@@ -1,0 +1,142 @@
+package console
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+type topologyData struct {
+	Status    *result[*placementv1.ClusterStatusResponse]
+	Placement *result[*placementv1.PlacementStatusResponse]
+	Pins      *result[*placementv1.ListPinsResponse]
+	Regions   []region
+	// Events is newest first.
+	Events []*placementv1.PlacementEvent
+}
+
+type region struct {
+	Health *placementv1.Health
+	Zones  []zone
+	// Shards has the least healthy shards first.
+	Shards []shardRow
+}
+
+type zone struct {
+	Name string
+	// Nodes has the nodes that need attention first.
+	Nodes []nodeCard
+}
+
+type nodeCard struct {
+	Node   *placementv1.Node
+	Status *placementv1.NodeStatus
+	// State summarizes the node, and Note gives the details. Level is "ok", "warning" or "critical".
+	State, Level, Note string
+	Leaders            int
+	// Load is nil if it is unknown.
+	Load *placementv1.Rates
+}
+
+func (v *visit) fetchStatus() *result[*placementv1.ClusterStatusResponse] {
+	return fetch[*placementv1.ClusterStatusResponse](v, placementv1.PlacementService_ClusterStatus_FullMethodName,
+		&placementv1.ClusterStatusRequest{})
+}
+
+func (v *visit) topology() {
+	d := topologyData{
+		Status: v.fetchStatus(),
+		Placement: fetch[*placementv1.PlacementStatusResponse](v,
+			placementv1.PlacementService_PlacementStatus_FullMethodName, &placementv1.PlacementStatusRequest{}),
+		Pins: fetch[*placementv1.ListPinsResponse](v,
+			placementv1.PlacementService_ListPins_FullMethodName, &placementv1.ListPinsRequest{}),
+	}
+	loads := v.fetchLoads(1)
+	v.calls.Wait()
+	d.Regions = regions(d.Status.Value, loads.Value)
+	d.Events = d.Placement.Value.GetEvents()
+	slices.Reverse(d.Events)
+	v.render(page{Template: "topology", Section: "topology", Title: "Topology", Data: d})
+}
+
+// regions groups the nodes and the lock shards. Either argument may be nil.
+func regions(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsResponse) (out []region) {
+	cards, shards := nodeCards(st, loads), shardRows(st, loads)
+	for _, health := range st.GetRegions() {
+		r := region{Health: health}
+		for _, c := range cards {
+			if c.Node.Region != health.Region {
+				continue
+			}
+			if len(r.Zones) == 0 || r.Zones[len(r.Zones)-1].Name != c.Node.Zone {
+				r.Zones = append(r.Zones, zone{Name: c.Node.Zone})
+			}
+			z := &r.Zones[len(r.Zones)-1]
+			z.Nodes = append(z.Nodes, c)
+		}
+		for _, s := range shards {
+			if s.Shard.Id != 0 && s.Shard.Region == health.Region {
+				r.Shards = append(r.Shards, s)
+			}
+		}
+		out = append(out, r)
+	}
+	return out
+}
+
+// levels lists the values of nodeCard.Level, the most severe first.
+var levels = []string{"critical", "warning", "ok"}
+
+// nodeCards returns the nodes by zone, and within a zone by severity.
+func nodeCards(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsResponse) (cards []nodeCard) {
+	leaders, rates := map[uint64]int{}, map[uint64]*placementv1.Rates{}
+	for _, s := range st.GetShards() {
+		leaders[s.LeaderNode]++
+	}
+	for _, l := range loads.GetNodes() {
+		rates[l.Node] = l.Recent
+	}
+	for _, s := range st.GetNodes() {
+		c := nodeCard{
+			Node: placement.NodeByID(st.Map, s.Node), Status: s, Leaders: leaders[s.Node], Load: rates[s.Node],
+		}
+		switch {
+		case c.Node == nil:
+			continue
+		case !s.Reachable:
+			c.State, c.Level, c.Note = "down", "critical", s.Error
+		case s.LowOnSpace:
+			c.State, c.Level, c.Note = "disk full", "critical", "Its shards reject new locks."
+		case !placement.Active(c.Node):
+			c.State, c.Level = placement.StateName(c.Node), "warning"
+		case s.NotReady != "":
+			c.State, c.Level, c.Note = "not ready", "warning", s.NotReady
+		default:
+			c.State, c.Level = "live", "ok"
+		}
+		cards = append(cards, c)
+	}
+	slices.SortStableFunc(cards, func(a, b nodeCard) int {
+		return cmp.Or(cmp.Compare(a.Node.Zone, b.Node.Zone),
+			cmp.Compare(slices.Index(levels, a.Level), slices.Index(levels, b.Level)))
+	})
+	return cards
+}
+
+type planData struct {
+	*result[*placementv1.PlanBalanceResponse]
+	Map *placementv1.Map
+}
+
+// plan is not refreshed, because each plan evicts an older one that an admin may want to apply.
+func (v *visit) plan() {
+	m := fetch[*placementv1.GetMapResponse](v, placementv1.PlacementService_GetMap_FullMethodName,
+		&placementv1.GetMapRequest{})
+	d := planData{result: fetch[*placementv1.PlanBalanceResponse](v,
+		placementv1.PlacementService_PlanBalance_FullMethodName, &placementv1.PlanBalanceRequest{})}
+	v.calls.Wait()
+	d.Map = m.Value.GetMap()
+	v.render(page{Template: "plan", Section: "topology", Title: "Balancer plan", Static: true, Data: d})
+}

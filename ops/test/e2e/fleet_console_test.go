@@ -1,0 +1,76 @@
+package e2e
+
+import (
+	"fmt"
+	"html"
+	"io"
+	"net/http"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/console"
+	"github.com/mortise-lock/mortise/ops/internal/bench"
+)
+
+const (
+	maxConsolePageBytes = 200 << 10
+	// maxConsoleFirstPaint allows for scheduling delays beyond the console's own limit of a second.
+	maxConsoleFirstPaint = 3 * time.Second
+)
+
+// TestFleetConsole loads every page of the console from a cluster with 1,000 shards and two million locks.
+func TestFleetConsole(t *testing.T) {
+	f := startFleetCluster(t, 3, "--shards", fmt.Sprint(scaled(1000)))
+	// The balancer would merge the shards, which are small and idle.
+	admin{t, f.Endpoints()}.do("shard balance pause --reason test --yes", "")
+	cfg := bench.FleetConfig()
+	// Each client has a registration in every shard. The fleet's 1,200 clients would need 1.2 million.
+	cfg.Clients = 100
+	f.fill(t, cfg)
+	f.checkNoLoss(t, f.offer(t, "traffic for the charts", scaled(200), fleetDuration(30*time.Second)))
+
+	figure(t, "%d lock shards, %d locks", len(f.Status().Map.Shards)-1, f.cfg.Locks)
+
+	locks, _ := f.consolePage(t, "locks", true)
+	href := func(pattern string) string {
+		match := regexp.MustCompile(pattern).FindStringSubmatch(locks)
+		if match == nil {
+			t.Fatalf("the list of locks does not match %s:\n%s", pattern, locks)
+		}
+		return html.UnescapeString(match[1])
+	}
+	lock, next := href(`href="/ui/(lock\?[^"]+)"`), href(`rel="next" href="/ui/([^"]+)"`)
+	for _, page := range []string{
+		"", "locks", next, "locks?prefix=absent", lock, lock + "&why=1", "load?period=1h", "topology", "shards",
+		"shards?sort=load", "plan", "sessions", "losses",
+	} {
+		_, firstPaint := f.consolePage(t, page, false)
+		body, complete := f.consolePage(t, page, true)
+		figure(t, "/ui/%.24s: %d KiB, first paint after %v, complete in %v", page, len(body)>>10, firstPaint, complete)
+		if len(body) > maxConsolePageBytes || firstPaint > maxConsoleFirstPaint {
+			t.Errorf("page %q: want at most %d KiB and %v", page, maxConsolePageBytes>>10, maxConsoleFirstPaint)
+		}
+		if problem := regexp.MustCompile(`class="problem.*|Incomplete:.*`).FindString(body); problem != "" {
+			t.Errorf("page %q lacks data: %s", page, strings.TrimSpace(problem))
+		}
+	}
+	f.checkNoLoss(t, f.offer(t, "after the pages", 0, time.Second))
+}
+
+// consolePage loads a page as a navigation or as a refresh, which waits for all data.
+func (f *fleetCluster) consolePage(t *testing.T, page string, refresh bool) (body string, took time.Duration) {
+	r := must(http.NewRequestWithContext(within(t, time.Minute), "GET", f.URL(f.HTTP, console.Prefix+page), nil))(t)
+	if refresh {
+		r.Header.Set("HX-Request", "true")
+	}
+	start := time.Now()
+	resp := must(http.DefaultClient.Do(r))(t)
+	defer resp.Body.Close()
+	body = string(must(io.ReadAll(resp.Body))(t))
+	if resp.StatusCode != http.StatusOK {
+		t.Fatalf("page %q: %s: %s", page, resp.Status, body)
+	}
+	return body, time.Since(start).Round(time.Millisecond)
+}
