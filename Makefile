@@ -26,7 +26,7 @@ FUZZTIME := 20s
 # except ops/test/crash, whose node code is race-tested in node/host.
 SERIAL := ./gateway/core ./node/worker ./ops/test/checker ./ops/test/crash ./ops/test/placementsim ./sdk/core ./sdk/fence
 # Pattern of all packages excluded from the race run: SERIAL, lint and the system tests.
-APART := /ops/(demo|test/(lint|mutants|browser|e2e|chaos|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
+APART := /ops/(demo|test/(lint|mutants|browser|deploy|e2e|chaos|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
 # Duration of fault injection in `make chaos`.
 DURATION := 5m
 # `make test` simulates this many seeds, from 0, on the CPU time that the end-to-end tests leave idle.
@@ -48,6 +48,20 @@ cross: ## Check that the binary compiles for darwin/arm64 and linux/arm64, and t
 	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -o /dev/null ./ops/mortise
 	CGO_ENABLED=0 GOOS=linux GOARCH=arm64 go build -o /dev/null ./ops/mortise
 	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build ./sdk/...
+
+PLATFORMS := linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
+.PHONY: dist
+dist: ## Build static binaries for PLATFORMS (Linux and macOS, amd64 and arm64) into dist/, with SHA256SUMS
+	rm -rf dist
+	for p in $(PLATFORMS); do CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath \
+	  -ldflags '-s -w -X main.version=$(VERSION)' -o dist/mortise-$${p/\//-} ./ops/mortise; done
+	cd dist && $(if $(shell command -v sha256sum),sha256sum,shasum -a 256) mortise-* > SHA256SUMS
+
+.PHONY: deploy-check
+deploy-check: ## Validate ops/deploy with the real tools, and run the processes that it describes (needs root)
+	PATH=$$(ops/deploy/tools.sh $(CURDIR)/.cache/deploy); arch=$$(go env GOARCH); \
+	$(MAKE) dist PLATFORMS=linux/$$arch; \
+	MORTISE_BIN=$(CURDIR)/dist/mortise-linux-$$arch go test -count=1 -v -timeout 20m ./ops/test/deploy
 
 .PHONY: run
 run: build ## Build and run a three-node cluster in one process: gRPC on 127.0.0.1:7420, HTTP and the console on 7421
@@ -204,4 +218,4 @@ deps: ## Install the Debian packages that the tests need, if they are missing; w
 
 .PHONY: clean
 clean: ## Remove build outputs and cached tools
-	rm -rf bin .cache
+	rm -rf bin dist .cache

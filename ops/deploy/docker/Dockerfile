@@ -1,0 +1,26 @@
+# Build from the root of the repository:
+#   docker build -f ops/deploy/docker/Dockerfile --build-arg VERSION=$(git describe --always) -t mortise .
+FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+WORKDIR /src
+COPY go.mod go.sum ./
+RUN go mod download
+COPY . .
+ARG TARGETARCH
+ARG VERSION=unknown
+# The CAs verify OIDC issuers and Redis servers. A new named volume inherits the owner of its directory.
+RUN make dist PLATFORMS="linux/$TARGETARCH" VERSION="$VERSION" \
+ && install -D "dist/mortise-linux-$TARGETARCH" /image/usr/local/bin/mortise \
+ && install -D -m 0644 LICENSE /image/usr/share/doc/mortise/LICENSE \
+ && install -D -m 0644 /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/ca-certificates.crt \
+ && install -d /volume/mortise
+
+FROM scratch
+COPY --from=build /image /
+COPY --from=build --chown=65532:65532 /volume /var/lib
+ENV PATH=/usr/local/bin
+USER 65532:65532
+VOLUME /var/lib/mortise
+# Clients (gRPC, HTTP), nodes (gRPC, gossip), metrics and probes.
+EXPOSE 7420 7421 7422 7423 7423/udp 7424
+ENTRYPOINT ["/usr/local/bin/mortise"]
+CMD ["help"]
