@@ -19,6 +19,7 @@ func TestMain(m *testing.M) {
 		os.Exit(runHelper(spec))
 	}
 	defer shared.stop()
+	defer postgres.Stop()
 	cluster.Main(m)
 }
 
