@@ -1,7 +1,9 @@
 package mortisetest_test
 
 import (
+	"context"
 	"errors"
+	"iter"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -123,4 +125,52 @@ func TestForceRelease(t *testing.T) {
 	if held, ok := errors.AsType[*mortise.HeldError](err); !ok || held.Holder.ClientName != "b" {
 		t.Errorf("got %v, want a lock held by b", err)
 	}
+}
+
+func TestMinimumHoldAndList(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, start := newContest(t, mortise.WithMinHold(time.Minute)), time.Now()
+		c.grant.Release(t.Context())
+		var locks []mortise.LockInfo
+		for info, err := range c.a.List(t.Context(), "j") {
+			if err != nil {
+				t.Fatal(err)
+			}
+			locks = append(locks, info)
+		}
+		if len(locks) != 1 || locks[0].Waiters != 1 || locks[0].DelayRemaining != time.Minute {
+			t.Errorf("listed %+v", locks)
+		}
+		next := <-c.next
+		if time.Since(start) < time.Minute {
+			t.Errorf("granted after %v, within the minimum hold", time.Since(start))
+		}
+		next.Release(t.Context())
+		c.ForceRelease("job")
+		if _, err := c.a.TryLock(t.Context(), "job"); err != nil {
+			t.Errorf("after a forced release: %v", err)
+		}
+	})
+}
+
+func TestElection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := mortisetest.NewServer(t)
+		for _, name := range []string{"a", "b"} {
+			go s.Client(name).Campaign(t.Context(), mortise.Candidate{Name: "leader", Value: name + ":80",
+				Lead: func(ctx context.Context, _ *mortise.Term) error {
+					<-ctx.Done()
+					return nil
+				}})
+			synctest.Wait()
+		}
+		next, stop := iter.Pull2(s.Client("observer").Observe(t.Context(), "leader"))
+		defer stop()
+		for _, want := range []string{"a", "b", "a"} {
+			if leader, err, _ := next(); err != nil || leader.Value != want+":80" {
+				t.Fatalf("got %+v, %v, want %s", leader, err, want)
+			}
+			time.AfterFunc(time.Minute, func() { s.Expire(want) })
+		}
+	})
 }

@@ -23,17 +23,19 @@ type Time = time.Duration
 
 // Hold is a granted acquire.
 type Hold struct {
-	Session *Session
-	Shard   uint32
-	Reg     uint64
-	Seq     uint64
-	Name    string
-	Token   uint64
-	Mode    lockv1.Mode
-	Permits uint32
-	Limit   uint32
-	delay   time.Duration
-	dead    bool // its registration ended while the lock was frozen
+	Session        *Session
+	Shard          uint32
+	Reg            uint64
+	Seq            uint64
+	Name           string
+	Token          uint64
+	Mode           lockv1.Mode
+	Permits        uint32
+	Limit          uint32
+	value          string
+	delay, minHold time.Duration
+	grantedAt      Time
+	dead           bool // its registration ended while the lock was frozen
 }
 
 // wait is a queued acquire.
@@ -91,14 +93,16 @@ type Model struct {
 	holds      []*Hold
 	waits      []*wait
 	delayed    map[string]Time
+	reserved   map[string]Time // the end of each lock's minimum hold
 	fastLocks  map[string]fastLock
+	now        Time   // of the latest Tick
 	next       uint64 // one counter for session IDs, fencing tokens, registration numbers and epochs
 }
 
 // New returns a model with shards numbered from 1 that delivers its events through send.
 func New(shards uint32, send func(stream uint64, events ...*lockv1.SessionEvent)) *Model {
 	return &Model{Shards: shards, Send: send, sessions: map[string]*Session{}, streams: map[uint64]*Session{},
-		delayed: map[string]Time{}, fastLocks: map[string]fastLock{}, next: 1000,
+		delayed: map[string]Time{}, reserved: map[string]Time{}, fastLocks: map[string]fastLock{}, next: 1000,
 		owners: map[string]uint32{}, migrations: map[string]*migration{}}
 }
 
@@ -269,6 +273,9 @@ func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
 	case *lockv1.SessionOp_Cancel:
 		m.register(s, m.shard(o.Cancel.Name), now)
 		m.cacheResult(s, o.Cancel.Seq, o.Cancel.Name, lockv1.EndReason_END_REASON_CANCELLED)
+		if slices.ContainsFunc(m.holds, func(h *Hold) bool { return h.Session == s && h.Seq == o.Cancel.Seq }) {
+			delete(m.reserved, o.Cancel.Name)
+		}
 		m.drop(s, o.Cancel.Seq, now)
 		m.Send(s.stream, &lockv1.SessionEvent{
 			Event: &lockv1.SessionEvent_Cancelled{Cancelled: &lockv1.CancelledEvent{Seq: o.Cancel.Seq}},
@@ -344,8 +351,9 @@ func (m *Model) acquire(s *Session, a *lockv1.AcquireOp, now Time) {
 		}
 	}
 	w := &wait{Hold: Hold{Session: s, Shard: id, Reg: r.number, Seq: a.Seq, Name: a.Name, Mode: a.Mode,
-		Permits: a.GetPermits(), Limit: a.GetLimit(),
-		delay: time.Duration(a.GetLockDelayMs()) * time.Millisecond},
+		Permits: a.GetPermits(), Limit: a.GetLimit(), value: a.Value,
+		minHold: time.Duration(a.GetMinHoldMs()) * time.Millisecond,
+		delay:   time.Duration(a.GetLockDelayMs()) * time.Millisecond},
 		until: now + time.Duration(a.GetWaitMs())*time.Millisecond}
 	m.waits = append(m.waits, w)
 	m.grantWaiters(a.Name, now)
@@ -365,7 +373,8 @@ func (m *Model) holders(name string) (list []*lockv1.Holder) {
 	for _, h := range m.holds {
 		if h.Name == name {
 			list = append(list, &lockv1.Holder{
-				Client: h.Session.Client, Token: h.Token, Mode: h.Mode, Permits: max(h.Permits, 1),
+				Client: h.Session.Client, Token: h.Token, Mode: h.Mode, Permits: max(h.Permits, 1), Value: h.value,
+				HeldForMs: uint64(max(m.now-h.grantedAt, 0).Milliseconds()),
 			})
 		}
 	}
@@ -419,7 +428,7 @@ func (m *Model) compatible(w *wait) bool {
 
 // grantWaiters grants a lock to its waiters in FIFO order until one conflicts.
 func (m *Model) grantWaiters(name string, now Time) {
-	for m.delayed[name] <= now && m.migrations[name] == nil {
+	for max(m.delayed[name], m.reserved[name]) <= now && m.migrations[name] == nil {
 		i := slices.IndexFunc(m.waits, func(w *wait) bool { return w.Name == name })
 		if i < 0 || !m.compatible(m.waits[i]) {
 			return
@@ -428,7 +437,10 @@ func (m *Model) grantWaiters(name string, now Time) {
 		m.waits = slices.Delete(m.waits, i, i+1)
 		m.next++
 		h := w.Hold
-		h.Token = m.next
+		h.Token, h.grantedAt = m.next, now
+		if h.minHold > 0 {
+			m.reserved[name] = now + h.minHold
+		}
 		m.holds = append(m.holds, &h)
 		if m.OnGrant != nil {
 			m.OnGrant(&h, now)
@@ -535,6 +547,7 @@ func (m *Model) endRegistration(s *Session, id uint32, cause lockv1.LostReason, 
 
 // Tick expires registrations, waits and lock-delays.
 func (m *Model) Tick(now Time) {
+	m.now = now
 	for _, s := range m.order {
 		for id := uint32(1); id <= m.Shards; id++ {
 			if r := s.regs[id]; r != nil && r.deadline < now {
@@ -552,11 +565,12 @@ func (m *Model) Tick(now Time) {
 	m.grantAllWaiters(now)
 }
 
-// Force force-releases every hold of a lock, unless the lock is frozen.
+// Force force-releases every hold of a lock and ends its minimum hold, unless the lock is frozen.
 func (m *Model) Force(name string, now Time) {
 	if m.migrations[name] != nil {
 		return // the real service would retry after the migration
 	}
+	delete(m.reserved, name)
 	for _, h := range slices.Clone(m.holds) {
 		if h.Name != name {
 			continue
@@ -578,16 +592,38 @@ func (m *Model) Force(name string, now Time) {
 
 // Describe returns a lock's holders and queue length.
 func (m *Model) Describe(name string) *lockv1.DescribeResponse {
-	d := &lockv1.DescribeResponse{Name: name, Holders: m.holders(name), Shard: m.shard(name)}
-	for _, h := range d.Holders {
-		d.Mode = h.Mode
+	d := &lockv1.DescribeResponse{Name: name, Holders: m.holders(name), Shard: m.shard(name), Version: "v"}
+	for _, h := range m.holds {
+		if h.Name == name {
+			d.Mode, d.Limit = h.Mode, h.Limit
+			d.Version += fmt.Sprint(".", h.Token)
+		}
 	}
 	for _, w := range m.waits {
 		if w.Name == name {
 			d.Waiters++
 		}
 	}
+	if len(d.Holders) == 0 {
+		d.DelayedMs = uint64(max(m.delayed[name]-m.now, m.reserved[name]-m.now, 0).Milliseconds())
+	}
 	return d
+}
+
+// List describes the locks in use whose names have a prefix, sorted by name. Like the real service, it omits values.
+func (m *Model) List(prefix string) (locks []*lockv1.DescribeResponse) {
+	names := slices.AppendSeq(slices.Collect(maps.Keys(m.delayed)), maps.Keys(m.reserved))
+	m.each(func(h *Hold) { names = append(names, h.Name) })
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		if d := m.Describe(name); strings.HasPrefix(name, prefix) && (len(d.Holders) > 0 || d.Waiters+d.DelayedMs > 0) {
+			for _, h := range d.Holders {
+				h.Value = ""
+			}
+			locks = append(locks, d)
+		}
+	}
+	return locks
 }
 
 // Current reports whether token belongs to a current hold of the lock.

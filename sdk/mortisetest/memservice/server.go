@@ -23,6 +23,8 @@ type Service struct {
 	nextID uint64
 	out    map[uint64]chan *lockv1.SessionEvent
 	stop   chan struct{}
+	// changed is closed when the model may have changed. It is nil if no Describe is blocked.
+	changed chan struct{}
 }
 
 // NewService returns a service that checks for expiries every 10 ms until Stop is called.
@@ -58,6 +60,20 @@ func (s *Service) With(f func(m *Model, now Time)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f(s.model, time.Since(s.start))
+	if s.changed != nil {
+		close(s.changed)
+		s.changed = nil
+	}
+}
+
+// describe returns the state of a lock, and a channel that is closed when that state may be outdated.
+func (s *Service) describe(name string) (*lockv1.DescribeResponse, <-chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.changed == nil {
+		s.changed = make(chan struct{})
+	}
+	return s.model.Describe(name), s.changed
 }
 
 // Stop ends the expiry goroutine.
@@ -151,9 +167,25 @@ func (g *Gateway) Session(rpc grpc.BidiStreamingServer[lockv1.SessionRequest, lo
 }
 
 // Describe implements lockv1.LockServiceServer.
-func (g *Gateway) Describe(ctx context.Context, r *lockv1.DescribeRequest) (d *lockv1.DescribeResponse, _ error) {
-	g.Service.With(func(m *Model, _ Time) { d = m.Describe(r.Name) })
-	return d, grpc.SetHeader(ctx, g.header())
+func (g *Gateway) Describe(ctx context.Context, r *lockv1.DescribeRequest) (*lockv1.DescribeResponse, error) {
+	wait, cancel := context.WithTimeout(ctx, time.Duration(r.GetWaitMs())*time.Millisecond)
+	defer cancel()
+	for {
+		d, changed := g.Service.describe(r.Name)
+		if d.Version != r.Version || wait.Err() != nil {
+			return d, grpc.SetHeader(ctx, g.header())
+		}
+		select {
+		case <-changed:
+		case <-wait.Done():
+		}
+	}
+}
+
+// List implements lockv1.LockServiceServer. The first page has all locks.
+func (g *Gateway) List(_ context.Context, r *lockv1.ListRequest) (l *lockv1.ListResponse, _ error) {
+	g.Service.With(func(m *Model, _ Time) { l = &lockv1.ListResponse{Locks: m.List(r.Prefix)} })
+	return l, nil
 }
 
 // CheckToken implements lockv1.LockServiceServer.
