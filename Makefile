@@ -25,8 +25,8 @@ FUZZTIME := 20s
 # Packages tested without the race detector, which would add minutes. They are single-threaded,
 # except ops/test/crash, whose node code is race-tested in node/host.
 SERIAL := ./gateway/core ./node/worker ./ops/test/checker ./ops/test/crash ./ops/test/placementsim ./sdk/core ./sdk/fence
-# Pattern of all packages excluded from the race run: SERIAL, lint and the system tests.
-APART := /ops/(demo|test/(lint|mutants|browser|deploy|e2e|chaos|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
+# Pattern of all packages excluded from the race run: SERIAL, lint, the examples and the system tests.
+APART := /ops/(demo|examples/.*|test/(lint|mutants|browser|deploy|e2e|chaos|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
 # Duration of fault injection in `make chaos`.
 DURATION := 5m
 # `make test` simulates this many seeds, from 0, on the CPU time that the end-to-end tests leave idle.
