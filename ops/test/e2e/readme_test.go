@@ -3,17 +3,23 @@ package e2e
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
+	"net/http"
+	"net/http/cookiejar"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
 // block is a fenced code block of a Markdown document.
@@ -138,6 +144,55 @@ func TestReadme(t *testing.T) {
 		if out, err := run.CombinedOutput(); err != nil || !strings.Contains(string(out), "protected: true") {
 			t.Errorf("%s: the Go program failed: %v\n%s", b.pos, err, out)
 		}
+	}
+}
+
+// TestReadmeSecureCluster runs the README's commands for a secure cluster, on loopback addresses of its own, and signs
+// in to the console as a browser does.
+func TestReadmeSecureCluster(t *testing.T) {
+	parallelUnlessLong(t)
+	b, checkout := codeBlocks(t, "README.md", "bash")[0], filepath.Join(t.TempDir(), "mortise")
+	if err := errors.Join(os.MkdirAll(checkout+"/bin", 0o700),
+		os.Symlink(cluster.Binary, checkout+"/bin/mortise")); err != nil {
+		t.Fatal(err)
+	}
+	prefix := fmt.Sprintf("127.%d.%d.1", 1+os.Getpid()>>8%250, os.Getpid()%256)
+	// The shell stops the nodes when its stdin is closed.
+	cmd := exec.Command("bash", "-euc", "trap 'kill $(jobs -p); wait' EXIT\n"+
+		strings.ReplaceAll(b.text, "127.0.0.1", prefix)+"cat")
+	cmd.Dir = checkout
+	stdin, err := cmd.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	shell := cluster.StartProcess(t, b.pos, cmd)
+	defer func() {
+		stdin.Close()
+		<-shell.Done
+	}()
+	token := strings.Fields(regexp.MustCompile(`token: mortise_\w+`).FindString(
+		shell.WaitLog(t, `token: mortise_\w+\n`, 2*time.Minute)))[1]
+
+	config, err := (&mortise.TLSFiles{CA: filepath.Join(checkout, "../my-cluster/certs/ca.crt")}).Load()
+	if err != nil {
+		t.Fatal(err)
+	}
+	jar, _ := cookiejar.New(nil)
+	browser := http.Client{Jar: jar, Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: config}}
+	defer browser.CloseIdleConnections()
+	landsOn := func(r *http.Response, err error) string {
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Body.Close()
+		return fmt.Sprint(r.StatusCode, " ", r.Request.URL.Path)
+	}
+	console := "https://" + prefix + "1:7421/ui/"
+	if got := landsOn(browser.Get(console)); got != "200 /ui/sign-in" {
+		t.Errorf("without a credential: %s", got)
+	}
+	if got := landsOn(browser.PostForm(console+"sign-in", url.Values{"token": {token}})); got != "200 /ui/" {
+		t.Errorf("after signing in: %s", got)
 	}
 }
 
