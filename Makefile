@@ -59,9 +59,10 @@ dist: ## Build static binaries for PLATFORMS (Linux and macOS, amd64 and arm64) 
 
 .PHONY: deploy-check
 deploy-check: ## Validate ops/deploy with the real tools, and run the processes that it describes (needs root)
-	PATH=$$(ops/deploy/tools.sh $(CURDIR)/.cache/deploy); arch=$$(go env GOARCH); \
-	$(MAKE) dist PLATFORMS=linux/$$arch; \
-	MORTISE_BIN=$(CURDIR)/dist/mortise-linux-$$arch go test -count=1 -v -timeout 20m ./ops/test/deploy
+	@ops/deploy/tools.sh $(CURDIR)/.cache/deploy >/dev/null
+	$(MAKE) dist PLATFORMS=linux/$$(go env GOARCH)
+	PATH=$$(ops/deploy/tools.sh $(CURDIR)/.cache/deploy) MORTISE_BIN=$(CURDIR)/dist/mortise-linux-$$(go env GOARCH) \
+	  go test -count=1 -v -timeout 20m ./ops/test/deploy
 
 .PHONY: run
 run: build ## Build and run a three-node cluster in one process: gRPC on 127.0.0.1:7420, HTTP and the console on 7421
