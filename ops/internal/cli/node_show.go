@@ -113,9 +113,13 @@ node that is down, it shows the connection error and the affected shards.
 		d := nodeDetailsOf(st, n)
 		var table [][]string
 		for _, s := range d.Shards {
+			applied := fmt.Sprint(s.Replica.Applied)
+			if !d.Reachable {
+				applied = "-"
+			}
 			table = append(table, []string{
 				fmt.Sprint(s.Shard), strings.ToLower(s.Replica.Role), s.State, orDash(s.Leader),
-				fmt.Sprint(s.Replica.Applied), fmt.Sprint(s.Commit), fmt.Sprint(s.Holds), fmt.Sprint(s.Waits),
+				applied, fmt.Sprint(s.Commit), fmt.Sprint(s.Holds), fmt.Sprint(s.Waits),
 			})
 		}
 		if a.output != "json" {

@@ -63,4 +63,6 @@ func (t *tuner) poll() {
 // headroom returns the bytes that may be allocated between two collections. The cost of a collection is
 // proportional to the bytes scanned. Lock tables have no pointers and are not scanned, so a heap that
 // consists mostly of them is cheap to collect and is not allowed to double.
-func headroom(live, scanned uint64) uint64 { return max(minHeadroom, min(2*scanned, live+4*minHeadroom), live/4) }
+func headroom(live, scanned uint64) uint64 {
+	return max(minHeadroom, min(2*scanned, live+4*minHeadroom), live/4)
+}

@@ -20,6 +20,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 )
@@ -192,6 +193,10 @@ func TestMetricsDocument(t *testing.T) {
 	families, err := s.registry.Gather()
 	if err != nil {
 		t.Fatal(err)
+	}
+	// These are the checks of a current promtool, which is stricter than the one that the end-to-end tests find.
+	if problems, err := promlint.NewWithMetricFamilies(families).Lint(); err != nil || len(problems) > 0 {
+		t.Errorf("promlint: %v, %v", problems, err)
 	}
 	for _, f := range families {
 		m, ok := all[f.GetName()]

@@ -18,6 +18,8 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/pki"
 	mortise "github.com/mortise-lock/mortise/sdk"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 func openNamed(c *cluster.Cluster, name string) *mortise.Client {
@@ -128,15 +130,18 @@ func TestSlowIncidentFullDisk(t *testing.T) {
 	specs[1].DataDir = filepath.Join(volume, "data")
 	c := cluster.StartNodes(t, specs...)
 	s, held := c.Servers[1], holdEveryShard(c)
-	client, names := openNamed(c, "writer"), c.NamePerShard("disk/")
-	tryAll := func() (err error) {
+	api, names := locks(t, c.GRPC), c.NamePerShard("disk/")
+	session := must(api.OpenSession(t.Context(),
+		&lockv1.OpenSessionRequest{Client: "writer", TtlMs: new(uint64(600_000))}))(t).SessionId
+	tryAll := func() error { // without the SDK, which would retry a rejection
 		for _, name := range names {
-			g, failed := client.TryLock(within(t, 10*time.Second), name)
-			if err = errors.Join(err, failed); failed == nil {
-				release(t, g)
+			g, err := api.Acquire(within(t, 10*time.Second), &lockv1.AcquireRequest{SessionId: session, Name: name})
+			if err != nil {
+				return err
 			}
+			must(api.Release(t.Context(), &lockv1.ReleaseRequest{SessionId: session, Name: name, Token: g.Token}))(t)
 		}
-		return err
+		return nil
 	}
 	var fs syscall.Statfs_t
 	filler := must(os.Create(filepath.Join(volume, "filler")))(t)
@@ -148,8 +153,8 @@ func TestSlowIncidentFullDisk(t *testing.T) {
 	in := awaitIncident(c, diagnosis.DiskFull, s.Name,
 		"The disk of node "+s.Name+` is nearly full \(6\d MiB free\), so the shards`, "NODE", s.Name)
 	c.SpreadLeaders()
-	if tryAll() == nil {
-		t.Fatal("no acquire was rejected")
+	if err := tryAll(); status.Code(err) != codes.ResourceExhausted {
+		t.Fatalf("got %v, want a rejection by a shard on the full disk", err)
 	}
 	in.step()
 	cluster.Eventually(t, 10*time.Second, "all shards to grant locks while the disk is still full", tryAll)
@@ -173,9 +178,9 @@ func TestSlowIncidentHotName(t *testing.T) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	for range 16 { // up to 640 attempts per second, which is within the default quota
+	for range 200 { // up to 800 attempts per second, which is within the default quota
 		wg.Go(func() {
-			for tick := time.Tick(25 * time.Millisecond); ctx.Err() == nil; <-tick {
+			for tick := time.Tick(250 * time.Millisecond); ctx.Err() == nil; <-tick {
 				client.TryLock(ctx, name)
 			}
 		})
@@ -229,8 +234,11 @@ func TestSlowIncidentWrongHomeRegion(t *testing.T) {
 	after := fastest()
 	l.stop()
 	figure(t, "the fastest acquire took %v before the move and %v after", before, after)
-	if before < roundTrip || after >= roundTrip {
-		t.Errorf("acquires must cross the link, with its RTT of %v, only before the move", roundTrip)
+	if before < roundTrip {
+		t.Errorf("acquires did not cross the link, which has an RTT of %v", roundTrip)
+	}
+	if err := checkRehomed(w.Status().Map, "orders/", "us"); err != nil {
+		t.Error(err)
 	}
 	release(t, held)
 }

@@ -2,7 +2,11 @@ package e2e
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
+	"html"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -26,7 +30,8 @@ type finding struct {
 // incident is one kind of problem, as the person on call sees and resolves it.
 type incident struct {
 	*cluster.Cluster
-	kind diagnosis.Kind
+	kind  diagnosis.Kind
+	cause *regexp.Regexp
 	// steps are the remaining code blocks of the runbook's entry, with their placeholders filled in.
 	steps []string
 }
@@ -61,11 +66,27 @@ func (in *incident) diagnose() ([]finding, error) {
 	return slices.DeleteFunc(r.Findings, func(f finding) bool { return f.Kind != in.kind }), err
 }
 
+// overview returns the text of the console's overview page.
+func (in *incident) overview() string {
+	t := in.T
+	time.Sleep(250 * time.Millisecond) // callers poll
+	req := must(http.NewRequestWithContext(within(t, 20*time.Second), "GET", in.URL(in.HTTP, "/ui/"), nil))(t)
+	req.Header.Set("HX-Request", "true") // as the page's refresh does, which waits for slow calls
+	resp := must(in.HTTPClient(cluster.Admin).Do(req))(t)
+	defer resp.Body.Close()
+	page := string(must(io.ReadAll(resp.Body))(t))
+	if resp.StatusCode != http.StatusOK {
+		t.Fatalf("/ui/: %s: %s", resp.Status, page)
+	}
+	return html.UnescapeString(regexp.MustCompile(`<[^>]*>`).ReplaceAllString(page, ""))
+}
+
 // awaitIncident waits until the CLI and the console blame the object with a cause that matches the pattern. It then
 // reads the runbook's entry, which must contain the finding's commands. placeholders alternates words of the runbook
 // and their values.
 func awaitIncident(c *cluster.Cluster, kind diagnosis.Kind, object, pattern string, placeholders ...string) *incident {
-	t, in, cause := c.T, &incident{Cluster: c, kind: kind}, regexp.MustCompile(pattern)
+	t, cause := c.T, regexp.MustCompile(pattern)
+	in := &incident{Cluster: c, kind: kind, cause: cause}
 	t.Helper()
 	var found []finding
 	start := time.Now()
@@ -81,6 +102,13 @@ func awaitIncident(c *cluster.Cluster, kind diagnosis.Kind, object, pattern stri
 	if t.Logf("mortise cluster diagnose:\n%s", text); !cause.MatchString(text) {
 		t.Errorf("the text output does not match %s", cause)
 	}
+	cluster.Eventually(t, 20*time.Second, "the console to name the cause", func() error {
+		page := in.overview()
+		if !cause.MatchString(page) || !strings.Contains(page, found[0].Commands[len(found[0].Commands)-1]) {
+			return fmt.Errorf("the cause %s or the command is missing from:\n%s", cause, page)
+		}
+		return nil
+	})
 
 	title := "\n## " + strings.ToUpper(string(kind[:1])) + strings.ReplaceAll(string(kind[1:]), "-", " ") + "\n"
 	_, entry, _ := strings.Cut(string(must(os.ReadFile(repository+"/docs/runbook.md"))(t)), title)
@@ -125,6 +153,9 @@ func (in *incident) awaitResolved() {
 		found, err := in.diagnose()
 		if len(found) > 0 {
 			return fmt.Errorf("still reported: %s", found[0].Cause)
+		}
+		if err == nil && in.cause.MatchString(in.overview()) {
+			return errors.New("the console still reports it")
 		}
 		return err
 	})
