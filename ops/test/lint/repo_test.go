@@ -145,7 +145,8 @@ func goFiles(t *testing.T) []goFile {
 	return files
 }
 
-// walk calls f for every file of the repository outside bin, dist, testdata and hidden directories other than .ci.
+// walk calls f for every file of the repository outside bin, dist, testdata, node_modules and hidden directories other
+// than .ci.
 func walk(f func(path string, d fs.DirEntry) error) error {
 	return filepath.WalkDir(root, func(full string, d fs.DirEntry, err error) error {
 		if err != nil {
@@ -158,7 +159,7 @@ func walk(f func(path string, d fs.DirEntry) error) error {
 		path = filepath.ToSlash(path)
 		if d.IsDir() {
 			if path != "." && (strings.HasPrefix(d.Name(), ".") && d.Name() != ".ci" || path == "bin" ||
-				path == "dist" || d.Name() == "testdata") {
+				path == "dist" || d.Name() == "testdata" || d.Name() == "node_modules") {
 				return filepath.SkipDir
 			}
 			return nil

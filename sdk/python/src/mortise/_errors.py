@@ -1,0 +1,47 @@
+"""Exceptions."""
+
+
+class MortiseError(Exception):
+    """The base of all exceptions of this package.
+
+    reason is a stable identifier such as "LIMIT_MISMATCH" (see proto/reason/reason.go), or "" if there is none.
+    retry_after is the backoff that the service suggests, or 0.
+    """
+
+    def __init__(self, message: str, reason: str = "", retry_after: float = 0) -> None:
+        super().__init__(message)
+        self.reason = reason
+        self.retry_after = retry_after
+
+
+class InvalidError(MortiseError):
+    """An argument or setting is invalid. Retrying cannot succeed."""
+
+
+class DeniedError(MortiseError):
+    """Authentication or authorization failed."""
+
+
+class QuotaError(MortiseError):
+    """A quota or limit was reached, or the cluster is overloaded."""
+
+
+class UnavailableError(MortiseError):
+    """No gateway could serve the request in time."""
+
+
+class HeldError(MortiseError):
+    """The lock was busy until the timeout. holder is "" during a lock-delay or minimum hold."""
+
+    def __init__(self, message: str, holder: str = "", value: str = "") -> None:
+        super().__init__(message)
+        self.holder = holder
+        self.value = value
+
+
+class LostError(MortiseError):
+    """A grant has ended, and another client may hold the lock.
+
+    reason is "deadline" if no renewal succeeded in time, "closed" after Client.close, "released" after Grant.release,
+    or the service's cause: "expired", "forced", "revoked" or "released_by_token".
+    """

@@ -1,0 +1,34 @@
+// The clock of all leases (H1).
+//
+// performance.now() is precise, but stops during suspend on Linux. A second, coarse clock does not. The offset between
+// the two is constant while the host runs, so its growth is the time spent suspended. The coarse clock is the uptime
+// on Linux and Windows. Elsewhere the uptime counts whole seconds, so it is the wall clock: a step backwards is
+// ignored, and a step forwards ends leases early, which is safe.
+
+import os from "node:os";
+
+const hasPreciseUptime = process.platform === "linux" || process.platform === "win32";
+/** An upper bound of the coarse clock's tick. A suspend is undercounted by at most this, which leaseEnd allows for. */
+const resolution = 20;
+
+let offset: number | undefined;
+let suspended = 0;
+
+/** Returns milliseconds on a monotonic clock that includes suspend. */
+export function now(): number {
+  const before = performance.now();
+  const coarse = hasPreciseUptime ? os.uptime() * 1000 : Date.now();
+  const after = performance.now();
+  // The true offset is in this interval, even if the process was preempted between the readings.
+  const low = coarse - after;
+  const high = coarse + resolution - before;
+  offset ??= high;
+  suspended += Math.max(low - offset, 0);
+  offset = Math.min(Math.max(offset, low), high);
+  return after + suspended;
+}
+
+/** Returns the deadline that the response to a request sent at the given time establishes (H2). */
+export function leaseEnd(sent: number, leaseForMs: number): number {
+  return sent + 0.97 * leaseForMs - 25;
+}

@@ -1,0 +1,50 @@
+/** The base of all errors of this package. */
+export class MortiseError extends Error {
+  override readonly name: string = this.constructor.name;
+
+  constructor(
+    message: string,
+    /** A stable identifier such as "LIMIT_MISMATCH" (see proto/reason/reason.go), or "" if there is none. */
+    readonly reason = "",
+    /** The backoff that the service suggests, or 0. */
+    readonly retryAfterMs = 0,
+  ) {
+    super(message);
+  }
+}
+
+/** An argument or setting is invalid. Retrying cannot succeed. */
+export class InvalidError extends MortiseError {}
+
+/** Authentication or authorization failed. */
+export class DeniedError extends MortiseError {}
+
+/** A quota or limit was reached, or the cluster is overloaded. */
+export class QuotaError extends MortiseError {}
+
+/** No gateway could serve the request in time. */
+export class UnavailableError extends MortiseError {}
+
+/** The lock was busy until the timeout. `holder` is "" during a lock-delay or minimum hold. */
+export class HeldError extends MortiseError {
+  constructor(
+    lock: string,
+    readonly holder: string,
+    readonly value: string,
+  ) {
+    super(`lock "${lock}" is held` + (holder && ` by "${holder}"`));
+  }
+}
+
+/**
+ * A grant has ended, and another client may hold the lock.
+ *
+ * `reason` is "deadline" if no renewal succeeded in time, "closed" after Client.close, "released" after Grant.release,
+ * or the service's cause: "expired", "forced", "revoked" or "released_by_token".
+ */
+export class LostError extends MortiseError {
+  constructor(lock: string, reason: string, renewalError?: unknown) {
+    const detail = renewalError instanceof Error ? ` (last renewal: ${renewalError.message})` : "";
+    super(`lock "${lock}" is no longer held: ${reason}${detail}`, reason);
+  }
+}

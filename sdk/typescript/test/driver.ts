@@ -1,0 +1,64 @@
+// The conformance driver. ops/test/conformance/doc.go defines its protocol.
+
+import { once } from "node:events";
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client, type Grant, LostError, type Mode } from "mortise-lock";
+
+interface Command {
+  id: number;
+  op: "acquire" | "release";
+  name: string;
+  mode: Mode;
+  limit?: number;
+  timeout_ms: number;
+  signal: boolean;
+}
+
+const now = () => Number(process.hrtime.bigint() / 1000n);
+
+async function hold(client: Client, command: Command, stop: AbortSignal) {
+  const emit = (event: string, fields = {}) => {
+    console.log(JSON.stringify({ id: command.id, event, at_us: now(), ...fields }));
+  };
+  const signal = AbortSignal.timeout(command.timeout_ms);
+  let grant: Grant;
+  try {
+    grant = await client.lock(command.name, { mode: command.mode, limit: command.limit, signal });
+  } catch (e) {
+    return emit("abandoned", { error: e === signal.reason ? "" : String(e) });
+  }
+  let heldUntil = now();
+  emit("granted", { at_us: heldUntil, token: grant.token });
+  if (command.signal) {
+    await Promise.race([once(grant.signal, "abort"), once(stop, "abort")]);
+    heldUntil = now();
+  } else {
+    for (let checked = now(); grant.valid; checked = now()) {
+      heldUntil = checked;
+      if (stop.aborted) break;
+      await sleep(10);
+    }
+  }
+  emit("ended", { at_us: heldUntil });
+  try {
+    emit("released", { confirmed: await grant.release() });
+  } catch (e) {
+    emit("released", { lost: true, error: e instanceof LostError && e.reason !== "forced" ? "" : String(e) });
+  }
+}
+
+const [name, ttlMs, ...addresses] = process.argv.slice(2);
+await using client = new Client({ name, ttlMs: Number(ttlMs), endpoints: addresses.map((a) => `http://${a}`) });
+const stops = new Map<number, AbortController>();
+for await (const line of createInterface({ input: process.stdin })) {
+  const command: Command = JSON.parse(line);
+  if (command.op === "acquire") {
+    const stop = new AbortController();
+    stops.set(command.id, stop);
+    void hold(client, command, stop.signal);
+  } else {
+    stops.get(command.id)?.abort();
+    stops.delete(command.id);
+  }
+}
