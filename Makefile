@@ -26,7 +26,7 @@ FUZZTIME := 20s
 # except ops/test/crash, whose node code is race-tested in node/host.
 SERIAL := ./gateway/core ./node/worker ./ops/test/checker ./ops/test/crash ./ops/test/placementsim ./sdk/core ./sdk/fence
 # Pattern of all packages excluded from the race run: SERIAL, lint, the examples and the system tests.
-APART := /ops/(demo|examples/.*|test/(lint|mutants|browser|deploy|e2e|chaos|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
+APART := /ops/(demo|examples/.*|test/(lint|mutants|browser|deploy|e2e|chaos|conformance|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
 # Duration of fault injection in `make chaos`.
 DURATION := 5m
 # `make test` simulates this many seeds, from 0, on the CPU time that the end-to-end tests leave idle.
@@ -80,7 +80,7 @@ test: deps tools build ## Run lint, unit tests with -race, the simulator and end
 	  $(subst go test,go test -json,$(RACE)) -timeout $(UNIT_TIMEOUT) -p 3 $$units || failed=1; \
 	  wait $$lint || failed=1; cat $(BIN)/lint.json; \
 	  nice -n 19 go test -json -count=1 -timeout 20m -skip '^TestScale' ./ops/test/sim -args -seeds $(TEST_SEEDS) > $(BIN)/sim.json & sim=$$!; \
-	  MORTISE_BIN=$(CURDIR)/bin/mortise go test -json -count=1 -timeout $(E2E_TIMEOUT) -p 2 -parallel 4 -skip '^Test(Fleet|SlowIncident)' ./ops/test/e2e ./ops/test/browser ./ops/test/chaos ./ops/test/wan || failed=1; \
+	  MORTISE_BIN=$(CURDIR)/bin/mortise go test -json -count=1 -timeout $(E2E_TIMEOUT) -p 2 -parallel 4 -skip '^Test(Fleet|SlowIncident)' ./ops/test/e2e ./ops/test/browser ./ops/test/chaos ./ops/test/conformance ./ops/test/wan || failed=1; \
 	  wait $$sim || failed=1; cat $(BIN)/sim.json; \
 	  exit $$failed ) | go run ./ops/test/report
 
@@ -104,6 +104,10 @@ incidents: deps build ## Stage six incidents on real processes and resolve them 
 .PHONY: browser
 browser: build ## Test the web console in headless Chromium
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v ./ops/test/browser
+
+.PHONY: conformance
+conformance: build $(BIN)/.npm ## Test the Go, Python and TypeScript SDKs as real processes under faults (needs root)
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v ./ops/test/conformance
 
 .PHONY: lint
 lint: tools ## Run golangci-lint and buf, and check the import rules, generated code and documents
@@ -175,7 +179,12 @@ security-cost: build ## Compare throughput with and without TLS and a policy; AR
 	  -args -security-cost '--workers 256 --duration 10s $(ARGS)'
 
 .PHONY: tools
-tools: $(BIN)/.tools $(BIN)/.buf $(BIN)/.lint ## Build the pinned tools into .cache/bin
+tools: $(BIN)/.tools $(BIN)/.buf $(BIN)/.lint $(BIN)/.npm ## Build the pinned tools into .cache/bin, and install the TypeScript compiler
+
+# Without npm, the tests that need the compiler are skipped.
+$(BIN)/.npm: sdk/typescript/package-lock.json
+	@mkdir -p $(BIN)
+	if command -v npm >/dev/null; then cd sdk/typescript && npm ci --no-audit --no-fund && touch $@; fi
 
 $(BIN)/.tools: ops/tools/go.mod ops/tools/go.sum
 	@mkdir -p $(BIN)
@@ -203,6 +212,9 @@ deps: ## Install the Debian packages that the tests need, if they are missing; w
 	command -v prometheus >/dev/null && command -v promtool >/dev/null || need="$$need prometheus"; \
 	command -v $${CHROMIUM:-chromium} >/dev/null || need="$$need chromium"; \
 	command -v python3 >/dev/null || need="$$need python3"; \
+	command -v mypy >/dev/null || need="$$need mypy"; \
+	command -v node >/dev/null || need="$$need nodejs"; \
+	command -v npm >/dev/null || need="$$need npm"; \
 	command -v gcc >/dev/null || need="$$need gcc libc6-dev"; \
 	if [ -z "$$need" ]; then exit 0; fi; \
 	if [ "$$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then \
@@ -219,4 +231,4 @@ deps: ## Install the Debian packages that the tests need, if they are missing; w
 
 .PHONY: clean
 clean: ## Remove build outputs and cached tools
-	rm -rf bin dist .cache
+	rm -rf bin dist .cache sdk/typescript/node_modules sdk/typescript/dist

@@ -1,0 +1,244 @@
+package conformance
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/checker"
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/history"
+	"github.com/mortise-lock/mortise/ops/test/netns"
+	"github.com/mortise-lock/mortise/ops/test/wan"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+)
+
+// world is a cluster in the regions "eu" and "us". Names with the prefix "us/" are in "us", and all others start in
+// "eu". The test process reaches both regions directly, so a client is in the region whose gateways it uses.
+type world struct {
+	*cluster.Cluster
+	net     *wan.Network
+	eu, us  []*cluster.Server
+	gateway *cluster.Server // standalone, to be killed
+	locks   lockv1.LockServiceClient
+	log     *history.Log // of the correct SDKs
+}
+
+var healthyLink = wan.Link{Delay: 5 * time.Millisecond}
+
+func startWorld(t *testing.T) *world {
+	net, err := wan.New(3, 3)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { net.Close() })
+	w := &world{Cluster: cluster.New(t), net: net, log: &history.Log{}}
+	w.setLink(healthyLink)
+	var specs []cluster.NodeSpec
+	for i, region := range []string{"eu", "us"} {
+		for k, ip := range net.Regions[i].Addrs {
+			specs = append(specs, cluster.NodeSpec{
+				Name: fmt.Sprint(region, k+1), Region: region, IP: ip, Namespace: net.Regions[i].Namespace,
+			})
+		}
+	}
+	nodes := w.AddNodes(specs...)
+	w.eu, w.us = nodes[:3], nodes[3:]
+	w.Launch(nodes...)
+	w.Init("--shards", "2")
+	w.WaitReady(nodes...)
+	w.pin("us/")
+	w.gateway = w.StartGateway("gateway", cluster.FreeAddr(t))
+	w.locks = lockv1.NewLockServiceClient(w.Dial(w.GRPC))
+	return w
+}
+
+func (w *world) setLink(l wan.Link) {
+	w.net.Set(w.net.Regions[0], w.net.Regions[1], l)
+	w.net.Set(w.net.Regions[1], w.net.Regions[0], l)
+}
+
+// pin migrates the names with a prefix to "us".
+func (w *world) pin(prefix string) {
+	out, errs, status := cluster.CLI(w.T, w.ClientEnv(cluster.Admin), "pin", "set", prefix, "us", "--yes", "--wait=1m")
+	if status != 0 {
+		w.T.Fatalf("pin set %s: exit status %d: %s%s", prefix, status, out, errs)
+	}
+}
+
+// describe reads a lock, and records the call in a history. It returns nil if the call fails.
+func (w *world) describe(log *history.Log, name string) *lockv1.DescribeResponse {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	e := history.Event{
+		At: now(), Kind: history.Invoke, Op: history.Describe, Call: lastID.Add(1), Client: -1, Node: -1, Name: name,
+	}
+	log.Record(e)
+	d, err := w.locks.Describe(ctx, &lockv1.DescribeRequest{Name: name})
+	if e.At, e.Kind = now(), history.Return; err == nil {
+		e.Outcome, e.Waiters, e.Limit = history.OK, int(d.Waiters), d.Limit
+	}
+	for _, h := range d.GetHolders() {
+		e.Holders = append(e.Holders, history.Holder{
+			Session: h.Client, Client: h.Client, Token: h.Token, Mode: history.Mode(h.Mode), Permits: h.Permits,
+		})
+	}
+	log.Record(e)
+	return d
+}
+
+// subject is an SDK under test, with two processes. The faults affect the holder, in "eu". The rival, in "us",
+// competes for its locks.
+type subject struct {
+	language
+	w             *world
+	log           *history.Log
+	proxy         *proxy // of the holder
+	holder, rival *process
+	onlyFault     string // set for a mutant
+}
+
+func (w *world) startSubject(l language, log *history.Log, onlyFault string) *subject {
+	s := &subject{language: l, w: w, log: log, onlyFault: onlyFault}
+	s.proxy = startProxy(w.T, s.addresses(w.gateway, w.eu[0], w.eu[1]))
+	s.holder = startProcess(w.T, l, l.name+"-holder", log, s.proxy.endpoints)
+	s.rival = startProcess(w.T, l, l.name+"-rival", log, s.addresses(w.us...))
+	return s
+}
+
+func (s *subject) addresses(servers ...*cluster.Server) (out []string) {
+	if s.grpc {
+		return cluster.Endpoints(servers)
+	}
+	for _, server := range servers {
+		out = append(out, server.HTTP)
+	}
+	return out
+}
+
+// contend makes the holder compete with the other SDKs for locks of every mode, until stop is closed.
+func (s *subject) contend(rng *rand.Rand, stop <-chan struct{}) {
+	commands := []command{
+		{Name: "mixed/mutex"}, {Name: "moving/mutex"}, {Name: "mixed/rw"}, {Name: "mixed/rw", Mode: "shared"},
+		{Name: "moving/pool", Mode: "counted", Limit: 2},
+	}
+	for !isClosed(stop, time.Duration(rng.IntN(80))*time.Millisecond) {
+		c := commands[rng.IntN(len(commands))]
+		c.TimeoutMS = 1 + rng.Int64N(300)
+		a := s.holder.start(c)
+		s.w.describe(s.log, c.Name)
+		if isClosed(a.returned, stepTimeout) && !isClosed(a.done, time.Duration(rng.IntN(150))*time.Millisecond) {
+			s.holder.send(command{ID: a.base.Call, Op: "release"})
+		}
+		if !isClosed(a.done, stepTimeout) {
+			s.w.T.Errorf("%s: the acquire or release of %s did not return", s.holder.Name, c.Name)
+			return
+		}
+	}
+}
+
+// inject runs the scenario of a fault for all its subjects concurrently.
+func (w *world) inject(f fault, subjects []*subject) {
+	arrived, applied := make([]sync.WaitGroup, len(f.steps)), make([]sync.WaitGroup, len(f.steps))
+	var running sync.WaitGroup
+	defer running.Wait()
+	for i := range applied {
+		applied[i].Add(1)
+	}
+	for _, s := range subjects {
+		if s.onlyFault != "" && s.onlyFault != f.name {
+			continue
+		}
+		for i := range arrived {
+			arrived[i].Add(1)
+		}
+		running.Go(func() {
+			step := 0
+			w.T.Run(f.name+"/"+s.name, func(t *testing.T) {
+				f.scenario(t, s, func() {
+					arrived[step].Done()
+					applied[step].Wait()
+					step++
+				})
+			})
+			for ; step < len(arrived); step++ { // a scenario that failed must not block the others
+				arrived[step].Done()
+			}
+		})
+	}
+	done := 0
+	defer func() { // nor must a step that failed
+		for ; done < len(applied); done++ {
+			applied[done].Done()
+		}
+	}()
+	for ; done < len(f.steps); done++ {
+		arrived[done].Wait()
+		f.steps[done](w)
+		applied[done].Done()
+	}
+}
+
+// TestConformance drives all SDKs through the same faults. The scenarios assert liveness, and leave safety to the
+// checker, which must accept the joint history of the SDKs and reject that of each mutant.
+func TestConformance(t *testing.T) {
+	netns.SkipUnlessRoot(t)
+	install(t)
+	t.Parallel()
+	w := startWorld(t)
+	var correct, broken []*subject
+	for _, l := range []language{golang, python, typescript} {
+		correct = append(correct, w.startSubject(l, w.log, ""))
+	}
+	for _, m := range mutants {
+		broken = append(broken, w.startSubject(m.install(t), &history.Log{}, m.fault))
+	}
+	all := slices.Concat(correct, broken)
+
+	var load sync.WaitGroup
+	ctx, stopLoad := context.WithCancel(t.Context())
+	t.Cleanup(load.Wait)
+	for i, s := range correct {
+		s.holder.lock(t, "started/"+s.name).unlock(t)
+		for k := range 2 {
+			load.Go(func() { s.contend(rand.New(rand.NewPCG(uint64(i), uint64(k))), ctx.Done()) })
+		}
+	}
+	for _, f := range faults {
+		w.inject(f, all)
+	}
+	stopLoad()
+	load.Wait()
+	for _, s := range all {
+		s.holder.stop()
+		s.rival.stop()
+	}
+	w.WaitHolds(t, 0)
+
+	var stats checker.Stats
+	events := w.log.Events()
+	for _, v := range checker.Check(events, checker.Options{Stats: &stats}) {
+		t.Error(v)
+	}
+	t.Logf("figure: 3 SDKs, %d faults: %d events, %d grants, %d describes", len(faults), len(events), stats.Grants,
+		stats.Describes)
+	for _, s := range correct {
+		if !slices.ContainsFunc(events, func(e history.Event) bool {
+			return e.Kind == history.BeliefBegins && e.Client == s.holder.index && e.Mode == history.Counted
+		}) {
+			t.Errorf("%s was never granted a contended lock", s.name)
+		}
+	}
+	for _, s := range broken {
+		found := checker.Check(s.log.Events(), checker.Options{})
+		if i := slices.IndexFunc(found, func(v checker.Violation) bool { return v.Check == "belief" }); i < 0 {
+			t.Errorf("the checker found no overlapping holders for the mutant %s, only %v", s.name, found)
+		} else {
+			t.Logf("rejected the mutant %s: %v", s.name, found[i])
+		}
+	}
+}

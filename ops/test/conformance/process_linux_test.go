@@ -1,0 +1,250 @@
+package conformance
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/history"
+	"golang.org/x/sys/unix"
+)
+
+const (
+	ttl = 4 * time.Second
+	// stepTimeout bounds each wait for an event that must occur.
+	stepTimeout = 40 * time.Second
+)
+
+// now reads the history's clock. CLOCK_MONOTONIC is shared by all processes on the machine.
+func now() history.Time {
+	var ts unix.Timespec
+	unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts)
+	return history.Time(ts.Nano())
+}
+
+// command and event are the messages of the driver protocol.
+type command struct {
+	ID        uint64 `json:"id"`
+	Op        string `json:"op"`
+	Name      string `json:"name,omitempty"`
+	Mode      string `json:"mode,omitempty"`
+	Limit     uint32 `json:"limit,omitempty"`
+	TimeoutMS int64  `json:"timeout_ms"`
+	Signal    bool   `json:"signal"`
+}
+
+type event struct {
+	ID        uint64 `json:"id"`
+	Event     string `json:"event"`
+	AtUS      int64  `json:"at_us"`
+	Token     uint64 `json:"token"`
+	Confirmed bool   `json:"confirmed"`
+	Lost      bool   `json:"lost"`
+	Error     string `json:"error"`
+}
+
+// lastID is the source of call IDs and client indexes.
+var lastID atomic.Uint64
+
+// process is a running driver, whose events it records in a history.
+type process struct {
+	*cluster.Process
+	t     *testing.T
+	index int
+	sdk   language
+	log   *history.Log
+
+	mu       sync.Mutex
+	in       io.WriteCloser
+	acquires map[uint64]*acquire
+}
+
+// acquire is one acquire of a process.
+type acquire struct {
+	p    *process
+	base history.Event // the fields common to its events
+	// returned is closed after "granted" or "abandoned", and done after the last event.
+	returned, done chan struct{}
+	token          uint64 // valid once returned is closed; 0 if abandoned
+	release        uint64 // call ID of the release
+	lost           bool   // valid once done is closed
+}
+
+func startProcess(t *testing.T, l language, name string, log *history.Log, endpoints []string) *process {
+	t.Helper()
+	cmd := exec.Command(l.driver[0], slices.Concat(l.driver[1:], []string{name, fmt.Sprint(ttl.Milliseconds())},
+		endpoints)...)
+	cmd.Dir, cmd.Env = filepath.Join(stage, l.dir), append(os.Environ(), driverEnv+"=1")
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, stdout, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stdout.Close()
+	cmd.Stdout = stdout
+	var reading sync.WaitGroup
+	t.Cleanup(reading.Wait)
+	p := &process{
+		Process: cluster.StartProcess(t, name, cmd), t: t, index: int(lastID.Add(1)), sdk: l, log: log, in: in,
+		acquires: map[uint64]*acquire{},
+	}
+	p.record(history.Event{Kind: history.SessionOpened, TTL: history.Time(ttl)})
+	reading.Go(func() {
+		defer out.Close()
+		for d := json.NewDecoder(out); ; {
+			var e event
+			if d.Decode(&e) != nil {
+				return
+			}
+			p.mu.Lock()
+			a := p.acquires[e.ID]
+			p.mu.Unlock()
+			a.handle(e)
+		}
+	})
+	return p
+}
+
+// record adds an event of the process to the history. All sessions of a client count as one.
+func (p *process) record(e history.Event) {
+	if e.Client, e.Node, e.Session = p.index, -1, p.Name; e.At == 0 {
+		e.At = now()
+	}
+	p.log.Record(e)
+}
+
+func (p *process) send(c command) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	json.NewEncoder(p.in).Encode(c) // if the process has exited, the wait for its event fails
+}
+
+// start sends an acquire. The defaults are an exclusive lock and stepTimeout.
+func (p *process) start(c command) *acquire {
+	mode := map[string]history.Mode{"": history.Exclusive, "shared": history.Shared, "counted": history.Counted}[c.Mode]
+	if c.ID, c.Op, c.Mode = lastID.Add(1), "acquire", mode.String(); c.TimeoutMS == 0 {
+		c.TimeoutMS = stepTimeout.Milliseconds()
+	}
+	a := &acquire{
+		p: p, returned: make(chan struct{}), done: make(chan struct{}),
+		// A constant Seq makes the checker require that a wait keeps its position.
+		base: history.Event{Call: c.ID, Name: c.Name, Mode: mode, Permits: 1, Limit: c.Limit, WaitFor: -1, Seq: 1},
+	}
+	p.mu.Lock()
+	p.acquires[c.ID] = a
+	p.mu.Unlock()
+	a.record(history.Invoke, history.Acquire, 0, 0)
+	p.send(c)
+	return a
+}
+
+// lock acquires an exclusive lock.
+func (p *process) lock(t *testing.T, name string) *acquire {
+	t.Helper()
+	return p.start(command{Name: name}).granted(t)
+}
+
+func (p *process) freeze() {
+	p.record(history.Event{Kind: history.Paused})
+	p.Signal(syscall.SIGSTOP)
+}
+
+func (p *process) resume() {
+	p.Signal(syscall.SIGCONT)
+	p.record(history.Event{Kind: history.Resumed})
+}
+
+// stop makes the driver close its client, and requires a clean exit.
+func (p *process) stop() {
+	p.t.Helper()
+	p.in.Close()
+	if status := p.Wait(p.t, stepTimeout); status != 0 {
+		p.t.Errorf("%s exited with status %d", p.Name, status)
+	}
+	p.record(history.Event{Kind: history.SessionOver})
+}
+
+func (a *acquire) record(kind history.Kind, op history.Op, outcome history.Outcome, at history.Time) {
+	e := a.base
+	if e.Kind, e.Op, e.Outcome, e.At = kind, op, outcome, at; kind != history.Waiting {
+		e.Token = a.token
+	}
+	if op == history.Release {
+		e.Call = a.release
+	}
+	a.p.record(e)
+}
+
+func (a *acquire) handle(e event) {
+	if e.Error != "" && !a.p.sdk.broken {
+		a.p.t.Errorf("%s: %s: %s", a.p.Name, a.base.Name, e.Error)
+	}
+	switch at := history.Time(e.AtUS * 1000); e.Event {
+	case "abandoned":
+		a.record(history.Return, history.Acquire, history.Cancelled, at)
+		close(a.returned)
+		close(a.done)
+	case "granted":
+		a.token = e.Token
+		a.record(history.Return, history.Acquire, history.OK, at)
+		a.record(history.BeliefBegins, 0, 0, at)
+		close(a.returned)
+	case "ended":
+		a.release = lastID.Add(1)
+		a.record(history.BeliefEnds, 0, 0, at)
+		a.record(history.Invoke, history.Release, 0, at)
+	case "released":
+		outcome := history.OutcomeUnknown
+		if a.lost = e.Lost; e.Confirmed {
+			outcome = history.OK
+		}
+		a.record(history.Return, history.Release, outcome, at)
+		close(a.done)
+	}
+}
+
+func (a *acquire) await(t *testing.T, c <-chan struct{}, desc string) {
+	t.Helper()
+	if !isClosed(c, stepTimeout+ttl) {
+		t.Fatalf("%s: %s: timed out waiting for %s", a.p.Name, a.base.Name, desc)
+	}
+}
+
+// granted waits for the grant.
+func (a *acquire) granted(t *testing.T) *acquire {
+	t.Helper()
+	if a.await(t, a.returned, "the acquire"); a.token == 0 {
+		t.Fatalf("%s: %s was not granted", a.p.Name, a.base.Name)
+	}
+	return a
+}
+
+// unlock releases the grant, which must not have been lost.
+func (a *acquire) unlock(t *testing.T) {
+	t.Helper()
+	a.p.send(command{ID: a.base.Call, Op: "release"})
+	if a.await(t, a.done, "the release"); a.lost {
+		t.Errorf("%s lost %s", a.p.Name, a.base.Name)
+	}
+}
+
+// requireLost waits until the client reports the loss of the grant.
+func (a *acquire) requireLost(t *testing.T) {
+	t.Helper()
+	if a.await(t, a.done, "the loss"); !a.lost {
+		t.Errorf("%s did not report the loss of %s", a.p.Name, a.base.Name)
+	}
+}
