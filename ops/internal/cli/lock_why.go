@@ -27,6 +27,7 @@ func edgeRowOf(e diagnosis.Edge) edgeRow {
 	}
 	if e.Holder != nil {
 		r.Holder = &lockRowOf(&lockv1.DescribeResponse{Holders: []*lockv1.Holder{e.Holder}}).Holders[0]
+		r.Holder.Value = "" // application data, which must not reach a debug bundle
 	}
 	return r
 }

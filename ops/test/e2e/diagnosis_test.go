@@ -17,11 +17,14 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/placement/diagnosis/collect"
 	"github.com/mortise-lock/mortise/placement/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"google.golang.org/grpc/metadata"
 )
+
+const heldValue = "value-of-a-hold"
 
 func TestDiagnosis(t *testing.T) {
 	t.Parallel()
@@ -52,7 +55,7 @@ func checkWaitsOfTenants(t *testing.T, c *tenantCluster) {
 	for _, name := range []string{"shared/a", "shared/idle"} {
 		lock(t, ledger, name, 10*time.Second)
 	}
-	lock(t, ledger, "ledger/b", 10*time.Second)
+	must(ledger.Lock(within(t, 10*time.Second), "ledger/b", mortise.WithValue(heldValue)))(t)
 	go payouts.Lock(t.Context(), "shared/a")
 	go ledger.Lock(t.Context(), "ledger/b")
 	list := func(client string, want ...string) {
@@ -74,7 +77,7 @@ func checkWaitsOfTenants(t *testing.T, c *tenantCluster) {
 		t.Errorf("a tenant sees the locks of another:\n%s", out)
 	}
 	c.cli(t, "root", "lock why shared/free", 66, "is free")
-	time.Sleep(time.Second) // the default of --min-age
+	time.Sleep(collect.DeadlockAge) // so that the bundle has the cycle too
 	c.cli(t, "root", "lock deadlocks", 3, "suspected deadlock of 1 session")
 	c.cli(t, "payouts", "lock deadlocks", 0, "no deadlocks found")
 	c.cli(t, "payouts", "cluster diagnose", 77, "the whole cluster")
@@ -108,7 +111,7 @@ func checkBundle(t *testing.T, c *tenantCluster, secrets ...string) {
 	c.cli(t, "root", "debug bundle "+file, 1, "file exists")
 	files := readBundle(t, file)
 	for name, text := range files {
-		for _, secret := range append(secrets, "PRIVATE KEY") {
+		for _, secret := range append(secrets, "PRIVATE KEY", heldValue) {
 			if strings.Contains(text, secret) {
 				t.Errorf("%s contains the secret %q", name, secret)
 			}
