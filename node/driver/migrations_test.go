@@ -56,6 +56,7 @@ func TestManualMigrations(t *testing.T) {
 		split := &placementv1.StartMigrationRequest{
 			Reason: "sale", Kind: &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: 1}},
 		}
+		split.GetSplit().ExpectedGeneration = new(placement.ShardByID(c.currentMap(), 1).Generation)
 		h := start(split)
 		if _, err := d.StartMigration(ctx, split); status.Code(err) != codes.InvalidArgument ||
 			!strings.Contains(err.Error(), "in another migration") {
@@ -65,6 +66,9 @@ func TestManualMigrations(t *testing.T) {
 		if got := placement.ShardByID(c.currentMap(), h.ToShard); len(got.Replicas) != 3 ||
 			!shard.Covers(owns(h.ToShard), placement.DecodeSelectors(h.Names)[0]) || shard.Covers(owns(1), before[0]) {
 			t.Fatalf("after a minute the new shard is %v; %v", got, c.status(d))
+		}
+		if _, err := d.StartMigration(ctx, split); status.Code(err) != codes.Aborted {
+			t.Errorf("retry of a completed split: got %v, want ABORTED", err)
 		}
 		if start(
 			&placementv1.StartMigrationRequest{Kind: &placementv1.StartMigrationRequest_Merge{

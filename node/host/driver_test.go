@@ -173,6 +173,10 @@ func TestJoinDrainDecommission(t *testing.T) {
 		return state(2, placementv1.NodeState_NODE_STATE_DRAINING) == nil
 	})
 	c.eventually("node 2 is safe to stop", func() bool { return placementOf(c.placementStatus(), 2).SafeToStop })
+	c.eventually("a transfer to node 2 is rejected", func() bool {
+		_, err := placementService{n: added}.TransferLeader(t.Context(), &placementv1.TransferLeaderRequest{ToNode: 2})
+		return err != nil && strings.Contains(err.Error(), "must not lead shards")
+	})
 	check()
 	c.eventually("node 2 is active", func() bool { return state(2, placementv1.NodeState_NODE_STATE_ACTIVE) == nil })
 

@@ -39,8 +39,8 @@ func (a placementService) ExportCluster(
 	}, nil
 }
 
-// checkStopped returns ABORTED if a node of the exported cluster may be running. Clients do not retry that code, because
-// the wait for the leases must start over. Silence proves nothing, so this check only catches mistakes.
+// checkStopped returns ABORTED if a node of the exported cluster may be running. Clients do not retry that code,
+// because the wait for the leases must start over. Silence proves nothing, so this check only catches mistakes.
 func (in *initializer) checkStopped(ctx context.Context, e *placementv1.ClusterExport) error {
 	if len(e.NodeAddresses) > placement.MaxNodes {
 		return status.Errorf(codes.InvalidArgument, "node_addresses must be at most %d", placement.MaxNodes)

@@ -166,10 +166,9 @@ func TestFleetUpgrade(t *testing.T) {
 
 	c.stop(n3)
 	c.refusesOldBuild(n3)
-	t.Run("directory from before the finalization", func(t *testing.T) {
-		t.Setenv("MORTISE_DATA_DIR", unaware)
-		c.refusesOldBuild(n3)
-	})
+	t.Setenv("MORTISE_DATA_DIR", unaware)
+	c.refusesOldBuild(n3)
+	os.Unsetenv("MORTISE_DATA_DIR")
 	c.stop(gateway)
 	c.refusesOldBuild(gateway)
 	n3.Binary, gateway.Binary = next, next
