@@ -48,6 +48,26 @@ func TestBacklogRejectsListings(t *testing.T) {
 	}
 }
 
+// Concurrent Describes of a lock with many values must not get the gateway disconnected.
+func TestBacklogRejectsLargeDescriptions(t *testing.T) {
+	holder := &lockv1.Holder{Value: strings.Repeat("x", 1024)}
+	describe := func(holders int) []worker.Reply {
+		d := &lockv1.DescribeResponse{Holders: slices.Repeat([]*lockv1.Holder{holder}, holders)}
+		return []worker.Reply{{Response: &nodev1.Response{Result: &nodev1.Response_Describe{Describe: d}}}}
+	}
+	o := NewOutbox(nil)
+	if err := o.Put(append(slices.Repeat(describe(1000), 600), describe(1)...)); err != nil {
+		t.Fatal(err)
+	}
+	if d := o.queued.replies[599].Response.Failure.GetDetail(); d.GetReason() != reason.LimitReached ||
+		d.RetryAfterMs == 0 {
+		t.Errorf("got %v for the last large description, want a retryable LIMIT_REACHED", d)
+	}
+	if small := o.queued.replies[600].Response; small.GetDescribe() == nil {
+		t.Errorf("got %v, want the small description unchanged", small)
+	}
+}
+
 func TestFrameSizeIsBounded(t *testing.T) {
 	o := NewOutbox(nil)
 	_ = o.Put(slices.Repeat([]worker.Reply{inventoryReply(1 << 20)}, 24))

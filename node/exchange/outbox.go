@@ -14,9 +14,12 @@ const (
 	// A gateway is disconnected if its unsent replies exceed either of these limits.
 	maxOutboxReplies = 1 << 18
 	maxOutboxBytes   = 512 << 20
-	// maxBulkBytes is the outbox size above which inventories and listings are replaced with a retryable error, so that
-	// they cannot get a gateway disconnected.
+	// maxBulkBytes is the outbox size above which inventories, listings and large descriptions are replaced with a
+	// retryable error, so that they cannot get a gateway disconnected.
 	maxBulkBytes = 64 << 20
+	// maxSmallDescribeBytes is the size above which the description of a lock counts as large. With the values of 1,000
+	// holders it exceeds 1 MiB.
+	maxSmallDescribeBytes = 4 << 10
 	// A frame is closed when it reaches either of these limits. Gateways accept frames of up to 64 MiB.
 	maxFrameReplies = 4096
 	maxFrameBytes   = 4 << 20
@@ -65,7 +68,7 @@ func (o *Outbox) Put(replies []worker.Reply) error {
 		}
 		size, bulk := replySize(&r)
 		if bulk && o.bytes > maxBulkBytes {
-			r.Response = &nodev1.Response{Id: r.Response.Id, Failure: bulkRejected()}
+			r.Response = &nodev1.Response{Id: r.Response.Id, Failure: bulkRejected(r.Response)}
 			size, _ = replySize(&r)
 		}
 		o.bytes += size
@@ -121,13 +124,17 @@ func (o *Outbox) mergeLocate(r *nodev1.Response) *nodev1.Response {
 	return l.merged
 }
 
-// replySize estimates a reply's size in bytes. bulk reports whether it is an inventory or a listing.
+// replySize estimates a reply's size in bytes. bulk reports whether it is an inventory, a listing or a large
+// description.
 func replySize(r *worker.Reply) (size int, bulk bool) {
 	const overhead = 128
 	switch r.Response.GetResult().(type) {
 	case *nodev1.Response_Inventory, *nodev1.Response_List, *nodev1.Response_ListRegistrations:
 		return overhead + proto.Size(r.Response), true
-	case *nodev1.Response_Describe, *nodev1.Response_ForceRelease, *nodev1.Response_Close:
+	case *nodev1.Response_Describe:
+		size = overhead + proto.Size(r.Response)
+		return size, size > maxSmallDescribeBytes
+	case *nodev1.Response_ForceRelease, *nodev1.Response_Close:
 		return overhead + proto.Size(r.Response), false
 	}
 	if a := r.Response.GetAcquire(); a != nil && a.GetGranted() == nil || r.Response.GetFailure() != nil {
@@ -136,11 +143,15 @@ func replySize(r *worker.Reply) (size int, bulk bool) {
 	return overhead, false
 }
 
-func bulkRejected() *lockv1.Failure {
+func bulkRejected(r *nodev1.Response) *lockv1.Failure {
+	cause := reason.ShardOverloaded
+	if r.GetDescribe() != nil {
+		cause = reason.LimitReached // the client backs off, instead of the gateway with all its requests to the shard
+	}
 	return &lockv1.Failure{Code: int32(codes.ResourceExhausted),
-		Message: "the node's outbox for this gateway is backlogged; retry the listing later",
+		Message: "the node's outbox for this gateway is backlogged; retry later",
 		Detail: &lockv1.ErrorDetail{
-			Reason: reason.ShardOverloaded, LimitName: "outbox_bytes", LimitValue: maxBulkBytes, RetryAfterMs: 100,
+			Reason: cause, LimitName: "outbox_bytes", LimitValue: maxBulkBytes, RetryAfterMs: 100,
 		}}
 }
 
