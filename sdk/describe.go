@@ -10,6 +10,8 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // Holder describes one hold of a lock.
@@ -83,6 +85,11 @@ func (c *clientState) describe(ctx context.Context, name, version string) (LockI
 	var r *lockv1.DescribeResponse
 	err := c.unary(ctx, wait, func(ctx context.Context, api lockv1.LockServiceClient) (err error) {
 		r, err = api.Describe(ctx, req)
+		if status.Code(err) == codes.ResourceExhausted {
+			// A gateway rejects a blocking call without comparing the version, and other watchers may keep its slots
+			// indefinitely. A plain read after the backoff still reports a change.
+			req = &lockv1.DescribeRequest{Name: name}
+		}
 		return err
 	})
 	if err != nil {
