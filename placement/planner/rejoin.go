@@ -32,13 +32,15 @@ func CheckRejoin(p ClusterState, join placement.AddNode) (uint64, error) {
 		return 0, fmt.Errorf("the data directory is empty, but the cluster has a node named %s, at %s; this node "+
 			"replaces it once it has been down for %s", old.Name, old.Address, formatDuration(delay))
 	}
+	// Shards without names count too. The old node cannot leave one that has no quorum, so the new node would never
+	// become ready, and its heartbeats would prevent the removal of a lost region.
 	for _, s := range p.Map.Shards {
 		hosted := slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == old.Id })
-		spare := s.Id != 0 && len(s.Owns) == 0
 		l := p.Loads.Shard(s.Id)
-		if hosted && !spare && (l.Leader == 0 || p.Now-l.LastReport >= load.HeartbeatTimeout) {
+		if hosted && (l.Leader == 0 || p.Now-l.LastReport >= load.HeartbeatTimeout) {
 			return 0, fmt.Errorf("the data directory is empty, and shard %d has no quorum without the lost replica "+
-				"on %s; restore the volume or the other nodes, or see mortise recover", s.Id, old.Name)
+				"on %s; restore the volume or the other nodes, or see mortise recover and mortise region remove",
+				s.Id, old.Name)
 		}
 	}
 	return old.Id, nil

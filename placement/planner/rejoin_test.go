@@ -47,6 +47,38 @@ func TestCheckRejoin(t *testing.T) {
 	}
 }
 
+// A promotion leaves the shards of a lost region without names. Its nodes must not rejoin until the region is removed.
+func TestRejoinWaitsForShardWithoutNames(t *testing.T) {
+	var nodes []placement.NodeInfo
+	for i, region := range []string{"ap", "eu", "us"} {
+		for j := range 3 {
+			name := fmt.Sprint("n", 3*i+j+1)
+			nodes = append(nodes, placement.NodeInfo{Name: name, Address: name + ":1", Region: region})
+		}
+	}
+	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", nodes, 1, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := cluster{
+		silent: map[uint64]time.Duration{1: 0, 2: 0, 3: 0},
+		lead:   func(s *placementv1.Shard) uint64 { return []uint64{4, 1, 4, 7}[s.Id] },
+	}
+	rejoinAfter := func(cmd placement.Command) (uint64, error) {
+		if m, err = placement.Preview(m, cmd); err != nil {
+			t.Fatal(err)
+		}
+		return CheckRejoin(c.watch(t, m, time.Minute), placement.AddNode{Nonce: 1, Name: "n1", Address: "n1:1"})
+	}
+	promote := placement.PromotePin{Region: "eu", From: []uint32{1}, Actor: "ann"}
+	if id, err := rejoinAfter(promote); !strings.Contains(fmt.Sprint(err), "shard 1 has no quorum") {
+		t.Errorf("after the promotion: got %d, %v; want a rejection", id, err)
+	}
+	if id, err := rejoinAfter(placement.RemoveRegion{Region: "ap"}); id != 1 || err != nil {
+		t.Errorf("after the removal: got %d, %v; want node 1", id, err)
+	}
+}
+
 // A new placement driver must not wait for the first report of a replaced node before it moves that node's replicas.
 func TestReplacedNodeIsRebuiltAtOnce(t *testing.T) {
 	rejoin := placement.AddNode{Nonce: 1, Name: "n02", Address: "new:1", Region: "eu", Zone: "b", Replaces: 2}

@@ -57,6 +57,14 @@ func planRegionRemoval(st *placementv1.ClusterStatusResponse, region string) (re
 	return r, nil
 }
 
+// regionHasLeft reports whether the nodes that the region had in the map before are gone from the map now. Nodes that
+// were waiting to rejoin can enter the region as soon as its shards are deleted.
+func regionHasLeft(before, now *placementv1.Map, region string) bool {
+	return !slices.ContainsFunc(now.Nodes, func(n *placementv1.Node) bool {
+		return n.Region == region && n.Id < before.NextNodeId
+	})
+}
+
 func newRegionRemove(a *app) *cobra.Command {
 	var yes bool
 	var reason string
@@ -102,7 +110,7 @@ and the name of the region.
 			return a.printResult(r, fmt.Sprintf("region %s is being removed; see 'mortise node ls'", r.Region))
 		}
 		if _, err := a.waitFor(ctx, &wait, op, func(p placementState) (bool, string) {
-			return !slices.Contains(regionsOf(p.Map), r.Region), "the region's nodes are being decommissioned"
+			return regionHasLeft(st.Map, p.Map, r.Region), "the region's nodes are being decommissioned"
 		}); err != nil {
 			return err
 		}
