@@ -12,6 +12,9 @@ import (
 const (
 	// maxDeadlocks bounds the result of Deadlocks.
 	maxDeadlocks = 100
+	// maxWork bounds the holds and waits that Deadlocks examines. The reduction takes cubic time on some graphs, and
+	// any client can build one.
+	maxWork = 5_000_000
 	// clockSlack allows for the error in comparing ages from two shards, whose clocks stop during an election.
 	clockSlack = 2 * time.Second
 )
@@ -34,17 +37,18 @@ func (d Deadlock) Command() string {
 }
 
 // Deadlocks returns up to 100 cycles, such that none remains once all their victims are released. Those of a single
-// session are last.
+// session are last. complete is false if the search stopped at its limit of work,
+// which can hide a cycle but not add one.
 //
 // A cycle in the graph is not sufficient, because a semaphore's waiter needs only some of the holders to release. The
 // method is therefore graph reduction (Holt, "Some Deadlock Properties of Computer Systems", 1972): sessions that can
 // proceed are assumed to release their locks, until only the blocked ones remain.
-func (g *Graph) Deadlocks() (found []Deadlock) {
+func (g *Graph) Deadlocks() (found []Deadlock, complete bool) {
 	r := newReduction(g)
 	var loops []Deadlock // of one session
 	for _, l := range g.locks {
 		for i, w := range l.Queue {
-			for len(found) < maxDeadlocks && r.blocked(queued{l, i}) {
+			for len(found) < maxDeadlocks && r.work <= maxWork && r.blocked(queued{l, i}) {
 				d := g.describeCycle(r.cycleFrom(w.Session))
 				if len(d.Cycle) > 1 {
 					found = append(found, d)
@@ -57,7 +61,7 @@ func (g *Graph) Deadlocks() (found []Deadlock) {
 		}
 	}
 	found = append(found, loops...)
-	return found[:min(len(found), maxDeadlocks)]
+	return found[:min(len(found), maxDeadlocks)], r.work <= maxWork
 }
 
 func (g *Graph) describeCycle(cycle []Edge) Deadlock {
@@ -86,6 +90,8 @@ type reduction struct {
 	blockedWaits map[string]int                        // by session
 	held         map[string][]*lockv1.DescribeResponse // by session
 	victims      map[*lockv1.Holder]bool
+	// work counts the holds and waits examined. Above maxWork, waits that can be granted may still count as blocked.
+	work int
 }
 
 func newReduction(g *Graph) *reduction {
@@ -96,7 +102,9 @@ func newReduction(g *Graph) *reduction {
 	}
 	for _, l := range g.locks {
 		for _, h := range l.Holders {
-			r.held[h.Session] = append(r.held[h.Session], l)
+			if held := r.held[h.Session]; len(held) == 0 || held[len(held)-1] != l {
+				r.held[h.Session] = append(held, l)
+			}
 		}
 		for _, w := range l.Queue {
 			if millis(w.WaitingMs) < g.minAge {
@@ -116,6 +124,7 @@ func (r *reduction) blocked(q queued) bool {
 
 // blockedHolders returns the holds of a lock that are not assumed to end.
 func (r *reduction) blockedHolders(l *lockv1.DescribeResponse) []*lockv1.Holder {
+	r.work += 1 + len(l.Holders)
 	return slices.DeleteFunc(slices.Clone(l.Holders), func(h *lockv1.Holder) bool {
 		return r.blockedWaits[h.Session] == 0 || r.victims[h] || millis(h.HeldForMs) < r.minAge
 	})
@@ -124,7 +133,7 @@ func (r *reduction) blockedHolders(l *lockv1.DescribeResponse) []*lockv1.Holder 
 // reduce unblocks the waits that can be granted, starting at the given locks. Grants are FIFO, so a waiter that
 // conflicts with the blocked holders also blocks all waiters behind it.
 func (r *reduction) reduce(locks []*lockv1.DescribeResponse) {
-	for pending := slices.Clone(locks); len(pending) > 0; pending = pending[1:] {
+	for pending := slices.Clone(locks); len(pending) > 0 && r.work <= maxWork; pending = pending[1:] {
 		l := pending[0]
 		holders := r.blockedHolders(l)
 		for ; r.first[l] < r.end[l] && !conflicts(l, l.Queue[r.first[l]], holders); r.first[l]++ {
@@ -167,6 +176,7 @@ func (r *reduction) cycleFrom(session string) []Edge {
 // edgeFrom prefers an edge to another session, so that contention within a session does not hide a longer cycle.
 func (r *reduction) edgeFrom(session string) (e Edge) {
 	for _, q := range r.waits[session] {
+		r.work++
 		if !r.blocked(q) {
 			continue
 		}

@@ -138,7 +138,8 @@ func command(verb, flags string, args ...string) string {
 	return strings.Join(slices.DeleteFunc(words, func(w string) bool { return w == "" }), " ")
 }
 
-// ShellQuote quotes s for a POSIX shell, if necessary.
+// ShellQuote quotes s for a POSIX shell, if necessary. Backslashes stay outside the quotes, where fish also reads them
+// as a POSIX shell does.
 func ShellQuote(s string) string {
 	plain := func(r rune) bool {
 		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' ||
@@ -150,5 +151,5 @@ func ShellQuote(s string) string {
 	case strings.IndexFunc(s, func(r rune) bool { return !plain(r) }) < 0:
 		return s
 	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
+	return "'" + strings.NewReplacer("'", `'\''`, `\`, `'\\'`).Replace(s) + "'"
 }

@@ -147,3 +147,11 @@ func TestFindings(t *testing.T) {
 		}
 	}
 }
+
+func TestShellQuote(t *testing.T) {
+	for s, want := range map[string]string{"a/1": "a/1", "$(id)": "'$(id)'", `\';id`: `''\\''\'';id'`} {
+		if got := ShellQuote(s); got != want {
+			t.Errorf("%s: got %s, want %s", s, got, want)
+		}
+	}
+}

@@ -71,7 +71,8 @@ func TestDeadlocks(t *testing.T) {
 		{"lock-delay", "x: < b; y: b < a", ""},
 	} {
 		var got []string
-		for _, d := range NewGraph(parseLocks(c.locks), time.Second, 3*time.Second).Deadlocks() {
+		found, _ := NewGraph(parseLocks(c.locks), time.Second, 3*time.Second).Deadlocks()
+		for _, d := range found {
 			text := ""
 			for i, e := range d.Cycle {
 				if next := d.Cycle[(i+1)%len(d.Cycle)]; e.Holder.Session != next.Waiter.Session {
@@ -120,16 +121,26 @@ func TestLargeGraphsAreBounded(t *testing.T) {
 	}
 	locks := ring(1000, 1)
 	g := NewGraph(locks, 0, 0)
-	if d := g.Deadlocks(); len(d) != 1 || len(d[0].Cycle) != 1000 {
+	if d, complete := g.Deadlocks(); !complete || len(d) != 1 || len(d[0].Cycle) != 1000 {
 		t.Errorf("got %d cycles, want one of 1,000 sessions", len(d))
 	}
 	if steps, truncated := g.Why(locks[0]); len(steps) != maxSteps || !truncated {
 		t.Errorf("got %d steps, truncated %v", len(steps), truncated)
 	}
-	if d := NewGraph(ring(1000, 500), 0, 0).Deadlocks(); len(d) != maxDeadlocks {
+	if d, _ := NewGraph(ring(1000, 500), 0, 0).Deadlocks(); len(d) != maxDeadlocks {
 		t.Errorf("got %d of 500 cycles, want %d", len(d), maxDeadlocks)
 	}
 	if locks[0].Waiters++; g.Incomplete || !NewGraph(locks, 0, 0).Incomplete {
 		t.Error("only a graph with a truncated queue is incomplete")
+	}
+}
+
+// Each shared hold of a session that also waits for the lock is a cycle of its own.
+func TestDeadlocksBoundsItsWork(t *testing.T) {
+	for n, want := range map[int]bool{1: true, 50: false} {
+		text := strings.Repeat("; x: "+strings.Repeat("a~ ", 1000)+"< a", n)[2:]
+		if d, complete := NewGraph(parseLocks(text), 0, 0).Deadlocks(); len(d) == 0 || complete != want {
+			t.Errorf("%d locks: got %d cycles, complete %v", n, len(d), complete)
+		}
 	}
 }

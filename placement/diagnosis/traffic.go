@@ -113,7 +113,8 @@ func deadlocks(s *State) (found []Finding) {
 	if s.Waits == nil {
 		return nil
 	}
-	for _, d := range s.Waits.Deadlocks() {
+	cycles, _ := s.Waits.Deadlocks() // State.Unchecked reports an incomplete search
+	for _, d := range cycles {
 		if len(d.Cycle) == 1 { // goroutines that share a session routinely wait for each other
 			continue
 		}

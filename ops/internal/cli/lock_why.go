@@ -148,8 +148,9 @@ type deadlockList struct {
 }
 
 func deadlocksOf(g *diagnosis.Graph) deadlockList {
-	list := deadlockList{Deadlocks: []deadlockRow{}, Incomplete: g.Incomplete}
-	for _, d := range g.Deadlocks() {
+	found, complete := g.Deadlocks()
+	list := deadlockList{Deadlocks: []deadlockRow{}, Incomplete: g.Incomplete || !complete}
+	for _, d := range found {
 		row := deadlockRow{Suspected: d.Suspected != "", Evidence: d.Suspected, Command: d.Command()}
 		for _, e := range d.Cycle {
 			row.Cycle = append(row.Cycle, edgeRowOf(e))
@@ -197,6 +198,9 @@ Even without such signs, check the clients before a forced release.
 			return err
 		}
 		list := deadlocksOf(g)
+		if list.Incomplete && !g.Incomplete {
+			a.logf("the search stopped early, because there are too many holds and waits")
+		}
 		if len(list.Deadlocks) == 0 {
 			return a.printResult(list, "no deadlocks found")
 		}

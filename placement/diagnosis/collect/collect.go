@@ -21,6 +21,8 @@ const (
 	DeadlockAge = 5 * time.Second
 	// A graph has at most maxLocks locks, taken from at most maxPages pages of that size.
 	maxLocks, maxPages = 1000, 10
+	// maxEntries bounds the holds and waits of a graph, of which each lock can have 1,100.
+	maxEntries = 50_000
 	// concurrentReads bounds the Describe calls in flight.
 	concurrentReads = 16
 	// topRows is the number of busiest locks and clients that are examined.
@@ -85,7 +87,11 @@ func Complete(ctx context.Context, invoke Invoke, st *placementv1.ClusterStatusR
 	if st.Health.Waits > 1 { // the search scans every lock table, and a cycle of two sessions needs two waits
 		read("deadlocks", func() bool {
 			s.Waits, _ = Waits(ctx, invoke, DeadlockAge)
-			return s.Waits != nil && !s.Waits.Incomplete
+			if s.Waits == nil || s.Waits.Incomplete {
+				return false
+			}
+			_, complete := s.Waits.Deadlocks()
+			return complete
 		})
 	}
 	wg.Wait()
@@ -93,21 +99,29 @@ func Complete(ctx context.Context, invoke Invoke, st *placementv1.ClusterStatusR
 	return s
 }
 
-// Waits reads the graph of up to 1,000 locks with waiters that the caller may read. With a positive minAge it skips the
-// locks that cannot be part of a deadlock of that age. It fails only if the locks cannot be listed.
+// Waits reads the graph of up to 1,000 locks with waiters that the caller may read, with at most 50,000 holds and waits
+// and without values. With a positive minAge it skips the locks that cannot be part of a deadlock of that age. It fails
+// only if the locks cannot be listed.
 func Waits(ctx context.Context, invoke Invoke, minAge time.Duration) (*diagnosis.Graph, error) {
 	names, complete, err := listContended(ctx, invoke, minAge)
 	if err != nil {
 		return nil, err
 	}
 	start, locks := time.Now(), make([]*lockv1.DescribeResponse, len(names))
-	var next atomic.Int64
+	var next, entries atomic.Int64
 	var wg sync.WaitGroup
 	for range min(concurrentReads, len(names)) {
 		wg.Go(func() {
 			for i := next.Add(1) - 1; i < int64(len(names)) && ctx.Err() == nil; i = next.Add(1) - 1 {
-				locks[i], _ = call[*lockv1.DescribeResponse](ctx, invoke,
+				l, _ := call[*lockv1.DescribeResponse](ctx, invoke,
 					lockv1.LockService_Describe_FullMethodName, &lockv1.DescribeRequest{Name: names[i]})
+				if entries.Add(int64(len(l.GetHolders())+len(l.GetQueue()))) > maxEntries {
+					return
+				}
+				for _, h := range l.GetHolders() {
+					h.Value = ""
+				}
+				locks[i] = l
 			}
 		})
 	}

@@ -1,0 +1,41 @@
+package collect
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/protobuf/proto"
+)
+
+func TestWaitsBoundsTheGraph(t *testing.T) {
+	const holders = 1000
+	var reads atomic.Int64
+	g, err := Waits(t.Context(), func(_ context.Context, _ string, req proto.Message) (proto.Message, error) {
+		if q, ok := req.(*lockv1.DescribeRequest); ok {
+			reads.Add(1)
+			l := &lockv1.DescribeResponse{Name: q.Name, Waiters: 1, Queue: []*lockv1.Waiter{{Session: "b"}}}
+			for range holders {
+				l.Holders = append(l.Holders, &lockv1.Holder{Session: "a", Value: "value"})
+			}
+			return l, nil
+		}
+		page := new(lockv1.ListResponse)
+		for i := range maxLocks {
+			page.Locks = append(page.Locks, &lockv1.DescribeResponse{Name: fmt.Sprint(i)})
+		}
+		return page, nil
+	}, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !g.Incomplete || reads.Load() > maxEntries/holders+concurrentReads {
+		t.Errorf("read %d locks; incomplete: %v", reads.Load(), g.Incomplete)
+	}
+	steps, _ := g.Why(&lockv1.DescribeResponse{Holders: []*lockv1.Holder{{Session: "b"}}})
+	if len(steps) < 2 || steps[1].Holder.Value != "" {
+		t.Errorf("got %d steps, want holders without values", len(steps))
+	}
+}
