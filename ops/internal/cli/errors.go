@@ -244,7 +244,8 @@ func fromRPC(err error, op string, endpoints []string) error {
 		e.Err, e.Next = fmt.Errorf("%s: %s", op, s.Message()), fastBackendHint
 	}
 	if tokenNotCurrent(err) {
-		e.Next = "mortise lock show " + op[strings.LastIndex(op, " ")+1:]
+		words := strings.SplitN(op, " ", 3) // "lock", the verb and the name
+		e.Next = tierFlag{}.showCommand(words[len(words)-1])
 	}
 	return e
 }

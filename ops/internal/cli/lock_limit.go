@@ -29,7 +29,7 @@ gateway logs the change and its reason with audit=true.
 	a.complete(a.requestFlags(c), a.lockNames)
 	c.Flags().StringVar(&reason, "reason", "", "reason, recorded in the gateway's audit log (required)")
 	c.RunE = func(cmd *cobra.Command, args []string) error {
-		name, again := args[0], "mortise lock set-limit --reason TEXT "+args[0]+" LIMIT"
+		name, again := args[0], "mortise lock set-limit --reason TEXT "+shellQuote(args[0])+" LIMIT"
 		limit, err := strconv.Atoi(args[1])
 		switch {
 		case err != nil || limit < 1 || limit > mortise.MaxPermits:

@@ -36,7 +36,7 @@ with audit=true.
 	f.BoolVar(&yes, "yes", false, yesUsage)
 	c.RunE = func(cmd *cobra.Command, args []string) error {
 		name := args[0]
-		again := "mortise lock release --force --reason TEXT " + name
+		again := "mortise lock release --force --reason TEXT " + shellQuote(name)
 		switch {
 		case !force:
 			return usagef(again, "releasing another client's lock requires --force")
@@ -52,7 +52,7 @@ with audit=true.
 		}
 		if len(r.Holders) == 0 {
 			return &Error{
-				Kind: NotFound, Next: "mortise lock show " + name,
+				Kind: NotFound, Next: tierFlag{}.showCommand(name),
 				Err: fmt.Errorf("lock %s is not held in the strict tier; fast locks cannot be force-released", name),
 			}
 		}
@@ -71,7 +71,7 @@ with audit=true.
 				Kind: NotFound,
 				Err: fmt.Errorf("no hold of %s has token %d; current tokens: %s",
 					name, token, strings.Join(tokens, ", ")),
-				Next: "mortise lock show " + name,
+				Next: tierFlag{}.showCommand(name),
 			}
 		}
 		if err := a.confirm(cmd, yes, plan+"; the holder may still be running"); err != nil {

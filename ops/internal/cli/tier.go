@@ -39,7 +39,7 @@ func (f tierFlag) proto() lockv1.Tier {
 // showCommand returns the command that shows a lock in this tier.
 func (f tierFlag) showCommand(name string) string {
 	if f.Tier == mortise.Fast {
-		return "mortise lock show --tier fast " + name
+		return "mortise lock show --tier fast " + shellQuote(name)
 	}
-	return "mortise lock show " + name
+	return "mortise lock show " + shellQuote(name)
 }
