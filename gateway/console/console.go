@@ -21,6 +21,9 @@ const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 
 // maxFormBytes bounds the body of a POST request.
 const maxFormBytes = 32 << 10
 
+// maxTenantGraphs bounds the wait-for graphs that tenants have in memory at once. Each takes up to about 20 MB.
+const maxTenantGraphs = 4
+
 // Config configures the console. All fields are required.
 type Config struct {
 	Service api.Service
@@ -63,13 +66,15 @@ func Routes() []string {
 
 // New returns the handler for the paths under Prefix. It is safe for concurrent use.
 func New(cfg Config) http.Handler {
-	mux := http.NewServeMux()
+	mux, tenantGraphs := http.NewServeMux(), make(chan struct{}, maxTenantGraphs)
 	for pattern, serve := range public {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) { serve(&visit{cfg: &cfg, w: w, r: r}) })
 	}
 	for pattern, serve := range pages {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-			if v := (&visit{cfg: &cfg, w: w, r: r}); v.authenticate() {
+			if embedded(r) {
+				http.Error(w, "another site may only link to the console", http.StatusForbidden)
+			} else if v := (&visit{cfg: &cfg, w: w, r: r, tenantGraphs: tenantGraphs}); v.authenticate() {
 				defer v.limitTime()()
 				serve(v)
 			}
@@ -85,4 +90,11 @@ func New(cfg Config) http.Handler {
 		h.Set("Cache-Control", "no-store")
 		protected.ServeHTTP(w, r)
 	})
+}
+
+// embedded reports whether a page of another origin made the request, other than by a link. Such a page cannot read the
+// response, but could time searches and evict balancer plans with the viewer's client certificate.
+func embedded(r *http.Request) bool {
+	site := r.Header.Get("Sec-Fetch-Site")
+	return (site == "cross-site" || site == "same-site") && r.Header.Get("Sec-Fetch-Dest") != "document"
 }

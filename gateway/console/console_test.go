@@ -16,6 +16,7 @@ import (
 	"github.com/mortise-lock/mortise/placement/health"
 	"github.com/mortise-lock/mortise/placement/policy"
 	"github.com/mortise-lock/mortise/proto/clusterkey"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -164,4 +165,43 @@ func TestSignInRedirectsOnlyToPages(t *testing.T) {
 			t.Errorf("%q: got %q, want %q", target, got, want)
 		}
 	}
+}
+
+func TestOtherSitesMayOnlyLink(t *testing.T) {
+	h := New(Config{
+		Identify: func(context.Context, api.Caller) (*policy.Identity, error) { return new(policy.Identity), nil },
+	})
+	for headers, want := range map[string]int{
+		"cross-site image": http.StatusForbidden, "same-site empty": http.StatusForbidden,
+		"cross-site iframe": http.StatusForbidden, "cross-site document": http.StatusSeeOther,
+		"same-origin empty": http.StatusSeeOther,
+	} {
+		site, dest, _ := strings.Cut(headers, " ")
+		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, Prefix, nil)
+		r.Header.Set("Sec-Fetch-Site", site)
+		r.Header.Set("Sec-Fetch-Dest", dest)
+		if h.ServeHTTP(w, r); w.Code != want {
+			t.Errorf("%s: got status %d, want %d", headers, w.Code, want)
+		}
+	}
+}
+
+func TestTenantsShareGraphSlots(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := &Config{Service: service{responses: map[string]proto.Message{"List": new(lockv1.ListResponse)}}}
+		slots := make(chan struct{}, 1)
+		served := func(id *policy.Identity) bool {
+			ctx, cancel := context.WithTimeout(t.Context(), callTimeout)
+			defer cancel()
+			v := &visit{cfg: cfg, ctx: ctx, identity: id, tenantGraphs: slots}
+			return v.why(new(lockv1.DescribeResponse)).Problem == nil
+		}
+		tenant := new(policy.Identity)
+		if !served(tenant) || len(slots) != 0 {
+			t.Fatal("a tenant did not take and return a free slot")
+		}
+		if slots <- struct{}{}; served(tenant) || !served(policy.Unrestricted("")) {
+			t.Error("only a tenant must wait for a slot")
+		}
+	})
 }

@@ -64,15 +64,26 @@ func (v *visit) lock() {
 		d.Released = token
 	}
 	if d.Value != nil && v.param("why") != "" {
-		d.Why = new(result[waitTree])
-		if graph, err := collect.Waits(v.ctx, v.invoke, 0); err != nil {
-			d.Why.Problem = v.explain(err)
-		} else {
-			steps, truncated := graph.Why(d.Value)
-			d.Why.Value = waitTree{steps, truncated || graph.Incomplete}
-		}
+		d.Why = v.why(d.Value)
 	}
 	v.render(page{Template: "lock", Section: "locks", Title: name, Data: d})
+}
+
+func (v *visit) why(lock *lockv1.DescribeResponse) *result[waitTree] {
+	if !v.seesCluster() {
+		select {
+		case v.tenantGraphs <- struct{}{}:
+			defer func() { <-v.tenantGraphs }()
+		case <-v.ctx.Done():
+			return &result[waitTree]{Problem: v.explain(status.FromContextError(v.ctx.Err()).Err())}
+		}
+	}
+	graph, err := collect.Waits(v.ctx, v.invoke, 0)
+	if err != nil {
+		return &result[waitTree]{Problem: v.explain(err)}
+	}
+	steps, truncated := graph.Why(lock)
+	return &result[waitTree]{Value: waitTree{steps, truncated || graph.Incomplete}}
 }
 
 // holder returns the hold with the given fencing token, or nil.

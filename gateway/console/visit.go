@@ -39,6 +39,8 @@ type visit struct {
 	identity *policy.Identity
 	ctx      context.Context
 	calls    sync.WaitGroup
+	// tenantGraphs is a semaphore that all visits share.
+	tenantGraphs chan struct{}
 	// rejected is set if a call failed in a way that a refresh would only repeat.
 	rejected atomic.Bool
 }

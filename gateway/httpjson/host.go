@@ -16,8 +16,9 @@ import (
 //
 // IP literals, localhost and the allowed names (host or host:port; the port is ignored) are accepted. On a
 // loopback listener, other names get status 403. On other listeners they do so only if the request has an
-// Origin header, because non-browser clients use service names that the gateway cannot know. Health probes
-// are exempt.
+// Origin header, because non-browser clients use service names that the gateway cannot know. A page's GET
+// requests have no such header, so the console is also checked unless TLS has authenticated the name. Health probes are
+// exempt.
 func CheckHost(next http.Handler, listener net.Addr, allowed []string) http.Handler {
 	tcp, ok := listener.(*net.TCPAddr)
 	loopback := ok && tcp.IP.IsLoopback()
@@ -27,7 +28,8 @@ func CheckHost(next http.Handler, listener net.Addr, allowed []string) http.Hand
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		probe := r.URL.Path == "/livez" || r.URL.Path == "/readyz"
-		if !probe && (loopback || r.Header.Get("Origin") != "") {
+		console := r.TLS == nil && strings.HasPrefix(r.URL.Path, consolePrefix)
+		if !probe && (loopback || console || r.Header.Get("Origin") != "") {
 			host := hostName(r.Host)
 			if _, err := netip.ParseAddr(host); err != nil && !known[host] {
 				writeError(w, status.Errorf(codes.PermissionDenied,

@@ -52,6 +52,10 @@ func TestCheckHost(t *testing.T) {
 		{"127.0.0.1", "http://Locks.Example./", true, false},
 		{"0.0.0.0", "http://evil.test/", true, true},
 		{"0.0.0.0", "http://mortise.svc/", false, false},
+		{"0.0.0.0", "http://evil.test/ui/locks", false, true},
+		{"0.0.0.0", "http://evil.test/%75i/locks", false, true},
+		{"0.0.0.0", "http://locks.example/ui/locks", false, false},
+		{"0.0.0.0", "https://mortise.svc/ui/locks", false, false},
 	} {
 		r, w := httptest.NewRequest(http.MethodPost, c.url, nil), httptest.NewRecorder()
 		if c.origin {

@@ -87,7 +87,8 @@ type Config struct {
 	// the hosts of the HTTP listen and advertise settings are always accepted. To
 	// prevent DNS rebinding, a loopback listener rejects every other name; other
 	// listeners reject it only in requests with an Origin header, which browsers
-	// send with every POST. /livez and /readyz accept any name.
+	// send with every POST, and in requests for the console without TLS. /livez
+	// and /readyz accept any name.
 	HTTPHosts []string `yaml:"http_hosts"`
 
 	// Allows non-loopback listeners without TLS. Anyone who can connect can then read all traffic, act as a
