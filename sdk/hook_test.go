@@ -23,7 +23,7 @@ type eventLog struct {
 func (l *eventLog) add(event ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.events = append(l.events, fmt.Sprint(event))
+	l.events = append(l.events, fmt.Sprintf("%v", event))
 }
 
 func (l *eventLog) hook(_ context.Context, info mortise.AcquireInfo) mortise.Trace {

@@ -242,7 +242,8 @@ func (s *state) acquireRecord(h uint32) acquireRecord {
 	a := s.acqs.At(h)
 	r := acquireRecord{
 		reg: s.regs.At(a.reg).number, id: s.acquireID(a), token: a.token, at: a.at, aux: a.aux,
-		permits: a.permits, delay: uint32(a.delay), mode: a.mode, pollDeadline: s.pollDeadline(a), options: s.optionsOf(h),
+		permits: a.permits, delay: uint32(a.delay), mode: a.mode, pollDeadline: s.pollDeadline(a),
+		options: s.optionsOf(h),
 	}
 	if a.bits&flagRequestID != 0 {
 		r.fingerprint = s.requests.At(uint32(a.id)).fingerprint

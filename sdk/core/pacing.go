@@ -133,8 +133,8 @@ func (s *Session) acquiresPaused(now Time) bool {
 	return s.conn.unreachable(now) || s.cancels.draining(s, now)
 }
 
-// leasesAtRisk reports whether renewals are slow, or a lease depends on an inventory. A migrating hold needs two or three
-// round trips within the time that other holds have for one, and only the client sees their end-to-end latency.
+// leasesAtRisk reports whether renewals are slow, or a lease depends on an inventory. A migrating hold needs up to
+// three round trips within the time that other holds have for one, and only the client sees their end-to-end latency.
 func (s *Session) leasesAtRisk(now Time) bool {
 	if now < s.conn.congestedUntil || s.pruneDetached() {
 		return true
@@ -219,7 +219,8 @@ func (q *retryQueue) tick(s *Session, now Time, out *Output) {
 	if len(q.queue) == 0 || now < q.next {
 		return
 	}
-	if s.acquiresPaused(now) || q.yields(s, now) { // the queue is not advancing, so remove cancelled acquires to bound its size
+	if s.acquiresPaused(now) || q.yields(s, now) {
+		// The queue is not advancing, so remove cancelled acquires to bound its size.
 		q.queue = slices.DeleteFunc(q.queue, func(a *acquire) bool { return s.bySeq[a.seq] != a })
 	}
 	if q.failures > 0 {

@@ -159,7 +159,7 @@ func (x *target) call(
 
 // tenantMethods matches the methods that may succeed with the verbs acquire and read on a prefix.
 var tenantMethods = regexp.MustCompile(`^(Session|OpenSession|KeepAlive|CloseSession|Acquire|Extend|Release|Cancel|` +
-	`Describe|List|CheckToken|ListStrictOnly|GetMap|Loads|ListPins|GetUsage)$`)
+	`Describe|List|CheckToken|ListStrictOnly|GetMap|Loads|ListPins|GetUsage|ListLosses)$`)
 
 // http2Call returns the bytes with which a client starts a connection and makes a gRPC call with an empty request.
 func http2Call(path string) []byte {
@@ -302,7 +302,10 @@ func FuzzHTTP(f *testing.F) {
 	const api = "/v1/LockService/"
 	f.Add(uint8(len(attackers)), clientHello(), "")
 	for who := range uint8(len(attackers) + 1) {
-		for _, path := range []string{"/readyz", api + "Describe?name=" + foreignHeld, api + "List?prefix="} {
+		for _, path := range []string{
+			"/readyz", api + "Describe?name=" + foreignHeld, api + "List?prefix=",
+			"/ui/", "/ui/sign-in", "/ui/locks?prefix=", "/ui/lock?why=1&name=" + foreignHeld, "/ui/sessions",
+		} {
 			f.Add(who, httpRequest("GET", path, ""), "")
 		}
 		for _, c := range [][2]string{
@@ -319,9 +322,11 @@ func FuzzHTTP(f *testing.F) {
 			{"ForceRelease", `{"name":"tenant/held","token":$token2,"actor":"a","reason":"r"}`},
 			{"RevokeSession", `{"session":"$victim","actor":"a","reason":"r"}`},
 			{"ListSessions", `{}`},
+			{"SetLimit", `{"name":"tenant/held","limit":2,"reason":"r"}`},
 		} {
 			f.Add(who, []byte(api+c[0]), c[1])
 		}
+		f.Add(who, []byte("/ui/release"), "name=victim/held&token=$token1&reason=r")
 	}
 	f.Fuzz(func(t *testing.T, who uint8, head []byte, body string) {
 		if body != "" {
@@ -333,8 +338,10 @@ func FuzzHTTP(f *testing.F) {
 		}
 		response := exchange(t, x.cfg.Gateway.HTTP, config, head)
 		checkHTTP(t, head, response, func(path string) bool {
-			return config != nil && isPublic(path) ||
-				who == tenant && tenantMethods.MatchString(strings.TrimPrefix(path, api))
+			// A tenant may open any page of the console; check finds the victim's data in it.
+			page, isPage := strings.CutPrefix(path, "/ui/")
+			return config != nil && (isPublic(path) || page == "sign-in" || strings.HasPrefix(page, "static/")) ||
+				who == tenant && (isPage || tenantMethods.MatchString(strings.TrimPrefix(path, api)))
 		})
 		x.check(t, response)
 	})

@@ -19,6 +19,10 @@ linters:
     rules:
       - path: _test\.go$|^ops/test/
         linters: [errcheck]
+      # As in the guides. A lock that is not released expires.
+      - path: ^ops/examples/
+        source: defer grant\.Release
+        linters: [errcheck]
 formatters:
   enable: [gofmt]
 issues:
