@@ -100,6 +100,15 @@ class ClientTest(unittest.TestCase):
         self.b.lock(self.name, timeout=20)
         self.assertGreater(time.monotonic() - suspended, 0.3)
 
+    def test_thread_limit_only_delays_callbacks_and_cleanup(self):
+        client, losses = self.client(ttl=3), queue.Queue()
+        grant = client.lock(self.name, on_lost=losses.put)
+        with mock.patch.object(threading.Thread, "start", side_effect=RuntimeError("can't start new thread")):
+            self.assertTrue(grant._ended.wait(20))  # wait() would also detect the loss without the scheduler
+        self.assertIn("new thread", str(losses.get(timeout=20)))
+        self.eventually(lambda: not client._scheduler.leases)
+        self.assertFalse(client.lock(self.name).wait(3))
+
     def test_forced_release(self):
         with self.assertRaises(mortise.LostError), self.client(ttl=600).lock(self.name):
             cli("lock", "release", self.name, "--force", "--reason", "test", "--yes")
@@ -160,12 +169,14 @@ class ClientTest(unittest.TestCase):
             self.client(cluster_id="1" * 32, request_timeout=0.3).lock(self.name)
 
     @unittest.skipUnless(sys.platform == "linux", "needs fork")
-    def test_forked_child_cannot_release(self):
+    def test_forked_child_cannot_use_a_grant(self):
         grant = self.a.lock(self.name)
         if (pid := os.fork()) == 0:
             try:
-                grant.release()
-            finally:
+                for use in (grant.check, lambda: grant.valid, grant.release):
+                    self.assertRaises(mortise.InvalidError, use)
                 os._exit(0)
-        os.waitpid(pid, 0)
+            finally:
+                os._exit(1)
+        self.assertEqual(os.waitpid(pid, 0)[1], 0)
         self.assertFalse(self.is_unused())

@@ -39,6 +39,7 @@ class Grant:
     @property
     def remaining(self) -> float:
         """Seconds for which the lock is held without another renewal; 0 once the grant has ended."""
+        self._lease.transport.check_process()  # a forked child would not see the parent's release
         with self._lock:
             left = self._deadline - _clock.now()  # H3
             if left <= 0:

@@ -18,6 +18,10 @@ MAX_REQUESTS = 50  # per session, so that one KeepAlive can name all its holds (
 _MAX_SLEEP = 0.1  # timers stop during suspend, so the scheduler reads the clock at least this often
 
 
+def _start_thread(target: Callable[..., object], *args: Any) -> None:
+    threading.Thread(target=target, args=args, name="mortise", daemon=True).start()
+
+
 class Scheduler:
     """Signals losses and starts renewals, on a thread that does no I/O (H3). lock guards all leases and grants."""
 
@@ -25,9 +29,15 @@ class Scheduler:
         self.lock = threading.Condition(threading.RLock())
         self.leases: set[Lease] = set()
         self._running = False
+        self._deferred: list[tuple[Callable[..., object], tuple[Any, ...]]] = []
 
     def spawn(self, target: Callable[..., object], *args: Any) -> None:
-        threading.Thread(target=target, args=args, name="mortise", daemon=True).start()
+        """Call target on a new thread. At the process's thread limit, the scheduler retries the start."""
+        try:
+            _start_thread(target, *args)
+        except RuntimeError:
+            with self.lock:
+                self._deferred.append((target, args))
 
     def add(self, lease: Lease) -> None:
         """Schedule a lease that is new or has a new grant."""
@@ -35,13 +45,16 @@ class Scheduler:
             self.leases.add(lease)
             self.lock.notify()
             if not self._running:
-                self.spawn(self._run)
+                _start_thread(self._run)
                 self._running = True
 
     def _run(self) -> None:
         with self.lock:
-            while self.leases:
-                wake = min(lease.tick() for lease in list(self.leases))
+            while self.leases or self._deferred:
+                deferred, self._deferred = self._deferred, []
+                for target, args in deferred:
+                    self.spawn(target, *args)
+                wake = min((lease.tick() for lease in list(self.leases)), default=math.inf)
                 self.lock.wait(min(wake - _clock.now(), _MAX_SLEEP))
             self._running = False
 
@@ -69,7 +82,10 @@ class Lease(ABC):
         if not self._confirmed:  # H5: earlier renewals stay in flight
             self._gateway += 1
         self._attempted, self._confirmed = _clock.now(), False
-        self.scheduler.spawn(self._run_renewal, self._attempted, self._gateway, list(self.grants))
+        try:
+            _start_thread(self._run_renewal, self._attempted, self._gateway, list(self.grants))
+        except RuntimeError as e:  # the thread limit; the next renewal replaces this one
+            self.failure = UnavailableError(str(e))
         return min(self._attempted + interval / 3, deadline)
 
     def _run_renewal(self, started: float, gateway: int, grants: list[Grant]) -> None:
