@@ -109,6 +109,10 @@ class ClientTest(unittest.TestCase):
         self.eventually(lambda: not client._scheduler.leases)
         self.assertFalse(client.lock(self.name).wait(3))
 
+    def test_ttl_below_the_latency_fails(self):
+        client = self.client(request_timeout=2, token=lambda: time.sleep(0.05) or TOKEN, **NO_CERT)
+        self.assertRaisesRegex(mortise.UnavailableError, "raise the ttl", client.lock, self.name, tier="fast", ttl=0.1)
+
     def test_forced_release(self):
         with self.assertRaises(mortise.LostError), self.client(ttl=600).lock(self.name):
             cli("lock", "release", self.name, "--force", "--reason", "test", "--yes")

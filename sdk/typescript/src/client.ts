@@ -177,6 +177,7 @@ export class Client implements AsyncDisposable {
       return this.#whileOpen(lease.sign({ ...request, wait_ms: Math.max(Math.ceil(wait), Number(request.poll)) }));
     };
     let pending = true; // the service may have a hold or wait that no Grant represents
+    let staleUntil = Infinity;
     try {
       for (;;) {
         const [response, sent] = await this.#context.transport.call("Acquire", body, bounds);
@@ -185,7 +186,11 @@ export class Client implements AsyncDisposable {
         if (response.granted) {
           if (lease.stopped.aborted) throw new MortiseError("the session has ended", "SESSION_ENDED");
           const deadline = leaseEnd(sent, response.lease_for_ms);
-          if (deadline - now() <= lease.ttlMs / 3) continue; // H6
+          if (deadline - now() <= lease.ttlMs / 3) {
+            staleUntil = this.#context.transport.soon(staleUntil);
+            if (now() < staleUntil) continue; // H6
+            throw new UnavailableError("every grant arrived with too little of its lease left; raise ttlMs");
+          }
           const grant = new Grant(lease, request, response.token, deadline);
           pending = false;
           lease.grants.add(grant);

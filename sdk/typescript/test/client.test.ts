@@ -97,6 +97,11 @@ lockTest("suspend frees the lock after its delay", async (a, b, name) => {
   assert.ok(performance.now() - suspended > 290);
 });
 
+lockTest("TTL below the latency fails", async (_a, _b, name) => {
+  await using client = Client.fromEnv({ ...noCert, requestTimeoutMs: 2000, token: () => sleep(50, validToken) });
+  await assert.rejects(client.lock(name, { tier: "fast", ttlMs: 100 }), /raise ttlMs/);
+});
+
 lockTest("forced release", async (a, _, name) => {
   const force = () => run(process.env.MORTISE_BIN!, ["lock", "release", name, "--force", "--reason", "test", "--yes"]);
   await assert.rejects(async () => {

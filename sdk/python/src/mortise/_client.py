@@ -214,6 +214,7 @@ class Client:
             return lease.sign({**request, "wait_ms": max(math.ceil(wait * 1000), int(request["poll"]))})
 
         pending = True  # the service may have a hold or wait that no Grant represents
+        stale_until = math.inf
         try:
             while True:
                 response, sent = self._transport.call("Acquire", body, until)
@@ -229,6 +230,9 @@ class Client:
                             lease.grants.add(grant)
                             pending = False
                             return grant
+                    stale_until = self._soon(stale_until)
+                    if _clock.now() >= stale_until:
+                        raise UnavailableError("every grant arrived with too little of its lease left; raise the ttl")
                 elif not response.get("queued") or _clock.now() >= wait_until:
                     pending, holder = response.get("queued", False), response["holder"]
                     if not pending:
