@@ -7,11 +7,15 @@ import (
 	"net/http"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/console"
 	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/placement"
+	mortise "github.com/mortise-lock/mortise/sdk"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 const (
@@ -26,12 +30,13 @@ func TestFleetConsole(t *testing.T) {
 	// The balancer would merge the shards, which are small and idle.
 	admin{t, f.Endpoints()}.do("shard balance pause --reason test --yes", "")
 	cfg := bench.FleetConfig()
+	locksToHold := scaled(cfg.Locks)
 	// Each client has a registration in every shard. The fleet's 1,200 clients would need 1.2 million.
-	cfg.Clients = 100
+	cfg.Processes, cfg.Clients, cfg.Locks = 4, 100, 1000
 	f.fill(t, cfg)
-	f.checkNoLoss(t, f.offer(t, "traffic for the charts", scaled(200), fleetDuration(30*time.Second)))
-
-	figure(t, "%d lock shards, %d locks", len(f.Status().Map.Shards)-1, f.cfg.Locks)
+	f.fillShardByShard(t, locksToHold)
+	f.offer(t, "traffic for the charts", scaled(200), fleetDuration(30*time.Second))
+	figure(t, "%d lock shards, %d locks", len(f.Status().Map.Shards)-1, f.cfg.Locks+locksToHold)
 
 	locks, _ := f.consolePage(t, "locks", true)
 	href := func(pattern string) string {
@@ -56,7 +61,36 @@ func TestFleetConsole(t *testing.T) {
 			t.Errorf("page %q lacks data: %s", page, strings.TrimSpace(problem))
 		}
 	}
-	f.checkNoLoss(t, f.offer(t, "after the pages", 0, time.Second))
+	f.WaitHolds(t, f.cfg.Locks+locksToHold)
+	f.checkExpiries(t)
+}
+
+// fillShardByShard holds n more locks until the test ends. In random order each would need a log entry of its own.
+func (f *fleetCluster) fillShardByShard(t *testing.T, n int) {
+	router, names := must(placement.RouterFromMap(f.Status().Map))(t), map[shard.ID][]string{}
+	for i := range n {
+		name := fmt.Sprintf("held/%055d", i)
+		id, _ := router.Route(name)
+		names[id] = append(names[id], name)
+	}
+	var clients []*mortise.Client
+	for i := range 100 {
+		clients = append(clients, open(t, fmt.Sprint("holder-", i), f.cfg.TTL, f.Endpoints()...))
+	}
+	var wg sync.WaitGroup
+	inFlight := make(chan struct{}, 2048)
+	for id, names := range names {
+		for _, name := range names {
+			inFlight <- struct{}{}
+			wg.Go(func() {
+				if _, err := clients[int(id)%len(clients)].Lock(t.Context(), name); err != nil {
+					t.Error(err)
+				}
+				<-inFlight
+			})
+		}
+	}
+	wg.Wait()
 }
 
 // consolePage loads a page as a navigation or as a refresh, which waits for all data.
