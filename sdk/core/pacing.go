@@ -168,7 +168,7 @@ type retryQueue struct {
 }
 
 // push queues a rejected acquire. The server's retry delay doubles with each round of retries of which none was
-// admitted, up to a renewal interval, so that rejections cost the servers no more than renewals do.
+// admitted, up to a renewal interval, because rejections also cost the servers CPU time.
 func (q *retryQueue) push(s *Session, a *acquire, f *lockv1.Failure, delay time.Duration, now Time) {
 	limit := s.cfg.baseInterval()
 	backoff := max(delay, min(delay<<min(q.rounds, 8), limit-s.cfg.jitter(limit/4)))

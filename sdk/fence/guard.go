@@ -20,7 +20,7 @@ const Header = "Mortise-Sequencer"
 //  1. Once a handler has started, no handler starts with a lower token. The token is committed to Table first, so this
 //     also holds after a crash. Across Guards it needs the row lock of guarantee 2. Without that lock, a request that
 //     passed its check before the higher token was committed may still start.
-//  2. Handlers run one at a time, even for equal tokens. This always holds within one Guard. Across Guards it rests on
+//  2. Handlers run one at a time, even for equal tokens. This always holds within one Guard. Across Guards it needs
 //     a row lock in PostgreSQL or MySQL, and fails if the database ends the connection while the handler runs. With
 //     SQLite it does not hold across Guards.
 //
