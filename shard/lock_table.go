@@ -7,10 +7,8 @@ package shard
 // findLock returns the handle of a lock's record, or none. The record may belong to a free lock that awaits
 // GC.
 func (m *Machine) findLock(name string) uint32 {
-	h32 := m.indexKey.String(name)
-	return m.byName.Find(h32, func(h uint32) bool {
-		l := m.locks.At(h)
-		return l.hash == h32 && string(m.nameOf(l)) == name
+	return m.byName.Find(m.indexKey.String(name), func(h uint32) bool {
+		return string(m.nameOf(m.locks.At(h))) == name
 	})
 }
 

@@ -80,12 +80,7 @@ func newMachine() *Machine {
 		usage:        usageIndex{accounts: make(map[Account]*Usage)},
 	}
 	m.names = new(slab.Strings)
-	m.byName = slab.NewIndex(func(h uint32) uint32 { return m.locks.At(h).hash })
-	m.byID = slab.NewIndex(func(h uint32) uint32 {
-		a := m.acqs.At(h)
-		return m.idHash(a.reg, m.acquireID(a))
-	})
-	m.byToken = slab.NewIndex(func(h uint32) uint32 { return m.tokenHash(Token(m.acqs.At(h).token)) })
+	m.byName, m.byID, m.byToken = slab.NewIndex(), slab.NewIndex(), slab.NewIndex()
 	return m
 }
 

@@ -11,7 +11,7 @@ func TestIndexReadsFewRecords(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	hashes := make([]uint32, n+1)
 	reads := 0
-	x := NewIndex(func(h uint32) uint32 { reads++; return hashes[h] })
+	x := NewIndex()
 	find := func(h uint32) uint32 {
 		return x.Find(hashes[h], func(other uint32) bool { reads++; return other == h })
 	}
@@ -29,8 +29,8 @@ func TestIndexReadsFewRecords(t *testing.T) {
 			t.Fatalf("found handle %d after its removal", h)
 		}
 	}
-	// One read for the match, and at most two for the splits that move a record.
-	if x.Len() != 0 || reads > 3*n {
-		t.Errorf("%d handles left after %.1f reads per handle, want 0 after at most 3", x.Len(), float64(reads)/n)
+	// One read for the match, and a few for equal hashes.
+	if x.Len() != 0 || reads > n+n/100 {
+		t.Errorf("%d handles left after %.2f reads per handle, want 0 after one", x.Len(), float64(reads)/n)
 	}
 }
