@@ -9,10 +9,10 @@ import (
 )
 
 // entryOverhead is the memory that an entry occupies in addition to its data, in bytes.
-const entryOverhead = 160
+const entryOverhead = 48
 
 // Log implements raft.Storage with all uncompacted entries in memory. It may be ahead of the disk, since raft
-// tracks durability itself (W2). Entries are shared with raft and are immutable.
+// tracks durability itself (W2). Entry data is shared with raft and is immutable.
 type Log struct {
 	// Base describes the newest snapshot file.
 	Base logstore.Base
@@ -27,8 +27,18 @@ type Log struct {
 	SnapshotStale bool
 
 	prevIndex, prevTerm uint64 // of the entry before entries[0]
-	entries             []*raftpb.Entry
+	entries             []entry
 }
+
+// entry is the stored form of a raftpb.Entry, which consists of four or five heap objects. The logs hold most of a
+// node's pointers, and so determine the duration of its garbage collections.
+type entry struct {
+	term uint64
+	data []byte
+	typ  raftpb.EntryType
+}
+
+func (e *entry) size() int64 { return int64(len(e.data)) + entryOverhead }
 
 func newLog(s *logstore.ReplicaState) *Log {
 	l := &Log{prevIndex: s.Base.Index, prevTerm: s.Base.Term, Base: s.Base, Hard: s.HardState, Conf: s.Base.ConfState}
@@ -47,7 +57,27 @@ func newLog(s *logstore.ReplicaState) *Log {
 }
 
 // All returns the uncompacted entries in a new slice.
-func (l *Log) All() []*raftpb.Entry { return slices.Clone(l.entries) }
+func (l *Log) All() []*raftpb.Entry { return unpack(l.prevIndex+1, l.entries) }
+
+// unpack converts stored entries, of which the first has the given index.
+func unpack(index uint64, stored []entry) []*raftpb.Entry {
+	es := make([]*raftpb.Entry, len(stored))
+	values := make([]struct {
+		pb          raftpb.Entry
+		term, index uint64
+		typ         raftpb.EntryType
+	}, len(stored))
+	for i, e := range stored {
+		v := &values[i]
+		v.term, v.index, v.typ = e.term, index+uint64(i), e.typ
+		v.pb.Term, v.pb.Index, v.pb.Data = &v.term, &v.index, e.data
+		if e.typ != raftpb.EntryNormal {
+			v.pb.Type = &v.typ
+		}
+		es[i] = &v.pb
+	}
+	return es
+}
 
 // Last returns the index of the last entry.
 func (l *Log) Last() uint64 { return l.prevIndex + uint64(len(l.entries)) }
@@ -62,19 +92,16 @@ func (l *Log) append(es []*raftpb.Entry) {
 		panic("raftgroup: append leaves a gap in the log")
 	}
 	for i := first; i <= l.Last(); i++ {
-		l.Bytes -= EntrySize(l.at(i))
+		l.Bytes -= l.at(i).size()
 	}
-	if keepEntries := int(first - l.prevIndex - 1); keepEntries < len(l.entries) {
-		// Force a copy: queued messages may still reference the replaced suffix through Entries.
-		l.entries = l.entries[:keepEntries:keepEntries]
-	}
-	l.entries = append(l.entries, es...)
+	l.entries = l.entries[:first-l.prevIndex-1]
 	for _, e := range es {
+		l.entries = append(l.entries, entry{term: e.GetTerm(), data: e.GetData(), typ: e.GetType()})
 		l.Bytes += EntrySize(e)
 	}
 }
 
-func (l *Log) at(i uint64) *raftpb.Entry { return l.entries[i-l.prevIndex-1] }
+func (l *Log) at(i uint64) *entry { return &l.entries[i-l.prevIndex-1] }
 
 // Compact discards the entries up to and including index i.
 func (l *Log) Compact(i uint64) {
@@ -82,12 +109,12 @@ func (l *Log) Compact(i uint64) {
 		return
 	}
 	n := int(i - l.prevIndex)
-	l.prevIndex, l.prevTerm = i, l.entries[n-1].GetTerm()
+	l.prevIndex, l.prevTerm = i, l.entries[n-1].term
 	for _, e := range l.entries[:n] {
-		l.Bytes -= EntrySize(e)
+		l.Bytes -= e.size()
 	}
 	// Reallocate, so that the discarded entries can be garbage collected.
-	l.entries = append(make([]*raftpb.Entry, 0, len(l.entries)-n+64), l.entries[n:]...)
+	l.entries = slices.Clone(l.entries[n:])
 }
 
 // Reset discards all entries and restarts the log after a snapshot.
@@ -102,7 +129,7 @@ func (l *Log) Reset(base logstore.Base) {
 func (l *Log) CompactionIndex(base uint64, keepEntries uint64, keepBytes int64) uint64 {
 	i := base
 	for i > l.prevIndex && base-i < keepEntries {
-		if keepBytes -= EntrySize(l.at(i)); keepBytes < 0 {
+		if keepBytes -= l.at(i).size(); keepBytes < 0 {
 			break
 		}
 		i--
@@ -131,12 +158,12 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	var sum uint64
 	for i, e := range es {
 		// maxSize is in encoded bytes. Overestimating the size is harmless.
-		if sum += uint64(len(e.GetData())) + 32; i > 0 && sum > maxSize {
+		if sum += uint64(len(e.data)) + 32; i > 0 && sum > maxSize {
 			es = es[:i]
 			break
 		}
 	}
-	return es[:len(es):len(es)], nil
+	return unpack(lo, es), nil
 }
 
 // Term implements raft.Storage.
@@ -149,7 +176,7 @@ func (l *Log) Term(i uint64) (uint64, error) {
 	case i > l.Last():
 		return 0, raft.ErrUnavailable
 	}
-	return l.at(i).GetTerm(), nil
+	return l.at(i).term, nil
 }
 
 // LastIndex implements raft.Storage.
