@@ -8,8 +8,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// CommitNotifyInterval is the minimum interval between appends that only carry the commit index. Other
-// appends and heartbeats carry it too, and no request waits for a follower to apply.
+// CommitNotifyInterval is the time after an append during which no append is sent only to carry the commit index. Such
+// an append costs the follower a sync. The next append or heartbeat carries the index too, and no request waits for a
+// follower to apply.
 const CommitNotifyInterval = Time(100 * time.Millisecond)
 
 // Leader is the replication state of one term of leadership.
@@ -32,7 +33,7 @@ type Leader struct {
 type follower struct {
 	ackedIndex, sentIndex uint64
 	lastResponse          Time
-	lastEmptyAppend       Time
+	lastAppend            Time
 	lastReadHeartbeat     Time // last heartbeat with a ReadIndex context
 }
 
@@ -78,7 +79,7 @@ func (l *Leader) checkAppended(es []*raftpb.Entry) {
 func (l *Leader) recordResponse(m *raftpb.Message) {
 	f, now := l.followers[m.GetFrom()], l.g.host.Now()
 	if f == nil {
-		f = &follower{lastEmptyAppend: now - CommitNotifyInterval}
+		f = &follower{lastAppend: now - CommitNotifyInterval}
 		l.followers[m.GetFrom()] = f
 	}
 	f.lastResponse = now
@@ -99,26 +100,27 @@ func (l *Leader) suppress(m *raftpb.Message) bool {
 	switch f := l.followers[m.GetTo()]; m.GetType() {
 	case raftpb.MsgApp:
 		// During a conf change, commits are announced immediately: followers use the configuration that they
-		// have applied, and this leader may be about to step down.
-		return l.muted || f != nil && !l.ConfChangePending() && f.redundantAppend(m, l.g.host.Now())
+		// have applied, and this leader may be about to step down. So are those of the meta shard, whose followers
+		// publish the placement map.
+		return l.muted || f != nil && l.g.shard != 0 && !l.ConfChangePending() && f.redundantAppend(m, l.g.host.Now())
 	case raftpb.MsgHeartbeat:
 		return l.muted || f != nil && f.redundantHeartbeat(m, l.g.host.Now(), &l.g.cfg)
 	}
 	return false
 }
 
-// redundantAppend rate-limits empty appends that would only advance the follower's commit index. One per
-// CommitNotifyInterval is sent, so that raft's probes complete and a lost append is detected.
+// redundantAppend reports whether m would only advance the follower's commit index, and closely follows another append.
+// Later empty appends are sent, so that raft's probes complete and a lost append is detected.
 func (f *follower) redundantAppend(m *raftpb.Message, now Time) bool {
 	switch n := len(m.GetEntries()); {
 	case n > 0:
 		f.sentIndex = m.GetEntries()[n-1].GetIndex()
 	case m.GetIndex() != f.ackedIndex && m.GetIndex() != f.sentIndex:
-	case now-f.lastEmptyAppend < CommitNotifyInterval:
+		return false
+	case now-f.lastAppend < CommitNotifyInterval:
 		return true
-	default:
-		f.lastEmptyAppend = now
 	}
+	f.lastAppend = now
 	return false
 }
 
