@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -24,6 +25,8 @@ const (
 	maxFrameRequests = 4096
 	// maxNodeQueueBytes bounds the requests queued for one node and, separately, the renewals.
 	maxNodeQueueBytes = 16 << 20
+	// numberBytes estimates the encoding of an operation without its strings. It saves the reflection of proto.Size.
+	numberBytes = 32
 )
 
 // clientOutbox queues events from the loop for the writer of one session stream.
@@ -84,10 +87,14 @@ func (o *clientOutbox) close() {
 	o.hasSpace.Broadcast()
 }
 
-// put queues a frame without blocking.
+// put queues a frame without blocking. It takes ownership of s.Events.
 func (o *clientOutbox) put(s *core.StreamSend) {
 	o.mu.Lock()
-	o.events = append(o.events, s.Events...)
+	if o.events == nil {
+		o.events = s.Events
+	} else {
+		o.events = append(o.events, s.Events...)
+	}
 	for _, e := range s.Events {
 		o.bytes += eventSize(e)
 	}
@@ -126,6 +133,21 @@ func (o *clientOutbox) take() (f *lockv1.SessionResponse, end bool, failure *loc
 	return f, o.end, o.failure
 }
 
+// wireSize estimates the encoded size of a message to a node.
+func wireSize(m proto.Message) int {
+	if q, ok := m.(*nodev1.Request); ok && q.OverQuota == nil {
+		switch op := q.Op.(type) {
+		case *nodev1.Request_Acquire:
+			return numberBytes + len(op.Acquire.Name) + len(op.Acquire.Value)
+		case *nodev1.Request_Release:
+			return numberBytes + len(op.Release.Name)
+		case *nodev1.Request_Fast:
+			return numberBytes + len(op.Fast.Name) + len(op.Fast.Client)
+		}
+	}
+	return proto.Size(m)
+}
+
 // messageQueue is a FIFO queue of at most maxNodeQueueBytes, plus one message.
 type messageQueue[M proto.Message] struct {
 	messages []M
@@ -136,11 +158,12 @@ type messageQueue[M proto.Message] struct {
 // push appends messages until the queue is full and returns the rest.
 func (q *messageQueue[M]) push(messages []M) (rejected []M) {
 	const overhead = 256 // estimated bytes that a message takes in memory beyond its wire size
+	q.messages = slices.Grow(q.messages, min(len(messages), maxFrameRequests))
 	for i, m := range messages {
 		if q.bytes >= maxNodeQueueBytes {
 			return messages[i:]
 		}
-		size := overhead + proto.Size(m)
+		size := overhead + wireSize(m)
 		q.messages, q.sizes, q.bytes = append(q.messages, m), append(q.sizes, size), q.bytes+size
 	}
 	return nil

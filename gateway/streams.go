@@ -59,17 +59,28 @@ func (t *clientTable) deliver(g *Gateway, s *core.StreamSend) {
 }
 
 // frameMemory estimates the decoded size of a frame. An empty message takes two bytes on the wire but a whole struct
-// in memory. A requested inventory counts as a message, for the time that it takes in the event loop.
+// in memory. A requested inventory counts as a message, for the time that it takes in the event loop. Decoding has
+// discarded unknown fields.
 func frameMemory(f *lockv1.SessionRequest) int {
-	messages := len(f.Ops)
+	bytes, messages := 0, len(f.Ops)
 	for _, op := range f.Ops {
+		switch o := op.Op.(type) {
+		case *lockv1.SessionOp_Acquire:
+			bytes += numberBytes + len(o.Acquire.Name) + len(o.Acquire.Value)
+		case *lockv1.SessionOp_Release:
+			bytes += numberBytes + len(o.Release.Name)
+		case *lockv1.SessionOp_Fast:
+			bytes += numberBytes + len(o.Fast.Name)
+		default:
+			bytes += proto.Size(op)
+		}
 		messages += len(op.GetRenew().GetKnown())
 		if inventory := op.GetInventory(); inventory != nil {
 			const allShards = 1024 // an estimate
 			messages += cmp.Or(len(inventory.Shards), allShards) + len(inventory.Since)
 		}
 	}
-	return proto.Size(f) + 64*messages
+	return bytes + 64*messages
 }
 
 // writeTimeout is how long a Send may block before the client is disconnected.

@@ -11,6 +11,7 @@ func TestDependencies(t *testing.T) {
 	allowed := map[string]string{
 		"github.com/mortise-lock/mortise/sdk":                "the SDK itself",
 		"github.com/mortise-lock/mortise/proto/mortise/lock": "the wire contract",
+		"github.com/mortise-lock/mortise/proto/internal":     "the encoding of frames",
 		"github.com/mortise-lock/mortise/proto/reason":       "error reason codes",
 		"github.com/mortise-lock/mortise/proto/fast":         "the backend interface of the fast tier",
 		"github.com/mortise-lock/mortise/proto/rpc":          "dial options",

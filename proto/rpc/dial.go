@@ -72,6 +72,7 @@ func newClient(address string, o NodeOptions, lookup lookupFunc) (*grpc.ClientCo
 		grpc.WithStaticStreamWindowSize(nodeStreamWindow), grpc.WithStaticConnWindowSize(nodeConnWindow),
 		grpc.WithWriteBufferSize(nodeWriteBuffer),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes), grpc.MaxCallSendMsgSize(MaxMessageBytes)),
+		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(newFrameCodec())),
 	)
 }
 
@@ -100,6 +101,7 @@ func SDKDialOptions(config *tls.Config) []grpc.DialOption {
 		grpc.WithDisableServiceConfig(),
 		grpc.WithStaticStreamWindowSize(gatewayStreamWindow), grpc.WithStaticConnWindowSize(gatewayConnWindow),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)), // inventories can be large
+		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(newFrameCodec())),
 		grpc.WithDisableRetry(), // the SDK has its own retry logic
 	}
 }

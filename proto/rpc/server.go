@@ -8,8 +8,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/encoding"
-	"google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -38,7 +36,7 @@ func NewNodeServer(config *tls.Config) *grpc.Server {
 	return newServer(config,
 		grpc.MaxRecvMsgSize(16<<20), grpc.MaxConcurrentStreams(10_000),
 		grpc.StaticStreamWindowSize(nodeStreamWindow), grpc.StaticConnWindowSize(nodeConnWindow),
-		grpc.WriteBufferSize(nodeWriteBuffer),
+		grpc.WriteBufferSize(nodeWriteBuffer), grpc.ForceServerCodecV2(newFrameCodec()),
 	)
 }
 
@@ -48,7 +46,7 @@ func NewGatewayServer(config *tls.Config, interceptors ...grpc.ServerOption) *gr
 	return newServer(config, slices.Concat([]grpc.ServerOption{
 		grpc.MaxRecvMsgSize(1 << 20), grpc.MaxConcurrentStreams(100_000),
 		grpc.StaticStreamWindowSize(gatewayStreamWindow), grpc.StaticConnWindowSize(gatewayConnWindow),
-		grpc.WaitForHandlers(true), grpc.ForceServerCodecV2(boundedCodec{encoding.GetCodecV2(proto.Name)}),
+		grpc.WaitForHandlers(true), grpc.ForceServerCodecV2(boundedCodec{newFrameCodec()}),
 	}, new(requestTimer).options(), interceptors)...)
 }
 

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"github.com/mortise-lock/mortise/proto/internal/wire"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 )
@@ -21,17 +22,16 @@ const minPooledBytes = 2 << 10
 func (c boundedCodec) Marshal(v any) (mem.BufferSlice, error) {
 	w, ok := v.(Watched)
 	if !ok {
-		return c.CodecV2.Marshal(v)
+		return c.frameCodec.Marshal(v)
 	}
-	pool := mem.DefaultBufferPool()
-	buf := pool.Get(max(proto.Size(w.Message), minPooledBytes))
-	encoded, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend((*buf)[:0], w.Message)
-	if err != nil {
-		pool.Put(buf)
-		return nil, err
-	}
-	*buf = encoded
-	return mem.BufferSlice{mem.NewBuffer(buf, notifyingPool{pool, w.Queued(len(encoded))})}, nil
+	var data mem.BufferSlice
+	err := wire.Encode(w.Message, func(b []byte) {
+		pool := mem.DefaultBufferPool()
+		buf := pool.Get(max(len(b), minPooledBytes))
+		*buf = append((*buf)[:0], b...)
+		data = mem.BufferSlice{mem.NewBuffer(buf, notifyingPool{pool, w.Queued(len(b))})}
+	})
+	return data, err
 }
 
 // notifyingPool calls done when gRPC releases its one buffer.
