@@ -67,6 +67,8 @@ type Config struct {
 	MapPath string
 	// Dial, if set, replaces TCP for connections to nodes.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
+	// Local, if set, is the node that runs in the same process.
+	Local LocalNode
 	// Logger and Registry are optional.
 	Logger   *slog.Logger
 	Registry *prometheus.Registry

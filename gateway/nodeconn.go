@@ -16,6 +16,17 @@ import (
 	"google.golang.org/grpc"
 )
 
+// NodeStream is the gateway's end of a NodeService.Exchange call.
+type NodeStream = rpc.Stream[nodev1.ExchangeResponse, nodev1.ExchangeRequest]
+
+// LocalNode is a node to which the gateway can open its stream without a socket. Other calls still use gRPC.
+type LocalNode interface {
+	// Address returns the node's address in the placement map.
+	Address() string
+	// Exchange opens a stream that ends with ctx.
+	Exchange(ctx context.Context) NodeStream
+}
+
 // nodeConn maintains the Exchange stream to one node.
 type nodeConn struct {
 	g      *Gateway
@@ -115,11 +126,16 @@ func (nc *nodeConn) run(ctx context.Context) {
 		return
 	}
 	defer cc.Close()
-	client := nodev1.NewNodeServiceClient(cc)
+	open := func(ctx context.Context) (NodeStream, error) {
+		if local := nc.g.cfg.Local; local != nil && local.Address() == nc.addr {
+			return local.Exchange(ctx), nil
+		}
+		return nodev1.NewNodeServiceClient(cc).Exchange(ctx)
+	}
 	wait, logged := 50*time.Millisecond, false
 	for ctx.Err() == nil {
 		began := time.Now()
-		up, err := nc.exchange(ctx, client)
+		up, err := nc.exchange(ctx, open)
 		if ctx.Err() != nil {
 			return
 		}
@@ -141,13 +157,13 @@ func (nc *nodeConn) run(ctx context.Context) {
 var errNodeTimeout = errors.New("timed out waiting for a frame from the node")
 
 // exchange runs one stream until it fails. The boolean result reports whether the node sent any frame.
-func (nc *nodeConn) exchange(ctx context.Context, client nodev1.NodeServiceClient) (up bool, err error) {
+func (nc *nodeConn) exchange(ctx context.Context, open func(context.Context) (NodeStream, error)) (bool, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	nc.mu.Lock()
 	nc.cancelStream = func() { cancel(errNodeTimeout) }
 	nc.mu.Unlock()
-	stream, err := client.Exchange(ctx)
+	stream, err := open(ctx)
 	if err != nil {
 		return false, err
 	}

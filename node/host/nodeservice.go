@@ -15,6 +15,7 @@ import (
 	"github.com/mortise-lock/mortise/proto/clusterkey"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
@@ -54,8 +55,27 @@ type stream struct {
 	version atomic.Pointer[placementv1.GatewayVersion] // nil before the first frame
 }
 
+type gatewayStream = rpc.Stream[nodev1.ExchangeRequest, nodev1.ExchangeResponse]
+
 // Exchange implements NodeService.
-func (ns *nodeService) Exchange(g nodev1.NodeService_ExchangeServer) error {
+func (ns *nodeService) Exchange(g nodev1.NodeService_ExchangeServer) error { return ns.serve(g) }
+
+// Exchange opens a NodeService.Exchange stream for a gateway in this process, without a socket. The stream ends with
+// ctx, or when the node stops or fails.
+func (n *Node) Exchange(ctx context.Context) rpc.Stream[nodev1.ExchangeResponse, nodev1.ExchangeRequest] {
+	return rpc.Pipe(ctx, n.gateways.serve)
+}
+
+// disconnect ends all streams of a node that has failed.
+func (ns *nodeService) disconnect() {
+	ns.mu.RLock()
+	defer ns.mu.RUnlock()
+	for _, s := range ns.streams {
+		s.cancel(errStopping)
+	}
+}
+
+func (ns *nodeService) serve(g gatewayStream) error {
 	mb := ns.member()
 	if ns.proc.draining.Load() {
 		return errStopping
@@ -67,6 +87,9 @@ func (ns *nodeService) Exchange(g nodev1.NodeService_ExchangeServer) error {
 	defer cancel(nil)
 	s := ns.addStream(cancel)
 	defer ns.removeStream(s, mb.workers)
+	if ns.proc.failed.Load() { // checked after addStream, so that disconnect cannot miss the stream
+		return errStopping
+	}
 	ns.proc.work.Go(func() { cancel(ns.readLoop(g, s, mb)) })
 	return ns.writeLoop(ctx, g, s)
 }
@@ -144,7 +167,7 @@ func (ns *nodeService) broadcastLeaders(hints []*nodev1.LeaderHint) {
 	}
 }
 
-func (ns *nodeService) writeLoop(ctx context.Context, g nodev1.NodeService_ExchangeServer, s *stream) error {
+func (ns *nodeService) writeLoop(ctx context.Context, g gatewayStream, s *stream) error {
 	ticker := time.NewTicker(exchange.HeartbeatInterval)
 	defer ticker.Stop()
 	var sentKeys clusterkey.Keys
@@ -174,7 +197,7 @@ func (ns *nodeService) writeLoop(ctx context.Context, g nodev1.NodeService_Excha
 	}
 }
 
-func (ns *nodeService) readLoop(g nodev1.NodeService_ExchangeServer, s *stream, mb *member) error {
+func (ns *nodeService) readLoop(g gatewayStream, s *stream, mb *member) error {
 	openedMS := ns.proc.uptimeMS()
 	for first := true; ; first = false {
 		f, err := g.Recv()

@@ -26,6 +26,7 @@ func (n *Node) fatal(err error) {
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
+				n.gateways.disconnect()
 				n.server.Stop()
 				mb.transport.Close()
 				n.peers.conns.close()

@@ -203,7 +203,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		if s.node, err = openNode(h, deadline); err != nil {
 			return err
 		}
-		g.Seeds = []string{s.node.Address()}
+		g.Seeds, g.Local = []string{s.node.Address()}, s.node
 	}
 	if c.Gateway.Enabled {
 		if len(c.RedisClient.Primaries) > 0 {
