@@ -227,14 +227,14 @@ func (s *Session) acquire(
 	if set.tier == Fast {
 		return s.fast.acquire(ctx, full, w.wait, &set)
 	}
-	call := &acquireCall{startedAt: s.clock(), ready: make(chan struct{})}
+	call := &acquireCall{ready: make(chan struct{})}
 	if set.onQueued != nil {
 		call.queuedChanged = make(chan struct{}, 1)
 	}
 	g := &Grant{s: s, name: full, mode: w.mode, onSuspect: set.onSuspect, call: call}
 
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		g.id = c.Acquire(now, req, out)
+		call.startedAt, g.id = now, c.Acquire(now, req, out)
 		s.grants[g.id] = g
 	})
 	for {

@@ -232,28 +232,33 @@ func (o *op) base() *op { return o }
 func (o *op) mayHaveState() bool { return o.kind != opAcquire || o.Ambiguous }
 
 // encode builds the request of the given kind under the registration number o.regNum.
-func (o *op) encode(kind opKind, id *nodev1.AcquireId) {
-	s, p := o.reg.sess, &o.params
-	header := &nodev1.SessionHeader{
-		Registration: o.regNum, StreamGen: s.streamGen, FirstIncompleteSeq: s.firstIncompleteSeq,
-	}
-	switch kind {
+// The acquire is identified by seq or by requestID. A release may have neither.
+func (o *op) encode(kind opKind, seq uint64, requestID []byte) {
+	var header *nodev1.SessionHeader
+	var id *nodev1.AcquireId
+	switch p := &o.params; kind {
 	case opAcquire:
-		o.Msg.Op = &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: header, Id: id, Name: o.Name, Mode: p.mode,
+		msg := nodev1.NewAcquireOp()
+		o.Msg.Op, header, id = msg, msg.Acquire.Header, msg.Acquire.Id
+		*msg.Acquire = nodev1.Acquire{Header: header, Id: id, Name: o.Name, Mode: p.mode,
 			Permits: p.permits, Limit: p.limit, WaitMs: p.waitMS, LockDelayMs: p.delayMS, Poll: p.poll,
-			Value: p.value, MinHoldMs: p.minHoldMS}}
+			Value: p.value, MinHoldMs: p.minHoldMS}
 	case opCancel:
+		header, id = new(nodev1.SessionHeader), new(nodev1.AcquireId)
 		o.Msg.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Header: header, Id: id, Name: o.Name}}
 	case opRelease:
-		o.Msg.Op = &nodev1.Request_Release{
-			Release: &nodev1.Release{Header: header, Id: id, Name: o.Name, Token: o.token},
-		}
+		msg := nodev1.NewReleaseOp()
+		o.Msg.Op, header, id = msg, msg.Release.Header, msg.Release.Id
+		msg.Release.Name, msg.Release.Token = o.Name, o.token
 	}
+	s := o.reg.sess
+	header.Registration, header.StreamGen, header.FirstIncompleteSeq = o.regNum, s.streamGen, s.firstIncompleteSeq
+	id.Seq, id.RequestId = seq, requestID
 }
 
-func (o *op) start(kind opKind, id *nodev1.AcquireId) {
+func (o *op) start(kind opKind, seq uint64, requestID []byte) {
 	o.regNum, o.Group = o.reg.num, &o.reg.sess.requests
-	o.encode(kind, id)
+	o.encode(kind, seq, requestID)
 	o.reg.shard.Start(&o.Request)
 }
 

@@ -102,7 +102,7 @@ func (o *streamOp) submit() {
 
 func (o *streamOp) send() {
 	o.reg.usedAt = o.stream.now()
-	o.start(o.kind, &nodev1.AcquireId{Seq: o.seq})
+	o.start(o.kind, o.seq, nil)
 }
 
 func (o *streamOp) Reroute() {

@@ -222,18 +222,11 @@ func (o *unaryOp) link(change nodev1.LinkOp, done func(homeDeadline Time)) {
 	})
 }
 
-func (o *unaryOp) acquireID() *nodev1.AcquireId {
-	if o.requestID == nil {
-		return nil
-	}
-	return &nodev1.AcquireId{RequestId: o.requestID}
-}
-
 func (o *unaryOp) send() {
 	if o.withdrawn != nil {
-		o.start(opCancel, o.acquireID())
+		o.start(opCancel, 0, o.requestID)
 	} else {
-		o.start(o.kind, o.acquireID())
+		o.start(o.kind, 0, o.requestID)
 	}
 }
 
@@ -254,7 +247,7 @@ func (o *unaryOp) OnRetryNotAdmitted(f *lockv1.Failure) bool {
 	}
 	if o.acquire.generatedID {
 		o.withdrawn = f
-		o.encode(opCancel, o.acquireID())
+		o.encode(opCancel, 0, o.requestID)
 		o.Resend()
 	} else {
 		o.reject(ambiguousAcquire(f))

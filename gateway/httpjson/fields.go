@@ -39,7 +39,11 @@ func (v value) string() (s, rule string) {
 	if v.text != nil {
 		return *v.text, ""
 	}
-	if len(v.raw) == 0 || v.raw[0] != '"' || json.Unmarshal(v.raw, &s) != nil {
+	quoted := len(v.raw) > 0 && v.raw[0] == '"'
+	if quoted && !bytes.Contains(v.raw, []byte(`\`)) {
+		return string(v.raw[1 : len(v.raw)-1]), "" // readBody has checked the syntax and the encoding
+	}
+	if !quoted || json.Unmarshal(v.raw, &s) != nil {
 		return "", "must be a string"
 	}
 	if hasLoneSurrogate(v.raw) {

@@ -19,7 +19,9 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
+	"hash"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -47,6 +49,7 @@ var (
 type Codec struct {
 	ring    *clusterkey.Ring
 	retired atomic.Uint64
+	hashes  sync.Pool // of *keyedHash
 }
 
 // New returns a Codec that signs with the ring's primary key and accepts all of its keys.
@@ -55,9 +58,22 @@ func New(ring *clusterkey.Ring) *Codec { return &Codec{ring: ring} }
 // RetiredUses returns the number of tokens that Verify has accepted under a retired key.
 func (c *Codec) RetiredUses() uint64 { return c.retired.Load() }
 
-func mac(key clusterkey.Key, payload []byte) []byte {
-	h := hmac.New(sha256.New, key.Derive("mortise session key 1"))
-	h.Write([]byte("mortise session"))
+// keyedHash is an HMAC for one cluster key. Creating it costs more than signing a token.
+type keyedHash struct {
+	key clusterkey.Key
+	hash.Hash
+}
+
+var macLabel = []byte("mortise session")
+
+func (c *Codec) mac(key clusterkey.Key, payload []byte) []byte {
+	h, _ := c.hashes.Get().(*keyedHash)
+	if h == nil || h.key != key {
+		h = &keyedHash{key, hmac.New(sha256.New, key.Derive("mortise session key 1"))}
+	}
+	defer c.hashes.Put(h)
+	h.Reset()
+	h.Write(macLabel)
 	h.Write(payload)
 	return h.Sum(nil)[:macSize]
 }
@@ -78,14 +94,14 @@ func (c *Codec) Mint(id core.Identity) string {
 }
 
 func (c *Codec) sign(payload []byte) string {
-	return prefix + base64.RawURLEncoding.EncodeToString(append(payload, mac(c.ring.Keys().Primary(), payload)...))
+	return prefix + base64.RawURLEncoding.EncodeToString(append(payload, c.mac(c.ring.Keys().Primary(), payload)...))
 }
 
 // signer splits a decoded token, and returns the role of the key that signed it, or "" if there is no such key.
 func (c *Codec) signer(token []byte) (payload []byte, role clusterkey.Role) {
 	payload, sum := token[:len(token)-macSize], token[len(token)-macSize:]
 	for _, key := range c.ring.Keys() {
-		if hmac.Equal(sum, mac(key, payload)) {
+		if hmac.Equal(sum, c.mac(key, payload)) {
 			return payload, key.Role
 		}
 	}
@@ -128,8 +144,8 @@ func (c *Codec) Verify(s string) (core.Identity, error) {
 		return id, ErrMalformed
 	}
 	b, err := base64.RawURLEncoding.Strict().DecodeString(s[len(prefix):])
-	if err != nil || len(b) < 1+16+4+macSize || prefix+base64.RawURLEncoding.EncodeToString(b) != s {
-		// Re-encoding rejects non-canonical input, since the decoder skips line breaks.
+	if err != nil || len(b) < 1+16+4+macSize || len(prefix)+base64.RawURLEncoding.EncodedLen(len(b)) != len(s) {
+		// The length check rejects line breaks, which the decoder skips.
 		return id, ErrMalformed
 	}
 	b, role := c.signer(b)

@@ -1,6 +1,8 @@
 package exchange
 
 import (
+	"slices"
+
 	"github.com/mortise-lock/mortise/node/worker"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
@@ -60,6 +62,7 @@ func (o *Outbox) Put(replies []worker.Reply) error {
 	if o.overflowed {
 		return nil
 	}
+	o.queued.replies = slices.Grow(o.queued.replies, len(replies))
 	for _, r := range replies {
 		if r.Response != nil {
 			if r.Response = o.mergeLocate(r.Response); r.Response == nil {
@@ -171,6 +174,9 @@ func (b *Batch) NextFrame() *nodev1.ExchangeResponse {
 		return nil
 	}
 	f := &nodev1.ExchangeResponse{Leaders: b.leaders, Pong: b.pong}
+	if b.pong == 0 {
+		f.Responses = slices.Grow(f.Responses, min(len(b.replies), maxFrameReplies))
+	}
 	k := 0
 	for size := 0; b.pong == 0 && k < min(len(b.replies), maxFrameReplies) && size < maxFrameBytes; k++ {
 		r := &b.replies[k]

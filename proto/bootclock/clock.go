@@ -11,7 +11,7 @@ import (
 // Now returns the time since the host booted. Each call is a system call.
 func Now() time.Duration {
 	var ts unix.Timespec
-	if err := unix.ClockGettime(bootClockID, &ts); err != nil {
+	if err := readClock(&ts); err != nil {
 		panic("bootclock: " + err.Error()) // every kernel that Go supports has this clock
 	}
 	return time.Duration(ts.Nano())

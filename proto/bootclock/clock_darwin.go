@@ -2,5 +2,5 @@ package bootclock
 
 import "golang.org/x/sys/unix"
 
-// On macOS this clock keeps running during sleep, like CLOCK_BOOTTIME on Linux.
-const bootClockID = unix.CLOCK_MONOTONIC_RAW
+// readClock reads a clock that keeps running during sleep on macOS, like CLOCK_BOOTTIME on Linux.
+func readClock(ts *unix.Timespec) error { return unix.ClockGettime(unix.CLOCK_MONOTONIC_RAW, ts) }

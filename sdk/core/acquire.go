@@ -124,12 +124,20 @@ func (s *Session) sendAcquire(a *acquire, now Time, out *Output) {
 	} else {
 		a.ambiguous = true
 	}
-	op := &lockv1.AcquireOp{Seq: a.seq, Name: a.req.Name, Mode: a.req.Mode, Resent: a.ambiguous, Value: a.req.Value}
+	m := new(struct { // one allocation
+		op     lockv1.SessionOp
+		kind   lockv1.SessionOp_Acquire
+		msg    lockv1.AcquireOp
+		waitMS uint64
+	})
+	op := &m.msg
+	m.op.Op, m.kind.Acquire = &m.kind, op
+	op.Seq, op.Name, op.Mode, op.Resent, op.Value = a.seq, a.req.Name, a.req.Mode, a.ambiguous, a.req.Value
 	if a.req.Mode == lockv1.Mode_MODE_COUNTED {
 		op.Permits, op.Limit = &a.req.Permits, &a.req.Limit
 	}
 	if a.req.Wait > 0 {
-		op.WaitMs = new(uint64((min(a.req.Wait, MaxWait) + time.Millisecond - 1) / time.Millisecond))
+		m.waitMS, op.WaitMs = uint64((min(a.req.Wait, MaxWait)+time.Millisecond-1)/time.Millisecond), &m.waitMS
 	}
 	if a.req.LockDelay > 0 {
 		op.LockDelayMs = new(uint64((a.req.LockDelay + time.Millisecond - 1) / time.Millisecond))
@@ -137,7 +145,7 @@ func (s *Session) sendAcquire(a *acquire, now Time, out *Output) {
 	if a.req.MinHold > 0 {
 		op.MinHoldMs = new(uint64((a.req.MinHold + time.Millisecond - 1) / time.Millisecond))
 	}
-	out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: op}})
+	out.send(&m.op)
 }
 
 // retryWithNewSeq restarts an acquire under a new seq after delay, or immediately if delay is 0. The old seq is
@@ -235,9 +243,14 @@ func (s *Session) Release(now Time, id ID, out *Output) {
 
 func (s *Session) sendRelease(a *acquire, out *Output) {
 	if s.conn.dialNow(); s.conn.ready() {
-		out.send(&lockv1.SessionOp{
-			Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: a.seq, Name: a.req.Name, Token: a.token}},
+		m := new(struct { // one allocation
+			op   lockv1.SessionOp
+			kind lockv1.SessionOp_Release
+			msg  lockv1.ReleaseOp
 		})
+		m.op.Op, m.kind.Release = &m.kind, &m.msg
+		m.msg.Seq, m.msg.Name, m.msg.Token = a.seq, a.req.Name, a.token
+		out.send(&m.op)
 	}
 }
 
