@@ -60,6 +60,9 @@ type Grant struct {
 	lease       atomic.Pointer[sharedLease]
 
 	lazyEnd atomic.Pointer[grantEnd] // allocated by endState
+
+	// settled is set once the grant takes no further results from the core. Session.mu guards it.
+	settled bool
 }
 
 // grantEnd is the state that signals the end of a grant. It is allocated on first
@@ -315,7 +318,7 @@ func (g *Grant) Release(ctx context.Context) error {
 		g.s.step(func(c *core.Session, now core.Time, out *core.Output) {
 			if cause == ErrReleased {
 				e.releasing = true
-				if g.s.grants[g.id] != g {
+				if g.settled {
 					g.finishRelease(nil) // the hold was lost concurrently, so no ack will arrive
 				}
 			}

@@ -232,10 +232,9 @@ func (s *Session) acquire(
 		call.queuedChanged = make(chan struct{}, 1)
 	}
 	g := &Grant{s: s, name: full, mode: w.mode, onSuspect: set.onSuspect, call: call}
-
+	req.Owner = g
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		call.startedAt, g.id = now, c.Acquire(now, req, out)
-		s.grants[g.id] = g
 	})
 	for {
 		select {
@@ -309,7 +308,7 @@ func (g *Grant) cancelAcquire(ctx context.Context, call *acquireCall) error {
 	live := false
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		queued, rejected, last, live = call.queued, cmp.Or(call.rejection, c.OverQuota()), s.streamErr, c.Live()
-		delete(s.grants, g.id)
+		g.settled = true
 		c.Cancel(now, g.id, out)
 	})
 	cause := context.Cause(ctx)

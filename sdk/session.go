@@ -55,7 +55,6 @@ type Session struct {
 	mu        sync.Mutex
 	core      *core.Session
 	out       core.Output
-	grants    map[core.ID]*Grant // pending, held or being released
 	leases    map[core.Registration]*sharedLease
 	streams   map[core.StreamID]*stream
 	logs      []func() // log calls and other work deferred until mu is released
@@ -70,7 +69,7 @@ type Session struct {
 }
 
 func newSession(c *Client, ns string, ttl time.Duration) *Session {
-	s := &Session{c: c, ns: ns, ttl: ttl, clock: c.cfg.Clock, grants: map[core.ID]*Grant{},
+	s := &Session{c: c, ns: ns, ttl: ttl, clock: c.cfg.Clock,
 		leases: map[core.Registration]*sharedLease{}, streams: map[core.StreamID]*stream{}, done: make(chan struct{})}
 	s.fast = newFastTier(s)
 	s.core = core.New(core.Config{Client: c.cfg.ClientName, TTL: ttl, DriftPPM: c.cfg.DriftPPM,
@@ -99,7 +98,7 @@ func (s *Session) step(fn func(c *core.Session, now core.Time, out *core.Output)
 func (s *Session) execute(now core.Time) {
 	out := &s.out
 	for _, m := range out.Moves {
-		if g := s.grants[m.ID]; g != nil {
+		if g, ok := m.Owner.(*Grant); ok && !g.settled {
 			g.setLease(m.Deadline, s.leaseOf(m.Registration))
 		}
 	}
@@ -186,8 +185,8 @@ func (s *Session) markEnded(f *lockv1.Failure) {
 
 // applyResult updates the grant that r refers to and wakes its caller. It requires mu.
 func (s *Session) applyResult(r *core.Result, now core.Time) {
-	g := s.grants[r.ID]
-	if g == nil {
+	g, ok := r.Owner.(*Grant)
+	if !ok || g.settled {
 		return
 	}
 	switch r.Kind {
@@ -204,7 +203,7 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		g.call = nil
 	case core.ResultFailed:
 		g.call.failed = new(*r)
-		delete(s.grants, r.ID)
+		g.settled = true
 		close(g.call.ready)
 	case core.ResultQueued:
 		g.call.queued = new(*r)
@@ -217,14 +216,14 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 	case core.ResultSuspect:
 		go g.onSuspect(Suspect{Name: g.name, Token: g.token, Deadline: time.Now().Add(r.Deadline - now)})
 	case core.ResultLost:
-		delete(s.grants, r.ID)
+		g.settled = true
 		err := g.lose(core.Loss{Reason: r.Lost, Actor: r.Actor, Comment: r.Comment})
 		if err != nil && s.logging(slog.LevelWarn) {
 			s.logs = append(s.logs, func() { g.logLost(err) })
 		}
 		g.finishRelease(nil)
 	case core.ResultReleased:
-		delete(s.grants, r.ID)
+		g.settled = true
 		g.finishRelease(r.Failure)
 		if s.logging(slog.LevelInfo) {
 			s.logs = append(s.logs, func() { s.c.log.Info("lock released", "lock", g.name, "token", int64(g.token)) })

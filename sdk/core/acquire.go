@@ -25,9 +25,9 @@ const (
 // acquire tracks one request from its start until the server confirms its end. Its id is 0 if the application
 // expects no further Results, as after a cancel.
 type acquire struct {
+	req           Request
 	id            ID
 	seq           uint64
-	req           Request
 	firstSent     Time
 	observedAt    Time // when it was first queued, granted, or found in reg after a migration
 	deliveredAt   Time // when ResultGranted was reported
@@ -54,16 +54,15 @@ type acquire struct {
 // Acquire starts an acquire and returns the ID that its Results carry.
 func (s *Session) Acquire(now Time, req Request, out *Output) ID {
 	s.tick(now, out)
-	s.lastID++
-	id := s.lastID
+	id := ID(s.nextSeq)
 	if s.closed || s.closing {
-		out.Results = append(out.Results, Result{ID: id, Kind: ResultFailed, Failure: out.Failure,
+		s.nextSeq++
+		out.Results = append(out.Results, Result{ID: id, Owner: req.Owner, Kind: ResultFailed, Failure: out.Failure,
 			Reason: lockv1.EndReason_END_REASON_REGISTRATION_ENDED})
 		s.finish(out)
 		return id
 	}
 	a := &acquire{id: id, req: req, heapIndex: -1}
-	s.byID[id] = a
 	s.assignSeq(a)
 	if !s.retries.holdBack(s, a, now, out) {
 		s.sendAcquire(a, now, out)
@@ -79,15 +78,27 @@ func (s *Session) assignSeq(a *acquire) {
 	s.bySeq[a.seq] = a
 }
 
+// find returns the acquire with the given ID, or nil if it reports no further Results.
+func (s *Session) find(id ID) *acquire {
+	if a := s.bySeq[uint64(id)]; a != nil && a.id == id {
+		return a
+	}
+	return s.retried[id]
+}
+
+// disown stops reporting Results for an acquire.
+func (s *Session) disown(a *acquire) {
+	delete(s.retried, a.id)
+	a.id, a.req.Owner = 0, nil
+}
+
 // remove deletes an acquire for which the server has no hold or wait (invariant K4).
 func (s *Session) remove(a *acquire) {
 	s.timers.set(a, 0)
 	s.removeUndelivered(a)
 	s.setRegistration(a, Registration{})
 	delete(s.bySeq, a.seq)
-	if a.id != 0 {
-		delete(s.byID, a.id)
-	}
+	delete(s.retried, a.id)
 	s.advanceFirstIncomplete()
 }
 
@@ -162,8 +173,12 @@ func (s *Session) retryWithNewSeq(a *acquire, cancelOld bool, delay time.Duratio
 	a.tries++
 	delete(s.bySeq, old)
 	s.assignSeq(a)
+	if a.id != 0 {
+		s.retried[a.id] = a
+	}
 	if cancelOld {
 		c := &acquire{seq: old, req: a.req, phase: phaseCancelling, heapIndex: -1}
+		c.req.Owner = nil
 		s.bySeq[old] = c
 		s.sendCancel(c, out)
 	}
@@ -189,7 +204,7 @@ func (s *Session) retryDelay(tries int) time.Duration {
 // reported. It has no effect after Release.
 func (s *Session) Cancel(now Time, id ID, out *Output) {
 	s.tick(now, out)
-	if a := s.byID[id]; a != nil && a.phase != phaseReleasing {
+	if a := s.find(id); a != nil && a.phase != phaseReleasing {
 		s.abandon(a, out)
 	}
 	s.finish(out)
@@ -197,8 +212,7 @@ func (s *Session) Cancel(now Time, id ID, out *Output) {
 
 // abandon stops reporting Results for an acquire, and cancels the acquire on the server if it was sent.
 func (s *Session) abandon(a *acquire, out *Output) {
-	delete(s.byID, a.id)
-	a.id = 0
+	s.disown(a)
 	switch a.phase {
 	case phaseUnsent, phaseBackoff:
 		s.remove(a) // never sent under this seq
@@ -228,7 +242,7 @@ func (s *Session) sendCancel(a *acquire, out *Output) {
 // skips the rest of the lock-delay.
 func (s *Session) Release(now Time, id ID, out *Output) {
 	s.tick(now, out)
-	if a := s.byID[id]; a != nil {
+	if a := s.find(id); a != nil {
 		switch a.phase {
 		case phaseHeld:
 			a.phase = phaseReleasing
@@ -258,7 +272,7 @@ func (s *Session) sendRelease(a *acquire, out *Output) {
 // Tick.
 func (s *Session) MarkLost(now Time, id ID, loss LostReason, out *Output) {
 	s.tick(now, out)
-	if a := s.byID[id]; a != nil && a.phase == phaseHeld {
+	if a := s.find(id); a != nil && a.phase == phaseHeld {
 		s.loseLocally(a, loss, now, out)
 		s.cancels.advance(s, now, out)
 	}
@@ -269,7 +283,7 @@ func (s *Session) MarkLost(now Time, id ID, loss LostReason, out *Output) {
 // cancelled (invariant K3), after its lock-delay if it has one.
 func (s *Session) loseLocally(a *acquire, loss LostReason, now Time, out *Output) {
 	out.Results = append(out.Results, Result{
-		ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss,
+		ID: a.id, Owner: a.req.Owner, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss,
 	})
 	a.lost = true
 	if a.req.LockDelay > 0 {
@@ -289,13 +303,13 @@ func (s *Session) handleServerLoss(a *acquire, loss Loss, now Time, out *Output)
 	switch a.phase {
 	case phaseHeld:
 		out.Results = append(out.Results, Result{
-			ID: a.id, Kind: ResultLost, Token: a.token, Registration: a.reg,
+			ID: a.id, Owner: a.req.Owner, Kind: ResultLost, Token: a.token, Registration: a.reg,
 			Lost: loss.Reason, Actor: loss.Actor, Comment: loss.Comment,
 		})
 		s.remove(a)
 	case phaseReleasing:
 		// The hold ended before the release arrived, or because of it.
-		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultReleased})
+		out.Results = append(out.Results, Result{ID: a.id, Owner: a.req.Owner, Kind: ResultReleased})
 		s.remove(a)
 	case phaseLost:
 		s.remove(a)
@@ -364,7 +378,7 @@ func (s *Session) fireTimer(a *acquire, now Time, out *Output) {
 		default:
 			late := now >= s.leaseEnd(a)-s.cfg.TTL/2
 			if late && !a.suspect && !a.req.NoSuspect {
-				out.Results = append(out.Results, Result{ID: a.id, Kind: ResultSuspect, Deadline: d})
+				out.Results = append(out.Results, Result{ID: a.id, Owner: a.req.Owner, Kind: ResultSuspect, Deadline: d})
 			}
 			a.suspect = late
 			s.scheduleHoldTimer(a)

@@ -200,7 +200,7 @@ func (s *Session) deliver(a *acquire, now Time, out *Output) {
 	if a.req.MaxHold > 0 {
 		a.maxHoldAt = now + min(a.req.MaxHold, math.MaxInt64-now)
 	}
-	out.Results = append(out.Results, Result{ID: a.id, Kind: ResultGranted, Seq: a.seq, Token: a.token,
+	out.Results = append(out.Results, Result{ID: a.id, Owner: a.req.Owner, Kind: ResultGranted, Seq: a.seq, Token: a.token,
 		Registration: a.reg, Deadline: a.ownLease - s.Margin(), MaxHoldAt: a.maxHoldAt})
 	s.scheduleHoldTimer(a)
 }
@@ -223,7 +223,7 @@ func (s *Session) handleWaiting(w *lockv1.WaitingEvent, now Time, out *Output) {
 		a.observedAt = now
 	}
 	out.Results = append(out.Results, Result{
-		ID: a.id, Kind: ResultQueued, Seq: a.seq, Position: w.Position, Holders: w.Holders,
+		ID: a.id, Owner: a.req.Owner, Kind: ResultQueued, Seq: a.seq, Position: w.Position, Holders: w.Holders,
 	})
 }
 
@@ -270,7 +270,9 @@ func (s *Session) handleEnded(e *lockv1.EndedEvent, now Time, out *Output) {
 		// A try-lock waits out one retry delay of a quota, which also paces a caller that loops.
 		final := a.req.Wait == 0 && (shed || isOverQuota(e.Failure) && a.tries > 0)
 		if d, ok := s.retryAfter(e.Failure, a.tries); ok && !final {
-			out.Results = append(out.Results, Result{ID: a.id, Kind: ResultRetrying, Failure: e.Failure})
+			out.Results = append(out.Results, Result{
+				ID: a.id, Owner: a.req.Owner, Kind: ResultRetrying, Failure: e.Failure,
+			})
 			s.retryWithNewSeq(a, isAmbiguous(e.Failure), d, now, out)
 			if shed {
 				s.timers.set(a, 0)
@@ -298,7 +300,7 @@ func (s *Session) survivesRegistrationEnd(a *acquire) bool {
 // shard that has not cached this result.
 func (s *Session) fail(a *acquire, e *lockv1.EndedEvent, out *Output) {
 	out.Results = append(out.Results, Result{
-		ID: a.id, Kind: ResultFailed, Reason: e.Reason, Holders: e.Holders, Failure: e.Failure,
+		ID: a.id, Owner: a.req.Owner, Kind: ResultFailed, Reason: e.Reason, Holders: e.Holders, Failure: e.Failure,
 	})
 	if a.ambiguous || isAmbiguous(e.Failure) {
 		s.abandon(a, out)
@@ -350,7 +352,9 @@ func (s *Session) handleReleased(r *lockv1.ReleasedEvent, now Time, out *Output)
 		}
 	}
 	if a.id != 0 {
-		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultReleased, Token: a.token, Failure: f})
+		out.Results = append(out.Results, Result{
+			ID: a.id, Owner: a.req.Owner, Kind: ResultReleased, Token: a.token, Failure: f,
+		})
 	}
 	s.remove(a)
 }

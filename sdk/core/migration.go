@@ -80,7 +80,7 @@ func (s *Session) reassign(a *acquire, reg Registration, now Time, out *Output) 
 		return
 	}
 	s.scheduleHoldTimer(a)
-	m := Move{ID: a.id, Registration: reg, Deadline: a.ownLease - s.Margin()}
+	m := Move{ID: a.id, Owner: a.req.Owner, Registration: reg, Deadline: a.ownLease - s.Margin()}
 	if a.deliveredAt == now {
 		// The caller applies Moves before Results, so it would ignore a Move for a grant in the same Output.
 		// Update that grant instead.

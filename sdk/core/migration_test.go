@@ -62,7 +62,7 @@ func TestHoldMigrates(t *testing.T) {
 				r.checkLease(1, sent+ttl, Registration{})
 			}
 			r.event(destination)
-			if len(r.out.Moves) != 1 || r.out.Moves[0] != (Move{1, to, sent + ttl - r.s.Margin()}) {
+			if len(r.out.Moves) != 1 || r.out.Moves[0] != (Move{1, nil, to, sent + ttl - r.s.Margin()}) {
 				t.Fatalf("got moves %+v, want one to the destination", r.out.Moves)
 			}
 			if first == "destination" {
@@ -303,8 +303,7 @@ func testContinuousMigration(t *testing.T, ttl time.Duration) {
 		names[i] = fmt.Sprintf("x%03d.", i) // all on one shard
 		for _, c := range s.clients[:1+i%3] {
 			c.do(func(now Time) {
-				c.views[c.core.lastID+1] = &grantView{name: names[i], mode: lockv1.Mode_MODE_EXCLUSIVE}
-				c.core.Acquire(now, Request{Name: names[i], Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: time.Hour}, &c.out)
+				c.acquire(now, Request{Name: names[i], Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: time.Hour})
 			})
 			run(5 * time.Millisecond)
 		}

@@ -41,8 +41,7 @@ type cancelQueue struct {
 // same lock is sent immediately.
 func (q *cancelQueue) push(s *Session, a *acquire, out *Output) {
 	q.expedite(s, a.req.Name, out)
-	delete(s.byID, a.id)
-	if a.id = 0; a.phase != phaseCancelling {
+	if s.disown(a); a.phase != phaseCancelling {
 		a.phase = phaseLost
 	}
 	s.timers.set(a, 0)
@@ -189,7 +188,7 @@ func (q *retryQueue) holdBack(s *Session, a *acquire, now Time, out *Output) boo
 	case a.req.Wait == 0:
 		return false
 	case len(q.queue) > 0 && (q.failures >= 2 || q.yields(s, now)):
-		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultRetrying, Failure: q.rejection})
+		out.Results = append(out.Results, Result{ID: a.id, Owner: a.req.Owner, Kind: ResultRetrying, Failure: q.rejection})
 	case !s.acquiresPaused(now):
 		return false
 	case len(q.queue) == 0:

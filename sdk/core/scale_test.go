@@ -101,7 +101,7 @@ func TestOverloadRetriesFollowAdmissions(t *testing.T) {
 	for seq := uint64(2); seq <= 100; seq++ {
 		r.shed(seq, fmt.Sprint("retrying #", seq))
 	}
-	r.acquire("retrying #101")
+	r.acquire("retrying #200") // the retries took the seqs from 101
 	r.tick(199 * time.Millisecond)
 	r.now += time.Second
 	if n := r.count("acquire", func() { r.s.Tick(r.now, &r.out) }); n != 13 {

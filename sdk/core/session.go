@@ -22,11 +22,10 @@ type Session struct {
 	wakeAt    Time // the last Output.Wake
 
 	// Acquires.
-	lastID             ID
 	nextSeq            uint64
 	firstIncompleteSeq uint64
 	bySeq              map[uint64]*acquire
-	byID               map[ID]*acquire
+	retried            map[ID]*acquire // the acquires whose seq is no longer their ID
 	timers             timerHeap
 	undelivered        []*acquire // the acquires in phaseUndelivered
 	detached           []*acquire // migrating holds whose new shard is unknown; pruned lazily
@@ -47,8 +46,8 @@ type Session struct {
 // New returns a session that dials on its first Tick.
 func New(cfg Config, now Time) *Session {
 	cfg.RenewPhase = cmp.Or(cfg.RenewPhase, cfg.Rand())
-	s := &Session{cfg: cfg, nextSeq: 1, firstIncompleteSeq: 1, bySeq: map[uint64]*acquire{}, byID: map[ID]*acquire{},
-		shards: map[uint32]*registration{}}
+	s := &Session{cfg: cfg, nextSeq: 1, firstIncompleteSeq: 1, bySeq: map[uint64]*acquire{},
+		retried: map[ID]*acquire{}, shards: map[uint32]*registration{}}
 	s.conn = connManager{cfg: &s.cfg, renewals: &s.renewals, endpoint: cfg.First % cfg.Endpoints, dialAt: now}
 	return s
 }
@@ -212,18 +211,17 @@ func (s *Session) reportSessionEnd(a *acquire, loss Loss, f *lockv1.Failure, out
 	switch a.phase {
 	case phaseHeld:
 		out.Results = append(out.Results, Result{
-			ID: a.id, Kind: ResultLost, Token: a.token,
+			ID: a.id, Owner: a.req.Owner, Kind: ResultLost, Token: a.token,
 			Lost: loss.Reason, Actor: loss.Actor, Comment: loss.Comment, Failure: f,
 		})
 	case phaseReleasing:
-		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultReleased})
+		out.Results = append(out.Results, Result{ID: a.id, Owner: a.req.Owner, Kind: ResultReleased})
 	case phaseUnsent, phaseSent, phaseWaiting, phaseBackoff, phaseUndelivered:
-		out.Results = append(out.Results, Result{ID: a.id, Kind: ResultFailed, Failure: f,
+		out.Results = append(out.Results, Result{ID: a.id, Owner: a.req.Owner, Kind: ResultFailed, Failure: f,
 			Reason: lockv1.EndReason_END_REASON_REGISTRATION_ENDED})
 	}
 	s.timers.set(a, 0)
-	delete(s.byID, a.id)
-	a.id = 0
+	s.disown(a)
 }
 
 // end terminates the session locally and drops its streams.

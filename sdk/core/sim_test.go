@@ -101,6 +101,11 @@ func (s *sim) tickService(interval Time) {
 // clock returns the client's local time, which drifts.
 func (c *simClient) clock() Time { return Time(float64(c.s.now)*c.rate) + time.Hour }
 
+func (c *simClient) acquire(now Time, req Request) {
+	v := &grantView{name: req.Name, mode: req.Mode}
+	c.views[c.core.Acquire(now, req, &c.out)] = v
+}
+
 func (c *simClient) do(f func(now Time)) {
 	if c.pausedUntil > c.s.now {
 		c.inbox = append(c.inbox, func() { c.do(f) })
@@ -367,11 +372,7 @@ func (s *sim) randomStep() {
 		if s.rnd.IntN(8) == 0 {
 			req.MaxHold = time.Duration(1+s.rnd.IntN(20_000)) * time.Millisecond
 		}
-		c.do(func(now Time) {
-			v := &grantView{name: req.Name, mode: req.Mode}
-			c.views[c.core.lastID+1] = v
-			c.core.Acquire(now, req, &c.out)
-		})
+		c.do(func(now Time) { c.acquire(now, req) })
 	case n < 90:
 		ids := slices.Sorted(maps.Keys(c.views))
 		s.rnd.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
@@ -459,7 +460,7 @@ func (s *sim) checkConverged() {
 		n := 0
 		for id, v := range c.views {
 			if v.state == 0 {
-				if c.core.byID[id] == nil {
+				if c.core.find(id) == nil {
 					s.t.Fatalf("%s: acquire %d of %s was removed without a result", c.name, id, v.name)
 				}
 				n++

@@ -50,12 +50,17 @@ type Config struct {
 // StreamID identifies a dial and the resulting stream. IDs are never reused.
 type StreamID uint64
 
-// ID identifies an acquire for the application. Unlike the seq, it is stable across retries.
+// ID identifies an acquire for the application. It is the acquire's first seq, and is stable across retries.
 type ID uint64
 
 // Request holds the parameters of an acquire.
 type Request struct {
+	// The fields with pointers come first, here and in acquire, because the garbage collector scans up to the last one.
+
+	// Owner is returned in the acquire's Results and Moves, so that the caller needs no table of IDs.
+	Owner   any
 	Name    string
+	Value   string
 	Mode    lockv1.Mode
 	Permits uint32 // counted only
 	Limit   uint32 // counted only
@@ -66,7 +71,6 @@ type Request struct {
 	LockDelay time.Duration
 	MaxHold   time.Duration // 0: no cap
 	MinHold   time.Duration
-	Value     string
 }
 
 // Registration identifies a session's record in one shard.
@@ -98,7 +102,8 @@ type LeaseExtension struct {
 
 // Move reassigns a hold to another registration. From then on, only that registration extends its deadline.
 type Move struct {
-	ID ID
+	ID    ID
+	Owner any // from the Request
 	// Registration is zero while the hold is detached: it has left one shard and has not been found on
 	// another yet.
 	Registration Registration
@@ -172,8 +177,9 @@ type Loss struct {
 
 // Result reports the progress or outcome of an acquire. Kind determines which fields are set.
 type Result struct {
-	ID   ID
-	Kind ResultKind
+	ID    ID
+	Owner any // from the Request
+	Kind  ResultKind
 	// Seq is the acquire's current sequence number, which changes with each retry.
 	Seq          uint64
 	Token        uint64
@@ -215,6 +221,7 @@ func (o *Output) send(op *lockv1.SessionOp) { o.Ops = append(o.Ops, op) }
 func (o *Output) Reset() {
 	clear(o.Ops)
 	clear(o.Results)
+	clear(o.Moves)
 	if cap(o.Results) > 256 {
 		o.Results = nil // free the large buffer left after many holds were lost at once
 	}

@@ -133,10 +133,7 @@ func (s *sim) runUntil(end Time) {
 }
 
 func (c *simClient) hold(name string) {
-	c.do(func(now Time) {
-		c.views[c.core.lastID+1] = &grantView{name: name, mode: lockv1.Mode_MODE_EXCLUSIVE}
-		c.core.Acquire(now, Request{Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE}, &c.out)
-	})
+	c.do(func(now Time) { c.acquire(now, Request{Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE}) })
 }
 
 // On a WAN, a session keeps its hold and its stream despite losing every second renewal, 700 ms stalls or 1%
