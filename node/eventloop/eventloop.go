@@ -22,6 +22,25 @@ const (
 // WorkerOf returns the index of the worker that runs a shard.
 func WorkerOf(id shard.ID, workers int) int { return int(id) % workers }
 
+// Route passes an inbound message to deliver, with the index of its worker. It divides a message with beats among the
+// workers of their shards, because nodes may have different numbers of workers.
+func Route(m *worker.RaftMessage, workers int, deliver func(index int, m worker.RaftMessage)) {
+	if m.Beats == nil || workers == 1 {
+		deliver(WorkerOf(m.Shard, workers), *m)
+		return
+	}
+	byWorker := make([][]worker.Beat, workers)
+	for _, b := range m.Beats {
+		i := WorkerOf(b.Shard, workers)
+		byWorker[i] = append(byWorker[i], b)
+	}
+	for i, beats := range byWorker {
+		if beats != nil {
+			deliver(i, worker.RaftMessage{Peer: m.Peer, Msg: m.Msg, Beats: beats})
+		}
+	}
+}
+
 // NewWorkers distributes cfg.Replicas over the given number of new workers. It sets cfg.Tick.
 func NewWorkers(cfg worker.Config, count int) (workers []*worker.Worker, err error) {
 	byWorker := make([][]worker.Replica, count)

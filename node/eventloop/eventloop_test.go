@@ -1,11 +1,24 @@
 package eventloop
 
 import (
+	"reflect"
 	"testing"
 	"time"
 
 	"github.com/mortise-lock/mortise/node/worker"
 )
+
+func TestRouteDividesBeats(t *testing.T) {
+	m := worker.RaftMessage{Peer: 7, Beats: []worker.Beat{{Shard: 1}, {Shard: 3}, {Shard: 4}}}
+	got := map[int]worker.RaftMessage{}
+	Route(&m, 3, func(i int, m worker.RaftMessage) { got[i] = m })
+	want := map[int]worker.RaftMessage{
+		0: {Peer: 7, Beats: []worker.Beat{{Shard: 3}}}, 1: {Peer: 7, Beats: []worker.Beat{{Shard: 1}, {Shard: 4}}},
+	}
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
 
 func TestLongStepIsNoPause(t *testing.T) {
 	var p PauseDetector

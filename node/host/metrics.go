@@ -31,6 +31,7 @@ type nodeSample struct {
 type workerSample struct {
 	worker.Counters
 	replicas, sessions, holds, waits, stateBytes, logBytes, pauses uint64
+	quiescent                                                      uint64
 	fastLocks, fastBytes                                           int
 }
 
@@ -74,6 +75,9 @@ func sampleWorker(w *worker.Worker, pauses uint64) workerSample {
 		s.replicas++
 		s.stateBytes += uint64(x.MachineBytes)
 		s.logBytes += uint64(x.LogBytes)
+		if x.Quiescent {
+			s.quiescent++
+		}
 		if x.Ready {
 			s.holds += uint64(x.Holds)
 			s.waits += uint64(x.Waits)
@@ -188,6 +192,8 @@ type metricDef[S any] struct {
 var workerMetrics = []metricDef[workerSample]{
 	{"replicas", "Replicas on this node.",
 		func(s *workerSample) uint64 { return s.replicas }},
+	{"quiescent_replicas", "Replicas of idle shards, which share one heartbeat per pair of nodes.",
+		func(s *workerSample) uint64 { return s.quiescent }},
 	{"sessions", "Sessions registered in any shard on this node.",
 		func(s *workerSample) uint64 { return s.sessions }},
 	{"fast_locks", "Fast locks in the shards that this node leads; 0 with the Redis backend.",

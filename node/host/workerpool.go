@@ -83,9 +83,8 @@ func (p *workerPool) deliverSynced(writes []logstore.Append) {
 // deliver passes inbound Raft messages to their workers.
 func (p *workerPool) deliver(ms []worker.RaftMessage) {
 	byLoop := make([][]worker.RaftMessage, len(p.loops))
-	for _, m := range ms {
-		i := eventloop.WorkerOf(m.Shard, len(p.loops))
-		byLoop[i] = append(byLoop[i], m)
+	for k := range ms {
+		eventloop.Route(&ms[k], len(p.loops), func(i int, m worker.RaftMessage) { byLoop[i] = append(byLoop[i], m) })
 	}
 	for i, b := range byLoop {
 		if len(b) > 0 {

@@ -17,13 +17,20 @@ type earlyCampaign struct {
 	attempts int // remaining
 }
 
+// Budget is the work that the host still allows across its groups in one tick. It spreads the elections after a node
+// failure over time.
+type Budget struct {
+	// Campaigns counts early campaigns, and Wakes the quiescent followers that wake because of a timeout.
+	Campaigns, Wakes int
+}
+
 // ReportDown handles a broken connection to a node. If the leader is on that node, a follower forgets the leader. The
-// first live voter in Peers then campaigns immediately, and the others at staggered times. A campaign decrements
-// *budget, as in [Group.Tick].
-func (g *Group) ReportDown(n NodeID, budget *int) {
+// first live voter in Peers then campaigns immediately, and the others at staggered times.
+func (g *Group) ReportDown(n NodeID, budget *Budget) {
 	if g.leader != nil || g.Lead == raft.None || g.LeaderNode() != n || g.early.active {
 		return
 	}
+	g.Quiescence.wake(g.cfg.ElectionTick)
 	_ = g.Raft.ForgetLeader()
 	g.host.Wake()
 	rank := 0
@@ -40,9 +47,12 @@ func (g *Group) ReportDown(n NodeID, budget *int) {
 	}
 }
 
-// Tick advances raft's clock. budget is the number of early campaigns that the host still allows across its
-// groups; a campaign decrements it.
-func (g *Group) Tick(budget *int) {
+// Tick advances raft's clock, or the timeout of a quiescent member.
+func (g *Group) Tick(budget *Budget) {
+	if g.Quiescence.active {
+		g.Quiescence.tick(budget)
+		return
+	}
 	g.Raft.Tick()
 	switch {
 	case g.leader != nil, g.Lead != raft.None, g.early.attempts <= 0:
@@ -53,11 +63,22 @@ func (g *Group) Tick(budget *int) {
 	}
 }
 
-func (g *Group) maybeCampaign(budget *int) {
-	if g.early.ticks > 0 || *budget <= 0 {
+// Expedite wakes the member or starts its early campaign, if only the Budget has delayed that. Call it when a client
+// needs the group's leader.
+func (g *Group) Expedite() {
+	switch {
+	case g.Quiescence.TimedOut():
+		g.Quiescence.wake(2*g.cfg.ElectionTick - 1) // the longest election timeout
+	case g.early.attempts > 0 && g.Lead == raft.None && g.State != raft.StateCandidate:
+		g.maybeCampaign(&Budget{Campaigns: 1})
+	}
+}
+
+func (g *Group) maybeCampaign(budget *Budget) {
+	if g.early.ticks > 0 || budget.Campaigns <= 0 {
 		return
 	}
-	*budget--
+	budget.Campaigns--
 	g.early.attempts--
 	g.early.ticks = 1
 	_ = g.Raft.Campaign()

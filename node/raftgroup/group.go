@@ -1,6 +1,6 @@
 // Package raftgroup runs one member of a Raft group on etcd/raft with asynchronous storage writes. It
-// provides the in-memory log, message validation, early elections, conf changes and ReadIndex batching, and
-// does not interpret the content of normal entries.
+// provides the in-memory log, message validation, early elections, conf changes, ReadIndex batching and quiescence,
+// and does not interpret the content of normal entries.
 //
 // The package is pure: it reads the time, writes to disk and sends messages only through a [Host]. No type is safe for
 // concurrent use. Numbers such as W2 refer to the invariants of package worker, whose simulated clusters also test this
@@ -64,6 +64,8 @@ type Group struct {
 	// Raft must not be given proposals directly: Leader tracks their indexes.
 	Raft *raft.RawNode
 	Log  *Log
+	// Quiescence determines whether raft's clock runs.
+	Quiescence Quiescence
 
 	// Term, Lead and State are as of the last Ready. Raft itself may be ahead.
 	Term, Lead uint64
@@ -84,6 +86,7 @@ type Group struct {
 func New(cfg Config, host Host, state *logstore.ReplicaState, peers []Peer) (g *Group, err error) {
 	g = &Group{ID: state.Replica, Peers: slices.Clone(peers), Log: newLog(state), Term: state.HardState.Term,
 		cfg: cfg, host: host, shard: state.Shard}
+	g.Quiescence.g = g
 	g.Raft, err = raft.NewRawNode(&raft.Config{
 		ID:                        g.ID,
 		ElectionTick:              cfg.ElectionTick,

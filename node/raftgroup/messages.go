@@ -49,6 +49,7 @@ func validAppend(m *raftpb.Message) bool {
 
 // Step passes a peer's message to raft. The message must have passed Valid and Log.Verify.
 func (g *Group) Step(m *raftpb.Message) {
+	g.Quiescence.beforeStep(m)
 	switch m.GetType() {
 	case raftpb.MsgVote, raftpb.MsgPreVote:
 		if g.leader == nil && g.Lead != raft.None && g.host.NodeDown(g.LeaderNode()) {
@@ -80,10 +81,14 @@ func (g *Group) Send(m *raftpb.Message) {
 	g.host.Send(node, m)
 }
 
-// ReportUnreachable informs raft that a message to the node was dropped.
+// ReportUnreachable informs raft that a message to the node was dropped. A quiescent leader has no append in
+// flight, and need not probe the node when it returns.
 func (g *Group) ReportUnreachable(n NodeID) {
+	if g.leader == nil || g.Quiescence.active {
+		return
+	}
 	for _, p := range g.Peers {
-		if g.leader != nil && p.Node == n && p.Replica != g.ID {
+		if p.Node == n && p.Replica != g.ID {
 			g.Raft.ReportUnreachable(p.Replica)
 		}
 	}

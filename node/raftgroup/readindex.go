@@ -8,7 +8,8 @@ import (
 )
 
 // ReadQueue batches items of type T into ReadIndex rounds for one term of leadership. At most one round is in
-// flight, and an item only joins a round that starts after it was added. The zero value is ready to use.
+// flight, and an item only joins a round that starts after it was added. A quiescent leader uses a round of beats
+// instead. The zero value is ready to use.
 type ReadQueue[T any] struct {
 	next   []T
 	urgent bool // Flush has requested a round for the queued items
@@ -17,6 +18,8 @@ type ReadQueue[T any] struct {
 	id       uint64 // context of the round in flight, or 0
 	deadline Time
 	timeouts int // consecutive rounds that timed out
+	// attached is the round of beats that the items in flight wait for, or 0, and attachedIndex their read index.
+	attached, attachedIndex uint64
 
 	confirmed []confirmedRound[T]
 }
@@ -44,14 +47,39 @@ func (q *ReadQueue[T]) Unconfirmed() []T { return slices.Concat(q.inflight, q.ne
 // Deadline returns the time at which the round in flight times out, or 0 if there is none.
 func (q *ReadQueue[T]) Deadline() Time { return q.deadline }
 
+// Idle reports whether no ReadIndex round is due or in flight.
+func (q *ReadQueue[T]) Idle() bool { return q.id == 0 && !q.urgent }
+
+// Attach makes the queued items wait for a round of beats that has not been sent yet, unless other items are in flight.
+// index is the commit index.
+func (q *ReadQueue[T]) Attach(round, index uint64) {
+	if len(q.next) > 0 && len(q.inflight) == 0 {
+		q.inflight, q.next, q.attached, q.attachedIndex = q.next, nil, round, index
+	}
+}
+
+// ConfirmAttached confirms the attached items if a quorum has accepted their round or a later one (W23), and reports
+// whether it did.
+func (q *ReadQueue[T]) ConfirmAttached(g *Group) bool {
+	if q.attached == 0 || g.Quiescence.confirmed < q.attached {
+		return false
+	}
+	q.confirmed = append(q.confirmed, confirmedRound[T]{q.attachedIndex, q.inflight})
+	q.inflight, q.attached = nil, 0
+	return true
+}
+
 // Start starts a round if one is due, and reports whether it did. A round that timed out is retried under a
 // new context. The timeout is half an election timeout and backs off exponentially, since a group may span
-// regions.
+// regions. Attached items join the round, because beats stop when the leader wakes.
 func (q *ReadQueue[T]) Start(g *Group) bool {
-	if q.id != 0 && g.host.Now() >= q.deadline {
+	switch {
+	case q.attached != 0 && (q.urgent || !g.Quiescence.active):
+		q.next, q.attached = append(q.inflight, q.next...), 0
+	case q.id != 0 && g.host.Now() >= q.deadline:
 		q.timeouts++
 		q.next = append(q.inflight, q.next...)
-	} else if q.id != 0 || !q.urgent {
+	case q.id != 0 || !q.urgent:
 		return false
 	}
 	q.inflight, q.next, q.urgent = q.next, nil, false

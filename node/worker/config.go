@@ -72,6 +72,9 @@ type Limits struct {
 	Transfers int
 	// Campaigns bounds the elections per tick that start early because the connection to a leader broke. Default: 64.
 	Campaigns int
+	// Wakes bounds the quiescent followers per tick that wake because their leader is silent. Shards with holds or
+	// requests are exempt. Default: 128.
+	Wakes int
 	// SpanNames is the approximate number of locks in one span of a migration. Default: 5,000.
 	SpanNames int
 	// FastBytes bounds the memory of the fast locks of all shards. Default: 256 MiB, or about a million locks.
@@ -114,6 +117,7 @@ func (c *Config) setDefaults() {
 	orDefault(&c.Limits.ExpirePerEntry, 512)
 	orDefault(&c.Limits.Transfers, 8)
 	orDefault(&c.Limits.Campaigns, 64)
+	orDefault(&c.Limits.Wakes, 128)
 	orDefault(&c.Limits.SpanNames, 5000)
 	orDefault(&c.Limits.FastBytes, 256<<20)
 	orDefault(&c.Snapshots.Entries, 100_000)

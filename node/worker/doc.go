@@ -6,8 +6,9 @@
 // # Structure
 //
 //	Worker               routes input, admits requests, schedules replicas
+//	  heartbeats         one message per node for all quiescent groups
 //	  replica            one shard
-//	    raftgroup.Group  RawNode, log, elections, conf changes
+//	    raftgroup.Group  RawNode, log, elections, conf changes, quiescence
 //	    stateMachine     the lock table, or the meta shard's placement map
 //	    snapshotter      snapshot files and log compaction
 //	    transfer         planned leadership transfers
@@ -110,6 +111,9 @@
 //	W21 Commands of one registration and name are proposed in order of arrival.
 //	W22 A fast operation proposes nothing, and reads only the ownership of its name from
 //	    the state machine. No strict request reads the table of fast locks.
+//	W23 A round of beats counts as a ReadIndex round once a majority of the voters has
+//	    accepted it or a later one. A replica accepts a beat only in the beat's term, and
+//	    wakes before any input that can change its term (docs/design/quiescence.md).
 //
 // # Time
 //

@@ -97,6 +97,7 @@ func (r *replica) leaderHint() *nodev1.LeaderHint {
 }
 
 func (r *replica) rejectNotLeader(s StreamID, id uint64) {
+	r.group.Expedite()
 	f := fail(codes.Unavailable, reason.NotLeader, "node %d does not lead shard %d", r.w.cfg.Node, r.shard)
 	f.Detail.Shard = uint32(r.shard)
 	if r.remoteLeader() == 0 {

@@ -8,7 +8,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Stream renewals share one ReadIndex round per raft heartbeat. A unary renewal starts a round immediately.
+// In an active shard, stream renewals share one ReadIndex round per raft heartbeat. A unary renewal starts a round
+// immediately.
 func TestRenewalsShareHeartbeats(t *testing.T) {
 	s := newSim(t, 31, 3, 1)
 	n := s.waitLeader(1)
@@ -28,7 +29,11 @@ func TestRenewalsShareHeartbeats(t *testing.T) {
 	rounds := n.w.Counters().ReadIndexRounds
 	const duration = 4 * second
 	for end := s.now + duration; s.now < end; {
-		for _, c := range cs {
+		for i, c := range cs {
+			if i%10 == 0 {
+				c.seq++
+				s.send(n, c.stream, 1, c.acquireReq(c.seq, s.nameIn(1, i), 0))
+			}
 			num := c.renew(n)
 			sent := s.now
 			s.run(8 * milli)

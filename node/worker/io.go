@@ -29,6 +29,9 @@ type Peer = raftgroup.Peer
 // Member is a leader's view of a replica.
 type Member = raftgroup.Member
 
+// Beat is a quiescent leader's heartbeat for one follower.
+type Beat = raftgroup.Beat
+
 // RaftMessage is a raft message with its envelope. From and To within Msg are
 // replica ids.
 type RaftMessage struct {
@@ -36,6 +39,9 @@ type RaftMessage struct {
 	// Peer is the sender of an inbound message or the recipient of an outbound one.
 	Peer NodeID
 	Msg  *raftpb.Message
+	// Beats makes the message a round of beats (MsgHeartbeat) or the response to one (MsgHeartbeatResp). Msg.Index is
+	// then the round's number, and Shard is unused: the host passes each beat to the worker of its own shard.
+	Beats []Beat
 	// SnapshotFile is set on MsgSnap only. Outbound: the local file to stream.
 	// Inbound: the received and verified local file, already durable.
 	SnapshotFile string

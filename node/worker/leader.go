@@ -116,6 +116,12 @@ func (l *leader) leaving() bool {
 	return l.r.transfer.active() || l.raft.Resigning() || l.raft.Outgoing()
 }
 
+// idle reports whether the leader needs raft only for heartbeats, which quiescence requires.
+func (l *leader) idle() bool {
+	return l.servesLocks() && l.r.sm.Applied() == l.raft.LastIndex && l.reads.queue.Idle() && !l.leaving() &&
+		!l.source.busy()
+}
+
 // advance submits the proposals and the ReadIndex round that are due.
 func (l *leader) advance() {
 	l.leases.expire()
@@ -138,11 +144,6 @@ func (l *leader) nextDeadline() Time {
 }
 
 func (l *leader) tick() {
-	// Renewals and batchable inventories share one ReadIndex round per heartbeat interval, which replaces the
-	// plain heartbeat.
-	if l.w.ticks%uint64(l.w.cfg.HeartbeatTick) == 0 && l.reads.queue.Flush() {
-		l.r.Wake()
-	}
 	l.fast.tick()
 	l.watches.tick()
 	l.checkDisk()
@@ -166,6 +167,7 @@ func (l *leader) checkDisk() {
 			l.r.transfer.abort(ErrTransferFailed)
 		}
 	}
+	l.r.group.Quiescence.Wake()
 	l.raft.Resign()
 }
 

@@ -199,6 +199,12 @@ func (s *migrationSource) advance() {
 	}
 }
 
+// busy reports whether a span is frozen or a migration is being driven.
+func (s *migrationSource) busy() bool {
+	j := &s.job
+	return s.span.migration != 0 || j.req != nil && !j.completed && s.w.now-j.requestedAt <= driveTimeout
+}
+
 // nextDeadline returns the time of the next retry, timeout or end of a backoff, or 0.
 func (s *migrationSource) nextDeadline() (at Time) {
 	j := &s.job

@@ -19,6 +19,8 @@ type reader struct {
 	// inventories holds the Inventory requests that have passed their ReadIndex round and wait for a step with work
 	// budget left.
 	inventories []readItem
+	// recent is set if a request has needed a ReadIndex round of its own in this heartbeat interval.
+	recent bool
 }
 
 // readItem is a request that waits for a ReadIndex round. Exactly one of its pointers is set.
@@ -43,6 +45,7 @@ func (rd *reader) pending() int {
 func (rd *reader) enqueue(it readItem) {
 	rd.queue.Add(it)
 	rd.queue.Flush()
+	rd.recent = true
 	rd.r.Wake()
 }
 
@@ -96,6 +99,14 @@ func (rd *reader) failAll() {
 func (rd *reader) confirm(states []raft.ReadState) {
 	rd.queue.Confirm(states)
 	rd.queue.Release(rd.r.sm.Applied(), rd.dispatch)
+}
+
+// confirmAttached serves the items whose round of beats a quorum has accepted.
+func (rd *reader) confirmAttached() {
+	if rd.queue.ConfirmAttached(rd.r.group) {
+		rd.confirm(nil)
+		rd.r.Wake()
+	}
 }
 
 func (rd *reader) dispatch(it *readItem) {

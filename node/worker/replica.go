@@ -95,8 +95,8 @@ func (r *replica) Send(to NodeID, m *raftpb.Message) {
 	}
 }
 
-// receive steps an inbound raft message. Invalid messages are counted and dropped.
-func (w *Worker) receive(m *RaftMessage) {
+// receive steps an inbound raft message. Invalid messages are counted and dropped, and yield false.
+func (w *Worker) receive(m *RaftMessage) bool {
 	r := w.byShard[m.Shard]
 	if r == nil || m.Msg == nil || !r.group.Valid(m.Peer, m.Msg) ||
 		m.Msg.GetType() == raftpb.MsgSnap && !m.hasRestoredState() {
@@ -104,11 +104,11 @@ func (w *Worker) receive(m *RaftMessage) {
 		if m.SnapshotFile != "" {
 			w.out.RemoveFiles = append(w.out.RemoveFiles, m.SnapshotFile)
 		}
-		return
+		return false
 	}
 	if err := r.group.Log.Verify(m.Msg); err != nil {
 		w.fatal(fmt.Errorf("%w: shard %d, led by node %d: %w", logstore.ErrCorrupt, r.shard, m.Peer, err))
-		return
+		return false
 	}
 	delete(w.downUntil, m.Peer)
 	switch m.Msg.GetType() {
@@ -117,7 +117,7 @@ func (w *Worker) receive(m *RaftMessage) {
 	case raftpb.MsgTimeoutNow:
 		// Raft ignores this message while a committed conf change is unapplied.
 		if !r.drainReady() {
-			return
+			return false
 		}
 		r.plannedTerm = max(r.plannedTerm, m.Msg.GetTerm()+1)
 		r.group.Step(m.Msg)
@@ -125,18 +125,28 @@ func (w *Worker) receive(m *RaftMessage) {
 		r.group.Step(m.Msg)
 	}
 	r.Wake()
+	return true
 }
 
-// tick advances the replica by one raft tick. campaigns is the worker's remaining budget of early campaigns.
-func (r *replica) tick(campaigns *int) {
-	r.group.Tick(campaigns)
-	r.commits.observe(r.w.now, r.group.Log.Hard.Commit)
+// quiescentPollTicks is the interval at which a quiescent replica samples its commit index and retries a snapshot.
+const quiescentPollTicks = 10
+
+// tick advances the replica by one raft tick.
+func (r *replica) tick(budget *raftgroup.Budget) {
+	r.group.Tick(budget)
+	if r.group.Quiescence.TimedOut() && r.m != nil && r.m.Stats().Holds > 0 {
+		r.group.Expedite() // leases cannot be renewed without a leader
+	}
 	if r.leaderlessTicks++; r.group.Lead != raft.None {
 		r.leaderlessTicks = 0
 	}
 	if r.leader != nil {
 		r.leader.tick()
 	}
+	if r.group.Quiescence.Active() && r.w.ticks%quiescentPollTicks != 0 {
+		return
+	}
+	r.commits.observe(r.w.now, r.group.Log.Hard.Commit)
 	if !r.dirty && (r.snapshots.due() || r.group.Raft.HasReady()) {
 		r.Wake()
 	}
@@ -174,6 +184,9 @@ func (r *replica) run() {
 		l.lists.scan()
 		l.source.scan()
 		wakeAt = earliest(wakeAt, l.nextDeadline())
+		if q := &r.group.Quiescence; q.Active() && !l.idle() {
+			q.Wake()
+		}
 	}
 	r.snapshots.maybeWrite()
 	if wakeAt != 0 && wakeAt <= r.w.now {

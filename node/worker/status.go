@@ -17,7 +17,9 @@ type Status struct {
 	// Leader is the leader's node, or 0 if it is unknown.
 	Leader NodeID
 	// Ready is set on a leader that has applied the first entry of its term.
-	Ready                 bool
+	Ready bool
+	// Quiescent is set while the replica's raft clock is stopped because the shard is idle.
+	Quiescent             bool
 	Commit, Applied       uint64
 	FirstIndex, LastIndex uint64
 	// LastTerm is the term of the entry at LastIndex.
@@ -33,8 +35,8 @@ type Status struct {
 	Waiters                int // requests that await a grant
 	// StalledNS is how long the oldest append has waited for its sync.
 	StalledNS int64
-	// PastCommit is an earlier commit index, whose age is one to two times CommitSampleInterval. It is 0 just after a
-	// start.
+	// PastCommit is an earlier commit index, whose age is about one to two times CommitSampleInterval. It is 0 just
+	// after a start.
 	PastCommit uint64
 	// Acquires counts the acquires that a leader admitted in its term.
 	Acquires uint64
@@ -71,7 +73,7 @@ func (w *Worker) Status(id shard.ID) (Status, bool) {
 		return Status{}, false
 	}
 	s := Status{Shard: id, Replica: r.group.ID, Term: r.group.Term, Leader: r.group.LeaderNode(),
-		Ready: r.readyLeader(), Commit: r.group.Log.Hard.Commit,
+		Ready: r.readyLeader(), Quiescent: r.group.Quiescence.Active(), Commit: r.group.Log.Hard.Commit,
 		Applied: r.sm.Applied(), LastIndex: r.group.Log.Last(), LogBytes: r.group.Log.Bytes,
 		Queued: len(r.transfer.parked), PastCommit: r.commits.past, StalledNS: int64(r.group.SyncDelay())}
 	if l := r.leader; l != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/mortise-lock/mortise/node/fastlock"
 	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/placement/quota"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -41,10 +42,11 @@ type Worker struct {
 	nameRates, fastNameRates quota.Buckets[string]
 	exemptions               quota.Buckets[exemption]
 
-	admission admission
-	renewals  renewalTable
-	closed    closedStreams
-	downUntil map[NodeID]uint64 // tick until which a node counts as down
+	heartbeats heartbeats
+	admission  admission
+	renewals   renewalTable
+	closed     closedStreams
+	downUntil  map[NodeID]uint64 // tick until which a node counts as down
 
 	blockedDescribes int // of all leaders
 
@@ -87,6 +89,7 @@ func New(cfg Config) (*Worker, error) {
 		closed:    closedStreams{set: make(map[StreamID]bool)},
 		downUntil: make(map[NodeID]uint64),
 	}
+	w.heartbeats.w = w
 	w.fastBudget.MaxBytes = cfg.Limits.FastBytes
 	for i := range cfg.Replicas {
 		r, err := newReplica(w, &cfg.Replicas[i])
@@ -127,6 +130,7 @@ func (w *Worker) Step(in *Input, out *Output) {
 		w.dirty[i].run()
 	}
 	w.dirty = w.dirty[:0]
+	w.heartbeats.flush()
 
 	out.Drained = w.draining && !slices.ContainsFunc(w.replicas, (*replica).blocksDrain)
 	if len(w.yielded) > 0 || w.admission.len() > 0 {
@@ -150,7 +154,11 @@ func (w *Worker) handleEvents(in *Input) {
 	}
 	w.applyPlacement(in.Placement)
 	for i := range in.Messages {
-		w.receive(&in.Messages[i])
+		if m := &in.Messages[i]; m.Beats != nil {
+			w.heartbeats.receive(m)
+		} else {
+			w.receive(m)
+		}
 	}
 	for i := range in.Synced {
 		w.synced(&in.Synced[i])
@@ -240,9 +248,9 @@ func (w *Worker) peerDown(n NodeID) {
 		return
 	}
 	w.downUntil[n] = w.ticks + nodeDownTicks
-	campaigns := w.cfg.Limits.Campaigns
+	budget := raftgroup.Budget{Campaigns: w.cfg.Limits.Campaigns}
 	for _, r := range w.replicas {
-		r.group.ReportDown(n, &campaigns)
+		r.group.ReportDown(n, &budget)
 	}
 }
 
@@ -250,9 +258,12 @@ func (w *Worker) tick() {
 	w.ticks++
 	w.renewals.tick(w.now, w.out)
 	maps.DeleteFunc(w.downUntil, func(_ NodeID, until uint64) bool { return w.ticks >= until })
-	campaigns := w.cfg.Limits.Campaigns
+	if w.ticks%uint64(w.cfg.HeartbeatTick) == 0 {
+		w.heartbeats.start()
+	}
+	budget := raftgroup.Budget{Campaigns: w.cfg.Limits.Campaigns, Wakes: w.cfg.Limits.Wakes}
 	for _, r := range w.replicas {
-		r.tick(&campaigns)
+		r.tick(&budget)
 	}
 }
 

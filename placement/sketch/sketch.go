@@ -47,7 +47,7 @@ func New(size int) *Sketch {
 	if size < 1 {
 		panic("sketch: size must be at least 1")
 	}
-	return &Sketch{size: size, index: make(map[string]int32, size)}
+	return &Sketch{size: size, index: make(map[string]int32)}
 }
 
 // Total returns the sum of all counts added.

@@ -17,16 +17,19 @@ const (
 	flagContext
 	flagEntries
 	flagSnapshot
+	flagBeats
 	flagsKnown = 1<<iota - 1
 )
 
 // maxContext bounds Message.Context. Raft uses it for an 8-byte ReadIndex context or a short campaign type.
 const maxContext = 256
 
-// The estimated overhead of a message and of an entry, in bytes. A message's cost is its overhead plus its entry data.
+// The estimated overhead of a message, an entry and a beat, in bytes. A message's cost is its overhead plus its entry
+// data.
 const (
 	messageCost = 64
 	entryCost   = 16
+	beatCost    = 40
 )
 
 // maxFrameCost bounds the summed message and entry costs of a decoded frame, and so the decoder's allocations. A
@@ -38,7 +41,7 @@ const maxFrameCost = 2 * maxFrameBytes
 func appendFrame(dst []byte, ms []worker.RaftMessage) (frame []byte, n int) {
 	for sum := 0; n < len(ms) && sum < maxFrameBytes; n++ {
 		dst = appendMessage(dst, &ms[n])
-		sum += cost(ms[n].Msg)
+		sum += cost(&ms[n])
 	}
 	return dst, n
 }
@@ -62,6 +65,9 @@ func appendMessage(dst []byte, m *worker.RaftMessage) []byte {
 	}
 	if p.GetType() == raftpb.MsgSnap {
 		flags |= flagSnapshot
+	}
+	if len(m.Beats) > 0 {
+		flags |= flagBeats
 	}
 	dst = append(dst, byte(p.GetType()), flags)
 	for _, v := range [...]uint64{p.GetTo(), p.GetFrom(), p.GetTerm(), p.GetLogTerm(), p.GetIndex(), p.GetCommit()} {
@@ -97,6 +103,19 @@ func appendMessage(dst []byte, m *worker.RaftMessage) []byte {
 		dst = binary.AppendUvarint(dst, md.GetTerm())
 		dst = binary.AppendUvarint(dst, uint64(len(conf)))
 		dst = append(dst, conf...)
+	}
+	if flags&flagBeats != 0 {
+		dst = appendBeats(dst, m.Beats)
+	}
+	return dst
+}
+
+func appendBeats(dst []byte, beats []worker.Beat) []byte {
+	dst = binary.AppendUvarint(dst, uint64(len(beats)))
+	for _, b := range beats {
+		for _, v := range [...]uint64{uint64(b.Shard), b.From, b.To, b.Term, b.Commit} {
+			dst = binary.AppendUvarint(dst, v)
+		}
 	}
 	return dst
 }
@@ -201,10 +220,31 @@ func (d *decoder) message() (worker.RaftMessage, bool) {
 		}
 		p.Snapshot = &raftpb.Snapshot{Metadata: md}
 	}
+	var beats []worker.Beat
+	if flags&flagBeats != 0 {
+		beats = d.beats()
+	}
 	if d.malformed || (typ == raftpb.MsgSnap) != (flags&flagSnapshot != 0) {
 		return worker.RaftMessage{}, false
 	}
-	return worker.RaftMessage{Shard: shard.ID(id), Msg: p}, true
+	return worker.RaftMessage{Shard: shard.ID(id), Msg: p, Beats: beats}, true
+}
+
+func (d *decoder) beats() []worker.Beat {
+	count := d.uvarint()
+	if count == 0 || count > uint64(len(d.b)) || !d.charge(count*beatCost) {
+		d.malformed = true
+		return nil
+	}
+	out := make([]worker.Beat, count)
+	for i := range out {
+		id := d.uvarint()
+		d.malformed = d.malformed || id > 1<<32-1
+		out[i] = worker.Beat{
+			Shard: shard.ID(id), From: d.uvarint(), To: d.uvarint(), Term: d.uvarint(), Commit: d.uvarint(),
+		}
+	}
+	return out
 }
 
 // entries decodes into three allocations, however many entries there are.
@@ -239,9 +279,9 @@ func (d *decoder) entries(logTerm, index uint64) []*raftpb.Entry {
 }
 
 // cost estimates a message's encoded size in bytes, for queue and frame limits.
-func cost(m *raftpb.Message) int {
-	n := messageCost
-	for _, e := range m.GetEntries() {
+func cost(m *worker.RaftMessage) int {
+	n := messageCost + len(m.Beats)*beatCost
+	for _, e := range m.Msg.GetEntries() {
 		n += len(e.GetData()) + entryCost
 	}
 	return n

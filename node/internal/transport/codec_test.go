@@ -38,7 +38,9 @@ func samples() []worker.RaftMessage {
 	for i, m := range []*raftpb.Message{app, rej, beat, vote, snap, message(raftpb.MsgTimeoutNow)} {
 		all = append(all, worker.RaftMessage{Shard: 1 << (5 * uint32(i)), Peer: 4, Msg: m})
 	}
-	return all
+	return append(all, worker.RaftMessage{Peer: 4, Msg: message(raftpb.MsgHeartbeat), Beats: []worker.Beat{
+		{Shard: 1, From: 2, To: 3, Term: 4, Commit: 5}, {Shard: 1<<32 - 1, From: 1 << 40, To: 7, Term: 1 << 63},
+	}})
 }
 
 func TestCodecRoundTrip(t *testing.T) {
@@ -52,8 +54,8 @@ func TestCodecRoundTrip(t *testing.T) {
 		t.Fatalf("decoded %d messages with error %v, want all samples", len(got), err)
 	}
 	for i := range want {
-		if got[i].Shard != want[i].Shard || got[i].Peer != want[i].Peer {
-			t.Errorf("message %d: envelope %v %v", i, got[i].Shard, got[i].Peer)
+		if got[i].Shard != want[i].Shard || got[i].Peer != want[i].Peer || !slices.Equal(got[i].Beats, want[i].Beats) {
+			t.Errorf("message %d: envelope %v %v %v", i, got[i].Shard, got[i].Peer, got[i].Beats)
 		}
 		if !proto.Equal(got[i].Msg, want[i].Msg) {
 			t.Errorf("message %d:\n got %v\nwant %v", i, got[i].Msg, want[i].Msg)
@@ -109,6 +111,7 @@ func TestDecodeBoundsAllocation(t *testing.T) {
 		"many entries":  appendOf(size / 3),
 		"many appends":  fill(appendOf(1000)),
 		"many messages": fill(encode(message(raftpb.MsgHeartbeat))),
+		"many beats":    appendMessage(nil, &worker.RaftMessage{Beats: make([]worker.Beat, size/5)}),
 		"many voters": encode(&raftpb.Message{Type: raftpb.MsgSnap.Enum(), Snapshot: &raftpb.Snapshot{
 			Metadata: &raftpb.SnapshotMetadata{ConfState: &raftpb.ConfState{Voters: make([]uint64, size/2)}}}}),
 	} {

@@ -38,6 +38,7 @@
 //	                logTerm (terms never decrease within a log), type byte,
 //	                uvarint length, data; indexes follow the message's index
 //	  16 snapshot   uvarint index, term, length, ConfState (protobuf)
+//	  32 beats      uvarint count, then each: uvarint shard, from, to, term, commit
 //
 // The decoder rejects unknown flags. Decoded entry data aliases the frame.
 //

@@ -64,7 +64,7 @@ func (p *peer) close() {
 // put queues a message and reports whether it fit. The limit is much lower while the stream is down, to avoid
 // sending a stale backlog after reconnecting.
 func (o *outbox) put(m *worker.RaftMessage) bool {
-	n := cost(m.Msg)
+	n := cost(m)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if limit := maxQueueBytes; o.bytes+n > limit || (!o.up && o.bytes+n > limit/64) {

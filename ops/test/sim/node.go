@@ -383,14 +383,17 @@ const maxInboxMessages = 100_000
 
 // deliver queues inbound Raft messages at their workers.
 func (n *node) deliver(b *raftBatch) {
-	for i := range b.msgs {
-		l := n.loopOf(b.msgs[i].Shard)
-		l.in.Messages = append(l.in.Messages, b.msgs[i])
+	queue := func(i int, m worker.RaftMessage) {
+		l := n.loops[i]
+		l.in.Messages = append(l.in.Messages, m)
 		if len(l.in.Messages) == maxInboxMessages {
 			n.w.violate("liveness", fmt.Sprintf("%d messages are queued for one step of node %d",
 				maxInboxMessages, n.id))
 		}
 		l.wake()
+	}
+	for i := range b.msgs {
+		eventloop.Route(&b.msgs[i], len(n.loops), queue)
 	}
 	n.w.freeBatch(b)
 }

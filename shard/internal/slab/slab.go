@@ -5,17 +5,30 @@
 // owns the storage; other goroutines may read views and close pins.
 package slab
 
-import "sync/atomic"
-
-const (
-	pageShift = 8
-	pageSize  = 1 << pageShift
-	pageMask  = pageSize - 1
+import (
+	"slices"
+	"sync/atomic"
 )
+
+// The first pageSize handles are in small pages, because a node may host thousands of nearly empty shards.
+const (
+	pageSize      = 256
+	smallPageSize = 4
+	smallPages    = pageSize / smallPageSize
+)
+
+// locate returns the page of a handle and its position in the page.
+func locate(h uint32) (page, i uint32) {
+	if h < pageSize {
+		return h / smallPageSize, h % smallPageSize
+	}
+	return h/pageSize + smallPages - 1, h % pageSize
+}
 
 // Slab is a paged array of records. The zero value is empty.
 type Slab[T any] struct {
-	pages   []*[pageSize]T
+	pages   [][]T
+	records int      // total length of the pages
 	version []uint64 // per page, the COW version at which it was allocated
 	next    uint32   // lowest handle never allocated
 	free    []uint32
@@ -70,17 +83,18 @@ func (c *COW) isShared(version uint64) bool {
 
 // At returns a record for reading only. The pointer may be stale after a Mut on the same slab, which can
 // replace the page.
-func (s *Slab[T]) At(h uint32) *T { return &s.pages[h>>pageShift][h&pageMask] }
+func (s *Slab[T]) At(h uint32) *T {
+	k, i := locate(h)
+	return &s.pages[k][i]
+}
 
 // Mut returns a record for writing, first copying its page if a snapshot shares it.
 func (s *Slab[T]) Mut(c *COW, h uint32) *T {
-	k := h >> pageShift
+	k, i := locate(h)
 	if version := s.version[k]; version <= c.shared && c.isShared(version) {
-		p := new([pageSize]T)
-		*p = *s.pages[k]
-		s.pages[k], s.version[k] = p, c.now
+		s.pages[k], s.version[k] = slices.Clone(s.pages[k]), c.now
 	}
-	return &s.pages[k][h&pageMask]
+	return &s.pages[k][i]
 }
 
 // Add allocates a zero record and returns its handle.
@@ -95,11 +109,25 @@ func (s *Slab[T]) Add(c *COW) uint32 {
 	}
 	h := s.next
 	s.next++
-	if int(h>>pageShift) == len(s.pages) {
-		s.pages = append(s.pages, new([pageSize]T))
-		s.version = append(s.version, c.now)
-	}
+	s.allocatePage(c, h)
 	return h
+}
+
+// allocatePage allocates the page of a handle, unless it exists.
+func (s *Slab[T]) allocatePage(c *COW, h uint32) {
+	k, _ := locate(h)
+	for int(k) >= len(s.pages) {
+		s.pages, s.version = append(s.pages, nil), append(s.version, 0)
+	}
+	if s.pages[k] != nil {
+		return
+	}
+	size := pageSize
+	if k < smallPages {
+		size = smallPageSize
+	}
+	s.pages[k], s.version[k] = make([]T, size), c.now
+	s.records += size
 }
 
 // Remove zeroes a record and frees its handle for reuse.
@@ -111,7 +139,7 @@ func (s *Slab[T]) Remove(c *COW, h uint32) {
 
 // View returns a read-only copy that shares the pages. It is stable while a Pin taken with it is open.
 func (s *Slab[T]) View() Slab[T] {
-	return Slab[T]{pages: append([]*[pageSize]T(nil), s.pages...), next: s.next}
+	return Slab[T]{pages: slices.Clone(s.pages), records: s.records, next: s.next}
 }
 
 // MaxString is the longest string that Strings can store, in bytes.
@@ -120,9 +148,9 @@ const MaxString = 512
 const (
 	sizeStep       = 4
 	stringPageSize = 16 << 10
-	numClasses     = MaxString / sizeStep
 )
 
+// stringPage holds the cells of one size class. The first page of a class grows on demand.
 type stringPage struct {
 	version uint64
 	b       []byte
@@ -137,7 +165,7 @@ type sizeClass struct {
 // Strings is an arena of short strings. Each size class has its own pages and free list, so it never needs
 // compaction. The zero value is empty.
 type Strings struct {
-	class [numClasses]sizeClass
+	class []sizeClass // up to the largest in use
 }
 
 // At returns a stored string without copying it. The bytes are valid until the cell is removed or, when read
@@ -155,6 +183,9 @@ func (n *Strings) Add(c *COW, s string) uint32 {
 	k := (len(s) - 1) / sizeStep
 	size := (k + 1) * sizeStep
 	per := uint32(stringPageSize / size)
+	if k >= len(n.class) {
+		n.class = append(n.class, make([]sizeClass, k+1-len(n.class))...)
+	}
 	cl := &n.class[k]
 	var cell uint32
 	if f := len(cl.free); f > 0 {
@@ -164,12 +195,18 @@ func (n *Strings) Add(c *COW, s string) uint32 {
 		cell = cl.next
 		cl.next++
 		if int(cell/per) == len(cl.pages) {
-			cl.pages = append(cl.pages, &stringPage{version: c.now, b: make([]byte, stringPageSize)})
+			cl.pages = append(cl.pages, new(stringPage))
 		}
 	}
 	p := cl.pages[cell/per]
-	if p.version <= c.shared && c.isShared(p.version) {
-		p = &stringPage{version: c.now, b: append([]byte(nil), p.b...)}
+	length := len(p.b)
+	if int(cell+1)*size > length { // always true beyond the first page
+		length = min(2*int(cell+1)*size, stringPageSize)
+	}
+	if length > len(p.b) || p.version <= c.shared && c.isShared(p.version) {
+		b := make([]byte, length)
+		copy(b, p.b)
+		p = &stringPage{version: c.now, b: b}
 		cl.pages[cell/per] = p
 	}
 	copy(p.b[int(cell%per)*size:], s)
@@ -184,7 +221,7 @@ func (n *Strings) Remove(cell uint32, length uint16) {
 
 // View returns a read-only copy that shares the pages, like Slab.View.
 func (n *Strings) View() *Strings {
-	v := new(Strings)
+	v := &Strings{class: make([]sizeClass, len(n.class))}
 	for k := range n.class {
 		v.class[k].pages = append([]*stringPage(nil), n.class[k].pages...)
 	}
@@ -198,12 +235,16 @@ func (s *Slab[T]) Len() int { return max(int(s.next)-1, 0) - len(s.free) }
 func (s *Slab[T]) End() uint32 { return s.next }
 
 // Bytes estimates the memory in use, given the size of a record.
-func (s *Slab[T]) Bytes(recordSize int) int { return len(s.pages)*pageSize*recordSize + 4*cap(s.free) }
+func (s *Slab[T]) Bytes(recordSize int) int {
+	return s.records*recordSize + 32*len(s.pages) + 4*cap(s.free)
+}
 
 // Bytes estimates the memory in use.
 func (n *Strings) Bytes() (total int) {
-	for k := range n.class {
-		total += len(n.class[k].pages)*stringPageSize + 4*cap(n.class[k].free)
+	for _, cl := range n.class {
+		if len(cl.pages) > 0 {
+			total += len(cl.pages[0].b) + (len(cl.pages)-1)*stringPageSize + 4*cap(cl.free)
+		}
 	}
 	return total
 }
