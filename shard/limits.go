@@ -187,7 +187,7 @@ const (
 	MaxLostListed = 1024
 	// MaxFreezeLeases is the maximum length of Migration.Leases.
 	MaxFreezeLeases = 8_192
-	// MaxImport is the maximum size of an import chunk in bytes. Export produces much smaller ones.
+	// MaxImport is the maximum size of an import chunk in bytes.
 	MaxImport = 1 << 20
 	// MovedRetention is how long the source redirects the registrations of a migrated span.
 	MovedRetention = int64(10 * time.Minute)

@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// exportChunkSize is the target size of an import chunk. It leaves headroom for the last record within a 256
-// KiB log entry.
-const exportChunkSize = 192 << 10
+// exportChunkSize is the target size of an import chunk. Each chunk costs a commit at the destination, during which the
+// span's leases are not renewed, so a typical span fits in one. It leaves headroom for the last record below MaxImport.
+const exportChunkSize = 768 << 10
 
 // Export encodes a frozen span as a sequence of KindImport commands. It reads a snapshot incrementally, so it
 // may run between entries or on another goroutine.

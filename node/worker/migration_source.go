@@ -18,6 +18,8 @@ const (
 	// because a mostly idle TCP connection has a small congestion window. Each fast import doubles the number of spans
 	// that are frozen together, up to maxSpansPerFreeze; that many still fit in one Import chunk.
 	remoteSpanNames, maxSpansPerFreeze, remoteRTT = 50, 32, Time(10 * time.Millisecond)
+	// maxHalvings bounds how far timeouts shrink the spans of a migration.
+	maxHalvings = 3
 	// maxRTT caps the RTT estimate of a slow destination.
 	maxRTT = Time(time.Second)
 	// driveTimeout is the time after the last DriveMigration request during which new spans may start.
@@ -60,6 +62,7 @@ type migrationJob struct {
 	total, moved   uint64           // lock counts
 	spansPerFreeze int              // how many spans one Freeze may combine
 	freezing       int              // how many spans the last Freeze combined
+	halvings       int              // of the span size, one for each import that timed out
 
 	rtt    Time // latency of the last Begin, including its commit; 0 if unknown
 	liveAt Time // send time of the last step that the destination committed, or 0
@@ -120,7 +123,7 @@ func (j *migrationJob) split(m *shard.Machine, locksPerSpan int) {
 		if j.distant() {
 			locksPerSpan = min(locksPerSpan, remoteSpanNames)
 		}
-		j.spans = append(j.spans, j.splitter.Spans(locksPerSpan)...)
+		j.spans = append(j.spans, j.splitter.Spans(max(locksPerSpan>>j.halvings, 1))...)
 		j.total += uint64(j.splitter.Names())
 		j.unsplit, j.splitter = j.unsplit[1:], nil
 	}
@@ -330,6 +333,11 @@ func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
 		}
 	case o.kind == shard.KindUnfreeze:
 		s.w.counters.SpansUnfrozen++
+		if current && s.span.timedOut && j.halvings < maxHalvings {
+			// A span of the same size might time out forever, and stop the renewals of its holds each time.
+			j.halvings++
+			j.unsplit, j.splitter, j.spans = nil, nil, nil
+		}
 		j.backOff(s.w.now, j.blockedReason)
 	case res.Status == shard.StatusOK: // this and the remaining cases are results of a Freeze
 		s.frozeAt = proposed

@@ -436,3 +436,23 @@ func TestManySpans(t *testing.T) {
 		x.SpansMoved, (s.now-begun)/milli, Time(x.FreezeTimeSum/x.SpansMoved)/milli, Time(x.FreezeTimeMax)/milli)
 	s.checkReplicas()
 }
+
+// A migration completes although a span of the usual size can never be imported in time.
+func TestImportTimeoutShrinksSpans(t *testing.T) {
+	h := newMigrationFixture(t, 58, 60_000)
+	for i := range 2000 {
+		h.c.seq++
+		h.send(h.leader(1), h.c.stream, 1, h.c.acquireReq(h.c.seq, h.nameIn(1, len(h.names)+i), 0))
+	}
+	h.run(50 * milli)
+	whole := 0
+	h.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool {
+		whole = max(whole, len(st.Migration.Data))
+		return len(st.Migration.Data) > whole/2
+	}
+	h.finish(30 * second)
+	if k := h.leader(1).w.Counters(); k.SpansUnfrozen == 0 || k.NamesMoved != uint64(2000+len(h.names)) {
+		t.Errorf("%d names moved after %d timeouts", k.NamesMoved, k.SpansUnfrozen)
+	}
+	h.checkHeldAt(2)
+}
