@@ -242,7 +242,7 @@ func (p *proposer) proposeFreeze(m *shard.Migration) {
 func (p *proposer) flush() bool {
 	w, limits := p.w, &p.w.cfg.Limits
 	var entries []*raftpb.Entry
-	batch := shard.Batch{Time: p.l.leaderTime(), WallMS: w.in.WallMS}
+	batch := shard.Batch{Time: p.l.leaderTime(), WallMS: w.in.WallMS, Commands: w.commands}
 	internal, queue, inflight := p.internal, p.queue, p.inflight
 	// Raft copies proposed data, so the buffer can be reused (see TestProposalsAreCopied).
 	w.scratch = w.scratch[:0]
@@ -265,6 +265,8 @@ func (p *proposer) flush() bool {
 		}
 		start := len(w.scratch)
 		w.scratch = batch.AppendTo(w.scratch)
+		clear(batch.Commands)
+		w.commands = batch.Commands
 		entries = append(entries, &raftpb.Entry{Data: slices.Clip(w.scratch[start:])})
 		inflight = append(inflight, next)
 	}

@@ -65,6 +65,7 @@ type Worker struct {
 	// Buffers shared by all replicas.
 	applyResult shard.ApplyResult
 	scratch     []byte
+	commands    []shard.Command
 	expired     []shard.Registration
 
 	counters Counters
