@@ -265,7 +265,7 @@ func (s *state) writeResult(c *coder, h uint32) bool {
 
 // hash sums the hashes of the snapshot records, so that it does not depend on the order of lock handles.
 func (s *state) hash() uint64 {
-	var c coder
+	c := coder{out: make([]byte, 0, 512)}
 	var n endRecord
 	var sum uint64
 	add := func() {

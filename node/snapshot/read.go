@@ -77,7 +77,8 @@ func (r *Reader) verify() error {
 		return fmt.Errorf("%w: bad magic number", ErrDamaged)
 	}
 	sum := crc32.New(castagnoli)
-	if _, err := io.CopyBuffer(sum, io.NewSectionReader(r.file, 0, r.Size-4), make([]byte, 64<<10)); err != nil {
+	buf := make([]byte, min(r.Size, 64<<10))
+	if _, err := io.CopyBuffer(sum, io.NewSectionReader(r.file, 0, r.Size-4), buf); err != nil {
 		return err
 	}
 	var t [trailerLen]byte
