@@ -1,5 +1,7 @@
 package sim
 
+import "math/bits"
+
 // handler is the target of an event. arg is the value given to [queue.push]. It is usually the process's
 // incarnation number, with which the handler ignores events scheduled before a restart.
 type handler interface{ fire(arg uint64) }
@@ -12,50 +14,49 @@ type event struct {
 	arg uint64
 }
 
-// queue is a 4-ary min-heap of events. It stores values, so push allocates only to grow the slice.
+// before returns 1 if e fires before o, and 0 otherwise. It compares (at, seq) as one 128-bit number, because a
+// branch on the result would be unpredictable.
+func (e *event) before(o *event) int {
+	_, borrow := bits.Sub64(e.seq, o.seq, 0)
+	_, borrow = bits.Sub64(uint64(e.at), uint64(o.at), borrow)
+	return int(borrow)
+}
+
+// queue is a min-heap of events. It stores values, so push allocates only to grow the slice.
 type queue struct {
 	heap []event
 	seq  uint64
 }
 
-func (q *queue) less(i, j int) bool {
-	a, b := &q.heap[i], &q.heap[j]
-	return a.at < b.at || a.at == b.at && a.seq < b.seq
-}
-
 func (q *queue) push(at Time, h handler, arg uint64) {
 	q.seq++
-	q.heap = append(q.heap, event{at, q.seq, h, arg})
-	i := len(q.heap) - 1
-	for i > 0 {
-		p := (i - 1) / 4
-		if !q.less(i, p) {
-			break
-		}
-		q.heap[i], q.heap[p] = q.heap[p], q.heap[i]
-		i = p
-	}
+	q.heap = append(q.heap, event{})
+	q.siftUp(len(q.heap)-1, &event{at, q.seq, h, arg})
 }
 
-func (q *queue) pop() event {
-	top := q.heap[0]
-	last := len(q.heap) - 1
-	q.heap[0] = q.heap[last]
-	q.heap[last] = event{}
-	q.heap = q.heap[:last]
-	for i := 0; ; {
-		best, first := i, 4*i+1
-		for c := first; c < min(first+4, last); c++ {
-			if q.less(c, best) {
-				best = c
-			}
-		}
-		if best == i {
-			return top
-		}
-		q.heap[i], q.heap[best] = q.heap[best], q.heap[i]
-		i = best
+// siftUp stores e at the vacant position i or at one of its ancestors.
+func (q *queue) siftUp(i int, e *event) {
+	h := q.heap
+	for ; i > 0 && e.before(&h[(i-1)/2]) == 1; i = (i - 1) / 2 {
+		h[i] = h[(i-1)/2]
 	}
+	h[i] = *e
+}
+
+// pop removes the first event. It moves the vacancy down to a leaf before it inserts the last event there, which
+// halves the comparisons (Floyd's bottom-up method).
+func (q *queue) pop() event {
+	h, last := q.heap, len(q.heap)-1
+	top, moved := h[0], h[last]
+	i := 0
+	for c := 1; c < last; c = 2*i + 1 {
+		c += h[c+1].before(&h[c])
+		h[i], i = h[c], c
+	}
+	q.siftUp(i, &moved)
+	h[last] = event{}
+	q.heap = h[:last]
+	return top
 }
 
 // funcHandler adapts a function to the handler interface.

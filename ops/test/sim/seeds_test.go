@@ -93,6 +93,7 @@ func TestSeeds(t *testing.T) {
 	}
 	var sum Stats
 	var virtual time.Duration
+	var hash uint64 // equal for two builds if they run the seeds identically
 	var with [numFaults]int
 	ran, began, lastReport := 0, time.Now(), time.Now()
 	for seed := first; seed < first+uint64(n); seed++ {
@@ -104,6 +105,7 @@ func TestSeeds(t *testing.T) {
 			r := runSeed(t, seed, trace)
 			sum.add(&r.Stats)
 			virtual += r.Elapsed
+			hash ^= r.Hash
 			for f, k := range r.Stats.Faults {
 				if k > 0 {
 					with[f]++
@@ -145,6 +147,7 @@ func TestSeeds(t *testing.T) {
 		sum.Spans[shard.SpanPurged], sum.Spans[shard.SpanUnfrozen], sum.Spans[shard.SpanImported],
 		sum.Spans[shard.SpanRejected], sum.MaxFreeze, sum.MaxLocalGrant)
 	fmt.Printf("sim: %d fast grants, %d extends that found the hold gone\n", sum.FastGrants, sum.FastLosses)
+	fmt.Printf("sim: trace hash %016x\n", hash)
 	var b strings.Builder
 	for f := range numFaults {
 		fmt.Fprintf(&b, "; %s %d in %d seeds", f, sum.Faults[f], with[f])

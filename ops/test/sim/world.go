@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/sessiontoken"
@@ -238,6 +239,9 @@ func (w *World) record(e history.Event) {
 	w.mix(uint64(e.Kind)<<56 ^ uint64(e.Op)<<48 ^ uint64(e.Outcome)<<40 ^ e.Token<<8 ^ e.Call ^ e.Index<<20 ^ e.Hash)
 	if w.cfg.NoHistory {
 		return
+	}
+	if len(w.history) == cap(w.history) {
+		w.history = slices.Grow(w.history, len(w.history)) // append would grow it by only a quarter
 	}
 	w.history = append(w.history, e)
 	w.online.observe(&w.history[len(w.history)-1])
