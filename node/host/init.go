@@ -235,7 +235,7 @@ func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, er
 	}
 	if len(infos) < int(want) {
 		return nil, status.Errorf(codes.FailedPrecondition,
-			"joined so far: %d (%s), needed: %d; start the others, check their gossip.join, and run it again",
+			"joined so far: %d (%s), needed: %d; start the others and check their gossip.join",
 			len(infos), strings.Join(names, ", "), want)
 	}
 	var id [16]byte
