@@ -2,13 +2,8 @@ package cluster
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
 	"fmt"
 	"net"
 	"os"
@@ -18,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/pki"
 	"github.com/mortise-lock/mortise/sdk/redislock"
 	"github.com/redis/go-redis/v9"
 )
@@ -122,7 +118,7 @@ sentinel down-after-milliseconds %[1]s 600000
 func StartSentinelGroup(t *testing.T) *SentinelGroup {
 	t.Helper()
 	dir := t.TempDir()
-	pemText, clientTLS := selfSignedCertificate(t)
+	pemText, clientTLS := redisCredentials(t)
 	pemFile := writeFile(t, dir, "redis.pem", pemText)
 	secure := fmt.Sprintf(secureRedisConfig, pemFile)
 	admin := redis.Options{Password: "admin-secret", TLSConfig: clientTLS}
@@ -169,31 +165,22 @@ func writeFile(t *testing.T, dir, name, text string) string {
 	return path
 }
 
-// selfSignedCertificate returns a certificate for 127.0.0.1 and its key as PEM, and a configuration that presents and
-// trusts it.
-func selfSignedCertificate(t *testing.T) (string, *tls.Config) {
+// redisCredentials returns one PEM text with a certificate for 127.0.0.1, its CA and its key, and a configuration
+// that presents the certificate and trusts the CA.
+func redisCredentials(t *testing.T) (string, *tls.Config) {
 	t.Helper()
 	check := func(err error) {
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	ca, err := pki.NewCA("Redis test CA", CertValidity)
 	check(err)
-	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "redis"}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
-		IsCA: true, BasicConstraintsValid: true,
-	}
-	certDER, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	pair, err := ca.IssueNode("redis", []string{"127.0.0.1"}, CertValidity)
 	check(err)
-	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
+	cert, err := pair.TLS()
 	check(err)
-	text := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certDER}),
-		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})...)
-	pair, err := tls.X509KeyPair(text, text)
-	check(err)
-	config := &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: x509.NewCertPool()}
-	config.RootCAs.AddCert(pair.Leaf)
-	return string(text), config
+	config := &tls.Config{Certificates: []tls.Certificate{cert}, RootCAs: x509.NewCertPool()}
+	config.RootCAs.AppendCertsFromPEM(ca.Cert)
+	return string(pair.Cert) + string(ca.Cert) + string(pair.Key), config
 }
