@@ -79,7 +79,7 @@ func (w *world) waitAvailable(within time.Duration) {
 	w.t.Helper()
 	cluster.Eventually(w.t, within, "all nodes and shards to be available", func() error {
 		for _, s := range w.servers {
-			st, err := clusterStatus(w.clientHosts[0], s.GRPC)
+			st, err := w.clusterStatus(s.GRPC)
 			if err != nil {
 				return err
 			}
@@ -95,6 +95,7 @@ func (w *world) waitAvailable(within time.Duration) {
 func (w *world) startClient(h *host, o clientSpec) *clientProcess {
 	w.t.Helper()
 	o.Index, o.Endpoints, o.TTL, o.Names, o.Store = w.next, w.cluster.Endpoints(), sessionTTL, w.names, w.store
+	o.TLS = w.cluster.ClientFiles("chaos")
 	w.next++
 	cmd := h.role("client")
 	in, err := cmd.StdinPipe()
@@ -149,7 +150,7 @@ func TestChaos(t *testing.T) {
 	if seed == 0 {
 		seed = rand.Uint64()
 	}
-	t.Logf("seed %d", seed)
+	t.Logf("seed %d, TLS %v", seed, *tlsFlag)
 	w := newWorld(t, seed)
 	for i := range 4 {
 		w.clients = append(w.clients, w.startClient(w.clientHosts[i%2], clientSpec{Sessions: 3}))
@@ -167,7 +168,7 @@ func TestChaos(t *testing.T) {
 	pauseFor(sessionTTL + freeWithin)
 	w.startClient(w.clientHosts[1], clientSpec{Probe: true}).wait(time.Minute)
 	cluster.Eventually(t, 20*time.Second, "an empty cluster", func() error {
-		st, err := clusterStatus(w.clientHosts[0], w.servers[0].GRPC)
+		st, err := w.clusterStatus(w.servers[0].GRPC)
 		if err == nil && (st.Holds > 0 || st.Waits > 0) {
 			err = fmt.Errorf("%d holds and %d waits are left", st.Holds, st.Waits)
 		}

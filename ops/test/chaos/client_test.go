@@ -32,6 +32,7 @@ func now() history.Time {
 type clientSpec struct {
 	Index     int // history.Event.Client of the process
 	Endpoints []string
+	TLS       *mortise.TLSFiles // nil for plaintext
 	TTL       time.Duration
 	Sessions  int
 	Names     []string
@@ -100,7 +101,7 @@ func openClient(ctx context.Context, o *clientSpec, owner string, opts ...grpc.D
 	for {
 		c, err := mortise.Open(ctx, mortise.Config{Endpoints: append(o.Endpoints[i:len(o.Endpoints):len(o.Endpoints)],
 			o.Endpoints[:i]...), ClientName: owner, SessionTTL: o.TTL,
-			DialOptions: opts})
+			TLSFiles: o.TLS, DialOptions: opts})
 		if err == nil {
 			return c
 		}

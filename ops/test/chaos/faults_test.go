@@ -120,7 +120,7 @@ var faults = []fault{
 		to := pick(w, w.servers)
 		for range 4 {
 			// Failures are expected while another fault is active.
-			_, _ = cli(w.clientHosts[0], pick(w, w.servers).GRPC, "shard", "transfer-leader",
+			_, _ = w.cli(pick(w, w.servers).GRPC, "shard", "transfer-leader",
 				fmt.Sprint(1+w.rng.IntN(lockShards)), "--to", to.Name, "--yes")
 		}
 		return func() {}, true

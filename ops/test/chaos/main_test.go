@@ -17,6 +17,7 @@ var (
 	tail     = flag.Duration("tail", 30*time.Second, "how long the load continues after all faults are healed")
 	seedFlag = flag.Uint64("seed", 1, "seed of the fault schedule; 0: random")
 	nodes    = flag.Int("nodes", 3, "number of nodes")
+	tlsFlag  = flag.Bool("tls", false, "use mutual TLS on all connections")
 	keep     = flag.String("keep", "", "file for the history of a failed run; empty: a temporary one")
 )
 

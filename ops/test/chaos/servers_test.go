@@ -30,7 +30,11 @@ func (w *world) startServers() {
 		n.Zone, n.IP, n.Namespace, n.DataDir = "z"+n.Name, h.addr, h.ns, filepath.Join(disk, "data")
 		w.servers = append(w.servers, &server{host: h})
 	}
-	w.cluster = cluster.New(w.t) // after the mounts, so that cleanup kills the nodes before it unmounts
+	newCluster := cluster.New
+	if *tlsFlag {
+		newCluster = cluster.NewSecure
+	}
+	w.cluster = newCluster(w.t) // after the mounts, so that cleanup kills the nodes before it unmounts
 	for i, s := range w.cluster.AddNodes(specs...) {
 		w.servers[i].Server = s
 	}
@@ -50,11 +54,13 @@ func (s *server) fillDisk() (undo func()) {
 	return func() { _ = os.Remove(name) }
 }
 
-// cli runs a mortise command on a host, with a timeout of 10 s. The test process itself has no route to the
+// cli runs a mortise command on a client host, with a timeout of 10 s. The test process itself has no route to the
 // nodes.
-func cli(h *host, endpoint string, args ...string) (string, error) {
-	out, err := h.ns.Command("timeout", append([]string{"10", cluster.Binary, "--endpoints", endpoint},
-		args...)...).CombinedOutput()
+func (w *world) cli(endpoint string, args ...string) (string, error) {
+	cmd := w.clientHosts[0].ns.Command("timeout",
+		append([]string{"10", cluster.Binary, "--endpoints", endpoint}, args...)...)
+	cmd.Env = append(cmd.Environ(), w.cluster.ClientEnv(cluster.Admin)...)
+	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
 
@@ -67,9 +73,9 @@ type status struct {
 	Waits      int64  `json:"waits"`
 }
 
-func clusterStatus(h *host, endpoint string) (status, error) {
+func (w *world) clusterStatus(endpoint string) (status, error) {
 	var s status
-	out, err := cli(h, endpoint, "cluster", "status", "-o", "json")
+	out, err := w.cli(endpoint, "cluster", "status", "-o", "json")
 	if err != nil {
 		return s, fmt.Errorf("%w: %s", err, out)
 	}

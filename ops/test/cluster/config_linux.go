@@ -67,6 +67,9 @@ func (c *Cluster) AddNodes(specs ...NodeSpec) (added []*Server) {
 		}
 		s := c.add(c.writeConfig(n.Name, n.DataDir, text+n.ExtraConfig))
 		s.namespace = n.Namespace
+		if c.CA != nil && n.IP != "" {
+			c.IssueNode(n.Name, n.IP)
+		}
 		added = append(added, s)
 	}
 	return added

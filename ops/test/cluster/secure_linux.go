@@ -48,10 +48,10 @@ func (c *Cluster) must(err error) {
 // CAFile returns the path of the CA bundle that clients trust. Each server has its own copy.
 func (c *Cluster) CAFile() string { return filepath.Join(c.Dir, "ca.crt") }
 
-// IssueNode writes a new certificate from c.CA for the named server.
-func (c *Cluster) IssueNode(name string) {
+// IssueNode writes a new certificate from c.CA for the named server. It is valid for loopback and extraHosts.
+func (c *Cluster) IssueNode(name string, extraHosts ...string) {
 	c.T.Helper()
-	pair, err := c.CA.IssueNode(name, []string{"127.0.0.1", "localhost"}, CertValidity)
+	pair, err := c.CA.IssueNode(name, append([]string{"127.0.0.1", "localhost"}, extraHosts...), CertValidity)
 	c.must(err)
 	c.must(pair.Write(filepath.Join(c.Dir, name, "node.crt"), filepath.Join(c.Dir, name, "node.key")))
 }
