@@ -140,14 +140,24 @@ sim: ## Simulate SEEDS (1000) cluster runs with faults, from seed FIRST (random)
 	@mkdir -p $(BIN)
 	@go test -c -o $(BIN)/sim.test ./ops/test/sim
 	@per=$$(( ($(SEEDS) + $(JOBS) - 1) / $(JOBS) )); left=$(SEEDS); first=$(FIRST); failed=0; pids=; \
+	trap 'kill $$pids' INT TERM; \
 	while [ $$left -gt 0 ]; do n=$$(( left < per ? left : per )); \
-	  GOMAXPROCS=1 $(BIN)/sim.test -test.run '^TestSeeds$$' -test.timeout 0 -seeds $$n -first $$first & \
+	  GOMAXPROCS=1 $(BIN)/sim.test -test.run '^TestSeeds$$' -test.timeout 0 -seeds $$n -first $$first $(ARGS) & \
 	  pids="$$pids $$!"; left=$$(( left - n )); first=$$(( first + n )); done; \
 	for p in $$pids; do wait $$p || failed=1; done; exit $$failed
 
 .PHONY: chaos
 chaos: build ## Inject faults into real processes for DURATION (5m) and check the client history (needs root)
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/test/chaos -args -seed 0 -duration $(DURATION) $(ARGS)
+
+CLONES := 1000
+.PHONY: power-loss
+power-loss: ## Cut the power of all nodes under load CLONES (1000) times, and verify the surviving data
+	go test -count=1 -v -timeout 0 ./ops/test/crash -run '^TestPowerLoss$$' -args -clones $(CLONES) -seed 0
+
+.PHONY: soak
+soak: ## Run the long tests, or those in PARTS, on one commit; takes hours, and resumes (needs root)
+	@ops/test/soak.sh
 
 .PHONY: sim-mutants
 sim-mutants: ## Check that the simulator detects each mutant (or those matching MUTANT) within 2,000 seeds
