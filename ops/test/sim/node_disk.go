@@ -23,6 +23,7 @@ type disk struct {
 	fs    *vfs.MemFS
 	files *snapshot.Dir
 
+	syncs     int // number of syncs started
 	syncing   bool
 	syncStart Time // start of the sync in progress
 	stalled   bool // no sync completes until unstall
@@ -75,6 +76,7 @@ func (d *disk) sync() {
 		return
 	}
 	w := d.n.w
+	d.syncs++
 	d.syncing, d.syncStart, d.batch = true, d.n.w.now, d.store.Pending()
 	t := w.cfg.Sync/2 + w.upTo(w.cfg.Sync) + d.extra
 	if w.chance(0.001) {
