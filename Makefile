@@ -156,7 +156,7 @@ power-loss: ## Cut the power of all nodes under load CLONES (1000) times, and ve
 	go test -count=1 -v -timeout 0 ./ops/test/crash -run '^TestPowerLoss$$' -args -clones $(CLONES) -seed 0
 
 .PHONY: soak
-soak: ## Run the long tests, or those in PARTS, on one commit; takes hours, and resumes (needs root)
+soak: deps ## Run the long tests, or those in PARTS, on one commit; takes hours, and resumes (needs root)
 	@ops/test/soak.sh
 
 .PHONY: sim-mutants
