@@ -21,6 +21,8 @@ type hunk struct{ file, old, new string }
 
 type mutant struct {
 	name, faults string
+	// testPackage and test name the directed test that must detect the mutant, if random seeds need not.
+	testPackage, test string
 	hunks        []*hunk
 }
 
@@ -39,6 +41,8 @@ func parse(t *testing.T, file string) mutant {
 		switch prefix, value, _ := strings.Cut(line, " "); prefix {
 		case "faults:":
 			m.faults = strings.TrimSpace(value)
+		case "test:":
+			m.testPackage, m.test, _ = strings.Cut(strings.TrimSpace(value), " ")
 		case "@":
 			h = &hunk{file: strings.TrimSpace(value)}
 			m.hunks = append(m.hunks, h)
@@ -115,6 +119,18 @@ func (m mutant) search(t *testing.T, binary string) (seed int, violation string)
 	return
 }
 
+// runDirected checks that the mutant's directed test fails with the mutant and passes without it.
+func (m mutant) runDirected(t *testing.T, sources map[string]string) {
+	binary := build(t, m.testPackage, sources)
+	for _, enabled := range []string{m.name, ""} {
+		cmd := exec.Command(binary, "-test.run=^"+m.test+"$")
+		cmd.Env = append(os.Environ(), "MUTANT="+enabled)
+		if out, err := cmd.CombinedOutput(); (err != nil) != (enabled != "") {
+			t.Errorf("%s with MUTANT=%q: %.500s", m.test, enabled, out)
+		}
+	}
+}
+
 func TestMutants(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	check(t, err)
@@ -138,6 +154,10 @@ func TestMutants(t *testing.T) {
 		m := parse(t, file)
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
+			if m.test != "" {
+				m.runDirected(t, sources)
+				return
+			}
 			seed, violation := m.search(t, binary)
 			t.Logf("%.200s", violation)
 			clean := exec.Command(binary, "-test.run=^TestSeeds$", "-all", "-replay", fmt.Sprint(seed))
