@@ -166,6 +166,8 @@ type sizeClass struct {
 // compaction. The zero value is empty.
 type Strings struct {
 	class []sizeClass // up to the largest in use
+	// These totals make Bytes cheap, because a node calls it for every replica each second.
+	pageBytes, freeCells int
 }
 
 // At returns a stored string without copying it. The bytes are valid until the cell is removed or, when read
@@ -191,6 +193,7 @@ func (n *Strings) Add(c *COW, s string) uint32 {
 	if f := len(cl.free); f > 0 {
 		cell = cl.free[f-1]
 		cl.free = cl.free[:f-1]
+		n.freeCells--
 	} else {
 		cell = cl.next
 		cl.next++
@@ -206,6 +209,7 @@ func (n *Strings) Add(c *COW, s string) uint32 {
 	if length > len(p.b) || p.version <= c.shared && c.isShared(p.version) {
 		b := make([]byte, length)
 		copy(b, p.b)
+		n.pageBytes += length - len(p.b)
 		p = &stringPage{version: c.now, b: b}
 		cl.pages[cell/per] = p
 	}
@@ -217,6 +221,7 @@ func (n *Strings) Add(c *COW, s string) uint32 {
 func (n *Strings) Remove(cell uint32, length uint16) {
 	k := int(length-1) / sizeStep
 	n.class[k].free = append(n.class[k].free, cell)
+	n.freeCells++
 }
 
 // View returns a read-only copy that shares the pages, like Slab.View.
@@ -240,11 +245,4 @@ func (s *Slab[T]) Bytes(recordSize int) int {
 }
 
 // Bytes estimates the memory in use.
-func (n *Strings) Bytes() (total int) {
-	for _, cl := range n.class {
-		if len(cl.pages) > 0 {
-			total += len(cl.pages[0].b) + (len(cl.pages)-1)*stringPageSize + 4*cap(cl.free)
-		}
-	}
-	return total
-}
+func (n *Strings) Bytes() int { return n.pageBytes + 4*n.freeCells }
