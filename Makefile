@@ -176,8 +176,30 @@ sim-scale: ## Run the simulated scale scenarios whose names begin with RUN (all)
 	go test -count=1 -v -timeout 0 ./ops/test/sim -run '^TestScale$(RUN)' -args -scale $(ARGS)
 
 .PHONY: bench
-bench: build ## Load an endpoint (ENDPOINTS, default 127.0.0.1:7420) and print pairs/s and latencies; ARGS are passed on
-	bin/mortise bench pairs --endpoints $${ENDPOINTS:-127.0.0.1:7420} $(ARGS)
+bench: build bench-deps $(BIN)/bench ## Compare with etcd, ZooKeeper, Redis and PostgreSQL in ROWS (all; 12 min); see ARGS=-h
+	@$(BIN)/bench -rows '$(ROWS)' $(ARGS)
+
+.PHONY: bench-docs
+bench-docs: $(BIN)/bench ## Merge the results of `make bench` into docs/benchmarks, and regenerate its tables and charts
+	@$(BIN)/bench -docs docs $(ARGS)
+
+# etcd is built from its Go module, because the packaged versions are several releases old.
+.PHONY: bench-deps
+bench-deps: $(BIN)/etcd ## Build etcd and install the Debian packages of the other peers, if they are missing
+	@need=""; \
+	$(NEED_DATABASES) \
+	command -v java >/dev/null || need="$$need default-jre-headless"; \
+	[ -f "$${ZOOKEEPER_JAR:-/usr/share/java/zookeeper.jar}" ] || need="$$need libzookeeper-java"; \
+	$(call APT_INSTALL,the rows of the benchmark)
+
+$(BIN)/etcd: ops/tools/etcd/go.mod ops/tools/etcd/go.sum
+	CGO_ENABLED=0 go build -C ops/tools/etcd -ldflags=-w -o $@ go.etcd.io/etcd/server/v3
+	@touch $@
+
+# The go command decides whether the program is up to date.
+.PHONY: $(BIN)/bench
+$(BIN)/bench:
+	go build -C ops/bench -o $@ .
 
 .PHONY: bench-fast
 bench-fast: ## Compare the backends of the fast tier with a plain go-redis client, at 64 workers (40 s)
@@ -206,29 +228,17 @@ $(BIN)/.buf $(BIN)/.lint: $(BIN)/.%: ops/tools/%/go.mod ops/tools/%/go.sum
 	cd ops/tools/$* && GOBIN=$(BIN) go install tool
 	@touch $@
 
-# PostgreSQL and MariaDB are for the tests of sdk/fence and Redis for those of the fast tier; the race detector needs a
-# C compiler. mariadb-server-core has the server without a system service. Prometheus checks the dashboard.
-# Chromium is for the tests of the web console.
-# The tests start their own servers, so no system service is left running. redis-server also acts as Sentinel.
-# Installed packages are left unchanged.
-.PHONY: deps
-deps: ## Install the Debian packages that the tests need, if they are missing; without root, list them
-	@need=""; \
+define NEED_DATABASES
 	command -v postgres >/dev/null || ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || need="$$need postgresql"; \
-	command -v ip >/dev/null && command -v tc >/dev/null || need="$$need iproute2"; \
-	command -v mkfs.ext4 >/dev/null || [ -x /sbin/mkfs.ext4 ] || need="$$need e2fsprogs"; \
-	command -v mariadbd >/dev/null || [ -x /usr/sbin/mariadbd ] || need="$$need mariadb-server-core"; \
-	command -v redis-server >/dev/null || need="$$need redis-server"; \
-	command -v prometheus >/dev/null && command -v promtool >/dev/null || need="$$need prometheus"; \
-	command -v $${CHROMIUM:-chromium} >/dev/null || need="$$need chromium"; \
-	command -v python3 >/dev/null || need="$$need python3"; \
-	command -v mypy >/dev/null || need="$$need mypy"; \
-	command -v node >/dev/null || need="$$need nodejs"; \
-	command -v npm >/dev/null || need="$$need npm"; \
-	command -v gcc >/dev/null || need="$$need gcc libc6-dev"; \
+	command -v redis-server >/dev/null || need="$$need redis-server";
+endef
+
+# APT_INSTALL installs the packages in the shell variable "need"; its argument names their users. Those start their own
+# servers, so no system service is left running. Installed packages are left unchanged.
+define APT_INSTALL
 	if [ -z "$$need" ]; then exit 0; fi; \
 	if [ "$$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then \
-	  echo "skipping the checks that need these packages; install them to enable the checks:$$need" >&2; \
+	  echo "install these Debian packages, or their equivalents, to enable $(1) that need them:$$need" >&2; \
 	  [ "$${CI:-}" != true ]; exit; fi; \
 	export DEBIAN_FRONTEND=noninteractive; \
 	apt-get update -q; \
@@ -238,6 +248,27 @@ deps: ## Install the Debian packages that the tests need, if they are missing; w
 	apt-get install -q -y --no-install-recommends $$need; \
 	for s in redis-server prometheus; do \
 	  case "$$need" in *$$s*) invoke-rc.d $$s stop; update-rc.d $$s disable;; esac; done
+endef
+
+# PostgreSQL and MariaDB are for the tests of sdk/fence and Redis for those of the fast tier; the race detector needs a
+# C compiler. mariadb-server-core has the server without a system service. Prometheus checks the dashboard.
+# Chromium is for the tests of the web console.
+# redis-server also acts as Sentinel.
+.PHONY: deps
+deps: ## Install the Debian packages that the tests need, if they are missing; without root, list them
+	@need=""; \
+	$(NEED_DATABASES) \
+	command -v ip >/dev/null && command -v tc >/dev/null || need="$$need iproute2"; \
+	command -v mkfs.ext4 >/dev/null || [ -x /sbin/mkfs.ext4 ] || need="$$need e2fsprogs"; \
+	command -v mariadbd >/dev/null || [ -x /usr/sbin/mariadbd ] || need="$$need mariadb-server-core"; \
+	command -v prometheus >/dev/null && command -v promtool >/dev/null || need="$$need prometheus"; \
+	command -v $${CHROMIUM:-chromium} >/dev/null || need="$$need chromium"; \
+	command -v python3 >/dev/null || need="$$need python3"; \
+	command -v mypy >/dev/null || need="$$need mypy"; \
+	command -v node >/dev/null || need="$$need nodejs"; \
+	command -v npm >/dev/null || need="$$need npm"; \
+	command -v gcc >/dev/null || need="$$need gcc libc6-dev"; \
+	$(call APT_INSTALL,the checks)
 
 .PHONY: clean
 clean: ## Remove build outputs and cached tools

@@ -72,12 +72,13 @@ func FleetConfig() Config {
 // Load describes one phase of acquire+release pairs. Without a rate or Workers, the clients only renew leases.
 type Load struct {
 	Duration time.Duration
-	// Rate and FastRate are the strict and the fast pairs per second of an open loop, each pair on a fresh name. They
-	// are ignored if Workers is set.
+	// Rate and FastRate are the strict and the fast pairs per second of an open loop. They are ignored if Workers is
+	// set.
 	Rate, FastRate int
 	// Workers is the size of a closed loop: each worker starts a pair when its previous pair has finished.
 	Workers int
-	// Names is the number of private names that each worker cycles through. With 0, all workers contend for one name.
+	// Names is the number of private names that each worker cycles through. With 0, the workers of a closed loop
+	// contend for one name, and each pair of an open loop uses a fresh name.
 	Names int
 	// Tier is the tier of the workers' locks.
 	Tier mortise.Tier

@@ -1,4 +1,5 @@
-// Package bench generates load on a running cluster through the Go SDK. It implements `mortise bench`.
+// Package bench generates load on a running cluster through the Go SDK, or on another lock service through a Dialer.
+// It implements `mortise bench`, and is the load generator of `make bench`.
 //
 // A Fleet spreads its clients over several load processes, so that one Go runtime's scheduler and garbage collector
 // do not dominate the measurement. Each process runs Serve and answers one JSON request at a time on its standard

@@ -11,10 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 )
 
 const (
@@ -30,47 +27,36 @@ const (
 	heldSample = 256
 )
 
-// locker is a session, or a client with its default session.
-type locker interface {
-	Lock(ctx context.Context, name string, opts ...mortise.AcquireOption) (*mortise.Grant, error)
-}
+// lockFunc acquires a lock in one session.
+type lockFunc func(ctx context.Context, name string, tier mortise.Tier) (Grant, error)
 
 // generator runs the clients of one load process.
 type generator struct {
 	assignment
-	clients  []*mortise.Client
-	sessions []locker
+	closers  []func(context.Context) error // one for each client
+	sessions []lockFunc
 	serial   atomic.Int64 // counter that makes lock names unique
 	// rejections is not guarded by mu: waiting for mu in a stream's receiver would delay its renewals.
 	rejections [numTiers]atomic.Int64
 
 	mu         sync.Mutex
 	tallies    tallies // measurements since the last report
-	held       []*mortise.Grant
+	held       []Grant
 	start, end time.Time     // of the phase; end is zero while it runs
 	cpu        time.Duration // process CPU time that has been accounted for
 }
 
-func (g *generator) connect(ctx context.Context) error {
+// connect opens this process's clients with dial, or with the SDK if dial is nil.
+func (g *generator) connect(ctx context.Context, dial Dialer) error {
 	for i := range g.share(g.Clients) {
-		c, err := mortise.Open(ctx, mortise.Config{
-			Endpoints:   g.Endpoints,
-			TLSFiles:    g.TLSFiles,
-			Credentials: g.Token.Credentials(),
-			ClientName:  fmt.Sprintf("bench-%s-%d-%d", g.Run, g.Index, i),
-			SessionTTL:  g.TTL,
-			DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(g.intercept)},
-		})
+		var err error
+		if dial == nil {
+			err = g.connectSDK(ctx, i)
+		} else {
+			err = g.connectWith(ctx, dial, i)
+		}
 		if err != nil {
 			return err
-		}
-		g.clients, g.sessions = append(g.clients, c), append(g.sessions, c)
-		for range g.Sessions - 1 {
-			s, err := c.NewSession(ctx)
-			if err != nil {
-				return err
-			}
-			g.sessions = append(g.sessions, s)
 		}
 		sleep(ctx, connectInterval*time.Duration(g.Processes*g.Sessions))
 	}
@@ -81,8 +67,8 @@ func (g *generator) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), min(g.TTL, processTimeout/2))
 	defer cancel()
 	var wg sync.WaitGroup
-	for _, c := range g.clients {
-		wg.Go(func() { _ = c.Close(ctx) }) // on failure the session expires instead
+	for _, closeClient := range g.closers {
+		wg.Go(func() { _ = closeClient(ctx) }) // on failure the session expires instead
 	}
 	wg.Wait()
 }
@@ -95,8 +81,8 @@ func (g *generator) run(ctx context.Context, ph phase) {
 		g.closedLoop(ctx, ph.Load)
 	default:
 		var wg sync.WaitGroup
-		wg.Go(func() { g.openLoop(ctx, mortise.Fast, ph.Load.FastRate, ph.Load.Duration) })
-		g.openLoop(ctx, mortise.Strict, ph.Load.Rate, ph.Load.Duration)
+		wg.Go(func() { g.openLoop(ctx, mortise.Fast, ph.Load.FastRate, ph.Load) })
+		g.openLoop(ctx, mortise.Strict, ph.Load.Rate, ph.Load)
 		wg.Wait()
 	}
 	g.mu.Lock()
@@ -114,9 +100,21 @@ func (g *generator) name(suffix string) string {
 
 // fresh returns an unused lock name and the session to acquire it. burst is the number of consecutive names
 // that go to the same session.
-func (g *generator) fresh(burst int) (locker, string) {
+func (g *generator) fresh(burst int) (lockFunc, string) {
 	n := g.serial.Add(1)
 	return g.sessions[(n-1)/int64(burst)%int64(len(g.sessions))], g.name(fmt.Sprintf("%d/%d", g.Index, n))
+}
+
+// next returns the session and the lock name for the nth pair of a worker.
+func (g *generator) next(load Load, worker, n int) (lockFunc, string) {
+	lock := g.sessions[worker%len(g.sessions)]
+	switch {
+	case load.Names > 0:
+		return lock, g.name(fmt.Sprintf("%d/%d/%d", g.Index, worker, n%load.Names))
+	case load.Workers > 0:
+		return lock, g.name("contended")
+	}
+	return g.fresh(1)
 }
 
 func (g *generator) fill(ctx context.Context) {
@@ -139,9 +137,9 @@ func (g *generator) fill(ctx context.Context) {
 func (g *generator) hold(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, fillTimeout)
 	defer cancel()
-	c, name := g.fresh(min(max(g.Locks/g.Clients/g.Sessions, 1), fillBurst))
+	lock, name := g.fresh(min(max(g.Locks/g.Clients/g.Sessions, 1), fillBurst))
 	start := time.Now()
-	grant, err := c.Lock(ctx, name)
+	grant, err := lock(ctx, name, mortise.Strict)
 	latency := time.Since(start)
 
 	g.mu.Lock()
@@ -155,8 +153,8 @@ func (g *generator) hold(ctx context.Context) bool {
 
 // openLoop starts pairs on a fixed schedule, in which the processes take turns. Goroutines are reused, because growing
 // a new stack for each pair is a significant part of its cost.
-func (g *generator) openLoop(ctx context.Context, tier mortise.Tier, rate int, duration time.Duration) {
-	start := time.Now()
+func (g *generator) openLoop(ctx context.Context, tier mortise.Tier, rate int, load Load) {
+	start, duration := time.Now(), load.Duration
 	idle := make(chan time.Time)
 	var wg sync.WaitGroup
 	workers := 0
@@ -174,11 +172,13 @@ func (g *generator) openLoop(ctx context.Context, tier mortise.Tier, rate int, d
 			g.count(tier, Counts{Offered: 1, Dropped: 1})
 			continue
 		}
+		worker := workers
 		workers++
 		wg.Go(func() {
-			for due, ok := due, true; ok; due, ok = <-idle {
-				c, name := g.fresh(1)
-				g.pair(ctx, c, tier, name, due)
+			for i, ok := 0, true; ok; due, ok = <-idle {
+				lock, name := g.next(load, worker, i)
+				g.pair(ctx, lock, tier, name, due)
+				i++
 			}
 		})
 	}
@@ -194,11 +194,8 @@ func (g *generator) closedLoop(ctx context.Context, load Load) {
 	for i := range completed {
 		wg.Go(func() {
 			for n := 0; ctx.Err() == nil && time.Now().Before(end); n++ {
-				suffix := "contended"
-				if load.Names > 0 {
-					suffix = fmt.Sprintf("%d/%d/%d", g.Index, i, n%load.Names)
-				}
-				if g.pair(ctx, g.sessions[i%len(g.sessions)], load.Tier, g.name(suffix), time.Now()) {
+				lock, name := g.next(load, i, n)
+				if g.pair(ctx, lock, load.Tier, name, time.Now()) {
 					completed[i]++
 				} else {
 					sleep(ctx, failureBackoff)
@@ -212,13 +209,11 @@ func (g *generator) closedLoop(ctx context.Context, load Load) {
 	g.tallies.byTier[load.Tier].perWorker = completed
 }
 
-var tierOptions = [numTiers][]mortise.AcquireOption{mortise.Fast: {mortise.WithTier(mortise.Fast)}}
-
 // pair acquires and releases one lock and reports whether both succeeded.
-func (g *generator) pair(ctx context.Context, c locker, tier mortise.Tier, name string, due time.Time) bool {
+func (g *generator) pair(ctx context.Context, lock lockFunc, tier mortise.Tier, name string, due time.Time) bool {
 	ctx, cancel := context.WithDeadline(ctx, due.Add(g.Timeout))
 	defer cancel()
-	grant, err := c.Lock(ctx, name, tierOptions[tier]...)
+	grant, err := lock(ctx, name, tier)
 	acquired := time.Now()
 	if err == nil {
 		err = grant.Release(ctx)
@@ -273,7 +268,7 @@ func (g *generator) sampleHeld() {
 
 // sweepHeldLocked counts and forgets the long-lived grants that were lost.
 func (g *generator) sweepHeldLocked() {
-	g.held = slices.DeleteFunc(g.held, func(grant *mortise.Grant) bool {
+	g.held = slices.DeleteFunc(g.held, func(grant Grant) bool {
 		err := grant.Err()
 		if err == nil {
 			return false
@@ -322,38 +317,6 @@ func (g *generator) report(done bool) report {
 	}
 	g.tallies = newTallies()
 	return r
-}
-
-// intercept counts rejections on the wire, because the SDK retries them without informing its caller.
-func (g *generator) intercept(
-	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
-	opts ...grpc.CallOption,
-) (grpc.ClientStream, error) {
-	s, err := open(ctx, desc, cc, method, opts...)
-	if err != nil {
-		return nil, err
-	}
-	return &countingStream{ClientStream: s, generator: g}, nil
-}
-
-type countingStream struct {
-	grpc.ClientStream
-	generator *generator
-}
-
-func (s *countingStream) RecvMsg(m any) error {
-	if err := s.ClientStream.RecvMsg(m); err != nil {
-		return err
-	}
-	response, _ := m.(*lockv1.SessionResponse)
-	for _, e := range response.GetEvents() {
-		if codes.Code(e.GetEnded().GetFailure().GetCode()) == codes.ResourceExhausted {
-			s.generator.rejections[mortise.Strict].Add(1)
-		} else if codes.Code(e.GetFast().GetFailure().GetCode()) == codes.ResourceExhausted {
-			s.generator.rejections[mortise.Fast].Add(1)
-		}
-	}
-	return nil
 }
 
 // sleep waits for d and reports whether ctx is still live.

@@ -60,8 +60,8 @@ type tierReport struct {
 }
 
 // Serve runs one load process of a Fleet. It closes its sessions and returns when its input ends, or at the
-// first request after ctx is done.
-func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
+// first request after ctx is done. If dial is nil, the clients are those of the SDK.
+func Serve(ctx context.Context, in io.Reader, out io.Writer, dial Dialer) error {
 	requests, reports := json.NewDecoder(in), json.NewEncoder(out)
 	var a assignment
 	if err := requests.Decode(&a); err != nil {
@@ -73,7 +73,7 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go g.measureStalls(ctx)
-	if err := g.connect(ctx); err != nil {
+	if err := g.connect(ctx, dial); err != nil {
 		return err
 	}
 	for {

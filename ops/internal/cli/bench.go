@@ -102,7 +102,7 @@ func newBenchProcess(a *app) *cobra.Command {
 			signal.Ignore(syscall.SIGPIPE) // the sessions must be closed even if the parent was killed
 			ctx, release := a.interruptible(cmd.Context())
 			defer release()
-			if err := bench.Serve(ctx, a.In, a.Out); err != nil {
+			if err := bench.Serve(ctx, a.In, a.Out, nil); err != nil {
 				return &Error{Kind: Failed, Err: fmt.Errorf("load process: %w", err)}
 			}
 			return nil

@@ -115,16 +115,18 @@ var dependencyItem = regexp.MustCompile("(?m)^- `([a-z0-9.-]+\\.[a-z]+/[^`]+)`: 
 // of tests.
 func TestDependencyList(t *testing.T) {
 	used := map[string]bool{}
-	modules := map[string]string{} // import path to module
-	for _, p := range goList(t, "-deps", "-test", "./...") {
-		if p.Module != nil {
-			modules[p.ImportPath] = p.Module.Path
+	for _, dir := range moduleDirs {
+		modules := map[string]string{} // import path to module
+		for _, p := range goListIn(t, dir, "-deps", "-test", "./...") {
+			if p.Module != nil {
+				modules[p.ImportPath] = p.Module.Path
+			}
 		}
-	}
-	for _, p := range goList(t, "./...") {
-		for _, im := range append(p.testImports(), p.Imports...) {
-			if m := modules[im]; m != "" && m != module {
-				used[m] = true
+		for _, p := range goListIn(t, dir, "./...") {
+			for _, im := range append(p.testImports(), p.Imports...) {
+				if m := modules[im]; m != "" && m != module {
+					used[m] = true
+				}
 			}
 		}
 	}

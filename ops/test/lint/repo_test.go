@@ -23,6 +23,9 @@ const module = "github.com/mortise-lock/mortise"
 // root is the repository root, relative to this package.
 const root = "../../.."
 
+// moduleDirs are the directories of the modules that contain code. Those in ops/tools only pin versions.
+var moduleDirs = []string{".", "ops/bench"}
+
 // goPackage is one record of `go list -json`.
 type goPackage struct {
 	ImportPath   string
@@ -51,7 +54,12 @@ func topDir(importPath string) string {
 
 func goList(t *testing.T, args ...string) []goPackage {
 	t.Helper()
-	out := run(t, "go", append([]string{"list", "-e",
+	return goListIn(t, ".", args...)
+}
+
+func goListIn(t *testing.T, dir string, args ...string) []goPackage {
+	t.Helper()
+	out := run(t, "go", append([]string{"-C", dir, "list", "-e",
 		"-json=ImportPath,Standard,Module,GoFiles,Imports,TestImports,XTestImports"}, args...)...)
 	var all []goPackage
 	for d := json.NewDecoder(strings.NewReader(out)); ; {

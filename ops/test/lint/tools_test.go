@@ -12,8 +12,16 @@ import (
 
 func TestGolangciLint(t *testing.T) {
 	t.Parallel()
-	if out, err := try(tool(t, "golangci-lint"), "run", "--config", "ops/tools/lint/golangci.yaml"); err != nil {
-		t.Errorf("golangci-lint: %v\n%s", err, out)
+	config, err := filepath.Abs(filepath.Join(root, "ops/tools/lint/golangci.yaml"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, dir := range moduleDirs {
+		cmd := exec.Command(tool(t, "golangci-lint"), "run", "--config", config)
+		cmd.Dir = filepath.Join(root, dir)
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Errorf("golangci-lint in %s: %v\n%s", dir, err, out)
+		}
 	}
 }
 
@@ -25,9 +33,17 @@ func TestBufLint(t *testing.T) {
 
 func TestModuleIsTidy(t *testing.T) {
 	t.Parallel()
-	if out, err := try("go", "mod", "tidy", "-diff"); err != nil {
-		t.Errorf("run `go mod tidy`: %v\n%s", err, out)
+	for _, dir := range moduleDirs {
+		if out, err := try("go", "-C", dir, "mod", "tidy", "-diff"); err != nil {
+			t.Errorf("run `go -C %s mod tidy`: %v\n%s", dir, err, out)
+		}
 	}
+}
+
+// TestBenchModule runs the tests of ops/bench, which the pattern ./... does not match. They start no server.
+func TestBenchModule(t *testing.T) {
+	t.Parallel()
+	run(t, "go", "-C", "ops/bench", "test", "./...")
 }
 
 // TestBufBreaking compares the wire contracts with those of the latest release tag that HEAD contains.

@@ -1,0 +1,69 @@
+package main
+
+import (
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/bench"
+)
+
+func TestTablesMatchResults(t *testing.T) {
+	all, err := loadResults("../../docs/benchmarks")
+	if err != nil {
+		t.Fatal(err)
+	}
+	page, err := os.ReadFile("../../docs/benchmarks.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if want, err := fillTables(string(page), all); err != nil || want != string(page) {
+		t.Errorf("docs/benchmarks.md does not match its results: run `make bench-docs` (error: %v)", err)
+	}
+}
+
+func TestRatiosAreComputedPerRound(t *testing.T) {
+	var res result
+	for _, round := range [][2]float64{{1000, 500}, {9000, 1000}, {6000, 2000}} {
+		res.Samples = append(res.Samples,
+			sample{key: key{System: "Mortise"}, PerSecond: round[0]},
+			sample{key: key{System: "etcd"}, PerSecond: round[1]})
+	}
+	// The ratio of the medians would be 6.
+	if got, want := rows[0].table(res), "3.0 (2.0 to 9.0)"; !strings.Contains(got, want) {
+		t.Errorf("got\n%swant the ratio %s", got, want)
+	}
+}
+
+func TestLatestResultOfEachRowWins(t *testing.T) {
+	a, b := t.TempDir(), t.TempDir()
+	save := func(dir, name string, seconds int64) {
+		if err := (result{Date: time.Unix(seconds, 0)}).save(dir, name); err != nil {
+			t.Fatal(err)
+		}
+	}
+	save(a, "http", 1)
+	save(b, "http", 2)
+	save(a, "idle", 4)
+	save(b, "idle", 3)
+	save(a, "locks", 5)
+	all, err := loadResults(a, b)
+	if err != nil || len(all) != 3 || all["http"].Date.Unix() != 2 || all["idle"].Date.Unix() != 4 {
+		t.Errorf("got %v, %v", all, err)
+	}
+}
+
+func TestSaturation(t *testing.T) {
+	open := trial{system: etcd, load: bench.Load{Rate: 1000}}
+	for _, c := range []struct {
+		dropped   int
+		perSecond float64
+		want      bool
+	}{{9, 990, false}, {10, 990, true}, {0, 899, true}} {
+		r := bench.Result{Counts: bench.Counts{Offered: 1000, Dropped: c.dropped}, PerSecond: c.perSecond}
+		if got := newSample(open, r, resourceUsage{}, resourceUsage{}).Saturated; got != c.want {
+			t.Errorf("%+v: got %v", c, got)
+		}
+	}
+}

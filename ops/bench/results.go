@@ -1,0 +1,150 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/bench"
+)
+
+// results maps the names of rows to their results.
+type results map[string]result
+
+// result is the JSON file of one row.
+type result struct {
+	Date     time.Time         `json:"date"`
+	CPUs     int               `json:"cpus"`
+	Versions map[string]string `json:"versions"`         // by system
+	Shards   int               `json:"shards,omitempty"` // unless the row varies them
+	Rounds   int               `json:"rounds"`
+	Seconds  float64           `json:"sample_seconds"`
+	Samples  []sample          `json:"samples"` // in the order of measurement
+}
+
+// key identifies a trial within its row.
+type key struct {
+	System string `json:"system"`
+	X      int    `json:"x,omitempty"`
+}
+
+type sample struct {
+	key
+	PerSecond   float64 `json:"pairs_per_s,omitempty"`
+	P50         float64 `json:"acquire_p50_ms,omitempty"`
+	P99         float64 `json:"acquire_p99_ms,omitempty"`
+	CPUPerPair  float64 `json:"server_cpu_us_per_pair,omitempty"` // sum over the servers
+	CPUPercent  float64 `json:"server_cpu_percent"`               // of one core; mean over the servers
+	MemoryMB    float64 `json:"server_memory_mb"`                 // resident; mean over the servers
+	ClientCores float64 `json:"client_cores"`
+	// Saturated means that the system did not sustain the rate of an open loop.
+	Saturated bool `json:"saturated,omitempty"`
+}
+
+func newSample(t trial, r bench.Result, before, after resourceUsage) sample {
+	round := func(v float64) float64 { return math.Round(v*100) / 100 }
+	cpu, servers := after.cpuSeconds-before.cpuSeconds, float64(after.servers)
+	s := sample{
+		key: key{t.system.name, t.x}, PerSecond: round(r.PerSecond), P50: r.Acquire.P50, P99: r.Acquire.P99,
+		CPUPercent:  round(100 * cpu / after.at.Sub(before.at).Seconds() / servers),
+		MemoryMB:    round(float64(after.residentBytes) / 1e6 / servers),
+		ClientCores: round(r.ClientCores),
+	}
+	if r.Completed > 0 {
+		s.CPUPerPair = round(1e6 * cpu / float64(r.Completed))
+	}
+	if rate := float64(t.load.Rate); rate > 0 {
+		s.Saturated = (r.Failed+r.Dropped)*100 >= r.Offered || r.PerSecond < 0.9*rate
+	}
+	return s
+}
+
+// A metric is one quantity of a sample.
+type metric struct {
+	label string
+	of    func(sample) float64
+}
+
+var (
+	throughput = metric{"pairs/s", func(s sample) float64 { return s.PerSecond }}
+	p50        = metric{"acquire p50, ms", func(s sample) float64 { return s.P50 }}
+	p99        = metric{"acquire p99, ms", func(s sample) float64 { return s.P99 }}
+	cpuPerPair = metric{"server CPU per pair, µs", func(s sample) float64 { return s.CPUPerPair }}
+	serverCPU  = metric{"CPU per server, % of a core", func(s sample) float64 { return s.CPUPercent }}
+	memory     = metric{"memory per server, MB", func(s sample) float64 { return s.MemoryMB }}
+)
+
+// keys returns the trials that have a sample, in the order of measurement.
+func (r result) keys() (keys []key) {
+	for _, s := range r.Samples {
+		if !slices.Contains(keys, s.key) {
+			keys = append(keys, s.key)
+		}
+	}
+	return keys
+}
+
+// series has one value for each round.
+type series []float64
+
+// series omits saturated samples.
+func (r result) series(k key, m metric) (values series) {
+	for _, s := range r.Samples {
+		if s.key == k && !s.Saturated {
+			values = append(values, m.of(s))
+		}
+	}
+	return values
+}
+
+// over returns the ratio in each round.
+func (s series) over(divisors series) (ratios series) {
+	for i := range min(len(s), len(divisors)) {
+		ratios = append(ratios, s[i]/divisors[i])
+	}
+	return ratios
+}
+
+// median requires at least one value.
+func (s series) median() float64 {
+	sorted := slices.Sorted(slices.Values(s))
+	return (sorted[(len(s)-1)/2] + sorted[len(s)/2]) / 2
+}
+
+func (r result) save(dir, name string) error {
+	text, err := json.MarshalIndent(r, "", " ")
+	if err = errors.Join(err, os.MkdirAll(dir, 0o755)); err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(dir, name+".json"), append(text, '\n'), 0o644)
+}
+
+// loadResults returns the latest result of each row that has one in any of the directories.
+func loadResults(dirs ...string) (results, error) {
+	all := results{}
+	for _, row := range rows {
+		for _, dir := range dirs {
+			file := filepath.Join(dir, row.name+".json")
+			text, err := os.ReadFile(file)
+			if errors.Is(err, fs.ErrNotExist) {
+				continue
+			} else if err != nil {
+				return nil, err
+			}
+			var r result
+			if err := json.Unmarshal(text, &r); err != nil {
+				return nil, fmt.Errorf("%s: %w", file, err)
+			}
+			if r.Date.After(all[row.name].Date) {
+				all[row.name] = r
+			}
+		}
+	}
+	return all, nil
+}
