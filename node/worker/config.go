@@ -75,7 +75,7 @@ type Limits struct {
 	// Wakes bounds the quiescent followers per tick that wake because their leader is silent. Shards with holds or
 	// requests are exempt. Default: 128.
 	Wakes int
-	// SpanNames is the approximate number of locks in one span of a migration. Default: 5,000.
+	// SpanNames is about the largest number of locks that a migration freezes at once. Default: 5,000.
 	SpanNames int
 	// FastBytes bounds the memory of the fast locks of all shards. Default: 256 MiB, or about a million locks.
 	FastBytes int

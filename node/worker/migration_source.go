@@ -18,8 +18,10 @@ const (
 	// because a mostly idle TCP connection has a small congestion window. Each fast import doubles the number of spans
 	// that are frozen together, up to maxSpansPerFreeze; that many still fit in one Import chunk.
 	remoteSpanNames, maxSpansPerFreeze, remoteRTT = 50, 32, Time(10 * time.Millisecond)
-	// maxHalvings bounds how far timeouts shrink the spans of a migration.
-	maxHalvings = 3
+	// For other destinations, up to localSpansPerFreeze spans make up Limits.SpanNames. An import is fast within
+	// fastLocalImport, and slow beyond twice that time. The leases of a frozen span are not renewed, so a loaded cluster
+	// must freeze fewer names at once.
+	localSpansPerFreeze, fastLocalImport = 4, Time(100 * time.Millisecond)
 	// maxRTT caps the RTT estimate of a slow destination.
 	maxRTT = Time(time.Second)
 	// driveTimeout is the time after the last DriveMigration request during which new spans may start.
@@ -62,7 +64,8 @@ type migrationJob struct {
 	total, moved   uint64           // lock counts
 	spansPerFreeze int              // how many spans one Freeze may combine
 	freezing       int              // how many spans the last Freeze combined
-	halvings       int              // of the span size, one for each import that timed out
+
+	maxSpansPerFreeze int
 
 	rtt    Time // latency of the last Begin, including its commit; 0 if unknown
 	liveAt Time // send time of the last step that the destination committed, or 0
@@ -79,8 +82,8 @@ func (j *migrationJob) is(id uint64) bool { return j.req != nil && j.req.Migrati
 // timeout returns d plus four RTTs to the destination.
 func (j *migrationJob) timeout(d Time) Time { return d + 4*j.rtt }
 
-// distant reports whether the destination gets small spans. Latency alone cannot decide that: it also rises under load,
-// and smaller spans would add load, since each costs a scan of the shard and a resync of its sessions.
+// distant reports whether the destination gets very small spans. Latency alone cannot decide that: it also rises under
+// load, and such spans would add too much load, since each costs a scan of the shard and three commits.
 func (j *migrationJob) distant() bool { return j.rtt >= remoteRTT && j.req != nil && j.req.Remote }
 
 // nextSpan merges up to spansPerFreeze adjacent spans into the selector for the next Freeze.
@@ -96,14 +99,15 @@ func (j *migrationJob) nextSpan() shard.Selector {
 	return sel
 }
 
-// adjustSpansPerFreeze doubles spansPerFreeze after a fast import at a remote destination, and halves it after a slow
-// one.
+// adjustSpansPerFreeze doubles spansPerFreeze after a fast import, and halves it after a slow one.
 func (j *migrationJob) adjustSpansPerFreeze(latency Time) {
-	switch {
-	case !j.distant():
-	case latency < j.rtt*3/2:
-		j.spansPerFreeze = min(2*max(j.spansPerFreeze, 1), maxSpansPerFreeze)
-	case latency > 2*j.rtt:
+	fast, slow := fastLocalImport, 2*fastLocalImport
+	if j.distant() {
+		fast, slow = j.rtt*3/2, 2*j.rtt
+	}
+	if latency < fast {
+		j.spansPerFreeze = min(2*max(j.spansPerFreeze, 1), j.maxSpansPerFreeze)
+	} else if latency > slow {
 		j.spansPerFreeze /= 2
 	}
 }
@@ -114,16 +118,18 @@ func (j *migrationJob) backOff(now Time, reason string) {
 	j.notBefore, j.blockedReason = now+j.backoff, reason
 }
 
-// split does one step's share of dividing the names into spans of about locksPerSpan locks.
-func (j *migrationJob) split(m *shard.Machine, locksPerSpan int) {
+// split does one step's share of dividing the names into spans. A Freeze covers at most about locksPerFreeze locks.
+func (j *migrationJob) split(m *shard.Machine, locksPerFreeze int) {
 	if j.splitter == nil {
 		j.splitter = shard.NewSplitter(j.unsplit[0])
 	}
 	if m.ScanSplitter(j.splitter, scanPerStep) {
+		size := max(locksPerFreeze/localSpansPerFreeze, 1)
 		if j.distant() {
-			locksPerSpan = min(locksPerSpan, remoteSpanNames)
+			size = min(size, remoteSpanNames)
 		}
-		j.spans = append(j.spans, j.splitter.Spans(max(locksPerSpan>>j.halvings, 1))...)
+		j.maxSpansPerFreeze = min(locksPerFreeze/size, maxSpansPerFreeze)
+		j.spans = append(j.spans, j.splitter.Spans(size)...)
 		j.total += uint64(j.splitter.Names())
 		j.unsplit, j.splitter = j.unsplit[1:], nil
 	}
@@ -333,11 +339,7 @@ func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
 		}
 	case o.kind == shard.KindUnfreeze:
 		s.w.counters.SpansUnfrozen++
-		if current && s.span.timedOut && j.halvings < maxHalvings {
-			// A span of the same size might time out forever, and stop the renewals of its holds each time.
-			j.halvings++
-			j.unsplit, j.splitter, j.spans = nil, nil, nil
-		}
+		j.spansPerFreeze /= 2
 		j.backOff(s.w.now, j.blockedReason)
 	case res.Status == shard.StatusOK: // this and the remaining cases are results of a Freeze
 		s.frozeAt = proposed

@@ -98,7 +98,7 @@ func TestStaleSource(t *testing.T) {
 // and grow if the delay is distance. If it is queueing in a busy region, they have their full size.
 func TestMigrationToSlowShard(t *testing.T) {
 	t.Run("remote", func(t *testing.T) { testMigrationToSlowShard(t, true, 4, 8) })
-	t.Run("local", func(t *testing.T) { testMigrationToSlowShard(t, false, 1, 1) })
+	t.Run("local", func(t *testing.T) { testMigrationToSlowShard(t, false, 3, 3) })
 }
 
 func testMigrationToSlowShard(t *testing.T, remote bool, minSpans, maxSpans uint64) {

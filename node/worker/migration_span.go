@@ -25,7 +25,6 @@ type frozenSpan struct {
 	export      *shard.Export
 	exported    bool // the last chunk was sent
 	ackedChunks uint32
-	timedOut    bool
 	aborting    bool            // a Reject was sent
 	outcome     shard.SpanState // the destination's decision
 }
@@ -58,7 +57,6 @@ func (s *migrationSource) advanceSpan(frozen *shard.FrozenSpan) {
 	case f.outcome == shard.SpanRejected:
 		s.enqueue(shard.KindUnfreeze, m)
 	case !f.aborting && now-f.trackedAt >= s.job.timeout(importTimeout):
-		f.timedOut = true
 		s.abortImport(cmp.Or(s.job.blockedReason, fmt.Sprintf("the import into shard %d timed out", f.to)))
 	case s.call != nil:
 		s.maybeSend()

@@ -1,6 +1,7 @@
 package worker
 
 import (
+	"cmp"
 	"fmt"
 	"testing"
 
@@ -437,22 +438,25 @@ func TestManySpans(t *testing.T) {
 	s.checkReplicas()
 }
 
-// A migration completes although a span of the usual size can never be imported in time.
-func TestImportTimeoutShrinksSpans(t *testing.T) {
+// Freezes grow while imports are fast, and shrink again if a larger one times out.
+func TestImportTimeoutShrinksFreezes(t *testing.T) {
+	const names = 6000
 	h := newMigrationFixture(t, 58, 60_000)
-	for i := range 2000 {
+	for i := len(h.names); i < names; i++ {
 		h.c.seq++
-		h.send(h.leader(1), h.c.stream, 1, h.c.acquireReq(h.c.seq, h.nameIn(1, len(h.names)+i), 0))
+		if h.send(h.leader(1), h.c.stream, 1, h.c.acquireReq(h.c.seq, h.nameIn(1, i), 0)); i%500 == 0 {
+			h.run(20 * milli)
+		}
 	}
 	h.run(50 * milli)
-	whole := 0
+	first := 0
 	h.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool {
-		whole = max(whole, len(st.Migration.Data))
-		return len(st.Migration.Data) > whole/2
+		first = cmp.Or(first, len(st.Migration.Data))
+		return len(st.Migration.Data) > first*3/2
 	}
-	h.finish(30 * second)
-	if k := h.leader(1).w.Counters(); k.SpansUnfrozen == 0 || k.NamesMoved != uint64(2000+len(h.names)) {
-		t.Errorf("%d names moved after %d timeouts", k.NamesMoved, k.SpansUnfrozen)
+	h.finish(60 * second)
+	if k := h.leader(1).w.Counters(); k.SpansUnfrozen == 0 || k.NamesMoved != names {
+		t.Errorf("%d of %d names moved after %d timeouts", k.NamesMoved, names, k.SpansUnfrozen)
 	}
 	h.checkHeldAt(2)
 }
