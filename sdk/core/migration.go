@@ -69,7 +69,7 @@ func (s *Session) attachWait(a *acquire, reg Registration) {
 
 // scheduleSearch schedules the next inventory request for detached holds. It is a fallback: inventories
 // triggered by renewal acks usually find them sooner.
-func (s *Session) scheduleSearch(now Time) { s.inventoryAt = earlier(s.inventoryAt, now+s.cfg.TTL/6) }
+func (s *Session) scheduleSearch(now Time) { s.inventoryAt = earlier(s.inventoryAt, now+s.cfg.TTL/8) }
 
 // reassign moves an acquire to reg, preserving its lease. If the grant was already delivered, it reports the
 // change in Output.Moves.
