@@ -57,7 +57,7 @@ func MixFastRate(strictRate int) int { return strictRate * 7 / 3 }
 // FleetConfig returns the clients of the fleet workload, the size that Mortise is designed for. Endpoints is unset.
 func FleetConfig() Config {
 	return Config{
-		Processes:  12,
+		Processes:  8,
 		Clients:    1200,
 		Sessions:   1,
 		TTL:        10 * time.Second,
