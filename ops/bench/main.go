@@ -36,7 +36,7 @@ func main() {
 	flag.StringVar(&o.dataDir, "data-dir", "/var/tmp", "parent `directory` of the servers' data; avoid a tmpfs")
 	flag.StringVar(&o.results, "results", ".cache/bench", "`directory` that receives a JSON file for each row")
 	flag.IntVar(&o.rounds, "rounds", 3, "rounds of each throughput row; the other rows have one")
-	flag.IntVar(&o.shards, "shards", 16, "shards of Mortise, in the rows that do not vary them")
+	flag.IntVar(&o.shards, "shards", 0, "shards of Mortise, in the rows that do not vary them (default: the server's)")
 	flag.DurationVar(&o.duration, "duration", 3*time.Second, "length of a sample under load")
 	flag.DurationVar(&o.idle, "idle", 6700*time.Millisecond, "length of an idle sample; renewals recur every 3.3s")
 	flag.DurationVar(&o.settle, "settle", 4*time.Second, "wait before an idle sample")
@@ -87,8 +87,8 @@ func (o options) validate() error {
 	switch {
 	case flag.NArg() > 0:
 		return fmt.Errorf("unexpected argument %q; select rows with ROWS or -rows", flag.Arg(0))
-	case o.rounds < 1 || o.shards < 1:
-		return errors.New("-rounds and -shards must be at least 1")
+	case o.rounds < 1 || o.shards < 0:
+		return errors.New("-rounds must be at least 1, and -shards at least 0")
 	case o.duration <= 0 || o.idle <= 0 || o.settle < 0:
 		return errors.New("-duration and -idle must be positive, and -settle must not be negative")
 	}

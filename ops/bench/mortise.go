@@ -59,9 +59,12 @@ func startMortise(useHTTP bool) func(context.Context, *cluster, options) error {
 				return err
 			}
 		}
-		_, err = output(exec.CommandContext(ctx, o.mortise, "server", "init", "--endpoints", grpc[0], "--yes",
-			"--nodes", fmt.Sprint(members), "--shards", fmt.Sprint(o.shards),
-			"--wait=1m", "--request-timeout", startTimeout.String()))
+		args := []string{"server", "init", "--endpoints", grpc[0], "--yes", "--nodes", fmt.Sprint(members),
+			"--wait=1m", "--request-timeout", startTimeout.String()}
+		if o.shards > 0 {
+			args = append(args, "--shards", fmt.Sprint(o.shards))
+		}
+		_, err = output(exec.CommandContext(ctx, o.mortise, args...))
 		return errors.Join(err, c.checkRunning())
 	}
 }

@@ -22,7 +22,7 @@ type result struct {
 	Date     time.Time         `json:"date"`
 	CPUs     int               `json:"cpus"`
 	Versions map[string]string `json:"versions"`         // by system
-	Shards   int               `json:"shards,omitempty"` // unless the row varies them
+	Shards   int               `json:"shards,omitempty"` // 0 if they are the default or the row varies them
 	Rounds   int               `json:"rounds"`
 	Seconds  float64           `json:"sample_seconds"`
 	Samples  []sample          `json:"samples"` // in the order of measurement
