@@ -3,8 +3,9 @@
 //
 // A Message lists its fields once, for both directions, in the order in which the library writes them: by number, with
 // oneofs last. The output is the library's, byte for byte. A message that does not fit its list, because it has
-// another oneof case, an unknown field or another field order, is passed to the library. The result of decoding is
-// therefore also the library's, including the rejection of invalid UTF-8, except that unknown fields are discarded.
+// another oneof case or, when decoding, an unknown field or another field order, is passed to the library. The result
+// of decoding is therefore also the library's, including the rejection of invalid UTF-8. In both directions, unknown
+// fields are discarded.
 package wire
 
 import (
