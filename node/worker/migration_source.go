@@ -129,6 +129,7 @@ func (j *migrationJob) split(m *shard.Machine, locksPerFreeze int) {
 			size = min(size, remoteSpanNames)
 		}
 		j.maxSpansPerFreeze = min(locksPerFreeze/size, maxSpansPerFreeze)
+		j.spansPerFreeze = min(j.spansPerFreeze, j.maxSpansPerFreeze)
 		j.spans = append(j.spans, j.splitter.Spans(size)...)
 		j.total += uint64(j.splitter.Names())
 		j.unsplit, j.splitter = j.unsplit[1:], nil

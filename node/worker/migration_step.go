@@ -107,6 +107,7 @@ func (w *Worker) admitMigrationStep(q *MigrationStep) {
 	case r == nil:
 		d.Err = ErrNotLeader
 	case r.leader == nil:
+		r.group.Expedite() // the source's span stays frozen until this shard has a leader
 		d.Err, d.Leader = ErrNotLeader, r.remoteLeader()
 	case !isMigrationStep(q.Kind) || q.Migration.Validate(q.Kind, q.Shard) != nil:
 		d.Result = shard.Result{
