@@ -63,11 +63,18 @@ func eventSize(e *lockv1.SessionEvent) int {
 	case *lockv1.SessionEvent_Renewed:
 		n := small
 		for _, c := range v.Renewed.Acks {
-			n += 32 + small*len(c.Events)
+			n += 32 + small*len(c.Events) + inventorySize(c.Inventory)
 		}
 		return n
 	}
 	return small
+}
+
+func inventorySize(e *lockv1.InventoryEvent) int {
+	if e == nil {
+		return 0 // without the cost of proto.Size
+	}
+	return proto.Size(e)
 }
 
 // waitForSpace blocks while the backlog exceeds pauseStreamBytes and the outbox is open.

@@ -71,6 +71,10 @@ func (m *Machine) InventorySince(r Registration, since uint64, limit int) (Delta
 				return Delta{}, false
 			}
 		}
+		// A seq usually has two events: the freeze of its span, and the outcome.
+		if len(d.Scope)+len(seqs) > 2*limit {
+			return Delta{}, false
+		}
 		d.Scope = append(d.Scope, seqs...)
 	}
 	slices.Sort(d.Scope)

@@ -346,6 +346,9 @@ func (b *heartbeats) acknowledged(st *stream, n *route.Node, r *nodev1.Renewed) 
 	if len(acks) > 0 {
 		b.gather(st, r.Number, acks)
 	}
+	for _, ack := range acks {
+		st.followAll(ack.Inventory.GetMovedToShards())
+	}
 }
 
 // ackDelay returns the time within which all acknowledgements of a heartbeat normally arrive.
@@ -365,7 +368,8 @@ func (b *heartbeats) gather(st *stream, number uint64, acks []*lockv1.RenewAck) 
 		b.timers.Set(&h.acksDue, due)
 	}
 	h.acks.Acks = append(h.acks.Acks, acks...)
-	if len(h.pending) == 0 || number != h.number {
+	// After an ack with dropped events, a migrating hold may need further round trips within its lease.
+	if len(h.pending) == 0 || number != h.number || slices.ContainsFunc(acks, (*lockv1.RenewAck).GetEventsDropped) {
 		b.timers.Stop(&h.acksDue)
 		st.frame()
 	}

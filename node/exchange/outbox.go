@@ -143,7 +143,12 @@ func replySize(r *worker.Reply) (size int, bulk bool) {
 	if a := r.Response.GetAcquire(); a != nil && a.GetGranted() == nil || r.Response.GetFailure() != nil {
 		return overhead + proto.Size(r.Response), false // it may list holders and a value
 	}
-	return overhead, false
+	for _, ack := range r.Renewed.GetAcks() {
+		if ack.Inventory != nil {
+			size += proto.Size(ack.Inventory)
+		}
+	}
+	return overhead + size, false
 }
 
 func bulkRejected(r *nodev1.Response) *lockv1.Failure {

@@ -12,6 +12,9 @@ import (
 // inventoryPartBytes is the approximate size of one message of an inventory.
 const inventoryPartBytes = 256 << 10
 
+// maxAckInventory bounds the holds and waits in the inventory of a renewal ack. That many fit in one part.
+const maxAckInventory = 64
+
 // serveInventories serves at least one waiting inventory, and more while the step's work budget lasts.
 func (rd *reader) serveInventories() {
 	for len(rd.inventories) > 0 {
@@ -23,14 +26,13 @@ func (rd *reader) serveInventories() {
 	}
 }
 
-// inventory sends a registration's holds and waits in parts, and leaves the last part in resp. It omits
-// frozen names, because a renewal in this shard no longer extends the leases of their holds (W18).
+// inventory sends a registration's holds and waits in parts, and leaves the last part in resp.
 func (rd *reader) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Response) {
 	reg := shard.Registration(q.Registration)
 	delta, isDelta := rd.r.m.InventorySince(reg, q.SinceEpoch, inventoryPartBytes/binary.MaxVarintLen64)
-	epoch, holds, waits, ok := delta.Epoch, delta.Holds, delta.Waits, isDelta
+	ok := isDelta
 	if !isDelta {
-		epoch, holds, waits, ok = rd.r.m.Inventory(reg)
+		delta.Epoch, delta.Holds, delta.Waits, ok = rd.r.m.Inventory(reg)
 	}
 	if !ok {
 		res := shard.Result{Status: shard.StatusNoRegistration}
@@ -40,27 +42,46 @@ func (rd *reader) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Respon
 		resp.Failure, resp.MovedTo = rd.r.failure(&op{reg: reg}, &res), uint32(res.Shard)
 		return
 	}
-	rd.w.budget -= len(holds) + len(waits) + len(delta.Scope)
-	movedTo, frozen := shardIDs(rd.r.m.MigrationTargets(reg)), rd.r.m.FrozenSpans()
+	parts := rd.r.inventoryParts(reg, &delta, isDelta)
+	for _, part := range parts[:len(parts)-1] {
+		rd.w.respond(s, &nodev1.Response{Id: resp.Id, Result: &nodev1.Response_Inventory{Inventory: part}})
+	}
+	resp.Result = &nodev1.Response_Inventory{Inventory: parts[len(parts)-1]}
+}
+
+// ackInventory returns a registration's changes after an epoch for a renewal ack, or nil if they are unknown or many.
+func (r *replica) ackInventory(reg shard.Registration, since uint64) *lockv1.InventoryEvent {
+	if delta, ok := r.m.InventorySince(reg, since, maxAckInventory); ok {
+		return r.inventoryParts(reg, &delta, true)[0]
+	}
+	return nil
+}
+
+// inventoryParts converts an inventory to one or more messages. It omits frozen names, because a renewal in this shard
+// no longer extends the leases of their holds (W18).
+func (r *replica) inventoryParts(
+	reg shard.Registration, delta *shard.Delta, isDelta bool,
+) (parts []*lockv1.InventoryEvent) {
+	r.w.budget -= len(delta.Holds) + len(delta.Waits) + len(delta.Scope)
+	movedTo, frozen := shardIDs(r.m.MigrationTargets(reg)), r.m.FrozenSpans()
 	isFrozen := func(name string) bool {
 		return slices.ContainsFunc(frozen, func(f shard.FrozenSpan) bool { return f.Selector.Contains(name) })
 	}
-	holds = slices.DeleteFunc(holds, func(h shard.InventoryHold) bool { return isFrozen(h.Name) })
-	waits = slices.DeleteFunc(waits, func(x shard.InventoryWait) bool { return isFrozen(x.Name) })
+	holds := slices.DeleteFunc(delta.Holds, func(h shard.InventoryHold) bool { return isFrozen(h.Name) })
+	waits := slices.DeleteFunc(delta.Waits, func(x shard.InventoryWait) bool { return isFrozen(x.Name) })
 	var inv *lockv1.InventoryEvent
-	var part uint32
 	size := 0
 	startPart := func() {
 		inv, size = &lockv1.InventoryEvent{
-			Shard: uint32(rd.r.shard), Registration: uint64(reg), Epoch: epoch, Part: part, MovedToShards: movedTo,
+			Shard: uint32(r.shard), Registration: uint64(reg), Epoch: delta.Epoch, Part: uint32(len(parts)),
+			MovedToShards: movedTo,
 		}, 0
-		part++
+		parts = append(parts, inv)
 	}
 	reserve := func(name string) {
 		const overhead = 24
 		if size += len(name) + overhead; size > inventoryPartBytes {
 			inv.More = true
-			rd.w.respond(s, &nodev1.Response{Id: resp.Id, Result: &nodev1.Response_Inventory{Inventory: inv}})
 			startPart()
 		}
 	}
@@ -76,5 +97,5 @@ func (rd *reader) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Respon
 	if isDelta {
 		inv.Delta = &lockv1.InventoryDelta{Scope: delta.Scope, Checksum: delta.Checksum}
 	}
-	resp.Result = &nodev1.Response_Inventory{Inventory: inv}
+	return parts
 }

@@ -372,7 +372,7 @@ func TestMigrationEventsRequireResync(t *testing.T) {
 		last = nil
 		h.c.renew()
 		h.until(500*milli, "the acknowledgement", func() bool { return last != nil })
-		if last.EventsDropped != flagged {
+		if last.EventsDropped != flagged || last.Inventory != nil && (!flagged || last.Inventory.Epoch != last.Epoch) {
 			t.Errorf("%s: %v", when, last)
 		}
 		h.c.epoch = h.request(
@@ -382,6 +382,9 @@ func TestMigrationEventsRequireResync(t *testing.T) {
 	renew("at first", false)
 	h.freeze()
 	renew("frozen", true)
+	if inv := last.Inventory; len(inv.GetDelta().GetScope()) != len(h.names) || len(inv.Holds) > 0 {
+		t.Errorf("the ack has the inventory %v, want one that omits the %d frozen holds", inv, len(h.names))
+	}
 	renew("frozen, after an inventory", false)
 	h.until(2*second, "the names are served again", func() bool { return len(h.frozen()) == 0 })
 	renew("unfrozen", true)

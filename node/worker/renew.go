@@ -108,6 +108,11 @@ func (ls *lessor) acknowledge(it *readItem) {
 				Name: e.Name, Token: uint64(e.Token), Seq: e.Acquire.Seq, Reason: lostReason(e.Reason), Actor: e.Actor,
 				Comment: e.Comment}}})
 	}
+	if c.EventsDropped {
+		// This saves the client a round trip to each shard of a migration, which a loaded cluster may not complete
+		// within the lease.
+		c.Inventory = ls.r.ackInventory(it.reg, since)
+	}
 	reply := x.response()
 	reply.Acks = append(reply.Acks, c)
 }

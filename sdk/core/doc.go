@@ -44,12 +44,14 @@
 //   - Each departure or arrival raises the registration's epoch and is reported as events_dropped, which
 //     defers later acks until the next inventory (invariant K6).
 //   - A stale inventory of the source can temporarily reattach a hold there, but then applies only acks
-//     issued before the hold left.
+//     issued before the hold left. Later acks were applied only after a newer inventory, which makes the
+//     session ignore the stale one (invariant K11).
 //
-// During a migration of many spans, every ack may need an inventory of its epoch or a later one. Inventory
-// requests are at least min(1 s, TTL/8) apart, and an ack may need two. A lease is thus extended within (1/3
-// + 2/8) TTL plus network latency: with a TTL of 2 s, after 1.2 s of the usable 1.9 s. With a TTL of 4 s or
-// more, the leader may delay each inventory by 200 ms to batch it with renewals.
+// During a migration of many spans, every ack may need an inventory of its epoch or a later one. The ack includes
+// it unless many of the session's holds have moved. Inventory requests are at least min(1 s, TTL/8) apart, and an ack
+// may need two. A lease is thus extended within (1/3 + 2/8) TTL plus network latency: with a TTL of 2 s, after 1.2 s
+// of the usable 1.9 s. With a TTL of 4 s or more, the leader may delay each inventory by 200 ms to batch it with
+// renewals.
 //
 // # Invariants
 //
@@ -72,4 +74,6 @@
 //   - K9: No output depends on map iteration order.
 //   - K10: A hold's lease is extended only by the registration that granted or last listed it, and not at all
 //     while the hold is detached.
+//   - K11: A grant or an inventory that is older than the registration's last inventory is requested again. The
+//     hold may have left in between: a new leader's ack, with its inventory, can overtake an old leader's response.
 package core

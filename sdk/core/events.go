@@ -156,6 +156,10 @@ func (s *Session) handleGranted(g *lockv1.GrantedEvent, now Time, out *Output) {
 	if s.bySeq[g.Seq] != a || a.phase != phaseSent && a.phase != phaseWaiting {
 		return // observeRegistration ended the previous registration, which restarted this acquire
 	}
+	if g.Epoch < s.shards[g.Shard].inventoryEpoch { // K11
+		s.sendAcquire(a, now, out)
+		return
+	}
 	s.retries.admitted(s, a, now, out)
 	s.setRegistration(a, Registration{g.Shard, g.Registration})
 	a.token, a.epoch = g.Token, g.Epoch

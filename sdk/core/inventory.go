@@ -63,10 +63,7 @@ func (r *registration) needsInventory() bool {
 	return r.resync || r.mayHaveDetached || len(r.deferredAcks) > 0
 }
 
-// handleInventory reconciles local state with a registration's inventory:
-//   - Listed holds and waits are attached to the registration, or removed as orphans if unknown.
-//   - A missing hold that predates the request is lost, and such a wait is resent under its seq.
-//   - If the inventory names migration destinations, missing holds and waits are detached instead.
+// handleInventory handles a part of an inventory that the session or the gateway has requested.
 func (s *Session) handleInventory(e *lockv1.InventoryEvent, now Time, out *Output) {
 	r := s.observeRegistration(e.Shard, e.Registration, now, out)
 	if r == nil {
@@ -79,8 +76,23 @@ func (s *Session) handleInventory(e *lockv1.InventoryEvent, now Time, out *Outpu
 	if solicited {
 		requestedAt = r.requestedAt
 	}
-	r.inventoryPending, r.diff = false, 0
+	r.inventoryPending = false
+	s.reconcile(e, r, requestedAt, solicited, now, out)
+}
 
+// reconcile updates the local state from a registration's inventory, which the shard read after requestedAt:
+//   - Listed holds and waits are attached to the registration, or removed as orphans if unknown.
+//   - A missing hold that predates the request is lost, and such a wait is resent under its seq.
+//   - If the inventory names migration destinations, missing holds and waits are detached instead.
+func (s *Session) reconcile(
+	e *lockv1.InventoryEvent, r *registration, requestedAt Time, solicited bool, now Time, out *Output,
+) {
+	if e.Epoch < r.inventoryEpoch { // K11
+		r.resync = r.resync || e.Delta == nil
+		s.scheduleInventory(now)
+		return
+	}
+	r.inventoryEpoch, r.diff = e.Epoch, 0
 	reg := Registration{e.Shard, e.Registration}
 	listed := make(map[uint64]uint64, len(e.Holds)+len(e.Waits)) // token by seq; 0 for a wait
 	for _, h := range e.Holds {

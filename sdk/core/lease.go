@@ -161,7 +161,11 @@ func (s *Session) handleRenewed(e *lockv1.RenewedEvent, now Time, out *Output) {
 			continue
 		}
 		r.deferAck(c.Epoch, sent)
-		s.scheduleInventory(now)
+		if dropped && c.Inventory != nil {
+			s.reconcile(c.Inventory, r, sent, true, now, out)
+		} else {
+			s.scheduleInventory(now)
+		}
 	}
 	s.checkLateRenewals(now, out)
 }

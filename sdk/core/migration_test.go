@@ -28,6 +28,14 @@ func ackEvent(number uint64, shard uint32, reg, epoch uint64, dropped bool) *loc
 		Acks: []*lockv1.RenewAck{{Shard: shard, Registration: reg, Epoch: epoch, EventsDropped: dropped}}}}}
 }
 
+// ackWith returns an ack that includes an inventory.
+func ackWith(number uint64, inventory *lockv1.SessionEvent) *lockv1.SessionEvent {
+	inv := inventory.GetInventory()
+	e := ackEvent(number, inv.Shard, inv.Registration, inv.Epoch, true)
+	e.GetRenewed().Acks[0].Inventory = inv
+	return e
+}
+
 // checkLease checks a hold's lease end and registration.
 func (r *harness) checkLease(seq uint64, want Time, reg Registration) {
 	r.t.Helper()
@@ -35,6 +43,38 @@ func (r *harness) checkLease(seq uint64, want Time, reg Registration) {
 	if got := r.s.deadline(a); got != want-r.s.Margin() || a.reg != reg {
 		r.t.Fatalf("a lease of %v under %v, want %v under %v", got+r.s.Margin()-r.now, a.reg, want-r.now, reg)
 	}
+}
+
+// Acks that include their inventories move a hold and extend its lease without a further request.
+func TestAcksWithInventories(t *testing.T) {
+	r := newHarness(t)
+	sent := r.now
+	r.acquire("acquire 1")
+	r.granted(1, 7, ttl, 5, "granted #1")
+	r.renewed(1, nil)
+	r.tick(ttl/3, "renew 2")
+	r.event(ackWith(2, inventoryEvent(1, 5, 62, []uint32{2})))
+	r.checkLease(1, sent+ttl, Registration{})
+	r.event(ackWith(2, inventoryEvent(1, 5, 61, nil, 1, 7))) // an older ack of a retried renewal
+	r.checkLease(1, sent+ttl, Registration{})
+	r.event(ackWith(2, inventoryEvent(2, 6, 80, nil, 1, 7)))
+	r.checkLease(1, r.now+ttl, Registration{2, 6})
+}
+
+// A new leader's ack overtakes responses of the old leader, which predate the freeze of their holds. The source's
+// lease must not cover those holds.
+func TestResponsesOlderThanInventory(t *testing.T) {
+	r := newHarness(t)
+	sent := r.now
+	r.acquire("acquire 1")
+	r.granted(1, 7, ttl, 5, "granted #1")
+	r.renewed(1, nil)
+	r.acquire("acquire 2")
+	r.tick(ttl/3, "renew 2")
+	r.event(ackWith(2, inventoryEvent(1, 5, 62, []uint32{2})))
+	r.granted(2, 8, ttl, 5, "acquire 2")
+	r.event(inventoryEvent(1, 5, 61, nil, 1, 7), "inventory 1 2")
+	r.checkLease(1, sent+ttl, Registration{})
 }
 
 // A migrated hold keeps its lease and is extended only by the destination, whichever inventory arrives first.

@@ -41,6 +41,7 @@ type registration struct {
 	requestedAt      Time // when the pending inventory was first requested
 	inventoryPending bool
 	parts            *lockv1.InventoryEvent // the parts received so far, merged
+	inventoryEpoch   uint64                 // of the newest inventory that was applied (invariant K11)
 	// deferredAcks are waiting for an inventory, oldest first.
 	deferredAcks []deferredAck
 }

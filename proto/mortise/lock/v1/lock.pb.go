@@ -2238,6 +2238,9 @@ type RenewAck struct {
 	// shard. The client must obtain an inventory of this epoch or later; the ack then applies to the holds
 	// listed there.
 	EventsDropped bool `protobuf:"varint,5,opt,name=events_dropped,json=eventsDropped,proto3" json:"events_dropped,omitempty"`
+	// With events_dropped, a small inventory of this epoch since KnownEpoch.epoch, if the shard has one. It is equivalent
+	// to the response to an InventoryOp that was sent with the renewal.
+	Inventory *InventoryEvent `protobuf:"bytes,6,opt,name=inventory,proto3" json:"inventory,omitempty"`
 	// The shard's checksum minus KnownEpoch.checksum. Operations in flight cause
 	// transient differences; a stable one calls for an InventoryOp.
 	ChecksumDiff  int64 `protobuf:"zigzag64,15,opt,name=checksum_diff,json=checksumDiff,proto3" json:"checksum_diff,omitempty"`
@@ -2308,6 +2311,13 @@ func (x *RenewAck) GetEventsDropped() bool {
 		return x.EventsDropped
 	}
 	return false
+}
+
+func (x *RenewAck) GetInventory() *InventoryEvent {
+	if x != nil {
+		return x.Inventory
+	}
+	return nil
 }
 
 func (x *RenewAck) GetChecksumDiff() int64 {
@@ -5810,13 +5820,14 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\fRenewedEvent\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12-\n" +
 	"\x04acks\x18\x02 \x03(\v2\x19.mortise.lock.v1.RenewAckR\x04acks\x12\x1c\n" +
-	"\tunchanged\x18\x03 \x01(\bR\tunchanged\"\xdb\x01\n" +
+	"\tunchanged\x18\x03 \x01(\bR\tunchanged\"\x9a\x02\n" +
 	"\bRenewAck\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x123\n" +
 	"\x06events\x18\x04 \x03(\v2\x1b.mortise.lock.v1.EpochEventR\x06events\x12%\n" +
-	"\x0eevents_dropped\x18\x05 \x01(\bR\reventsDropped\x12#\n" +
+	"\x0eevents_dropped\x18\x05 \x01(\bR\reventsDropped\x12=\n" +
+	"\tinventory\x18\x06 \x01(\v2\x1f.mortise.lock.v1.InventoryEventR\tinventory\x12#\n" +
 	"\rchecksum_diff\x18\x0f \x01(\x12R\fchecksumDiff\"[\n" +
 	"\n" +
 	"EpochEvent\x12\x14\n" +
@@ -6269,76 +6280,77 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	6,  // 35: mortise.lock.v1.FastEvent.failure:type_name -> mortise.lock.v1.Failure
 	27, // 36: mortise.lock.v1.RenewedEvent.acks:type_name -> mortise.lock.v1.RenewAck
 	28, // 37: mortise.lock.v1.RenewAck.events:type_name -> mortise.lock.v1.EpochEvent
-	29, // 38: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
-	3,  // 39: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
-	8,  // 40: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder
-	4,  // 41: mortise.lock.v1.EndedEvent.reason:type_name -> mortise.lock.v1.EndReason
-	8,  // 42: mortise.lock.v1.EndedEvent.holders:type_name -> mortise.lock.v1.Holder
-	6,  // 43: mortise.lock.v1.EndedEvent.failure:type_name -> mortise.lock.v1.Failure
-	6,  // 44: mortise.lock.v1.CancelledEvent.failure:type_name -> mortise.lock.v1.Failure
-	6,  // 45: mortise.lock.v1.ReleasedEvent.failure:type_name -> mortise.lock.v1.Failure
-	29, // 46: mortise.lock.v1.LostEvent.hold:type_name -> mortise.lock.v1.LostHold
-	3,  // 47: mortise.lock.v1.RegistrationEndedEvent.reason:type_name -> mortise.lock.v1.LostReason
-	39, // 48: mortise.lock.v1.InventoryEvent.holds:type_name -> mortise.lock.v1.InventoryHold
-	40, // 49: mortise.lock.v1.InventoryEvent.waits:type_name -> mortise.lock.v1.InventoryWait
-	38, // 50: mortise.lock.v1.InventoryEvent.delta:type_name -> mortise.lock.v1.InventoryDelta
-	6,  // 51: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
-	6,  // 52: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
-	48, // 53: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
-	5,  // 54: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
-	29, // 55: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
-	49, // 56: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
-	0,  // 57: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
-	1,  // 58: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 59: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
-	1,  // 60: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
-	1,  // 61: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 62: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
-	0,  // 63: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	63, // 64: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	0,  // 65: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	62, // 66: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	1,  // 67: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 68: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	76, // 69: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	29, // 70: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	9,  // 71: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
-	45, // 72: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	47, // 73: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	51, // 74: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	53, // 75: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	55, // 76: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
-	57, // 77: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	59, // 78: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	61, // 79: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	64, // 80: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	66, // 81: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	68, // 82: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	70, // 83: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	72, // 84: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
-	74, // 85: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	77, // 86: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	21, // 87: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	46, // 88: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	50, // 89: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	52, // 90: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	54, // 91: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	56, // 92: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	58, // 93: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	60, // 94: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	62, // 95: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	65, // 96: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	67, // 97: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	69, // 98: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	71, // 99: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	73, // 100: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
-	75, // 101: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	78, // 102: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	87, // [87:103] is the sub-list for method output_type
-	71, // [71:87] is the sub-list for method input_type
-	71, // [71:71] is the sub-list for extension type_name
-	71, // [71:71] is the sub-list for extension extendee
-	0,  // [0:71] is the sub-list for field type_name
+	37, // 38: mortise.lock.v1.RenewAck.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	29, // 39: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
+	3,  // 40: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
+	8,  // 41: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder
+	4,  // 42: mortise.lock.v1.EndedEvent.reason:type_name -> mortise.lock.v1.EndReason
+	8,  // 43: mortise.lock.v1.EndedEvent.holders:type_name -> mortise.lock.v1.Holder
+	6,  // 44: mortise.lock.v1.EndedEvent.failure:type_name -> mortise.lock.v1.Failure
+	6,  // 45: mortise.lock.v1.CancelledEvent.failure:type_name -> mortise.lock.v1.Failure
+	6,  // 46: mortise.lock.v1.ReleasedEvent.failure:type_name -> mortise.lock.v1.Failure
+	29, // 47: mortise.lock.v1.LostEvent.hold:type_name -> mortise.lock.v1.LostHold
+	3,  // 48: mortise.lock.v1.RegistrationEndedEvent.reason:type_name -> mortise.lock.v1.LostReason
+	39, // 49: mortise.lock.v1.InventoryEvent.holds:type_name -> mortise.lock.v1.InventoryHold
+	40, // 50: mortise.lock.v1.InventoryEvent.waits:type_name -> mortise.lock.v1.InventoryWait
+	38, // 51: mortise.lock.v1.InventoryEvent.delta:type_name -> mortise.lock.v1.InventoryDelta
+	6,  // 52: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
+	6,  // 53: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
+	48, // 54: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
+	5,  // 55: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
+	29, // 56: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
+	49, // 57: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
+	0,  // 58: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
+	1,  // 59: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 60: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
+	1,  // 61: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
+	1,  // 62: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 63: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
+	0,  // 64: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
+	63, // 65: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	0,  // 66: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	62, // 67: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	1,  // 68: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 69: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	76, // 70: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	29, // 71: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	9,  // 72: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
+	45, // 73: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	47, // 74: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	51, // 75: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	53, // 76: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	55, // 77: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
+	57, // 78: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	59, // 79: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	61, // 80: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	64, // 81: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	66, // 82: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	68, // 83: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	70, // 84: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	72, // 85: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
+	74, // 86: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	77, // 87: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	21, // 88: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	46, // 89: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	50, // 90: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	52, // 91: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	54, // 92: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	56, // 93: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	58, // 94: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	60, // 95: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	62, // 96: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	65, // 97: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	67, // 98: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	69, // 99: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	71, // 100: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	73, // 101: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
+	75, // 102: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	78, // 103: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	88, // [88:104] is the sub-list for method output_type
+	72, // [72:88] is the sub-list for method input_type
+	72, // [72:72] is the sub-list for extension type_name
+	72, // [72:72] is the sub-list for extension extendee
+	0,  // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
