@@ -161,6 +161,11 @@ func TestPermanentStall(t *testing.T) {
 				t.Errorf("Close: %v", err)
 			}
 			<-fed
+			// Unless the writer hangs, it may still be acknowledging a batch that it synced before the failure.
+			select {
+			case <-s.writerDone:
+			case <-time.After(200 * time.Millisecond):
+			}
 			a.mu.Lock()
 			before := len(a.appends)
 			a.mu.Unlock()
