@@ -19,8 +19,8 @@ const (
 	// that are frozen together, up to maxSpansPerFreeze; that many still fit in one Import chunk.
 	remoteSpanNames, maxSpansPerFreeze, remoteRTT = 50, 32, Time(10 * time.Millisecond)
 	// For other destinations, up to localSpansPerFreeze spans make up Limits.SpanNames. An import is fast within
-	// fastLocalImport, and slow beyond twice that time. The leases of a frozen span are not renewed, so a loaded cluster
-	// must freeze fewer names at once.
+	// fastLocalImport, and slow beyond twice that time. The leases of a frozen span are not renewed, so a loaded
+	// cluster must freeze fewer names at once.
 	localSpansPerFreeze, fastLocalImport = 4, Time(100 * time.Millisecond)
 	// maxRTT caps the RTT estimate of a slow destination.
 	maxRTT = Time(time.Second)

@@ -378,7 +378,8 @@ func (s *Session) fireTimer(a *acquire, now Time, out *Output) {
 		default:
 			late := now >= s.leaseEnd(a)-s.cfg.TTL/2
 			if late && !a.suspect && !a.req.NoSuspect {
-				out.Results = append(out.Results, Result{ID: a.id, Owner: a.req.Owner, Kind: ResultSuspect, Deadline: d})
+				out.Results = append(out.Results,
+					Result{ID: a.id, Owner: a.req.Owner, Kind: ResultSuspect, Deadline: d})
 			}
 			a.suspect = late
 			s.scheduleHoldTimer(a)

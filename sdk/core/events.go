@@ -204,8 +204,8 @@ func (s *Session) deliver(a *acquire, now Time, out *Output) {
 	if a.req.MaxHold > 0 {
 		a.maxHoldAt = now + min(a.req.MaxHold, math.MaxInt64-now)
 	}
-	out.Results = append(out.Results, Result{ID: a.id, Owner: a.req.Owner, Kind: ResultGranted, Seq: a.seq, Token: a.token,
-		Registration: a.reg, Deadline: a.ownLease - s.Margin(), MaxHoldAt: a.maxHoldAt})
+	out.Results = append(out.Results, Result{ID: a.id, Owner: a.req.Owner, Kind: ResultGranted, Seq: a.seq,
+		Token: a.token, Registration: a.reg, Deadline: a.ownLease - s.Margin(), MaxHoldAt: a.maxHoldAt})
 	s.scheduleHoldTimer(a)
 }
 

@@ -188,7 +188,8 @@ func (q *retryQueue) holdBack(s *Session, a *acquire, now Time, out *Output) boo
 	case a.req.Wait == 0:
 		return false
 	case len(q.queue) > 0 && (q.failures >= 2 || q.yields(s, now)):
-		out.Results = append(out.Results, Result{ID: a.id, Owner: a.req.Owner, Kind: ResultRetrying, Failure: q.rejection})
+		out.Results = append(out.Results,
+			Result{ID: a.id, Owner: a.req.Owner, Kind: ResultRetrying, Failure: q.rejection})
 	case !s.acquiresPaused(now):
 		return false
 	case len(q.queue) == 0:

@@ -23,7 +23,7 @@ type mutant struct {
 	name, faults string
 	// testPackage and test name the directed test that must detect the mutant, if random seeds need not.
 	testPackage, test string
-	hunks        []*hunk
+	hunks             []*hunk
 }
 
 func check(t *testing.T, err error) {
