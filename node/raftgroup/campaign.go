@@ -1,6 +1,9 @@
 package raftgroup
 
-import "go.etcd.io/raft/v3"
+import (
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+)
 
 const (
 	// campaignStaggerTicks separates the early campaigns of successive voters, to avoid split votes.
@@ -84,3 +87,15 @@ func (g *Group) maybeCampaign(budget *Budget) {
 	_ = g.Raft.Campaign()
 	g.host.Wake()
 }
+
+// recordVote notes whether raft has just granted a vote request.
+func (g *Group) recordVote(request *raftpb.Message) {
+	if s := g.Raft.BasicStatus(); s.GetTerm() == request.GetTerm() && s.GetVote() == request.GetFrom() {
+		g.voteSettles = g.host.Now() + g.ElectionTimeout()/2
+	}
+}
+
+// awaitsWinner reports whether this member has voted so recently that the election may still succeed. It then ignores
+// PreVotes. Raft does that only once it knows the leader, so if votes are slow, as on a saturated machine, a rival that
+// has timed out would depose the winner. After a split vote with normal latency, no candidate times out this early.
+func (g *Group) awaitsWinner() bool { return g.host.Now() < g.voteSettles }

@@ -71,15 +71,16 @@ type Group struct {
 	Term, Lead uint64
 	State      raft.StateType
 
-	cfg        Config
-	host       Host
-	shard      shard.ID
-	leader     *Leader            // non-nil from BecomeLeader to StepDown
-	stored     logstore.HardState // last submitted; its commit index may lag (W11)
-	syncing    []Time             // submission times of the writes that await a sync
-	early      earlyCampaign
-	lastRead   readPosition
-	lastReadID uint64 // last ReadIndex context; not reused across terms
+	cfg         Config
+	host        Host
+	shard       shard.ID
+	leader      *Leader            // non-nil from BecomeLeader to StepDown
+	stored      logstore.HardState // last submitted; its commit index may lag (W11)
+	syncing     []Time             // submission times of the writes that await a sync
+	early       earlyCampaign
+	voteSettles Time // see awaitsWinner
+	lastRead    readPosition
+	lastReadID  uint64 // last ReadIndex context; not reused across terms
 }
 
 // New starts a member from its stored state. The caller's state machine must be at state.Base.Index.
@@ -138,6 +139,9 @@ func (g *Group) Ready() raft.Ready {
 	}
 	if rd.SoftState != nil {
 		g.Lead, g.State = rd.SoftState.Lead, rd.SoftState.RaftState
+	}
+	if g.Lead != raft.None {
+		g.voteSettles = 0
 	}
 	return rd
 }

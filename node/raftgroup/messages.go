@@ -49,6 +49,9 @@ func validAppend(m *raftpb.Message) bool {
 
 // Step passes a peer's message to raft. The message must have passed Valid and Log.Verify.
 func (g *Group) Step(m *raftpb.Message) {
+	if m.GetType() == raftpb.MsgPreVote && g.awaitsWinner() {
+		return
+	}
 	g.Quiescence.beforeStep(m)
 	switch m.GetType() {
 	case raftpb.MsgVote, raftpb.MsgPreVote:
@@ -62,6 +65,9 @@ func (g *Group) Step(m *raftpb.Message) {
 		}
 	}
 	_ = g.Raft.Step(m) // an error means that raft ignored the message
+	if m.GetType() == raftpb.MsgVote {
+		g.recordVote(m)
+	}
 }
 
 // Send passes an outbound message to the host, unless it is redundant or a resigning leader has stopped sending (see

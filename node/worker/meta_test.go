@@ -66,7 +66,7 @@ func TestMetaShardSpansRegions(t *testing.T) {
 	for _, way := range []Time{40 * milli, 150 * milli, 300 * milli} {
 		var worst Time
 		// At 300 ms, repeated split votes make about 4% of all seeds exceed the limit on a failover.
-		for seed := uint64(8); seed < 16; seed++ {
+		for seed := range uint64(8) {
 			s := newSim(t, seed, 3, 1)
 			s.delay = func() Time {
 				if s.rng.IntN(100) == 0 {

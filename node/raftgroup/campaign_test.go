@@ -1,0 +1,48 @@
+package raftgroup
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/logstore"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// clockHost is a Host that only tells the time.
+type clockHost struct{ now Time }
+
+func (h *clockHost) Now() Time                  { return h.now }
+func (*clockHost) NodeDown(NodeID) bool         { return false }
+func (*clockHost) Persist(logstore.Append)      {}
+func (*clockHost) Send(NodeID, *raftpb.Message) {}
+func (*clockHost) Wake()                        {}
+func (*clockHost) Log(int, string, ...any)      {}
+
+func TestVoterIgnoresPreVotesBriefly(t *testing.T) {
+	host := &clockHost{now: 1}
+	g, err := New(Config{Tick: 100 * time.Millisecond, ElectionTick: 10, HeartbeatTick: 2}, host,
+		&logstore.ReplicaState{
+			Replica: 1, HardState: logstore.HardState{Term: 1, Commit: 1},
+			Base: logstore.Base{Index: 1, Term: 1, ConfState: &raftpb.ConfState{Voters: []uint64{1, 2, 3}}},
+		}, []Peer{{Replica: 1, Node: 1}, {Replica: 2, Node: 2}, {Replica: 3, Node: 3}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	// responds steps a request and reports whether the member responds. Responses wait for a write.
+	responds := func(typ raftpb.MessageType, from, term uint64) bool {
+		g.Step(&raftpb.Message{
+			Type: &typ, From: &from, To: new(g.ID), Term: &term, Index: new(uint64(1)), LogTerm: new(uint64(1)),
+		})
+		return slices.ContainsFunc(g.Ready().Messages, func(m *raftpb.Message) bool { return len(m.Responses) > 0 })
+	}
+	if !responds(raftpb.MsgPreVote, 2, 2) || !responds(raftpb.MsgVote, 2, 2) {
+		t.Fatal("the member ignored the first candidate")
+	}
+	if host.now += g.ElectionTimeout()/2 - 1; responds(raftpb.MsgPreVote, 3, 3) {
+		t.Error("the member responded to a rival directly after its vote")
+	}
+	if host.now++; !responds(raftpb.MsgPreVote, 3, 3) {
+		t.Error("the member still ignores the rival after half an election timeout")
+	}
+}
