@@ -38,7 +38,7 @@ var costLimits = []struct {
 	{"gateway allocations", [...]float64{16.6, 13.3, 21.5}},
 	{"node allocations", [...]float64{326, 64, 173}}, // includes etcd/raft
 	{"shard allocations", [...]float64{6.6, 1.36, 9.9}},
-	{"allocated bytes", [...]float64{23_000, 9200, 14_700}},
+	{"allocated bytes", [...]float64{22_300, 7500, 13_600}},
 }
 
 // TestCostPerPair guards the speed of the request path by counts, which do not depend on the machine. The cluster
