@@ -20,10 +20,14 @@ func TestMigrationListsOnlyMovedHolds(t *testing.T) {
 	}
 	w.Run(10 * second)
 	listed := 0
+	count := func(e *lockv1.InventoryEvent) { listed += len(e.GetHolds()) + len(e.GetDelta().GetScope()) }
 	w.onFrame = func(frame any) {
 		response, _ := frame.(*lockv1.SessionResponse)
 		for _, e := range response.GetEvents() {
-			listed += len(e.GetInventory().GetHolds()) + len(e.GetInventory().GetDelta().GetScope())
+			count(e.GetInventory())
+			for _, ack := range e.GetRenewed().GetAcks() {
+				count(ack.Inventory)
+			}
 		}
 	}
 	from := w.shardOf("job/0")
