@@ -3,8 +3,12 @@
 set -uo pipefail
 unset MAKEFLAGS MAKELEVEL # a part must depend only on its command line, which is recorded with its result
 
-# version prints the commit, with a suffix if the working tree differs from it.
-version() { echo "$(git rev-parse --short=12 HEAD)$([ -z "$(git status --porcelain)" ] || echo -dirty)"; }
+# version prints the last commit that changed the code under test, with a suffix if the working tree differs from it. No
+# part reads the documents or the benchmark's module, so the documents can record the results without invalidating them.
+version() {
+	local code=(-- . ':!*.md' ':!docs' ':!ops/bench')
+	git log -1 --abbrev=12 --format="%h$([ -z "$(git status --porcelain "${code[@]}")" ] || echo -dirty)" "${code[@]}"
+}
 
 commit=$(version)
 dir=.cache/soak/$commit
