@@ -138,6 +138,11 @@ func (c *coder) command(x *Command) {
 		c.uint8((*uint8)(&x.Reason))
 		c.text(&x.Actor)
 		c.text(&x.Comment)
+		if x.Registration == 0 {
+			c.raw16((*[16]byte)(&x.Session))
+			c.text(&x.Client)
+			c.varint(&x.TTL)
+		}
 	case KindDropIdle:
 		c.uvarint((*uint64)(&x.Registration))
 	case KindEndLockDelay:

@@ -27,6 +27,7 @@ func sampleBatch() Batch {
 			Kind: KindClose, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Reason: ReasonRevoked, Actor: "op",
 			Comment: "gone",
 		},
+		{Kind: KindClose, Session: SessionID{1}, Client: "c", TTL: 2, StreamGen: 3, Reason: ReasonClosed},
 		{Kind: KindDropIdle, Registration: 1},
 		{Kind: KindEndLockDelay, Name: "n", Token: 7},
 		{Kind: KindForceRelease, Name: "n", Token: 7, Actor: "op", Comment: "stuck"},

@@ -28,7 +28,7 @@ type Command struct {
 	// Owner, if not 0, restricts a KindRelease by token to the holds of that owner's sessions.
 	Owner Owner
 
-	// Parameters of KindRegister.
+	// Parameters of KindRegister, and except for Home of a KindClose without a Registration.
 	Session SessionID
 	Client  string
 	TTL     int64 // ns

@@ -153,6 +153,12 @@ func (m *Machine) close(c *Command, res *Result) {
 		res.Status = StatusInvalid
 		return
 	}
+	if c.Registration == 0 && c.Session != (SessionID{}) {
+		if m.register(c, res); res.Status != StatusOK {
+			return
+		}
+		c.Registration = res.Registration
+	}
 	slot, ok := m.useRegistration(c, res)
 	if !ok {
 		return

@@ -49,3 +49,25 @@ func TestTombstoneLimits(t *testing.T) {
 			e.Holds, len(e.Lost))
 	}
 }
+
+// TestCloseBySession checks that a close without a registration number is final, whether or not the session was
+// registered.
+func TestCloseBySession(t *testing.T) {
+	r := newRig(t)
+	r.acquireMany(r.register(0), 0, 3, 0)
+	for i, holds := range []int{3, 0} {
+		c := Command{Kind: KindClose, Session: SessionID{1, byte(i)}, Client: "admin", TTL: MinTTL, StreamGen: 9,
+			Reason: ReasonRevoked}
+		if res := r.apply(c)[0]; res.Status != StatusOK || res.NumEnded != holds {
+			t.Errorf("session %d: got %+v, want %d holds ended", i, res, holds)
+		}
+		for _, c.Kind = range []Kind{KindClose, KindRegister} {
+			if res := r.apply(c)[0]; res.Status != StatusSessionEnded || res.Reason != ReasonRevoked {
+				t.Errorf("session %d, command %d after the close: got %+v, want a rejection", i, c.Kind, res)
+			}
+		}
+	}
+	if err := r.m.Check(); err != nil || r.m.Stats().Registrations != 0 {
+		t.Errorf("got %+v and error %v, want no registration", r.m.Stats(), err)
+	}
+}

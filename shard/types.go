@@ -42,7 +42,8 @@ const (
 	KindRelease Kind = 6
 	// KindExpire ends a registration whose lease has expired. Lock-delays apply.
 	KindExpire Kind = 7
-	// KindClose closes or revokes a registration. Lock-delays apply only to a revocation.
+	// KindClose closes or revokes a registration. Lock-delays apply only to a revocation. Without a registration
+	// number, it first finds or creates the session's registration, as KindRegister does.
 	KindClose Kind = 8
 	// KindDropIdle ends an empty registration that has been unused for IdleTimeout.
 	KindDropIdle Kind = 9

@@ -39,7 +39,7 @@ func revokeSession(cl *call, r *lockv1.RevokeSessionRequest) *lockv1.Failure {
 		return route.NoMap()
 	}
 	// The session's real TTL and client name are unknown. Placeholders suffice, because any registration
-	// created with them is closed at once.
+	// created with them is closed by the same log command.
 	id := Identity{Session: session, TTL: DefaultTTL, Client: cl.caller}
 	return (&closer{env: cl.env, cl: cl, id: id, revoke: r}).start()
 }
@@ -62,9 +62,9 @@ type closer struct {
 	total     lockv1.RevokeSessionResponse
 }
 
-// closeStep ends the session in one shard. It sends Register unless the registration number is known, then
-// Close, and then a Probe to find the session's other shards. Registering just to close leaves a record that
-// the session has ended, with which the shard rejects a Register or an import that is still in flight.
+// closeStep ends the session in one shard. It sends Close, and then a Probe to find the session's other shards. If the
+// session has no registration there, Close still leaves a record that the session has ended, with which the shard
+// rejects a Register or an import that is still in flight.
 type closeStep struct {
 	shard shard.ID
 	// source is the shard that migrated holds here, or 0. Each source gets its own step, because its import may
@@ -130,21 +130,7 @@ func (x *closer) add(s *closeStep, registration uint64) {
 		return
 	}
 	x.steps = append(x.steps, s)
-	if registration != 0 {
-		x.close(s, registration)
-		return
-	}
-	q := registerRequest(x.id.Session, x.id.Client, x.id.TTL)
-	if s.fence { // the record of an expiry admits only a stream that is not superseded
-		q.GetRegister().StreamGen = math.MaxInt64
-	}
-	x.send(s, q, func(resp *nodev1.Response) {
-		if r := resp.GetRegister(); r != nil {
-			x.close(s, r.Registration)
-		} else {
-			x.probe(s)
-		}
-	})
+	x.close(s, registration)
 }
 
 func (x *closer) send(s *closeStep, q *nodev1.Request, next route.OwnerFunc) {
@@ -159,8 +145,17 @@ func (x *closer) send(s *closeStep, q *nodev1.Request, next route.OwnerFunc) {
 	})
 }
 
+// close ends a registration. registration is 0 if its number is unknown.
 func (x *closer) close(s *closeStep, registration uint64) {
 	op := &nodev1.CloseRegistration{Registration: registration, Reason: lockv1.LostReason_LOST_REASON_CLOSED}
+	if registration == 0 {
+		// A separate Register would outlive an interrupted call. The session could then use a registration with the
+		// placeholder TTL, or be locked out by the stream generation of a fence.
+		op.Register = registerRequest(x.id.Session, x.id.Client, x.id.TTL).GetRegister()
+		if s.fence { // the record of an expiry admits only a stream that is not superseded
+			op.Register.StreamGen = math.MaxInt64
+		}
+	}
 	if x.revoke != nil {
 		op.Reason, op.Actor, op.Comment = lockv1.LostReason_LOST_REASON_REVOKED, x.cl.caller, x.revoke.Reason
 	}

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"google.golang.org/grpc/codes"
 )
 
 // A client that misses the notification of its revocation must not be granted a lock in a shard that it had not used.
@@ -62,4 +64,33 @@ func TestRevokeFencesEveryShardThatItReaches(t *testing.T) {
 	w.settle()
 	w.call(t, 11, revoke)
 	checkFenced(down)
+}
+
+// A revocation's registrations have a placeholder TTL and stream generation, so none may remain if the revocation is
+// interrupted, whichever of its requests is the last to succeed.
+func TestInterruptedRevokeLeavesNoRegistration(t *testing.T) {
+	for succeed := range 8 {
+		w := newSim(29, 3, 3)
+		w.boot()
+		c := w.open(1)
+		c.hold(t, nameIn(w, 1))
+		id, _ := plainSessions{}.Verify(c.sessionToken)
+		sent := 0
+		w.reject = func(req *nodev1.Request) *nodev1.Response {
+			if req.GetRegister() != nil || req.GetClose() != nil {
+				if sent++; sent > succeed {
+					return reject(codes.Internal, "INTERNAL")
+				}
+			}
+			return nil
+		}
+		w.call(t, 10, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"})
+		for _, s := range w.shards[1:] {
+			for _, r := range s.regs {
+				if r.live {
+					t.Errorf("after %d requests: shard %d has a live registration", succeed, s.id)
+				}
+			}
+		}
+	}
 }

@@ -284,6 +284,13 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		return done()
 	case *nodev1.Request_Close:
 		r := s.regs[q.Close.Registration]
+		if q.Close.Register != nil {
+			resp := s.apply(&nodev1.Request{Op: &nodev1.Request_Register{Register: q.Close.Register}})
+			if resp.Failure != nil {
+				return resp
+			}
+			r = s.regs[resp.GetRegister().Registration]
+		}
 		if r == nil || !r.live {
 			return reject(codes.FailedPrecondition, reason.NoRegistration)
 		}

@@ -99,19 +99,8 @@ func DiskFull() *lockv1.Failure {
 func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 	switch op := req.Op.(type) {
 	case *nodev1.Request_Register:
-		q := op.Register
-		c.Kind, c.Client, c.TTL, c.StreamGen = shard.KindRegister, q.Client, int64(q.TtlMs)*ms, q.StreamGen
-		switch {
-		case len(q.SessionId) != len(c.Session):
-			return invalid("session_id", "must be 16 bytes")
-		case q.TtlMs < minTTL || q.TtlMs > maxTTL:
-			return invalid("ttl_ms", "must be 1000 to 600000")
-		case !isText(q.Client, maxClient):
-			return invalid("client", "must be 1 to 256 bytes of UTF-8 without control characters")
-		}
-		copy(c.Session[:], q.SessionId)
-		c.Home = q.Home
-		return nil
+		c.Kind, c.Home = shard.KindRegister, op.Register.Home
+		return copyRegister(op.Register, c)
 	case *nodev1.Request_UpdateLinks:
 		return updateLinksCommand(op.UpdateLinks, c)
 	case *nodev1.Request_Acquire:
@@ -151,6 +140,9 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 			if f := checkAuditFields(c); f != nil {
 				return f
 			}
+		}
+		if c.Registration == 0 && op.Close.Register != nil {
+			return copyRegister(op.Close.Register, c)
 		}
 		return checkRegistration(c)
 	case *nodev1.Request_ForceRelease:
@@ -239,6 +231,19 @@ func acquireID(id *nodev1.AcquireId, c *shard.Command, required bool) *lockv1.Fa
 	if c.Acquire == (shard.AcquireID{}) && required {
 		return invalid("request_id", "must not be all zero")
 	}
+	return nil
+}
+
+func copyRegister(q *nodev1.Register, c *shard.Command) *lockv1.Failure {
+	switch {
+	case len(q.SessionId) != len(c.Session):
+		return invalid("session_id", "must be 16 bytes")
+	case q.TtlMs < minTTL || q.TtlMs > maxTTL:
+		return invalid("ttl_ms", "must be 1000 to 600000")
+	case !isText(q.Client, maxClient):
+		return invalid("client", "must be 1 to 256 bytes of UTF-8 without control characters")
+	}
+	c.Session, c.Client, c.TTL, c.StreamGen = shard.SessionID(q.SessionId), q.Client, int64(q.TtlMs)*ms, q.StreamGen
 	return nil
 }
 

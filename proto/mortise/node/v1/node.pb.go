@@ -1343,8 +1343,11 @@ type CloseRegistration struct {
 	StreamGen uint64         `protobuf:"varint,2,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	Reason    v11.LostReason `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
 	// For REVOKED: the admin's identity and stated reason, at most 512 bytes each.
-	Actor         string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
-	Comment       string `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
+	Actor   string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
+	Comment string `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
+	// Replaces `registration` and `stream_gen` if the number is unknown. One log command then finds or creates the
+	// registration and ends it. Fails like Register. `has_state` and `home` are ignored.
+	Register      *Register `protobuf:"bytes,6,opt,name=register,proto3" json:"register,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1412,6 +1415,13 @@ func (x *CloseRegistration) GetComment() string {
 		return x.Comment
 	}
 	return ""
+}
+
+func (x *CloseRegistration) GetRegister() *Register {
+	if x != nil {
+		return x.Register
+	}
+	return nil
 }
 
 // ForceRelease ends holds on behalf of an admin.
@@ -6911,14 +6921,15 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x04 \x01(\x04R\x05token\x12\x14\n" +
-	"\x05owner\x18( \x01(\x04R\x05owner\"\xbb\x01\n" +
+	"\x05owner\x18( \x01(\x04R\x05owner\"\xf2\x01\n" +
 	"\x11CloseRegistration\x12\"\n" +
 	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1d\n" +
 	"\n" +
 	"stream_gen\x18\x02 \x01(\x04R\tstreamGen\x123\n" +
 	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x18\n" +
-	"\acomment\x18\x05 \x01(\tR\acomment\"f\n" +
+	"\acomment\x18\x05 \x01(\tR\acomment\x125\n" +
+	"\bregister\x18\x06 \x01(\v2\x19.mortise.node.v1.RegisterR\bregister\"f\n" +
 	"\fForceRelease\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x14\n" +
@@ -7541,110 +7552,111 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	8,   // 31: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
 	5,   // 32: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
 	91,  // 33: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	88,  // 34: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	4,   // 35: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	25,  // 36: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
-	26,  // 37: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	23,  // 38: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	92,  // 39: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	27,  // 40: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	93,  // 41: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	28,  // 42: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	94,  // 43: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	95,  // 44: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	37,  // 45: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	24,  // 46: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	31,  // 47: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
-	35,  // 48: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
-	96,  // 49: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
-	97,  // 50: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	98,  // 51: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	99,  // 52: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	100, // 53: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	101, // 54: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	92,  // 55: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	102, // 56: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	36,  // 57: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	4,   // 58: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	91,  // 59: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	98,  // 60: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
-	103, // 61: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
-	29,  // 62: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	104, // 63: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
-	32,  // 64: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
-	34,  // 65: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
-	0,   // 66: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
-	38,  // 67: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	40,  // 68: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	103, // 69: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	105, // 70: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
-	4,   // 71: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	106, // 72: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	107, // 73: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	43,  // 74: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	108, // 75: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
-	46,  // 76: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	47,  // 77: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
-	44,  // 78: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	44,  // 79: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	49,  // 80: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	44,  // 81: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	47,  // 82: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	51,  // 83: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	54,  // 84: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	109, // 85: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	110, // 86: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	111, // 87: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	68,  // 88: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	112, // 89: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	102, // 90: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	102, // 91: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	78,  // 92: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	79,  // 93: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	77,  // 94: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	80,  // 95: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	78,  // 96: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	81,  // 97: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	81,  // 98: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
-	109, // 99: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	109, // 100: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	1,   // 101: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	45,  // 102: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	50,  // 103: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	53,  // 104: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	56,  // 105: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	58,  // 106: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	59,  // 107: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	62,  // 108: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	64,  // 109: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	66,  // 110: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	69,  // 111: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	71,  // 112: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	73,  // 113: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	75,  // 114: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	84,  // 115: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	82,  // 116: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
-	3,   // 117: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	48,  // 118: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	52,  // 119: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	55,  // 120: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	57,  // 121: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	61,  // 122: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	60,  // 123: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	63,  // 124: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	65,  // 125: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	67,  // 126: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	70,  // 127: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	72,  // 128: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	74,  // 129: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	76,  // 130: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	85,  // 131: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	83,  // 132: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
-	117, // [117:133] is the sub-list for method output_type
-	101, // [101:117] is the sub-list for method input_type
-	101, // [101:101] is the sub-list for extension type_name
-	101, // [101:101] is the sub-list for extension extendee
-	0,   // [0:101] is the sub-list for field type_name
+	9,   // 34: mortise.node.v1.CloseRegistration.register:type_name -> mortise.node.v1.Register
+	88,  // 35: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	4,   // 36: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	25,  // 37: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
+	26,  // 38: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	23,  // 39: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	92,  // 40: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	27,  // 41: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	93,  // 42: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	28,  // 43: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	94,  // 44: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	95,  // 45: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	37,  // 46: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	24,  // 47: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	31,  // 48: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
+	35,  // 49: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
+	96,  // 50: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
+	97,  // 51: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	98,  // 52: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	99,  // 53: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	100, // 54: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	101, // 55: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	92,  // 56: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	102, // 57: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	36,  // 58: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	4,   // 59: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	91,  // 60: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	98,  // 61: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
+	103, // 62: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
+	29,  // 63: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
+	104, // 64: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
+	32,  // 65: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
+	34,  // 66: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
+	0,   // 67: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
+	38,  // 68: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	40,  // 69: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	103, // 70: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	105, // 71: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
+	4,   // 72: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	106, // 73: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	107, // 74: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	43,  // 75: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
+	108, // 76: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	46,  // 77: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	47,  // 78: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	44,  // 79: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	44,  // 80: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	49,  // 81: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	44,  // 82: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	47,  // 83: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	51,  // 84: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	54,  // 85: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	109, // 86: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	110, // 87: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	111, // 88: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	68,  // 89: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	112, // 90: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	102, // 91: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	102, // 92: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	78,  // 93: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	79,  // 94: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	77,  // 95: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	80,  // 96: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	78,  // 97: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	81,  // 98: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	81,  // 99: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
+	109, // 100: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	109, // 101: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	1,   // 102: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	45,  // 103: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	50,  // 104: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	53,  // 105: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	56,  // 106: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	58,  // 107: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	59,  // 108: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	62,  // 109: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	64,  // 110: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
+	66,  // 111: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	69,  // 112: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	71,  // 113: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	73,  // 114: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	75,  // 115: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	84,  // 116: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	82,  // 117: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
+	3,   // 118: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	48,  // 119: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	52,  // 120: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	55,  // 121: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	57,  // 122: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	61,  // 123: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	60,  // 124: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	63,  // 125: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	65,  // 126: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
+	67,  // 127: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	70,  // 128: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	72,  // 129: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	74,  // 130: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	76,  // 131: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	85,  // 132: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	83,  // 133: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
+	118, // [118:134] is the sub-list for method output_type
+	102, // [102:118] is the sub-list for method input_type
+	102, // [102:102] is the sub-list for extension type_name
+	102, // [102:102] is the sub-list for extension extendee
+	0,   // [0:102] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
