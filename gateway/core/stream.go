@@ -253,8 +253,8 @@ func (st *stream) handleFirstOp(first *lockv1.SessionOp, following []*lockv1.Ses
 	return protocolError("ops", "must begin with open or resume on a new stream")
 }
 
-// resume continues a session on this stream. The heartbeat that must follow in the same frame installs the new stream
-// generation in the shards that it lists.
+// resume continues a session on this stream. The heartbeats, of which the first must follow in the same frame, install
+// the new stream generation in the shards that they list.
 func (st *stream) resume(r *lockv1.ResumeOp, following []*lockv1.SessionOp) *lockv1.Failure {
 	id, f := st.verify(r.GetSessionId())
 	switch previous := st.table.bySession[id.Session]; {

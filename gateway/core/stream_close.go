@@ -36,7 +36,7 @@ func (st *stream) close(allListed bool) {
 		if sh := st.routes.Shard(shard.ID(k.Shard)); sh == nil {
 			allListed = false
 		} else if s.streamGen > 1 {
-			st.register(s.findOrAdd(sh)) // under load, the resume may not have registered here yet
+			st.register(s.findOrAdd(sh)) // the resume may not have registered here yet
 		}
 	}
 	if s.streamGen > 1 && !allListed {

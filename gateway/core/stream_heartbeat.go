@@ -212,16 +212,16 @@ func (b *heartbeats) receive(st *stream, r *lockv1.RenewOp, overQuota bool) {
 func (b *heartbeats) computeTargets(st *stream) {
 	s, h := &st.sess, &st.heartbeat
 	h.pending, h.needsTargets, h.nextCompute = h.pending[:0], false, b.now()+renewBatchInterval
+	remote := false
 	for _, k := range h.listed {
 		h.pending = append(h.pending, renewTarget{KnownEpoch: k})
 		if sh := b.routes.Shard(shard.ID(k.Shard)); sh == nil {
 			b.out.WantMap = true
-		} else if s.streamGen > 1 && !b.routes.Busy() && !sh.Congested() {
-			// After a resume, Register installs the new stream generation, which fences the previous stream.
-			// No lease depends on that, so under load it is left to a later heartbeat.
-			st.register(s.findOrAdd(sh))
+		} else {
+			remote = remote || !sh.Local
 		}
 	}
+	st.fenceEarlierStreams()
 	for _, q := range s.requests.Requests {
 		// An outstanding acquire may have created a hold, which needs renewal. An outstanding Register does
 		// not, but its shard is included if there is no other. Otherwise a gateway that is cut off from the
@@ -230,7 +230,6 @@ func (b *heartbeats) computeTargets(st *stream) {
 			h.include(uint32(q.Shard.ID))
 		}
 	}
-	remote := false
 	for _, g := range s.regs {
 		if remote = remote || !g.shard.Local; b.now() < g.renewUntil {
 			h.include(uint32(g.shard.ID))

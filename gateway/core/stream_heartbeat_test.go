@@ -132,3 +132,37 @@ func TestCutOffGatewaySendsNoPing(t *testing.T) {
 		t.Errorf("got %d frames while the heartbeat was unanswered", n)
 	}
 }
+
+// A gateway restart must not cause a burst of commits, but every listed shard must eventually be fenced.
+func TestResumeSpreadsItsCommits(t *testing.T) {
+	const shards = 10
+	w := newSim(1, shards, 3)
+	w.boot()
+	c := w.open(1)
+	for id := range shards {
+		c.hold(t, nameIn(w, uint32(id+1)))
+	}
+	w.step(Input{Kind: StreamClosed, Stream: c.id})
+	w.step(Input{Kind: StreamOpened, Stream: 2})
+	ops := []*lockv1.SessionOp{
+		{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: c.sessionToken, StreamGen: 2}}},
+	}
+	for n := 1; n <= shards; n++ {
+		ops = append(ops, &lockv1.SessionOp{
+			Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: uint64(100 + n), Known: c.known()}}})
+		w.step(Input{Kind: StreamFrame, Stream: 2, Frame: &lockv1.SessionRequest{Ops: ops}})
+		w.settle()
+		ops = nil
+		fenced := 0
+		for _, s := range w.shards {
+			for _, r := range s.regs {
+				if r.streamGen == 2 {
+					fenced++
+				}
+			}
+		}
+		if fenced != n {
+			t.Fatalf("after %d heartbeats, %d shards are fenced", n, fenced)
+		}
+	}
+}

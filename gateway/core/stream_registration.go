@@ -16,6 +16,9 @@ import (
 // periodic ReadIndex round.
 const minBatchableTTL = 4 * time.Second
 
+// fenceHeartbeats is the maximum number of heartbeats over which a resume spreads its Register requests.
+const fenceHeartbeats = 16
+
 // streamRegistration is the part of a registration that only stream sessions use.
 type streamRegistration struct {
 	usedAt Time // when the last command was sent
@@ -48,6 +51,24 @@ func (st *stream) register(g *registration) {
 		g.usedAt = st.now()
 		g.register(st.closer != nil || g.migrationDest || st.heartbeat.registration(uint32(g.shard.ID)) != 0,
 			st.onRegisterResponse)
+	}
+}
+
+// fenceEarlierStreams installs the generation of a resumed stream in the next few shards that the client lists. No
+// lease depends on that, so it is spread over several heartbeats and postponed under load. Otherwise the commits for
+// all sessions of a failed gateway would compete with their first renewals.
+func (st *stream) fenceEarlierStreams() {
+	if st.sess.streamGen == 1 || st.routes.Busy() {
+		return
+	}
+	left := 1 + len(st.heartbeat.listed)/fenceHeartbeats
+	for _, k := range st.heartbeat.listed {
+		if sh := st.routes.Shard(shard.ID(k.Shard)); left > 0 && sh != nil && !sh.Congested() {
+			if g := st.sess.findOrAdd(sh); g.state == regNone {
+				st.register(g)
+				left--
+			}
+		}
 	}
 }
 
@@ -148,12 +169,17 @@ func (st *stream) handlePush(p *nodev1.Push) {
 	}
 }
 
-// resync requests inventories for the client, by default from all shards that this stream has used.
+// resync requests inventories for the client, by default from all shards that this stream has used or listed.
 func (st *stream) resync(r *lockv1.InventoryOp) {
 	shards, since := r.GetShards(), r.GetSince()
 	if len(shards) == 0 {
 		for _, g := range st.sess.regs {
 			shards = append(shards, uint32(g.shard.ID))
+		}
+		for _, k := range st.heartbeat.listed {
+			if st.sess.find(shard.ID(k.Shard)) == nil {
+				shards = append(shards, k.Shard)
+			}
 		}
 	}
 	for _, id := range shards {
