@@ -190,6 +190,7 @@ func TestUnaryNamedHoldsAndRetriedClose(t *testing.T) {
 	if fmt.Sprint(states) != "[HOLD_STATE_HELD HOLD_STATE_LOST HOLD_STATE_UNKNOWN]" {
 		t.Errorf("states: %v", states)
 	}
+	w.Run(30 * second) // the streams to the region time out, or they would deliver the close after the partition
 	if s.close() {
 		t.Error("CloseSession succeeded without reaching a hold")
 	}
