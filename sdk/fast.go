@@ -126,7 +126,7 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 		switch {
 		case err != nil:
 			unreachable := errors.Is(err, ErrUnavailable)
-			mayHold = mayHold || unreachable
+			mayHold = mayHold || unreachable && !errors.Is(err, errNoSlot)
 			if ctx.Err() != nil && last != nil {
 				return nil, fmt.Errorf("%w: %w", context.Cause(ctx), last)
 			} else if errors.Is(ctx.Err(), context.Canceled) {
