@@ -35,6 +35,8 @@ type fastTier struct {
 	cancel context.CancelCauseFunc
 	// releases is a semaphore for background releases.
 	releases chan struct{}
+	// blocked paces the attempts of Lock. TryLock bypasses it, because it does not retry a rejection.
+	blocked *window
 
 	mu    sync.Mutex
 	holds map[*fastHold]struct{} // being renewed
@@ -42,7 +44,8 @@ type fastTier struct {
 
 func newFastTier(s *Session) *fastTier {
 	t := &fastTier{s: s, external: s.c.cfg.FastBackend, stream: newStreamBackend(s),
-		releases: make(chan struct{}, maxBackgroundReleases), holds: map[*fastHold]struct{}{}}
+		releases: make(chan struct{}, maxBackgroundReleases), blocked: newWindow(maxFastInFlight),
+		holds: map[*fastHold]struct{}{}}
 	t.ctx, t.cancel = context.WithCancelCause(context.Background())
 	return t
 }
@@ -120,13 +123,21 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 	}()
 	var last error // why the lock has not been granted yet
 	for try := 0; t.ctx.Err() == nil; try++ {
+		if wait {
+			if err := t.blocked.take(ctx); err != nil {
+				return nil, fmt.Errorf("%w: %w", context.Cause(ctx), cmp.Or(last, err))
+			}
+		}
 		sentAt := t.s.clock()
 		result, err := t.do(ctx, op)
+		if wait {
+			t.blocked.done(err)
+		}
 		delay, again := t.pollDelay(try), wait
 		switch {
 		case err != nil:
 			unreachable := errors.Is(err, ErrUnavailable)
-			mayHold = mayHold || unreachable && !errors.Is(err, errNoSlot)
+			mayHold = mayHold || unreachable
 			if ctx.Err() != nil && last != nil {
 				return nil, fmt.Errorf("%w: %w", context.Cause(ctx), last)
 			} else if errors.Is(ctx.Err(), context.Canceled) {

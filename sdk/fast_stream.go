@@ -7,7 +7,6 @@ import (
 
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"google.golang.org/grpc/codes"
 )
@@ -20,19 +19,15 @@ const maxFastInFlight = 1024
 // retrying at once, and keeps them below the rate at which a gateway throttles the whole stream.
 const shedSlotDelay = 500 * time.Millisecond
 
-var (
-	errStreamEnded = fmt.Errorf("%w: the stream to the gateway ended", ErrUnavailable)
-	// errNoSlot means that the operation was not sent.
-	errNoSlot = fmt.Errorf("%w: earlier fast operations are slow or were shed", ErrUnavailable)
-)
+var errStreamEnded = fmt.Errorf("%w: the stream to the gateway ended", ErrUnavailable)
 
 // streamBackend is the default fast.Backend. It sends operations in the frames of its session's stream, and does not
 // resend them.
 type streamBackend struct {
 	s *Session
-	// A slot is freed by the response or the end of the stream, and not by an impatient caller, so a stalled stream
-	// cannot accumulate operations. Only the window for acquires shrinks.
-	acquires, others *window
+	// acquires and others are semaphores. A slot is freed by the response or the end of the stream, and not by an
+	// impatient caller, so a stalled stream cannot accumulate operations.
+	acquires, others chan struct{}
 
 	// Guarded by Session.mu.
 	lastID uint64
@@ -41,44 +36,43 @@ type streamBackend struct {
 
 // fastCall is an operation in flight on a stream. It embeds its messages to save allocations.
 type fastCall struct {
-	op     lockv1.SessionOp
-	kind   lockv1.SessionOp_Fast
-	msg    lockv1.FastOp
-	window *window                // has a slot for the call
-	done   chan *lockv1.FastEvent // capacity 1; receives nil if the stream ended
+	op    lockv1.SessionOp
+	kind  lockv1.SessionOp_Fast
+	msg   lockv1.FastOp
+	slots chan struct{}          // the semaphore in which the call has a slot
+	done  chan *lockv1.FastEvent // capacity 1; receives nil if the stream ended
 }
 
 func (c *fastCall) complete(e *lockv1.FastEvent) {
-	switch f := e.GetFailure(); {
-	case e != nil && f == nil:
-		c.window.grow()
-	case reason.Of(f) == reason.Overloaded && c.msg.Verb == fast.Acquire:
-		time.AfterFunc(shedSlotDelay, c.window.shrink)
-	case codes.Code(f.GetCode()) == codes.ResourceExhausted:
-		time.AfterFunc(shedSlotDelay, c.window.free)
-	default:
-		c.window.free()
+	if codes.Code(e.GetFailure().GetCode()) == codes.ResourceExhausted {
+		time.AfterFunc(shedSlotDelay, func() { <-c.slots })
+	} else {
+		<-c.slots
 	}
 	c.done <- e
 }
 
 func newStreamBackend(s *Session) *streamBackend {
-	return &streamBackend{s: s, acquires: newWindow(maxFastInFlight), others: newWindow(maxFastInFlight)}
+	return &streamBackend{
+		s: s, acquires: make(chan struct{}, maxFastInFlight), others: make(chan struct{}, maxFastInFlight),
+	}
 }
 
 // Do implements fast.Backend.
 func (b *streamBackend) Do(ctx context.Context, op fast.Op) (fast.Result, error) {
-	call := &fastCall{window: b.others, done: make(chan *lockv1.FastEvent, 1),
+	call := &fastCall{slots: b.others, done: make(chan *lockv1.FastEvent, 1),
 		msg: lockv1.FastOp{Verb: op.Verb, Name: op.Name, Token: op.Token, TtlMs: uint64(op.TTL.Milliseconds())}}
 	call.kind.Fast, call.op.Op = &call.msg, &call.kind
 	if op.Verb == fast.Acquire {
-		call.window = b.acquires
+		call.slots = b.acquires
 	}
-	if !call.window.take(ctx) {
-		return fast.Result{}, errNoSlot
+	select {
+	case call.slots <- struct{}{}:
+	case <-ctx.Done():
+		return fast.Result{}, ErrUnavailable
 	}
 	if err := b.send(ctx, call); err != nil {
-		call.window.free()
+		<-call.slots
 		return fast.Result{}, err
 	}
 	select {

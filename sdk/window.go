@@ -3,54 +3,77 @@ package mortise
 import (
 	"context"
 	"sync"
+	"time"
+
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
-// window is a FIFO semaphore whose size adapts to overload, like a congestion window. Each rejection shrinks it to
-// fewer slots than are in use, and each admission adds one slot, up to the initial size. Callers beyond the window
-// block without using CPU, so the rate of rejections does not grow with their number. It is safe for concurrent use.
+// windowRecovery is the time without a rejection after which a window regains its full size.
+const windowRecovery = 5 * time.Second
+
+// window paces the attempts of blocked callers. It is a FIFO semaphore whose size adapts like a congestion window: each
+// OVERLOADED rejection shrinks it to fewer slots than are in use, and each admission adds one. Callers beyond the
+// window use no CPU, so the rate of rejections does not grow with their number. It is safe for concurrent use.
 type window struct {
 	slots chan struct{} // has an element for each slot that is in use or withheld
 
-	mu       sync.Mutex
-	withheld int
+	mu        sync.Mutex
+	withheld  int
+	rejection error       // the latest one; nil at full size
+	recovery  *time.Timer // nil before the first rejection
 }
 
 func newWindow(size int) *window { return &window{slots: make(chan struct{}, size)} }
 
-// take waits for a slot, and returns false if ctx ends first. Exactly one of free, grow and shrink must return the
-// slot.
-func (w *window) take(ctx context.Context) bool {
+// take waits for a slot, which the caller must return with done. If ctx ends first, it returns the reason for the wait.
+func (w *window) take(ctx context.Context) error {
 	select {
 	case w.slots <- struct{}{}:
-		return true
+		return nil
 	case <-ctx.Done():
-		return false
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.rejection != nil {
+		return w.rejection
+	}
+	return ErrUnavailable
+}
+
+// done returns the slot of an attempt that ended with err. Other failures than overload, such as a quota, may concern a
+// single name, and leave the size unchanged.
+func (w *window) done(err error) {
+	if Reason(err) == reason.Overloaded {
+		time.AfterFunc(shedSlotDelay, func() { w.shrink(err) })
+		return
+	}
+	<-w.slots
+	if err == nil {
+		w.grow(1)
 	}
 }
 
-// free returns a slot.
-func (w *window) free() { <-w.slots }
-
-// grow returns a slot, and also a withheld one.
-func (w *window) grow() {
+func (w *window) grow(n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.free()
-	if w.withheld > 0 {
+	for ; n > 0 && w.withheld > 0; n-- {
 		w.withheld--
-		w.free()
+		<-w.slots
+	}
+	if w.withheld == 0 {
+		w.rejection = nil
 	}
 }
 
 // shrink withholds the caller's slot and all unused ones, but leaves the window at least one slot.
-func (w *window) shrink() {
+func (w *window) shrink(rejection error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for {
-		if w.withheld == cap(w.slots)-1 {
-			w.free()
-			return
-		}
+	if w.rejection = rejection; w.recovery == nil {
+		w.recovery = time.AfterFunc(windowRecovery, func() { w.grow(cap(w.slots)) })
+	}
+	w.recovery.Reset(windowRecovery)
+	for w.withheld < cap(w.slots)-1 {
 		w.withheld++
 		select {
 		case w.slots <- struct{}{}:
@@ -58,4 +81,5 @@ func (w *window) shrink() {
 			return
 		}
 	}
+	<-w.slots
 }

@@ -2,65 +2,62 @@ package mortise
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
 func TestWindow(t *testing.T) {
-	w := newWindow(8)
-	for i, step := range []struct {
-		take     int
-		end      func()
-		wantSize int
-	}{
-		{3, w.grow, 8},   // the initial size is the maximum
-		{1, w.shrink, 2}, // three slots were in use
-		{0, w.shrink, 1},
-		{0, w.shrink, 1}, // one slot remains to detect the end of the overload
-		{1, w.free, 1},
-		{1, w.grow, 2},
-		{2, w.grow, 3},
-	} {
-		for range step.take {
-			w.take(context.Background())
-		}
-		if step.end(); cap(w.slots)-w.withheld != step.wantSize {
-			t.Fatalf("step %d: got size %d, want %d", i, cap(w.slots)-w.withheld, step.wantSize)
-		}
+	exhausted := func(r string) error {
+		detail := &lockv1.ErrorDetail{Reason: r}
+		return failureError(&lockv1.Failure{Code: int32(codes.ResourceExhausted), Detail: detail})
 	}
-	if inUse := len(w.slots) - w.withheld; inUse != 1 {
-		t.Errorf("got %d slots in use, want 1", inUse)
-	}
-}
-
-// A quota may apply to a single name, and a shed extend must not delay the others.
-func TestOnlyShedAcquiresShrinkTheWindow(t *testing.T) {
-	for _, tc := range []struct {
-		verb     fast.Verb
-		reason   string
-		wantSize int
-	}{
-		{fast.Acquire, reason.Overloaded, 1},
-		{fast.Acquire, reason.QuotaExceeded, 8},
-		{fast.Extend, reason.Overloaded, 8},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			w := newWindow(8)
-			w.take(t.Context())
-			c := &fastCall{msg: lockv1.FastOp{Verb: tc.verb}, window: w, done: make(chan *lockv1.FastEvent, 1)}
-			c.complete(&lockv1.FastEvent{Failure: &lockv1.Failure{
-				Code: int32(codes.ResourceExhausted), Detail: &lockv1.ErrorDetail{Reason: tc.reason}}})
-			time.Sleep(shedSlotDelay)
-			synctest.Wait()
-			if free := cap(w.slots) - len(w.slots); free != tc.wantSize {
-				t.Errorf("%v rejected with %s: got %d free slots, want %d", tc.verb, tc.reason, free, tc.wantSize)
+	shed, overQuota := exhausted(reason.Overloaded), exhausted(reason.QuotaExceeded)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWindow(8)
+		// fill takes all free slots, and returns their number and the reason that no more are available.
+		fill := func() (n int, err error) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+			defer cancel()
+			for ; ; n++ {
+				if err := w.take(ctx); err != nil {
+					return n, err
+				}
 			}
-		})
-	}
+		}
+		for i, step := range []struct {
+			attempts []error
+			wait     time.Duration
+			wantSize int
+			wantErr  error
+		}{
+			{[]error{nil, overQuota}, 0, 8, ErrUnavailable},
+			{[]error{shed, shed}, shedSlotDelay, 1, shed},
+			{[]error{shed}, shedSlotDelay, 1, shed},
+			{[]error{overQuota}, 0, 1, shed},
+			{[]error{nil, nil}, 0, 3, shed},
+			{nil, windowRecovery, 8, ErrUnavailable},
+		} {
+			for _, result := range step.attempts {
+				if err := w.take(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				w.done(result)
+			}
+			time.Sleep(step.wait)
+			synctest.Wait()
+			size, err := fill()
+			if size != step.wantSize || !errors.Is(err, step.wantErr) {
+				t.Fatalf("step %d: got %d slots and %v, want %d and %v", i, size, err, step.wantSize, step.wantErr)
+			}
+			for range size {
+				w.done(ErrUnavailable)
+			}
+		}
+	})
 }
