@@ -16,7 +16,7 @@ import (
 // periodic ReadIndex round.
 const minBatchableTTL = 4 * time.Second
 
-// fenceHeartbeats is the maximum number of heartbeats over which a resume spreads its Register requests.
+// fenceHeartbeats bounds the number of heartbeats over which an unloaded gateway spreads the commits of a resume.
 const fenceHeartbeats = 16
 
 // streamRegistration is the part of a registration that only stream sessions use.
@@ -176,9 +176,9 @@ func (st *stream) resync(r *lockv1.InventoryOp) {
 		for _, g := range st.sess.regs {
 			shards = append(shards, uint32(g.shard.ID))
 		}
-		for _, k := range st.heartbeat.listed {
-			if st.sess.find(shard.ID(k.Shard)) == nil {
-				shards = append(shards, k.Shard)
+		for _, sh := range st.routes.Shards { // checkFrame bounds the work by their number
+			if st.heartbeat.registration(uint32(sh.ID)) != 0 && st.sess.find(sh.ID) == nil {
+				shards = append(shards, uint32(sh.ID))
 			}
 		}
 	}
