@@ -40,7 +40,7 @@ func startPostgres(ctx context.Context, c *cluster, _ options) (err error) {
 		}
 	}
 	initdb := exec.CommandContext(ctx, postgresProgram("initdb"),
-		"-D", "data", "-U", "bench", "-A", "trust", "--no-sync")
+		"-D", "data", "-U", "bench", "-A", "trust", "--no-sync", "--no-locale")
 	initdb.Dir, initdb.SysProcAttr = c.dir, attributes
 	if _, err := output(initdb); err != nil {
 		return err

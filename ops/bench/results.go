@@ -77,6 +77,7 @@ var (
 	p99        = metric{"acquire p99, ms", func(s sample) float64 { return s.P99 }}
 	cpuPerPair = metric{"server CPU per pair, µs", func(s sample) float64 { return s.CPUPerPair }}
 	serverCPU  = metric{"CPU per server, % of a core", func(s sample) float64 { return s.CPUPercent }}
+	clientCPU  = metric{"client CPU, cores", func(s sample) float64 { return s.ClientCores }}
 	memory     = metric{"memory per server, MB", func(s sample) float64 { return s.MemoryMB }}
 )
 

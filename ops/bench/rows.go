@@ -78,7 +78,7 @@ var (
 
 func closedLoop(name, title string, clients, workers, names int, systems ...*system) row {
 	return row{
-		name: name, title: title, columns: []metric{throughput, p50, p99, cpuPerPair},
+		name: name, title: title, columns: []metric{throughput, p50, p99, cpuPerPair, clientCPU, memory},
 		trials: sweep(systems, []int{0}, func(t *trial) {
 			t.clients, t.load = clients, bench.Load{Workers: workers, Names: names}
 		}),

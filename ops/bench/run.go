@@ -120,8 +120,11 @@ func (r *runner) measure(ctx context.Context, t trial) (sample, error) {
 	if err = cmp.Or(usageErr, err); err != nil {
 		return sample{}, err
 	}
-	if res.Lost > 0 || t.load.Workers > 0 && (res.Failed > 0 || res.Completed == 0) {
+	if res.Lost > 0 || !t.idle() && res.Completed == 0 || t.load.Workers > 0 && res.Failed > 0 {
 		return sample{}, fmt.Errorf("the sample is invalid: %v; first error: %s", res, res.FirstError)
+	}
+	if res.Failed > 0 {
+		log.Printf("  %s failed %d of %d pairs; first error: %s", t.system.name, res.Failed, res.Offered, res.FirstError)
 	}
 	return newSample(t, res, before, after), nil
 }
