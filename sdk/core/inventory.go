@@ -39,7 +39,7 @@ func (r *registration) diverged(diff int64, number uint64, now Time) bool {
 func (s *Session) requestInventories(now Time, out *Output) {
 	s.inventoryAt = 0
 	if s.pruneDetached() {
-		s.scheduleSearch(now)
+		s.inventoryAt = now + s.cfg.TTL/8 // poll until the detached holds are found
 	}
 	op := &lockv1.InventoryOp{}
 	for _, id := range s.shardOrder {

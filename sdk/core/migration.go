@@ -23,7 +23,9 @@ func (s *Session) detach(a *acquire, now Time, out *Output) {
 	switch {
 	case a.isDetached():
 		s.detached = append(s.detached, a)
-		s.scheduleSearch(now)
+		// The destination may have acknowledged the same renewal before the import. Its next ack is a renewal
+		// interval later, which under load leaves too little of the lease.
+		s.scheduleInventory(now)
 	case a.phase == phaseWaiting:
 		s.timers.set(a, max(a.ownLease-s.Margin(), now+1))
 		s.sendAcquire(a, now, out)
@@ -66,10 +68,6 @@ func (s *Session) attachWait(a *acquire, reg Registration) {
 	a.ownLease = 0
 	s.timers.set(a, 0)
 }
-
-// scheduleSearch schedules the next inventory request for detached holds. It is a fallback: inventories
-// triggered by renewal acks usually find them sooner.
-func (s *Session) scheduleSearch(now Time) { s.inventoryAt = earlier(s.inventoryAt, now+s.cfg.TTL/8) }
 
 // reassign moves an acquire to reg, preserving its lease. If the grant was already delivered, it reports the
 // change in Output.Moves.

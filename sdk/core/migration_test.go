@@ -45,7 +45,7 @@ func (r *harness) checkLease(seq uint64, want Time, reg Registration) {
 	}
 }
 
-// Acks that include their inventories move a hold and extend its lease without a further request.
+// Acks that include their inventories move a hold and extend its lease without waiting for a further response.
 func TestAcksWithInventories(t *testing.T) {
 	r := newHarness(t)
 	sent := r.now
@@ -53,11 +53,25 @@ func TestAcksWithInventories(t *testing.T) {
 	r.granted(1, 7, ttl, 5, "granted #1")
 	r.renewed(1, nil)
 	r.tick(ttl/3, "renew 2")
-	r.event(ackWith(2, inventoryEvent(1, 5, 62, []uint32{2})))
+	r.event(ackWith(2, inventoryEvent(1, 5, 62, []uint32{2})), "inventory 1 2")
 	r.checkLease(1, sent+ttl, Registration{})
 	r.event(ackWith(2, inventoryEvent(1, 5, 61, nil, 1, 7))) // an older ack of a retried renewal
 	r.checkLease(1, sent+ttl, Registration{})
 	r.event(ackWith(2, inventoryEvent(2, 6, 80, nil, 1, 7)))
+	r.checkLease(1, r.now+ttl, Registration{2, 6})
+}
+
+// A renewal reaches both shards between the freeze and the import, so neither ack lists the hold. One more round trip
+// must suffice to extend its lease.
+func TestDetachedHoldIsSearchedAtOnce(t *testing.T) {
+	r := newHarness(t)
+	r.acquire("acquire 1")
+	r.granted(1, 7, ttl, 5, "granted #1")
+	r.renewed(1, nil)
+	r.tick(ttl/3, "renew 2")
+	r.event(ackEvent(2, 2, 6, 79, false))
+	r.event(ackWith(2, inventoryEvent(1, 5, 62, []uint32{2})), "inventory 1 2")
+	r.event(inventoryEvent(2, 6, 80, nil, 1, 7))
 	r.checkLease(1, r.now+ttl, Registration{2, 6})
 }
 
@@ -71,9 +85,10 @@ func TestResponsesOlderThanInventory(t *testing.T) {
 	r.renewed(1, nil)
 	r.acquire("acquire 2")
 	r.tick(ttl/3, "renew 2")
-	r.event(ackWith(2, inventoryEvent(1, 5, 62, []uint32{2})))
+	r.event(ackWith(2, inventoryEvent(1, 5, 62, []uint32{2})), "inventory 1 2")
 	r.granted(2, 8, ttl, 5, "acquire 2")
-	r.event(inventoryEvent(1, 5, 61, nil, 1, 7), "inventory 1 2")
+	r.event(inventoryEvent(1, 5, 61, nil, 1, 7))
+	r.tick(minInventoryInterval, "inventory 1 2")
 	r.checkLease(1, sent+ttl, Registration{})
 }
 
@@ -238,7 +253,7 @@ func TestEndedDuplicateDoesNotCompleteRelease(t *testing.T) {
 
 // A detached hold stays valid and is searched for until its deadline, and is then cancelled.
 func TestDetachedHoldEndsWithItsLease(t *testing.T) {
-	for _, how := range []string{"list", "end"} {
+	for how, search := range map[string]string{"list": "inventory 1 2", "end": "inventory 2"} {
 		r := newHarness(t)
 		r.acquire("acquire 1")
 		r.granted(1, 7, ttl, 5, "granted #1")
@@ -246,11 +261,11 @@ func TestDetachedHoldEndsWithItsLease(t *testing.T) {
 		r.now++
 		if how == "list" {
 			r.s.shards[1].inventoryPending, r.s.shards[1].requestedAt = true, r.now
-			r.event(inventoryEvent(1, 5, 61, []uint32{2}))
+			r.event(inventoryEvent(1, 5, 61, []uint32{2}), search)
 		} else {
 			r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{
 				RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5,
-					Reason: lockv1.LostReason_LOST_REASON_EXPIRED, MovedToShards: []uint32{2}}}})
+					Reason: lockv1.LostReason_LOST_REASON_EXPIRED, MovedToShards: []uint32{2}}}}, search)
 		}
 		inventories, lost := 0, Time(0)
 		for lost == 0 && r.now < start+2*ttl {
@@ -262,7 +277,7 @@ func TestDetachedHoldEndsWithItsLease(t *testing.T) {
 			}
 			r.s.Frame(r.now, r.id, &lockv1.SessionResponse{Events: events}, &r.out)
 			w := r.effects()
-			if slices.Contains(w, map[string]string{"list": "inventory 1 2", "end": "inventory 2"}[how]) {
+			if slices.Contains(w, search) {
 				inventories++
 			}
 			if slices.Contains(w, "lost #1 1") {
