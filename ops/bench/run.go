@@ -124,7 +124,8 @@ func (r *runner) measure(ctx context.Context, t trial) (sample, error) {
 		return sample{}, fmt.Errorf("the sample is invalid: %v; first error: %s", res, res.FirstError)
 	}
 	if res.Failed > 0 {
-		log.Printf("  %s failed %d of %d pairs; first error: %s", t.system.name, res.Failed, res.Offered, res.FirstError)
+		log.Printf("  %s failed %d of %d pairs; first error: %s",
+			t.system.name, res.Failed, res.Offered, res.FirstError)
 	}
 	return newSample(t, res, before, after), nil
 }
