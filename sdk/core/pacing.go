@@ -7,13 +7,15 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// cancelBatch is the number of paced cancels that a session keeps in flight, unless its renewals are slow.
+// cancelBatch is the most paced cancels that a session keeps in flight.
 const cancelBatch = 16
 
 // cancelWindow returns the current limit of paced cancels in flight. While renewals are slow or unanswered, a whole
-// batch from every session would delay them further, and be repeated after each reconnect.
+// batch from every session would delay them further, and be repeated after each reconnect. While a large backlog
+// drains, the batches would delay the expiries that make those cancels unnecessary.
 func (s *Session) cancelWindow(now Time) int {
-	if now < s.conn.congestedUntil || s.renewals.acked && now-s.renewals.ackedAt > s.cfg.TTL*3/4 {
+	if now < s.conn.congestedUntil || s.renewals.acked && now-s.renewals.ackedAt > s.cfg.TTL*3/4 ||
+		s.cancels.draining(s, now) {
 		return 1
 	}
 	return cancelBatch

@@ -91,6 +91,25 @@ func TestMassLossCancelsInBatches(t *testing.T) {
 	}
 }
 
+// A large backlog is left to the expiry of its registration for two TTLs, and only then cancelled in batches.
+func TestDrainingBacklogCancelsOneAtATime(t *testing.T) {
+	r := newHarness(t)
+	r.holdMany(10 * cancelBatch)
+	r.now += ttl
+	r.s.Tick(r.now, &r.out)
+	for end := r.now + 2*ttl; r.now <= end; r.now += time.Second {
+		r.cancelled(r.s.cancels.batch[0].seq)
+		r.frame(ackEvent(r.s.renewals.last, 1, 5, 50, false))
+		want := 1
+		if r.now == end {
+			want = cancelBatch
+		}
+		if got := len(r.s.cancels.batch); got != want {
+			t.Fatalf("%v before the end of the pause: %d cancels in flight, want %d", end-r.now, got, want)
+		}
+	}
+}
+
 func TestOverloadRetriesFollowAdmissions(t *testing.T) {
 	r := newHarness(t)
 	r.s.Acquire(r.now, Request{Name: "try"}, &r.out)
