@@ -38,6 +38,9 @@ type loop struct {
 	pauses  atomic.Uint64
 	// drained is Output.Drained of the latest step.
 	drained atomic.Bool
+
+	repeaterMu sync.Mutex
+	repeater   eventloop.Repeater
 }
 
 func newLoop(w *worker.Worker) *loop {
@@ -106,6 +109,13 @@ func (l *loop) call(f func(*worker.Worker)) bool {
 	}
 }
 
+// dueHeartbeats returns the heartbeats to resend because the worker is stalled.
+func (l *loop) dueHeartbeats(now worker.Time) []worker.RaftMessage {
+	l.repeaterMu.Lock()
+	defer l.repeaterMu.Unlock()
+	return l.repeater.Due(now)
+}
+
 // close ends the loop and waits for it.
 func (l *loop) close() {
 	close(l.stop)
@@ -151,13 +161,16 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 		in.DiskStalled = proc.diskStall.Load() != nil
 		l.w.Step(in, out)
 		dispatch(l, out)
+		l.repeaterMu.Lock()
+		l.repeater.Record(now+worker.Time(time.Since(wall)), in.Ticks, out.Messages)
+		l.repeaterMu.Unlock()
 		for _, f := range calls {
 			f(l.w)
 		}
 		elapsed := time.Since(wall)
 		stepSeconds.Observe(elapsed.Seconds())
 		if elapsed > slowStep {
-			proc.log.Warn("slow worker step delayed Raft heartbeats; the node may be short of CPU",
+			proc.log.Warn("slow worker step; the node may be short of CPU",
 				"duration", elapsed.Round(time.Millisecond), "requests", len(in.Requests), "messages", len(in.Messages),
 				"snapshots", len(out.Snapshots))
 		}

@@ -235,6 +235,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	n.member.Store(mb)
 	n.maps.set(m)
 	mb.workers.start(n.dispatch, n.metrics.stepSeconds)
+	n.proc.work.Go(func() { mb.workers.repeatHeartbeats(mb.transport.Send) })
 	n.peers.gossip.SetSelf(func(g *gossip.Member) {
 		g.ClusterID, g.Node, g.MapGeneration, g.Nonce = id.ClusterID, id.NodeID, m.Generation, 0
 	})

@@ -54,6 +54,16 @@ func (p *workerPool) tick() {
 	})
 }
 
+// repeatHeartbeats resends the heartbeats of stalled workers until the node stops. It must not share the goroutine of
+// tick: waiting for a lock that a stalled worker holds would count as a process pause there.
+func (p *workerPool) repeatHeartbeats(send func([]worker.RaftMessage)) {
+	p.proc.every(eventloop.TickInterval, func() {
+		for _, l := range p.loops {
+			send(l.dueHeartbeats(p.proc.cfg.now()))
+		}
+	})
+}
+
 func (p *workerPool) Count() int { return len(p.loops) }
 
 func (p *workerPool) Inspect(id shard.ID, f func(*worker.Worker)) bool { return p.loopOf(id).call(f) }
