@@ -99,3 +99,17 @@ func (g *Group) recordVote(request *raftpb.Message) {
 // PreVotes. Raft does that only once it knows the leader, so if votes are slow, as on a saturated machine, a rival that
 // has timed out would depose the winner. After a split vote with normal latency, no candidate times out this early.
 func (g *Group) awaitsWinner() bool { return g.host.Now() < g.voteSettles }
+
+// breakTie reports whether to drop m because this member has abandoned its current PreVote. Two members with equal logs
+// that time out within one network delay would grant each other's PreVote and then split the vote, which between
+// regions happens in up to half of all attempts. The one with the higher replica ID therefore yields. It does so only
+// once per term: the rival may be unable to win, and raft draws no new timeout after a failed PreVote, so the two could
+// collide forever.
+func (g *Group) breakTie(m *raftpb.Message) bool {
+	if m.GetType() == raftpb.MsgPreVote && g.State == raft.StatePreCandidate && m.GetFrom() < g.ID &&
+		m.GetTerm() == g.Term+1 && m.GetTerm() != g.yieldedTerm &&
+		m.GetIndex() == g.Log.Last() && !g.Log.conflicts(m.GetIndex(), m.GetLogTerm()) {
+		g.yielded, g.yieldedTerm = true, m.GetTerm()
+	}
+	return g.yielded && m.GetType() == raftpb.MsgPreVoteResp && !m.GetReject()
+}

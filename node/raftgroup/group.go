@@ -78,7 +78,9 @@ type Group struct {
 	stored      logstore.HardState // last submitted; its commit index may lag (W11)
 	syncing     []Time             // submission times of the writes that await a sync
 	early       earlyCampaign
-	voteSettles Time // see awaitsWinner
+	voteSettles Time   // see awaitsWinner
+	yielded     bool   // in the current PreVote; see breakTie
+	yieldedTerm uint64 // the last term for which this member yielded
 	lastRead    readPosition
 	lastReadID  uint64 // last ReadIndex context; not reused across terms
 }

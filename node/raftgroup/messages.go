@@ -49,7 +49,7 @@ func validAppend(m *raftpb.Message) bool {
 
 // Step passes a peer's message to raft. The message must have passed Valid and Log.Verify.
 func (g *Group) Step(m *raftpb.Message) {
-	if m.GetType() == raftpb.MsgPreVote && g.awaitsWinner() {
+	if m.GetType() == raftpb.MsgPreVote && g.awaitsWinner() || g.breakTie(m) {
 		return
 	}
 	g.Quiescence.beforeStep(m)
@@ -77,6 +77,7 @@ func (g *Group) Send(m *raftpb.Message) {
 	if m.GetType() == raftpb.MsgReadIndex || g.leader != nil && g.leader.suppress(m) {
 		return
 	}
+	g.yielded = g.yielded && m.GetType() != raftpb.MsgPreVote
 	node := g.node(m.GetTo())
 	if node != 0 && m.GetType() == raftpb.MsgHeartbeat {
 		g.lastRead.sent(m)

@@ -1,6 +1,7 @@
 package worker
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"strings"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 // A map change either commits and reaches every node, or fails with a specific error.
@@ -65,8 +67,7 @@ func TestMapProposal(t *testing.T) {
 func TestMetaShardSpansRegions(t *testing.T) {
 	for _, way := range []Time{40 * milli, 150 * milli, 300 * milli} {
 		var worst Time
-		// At 300 ms, repeated split votes make about 4% of all seeds exceed the limit on a failover.
-		for seed := range uint64(8) {
+		for seed := range uint64(16) {
 			s := newSim(t, seed, 3, 1)
 			s.delay = func() Time {
 				if s.rng.IntN(100) == 0 {
@@ -123,5 +124,44 @@ func TestMetaShardSpansRegions(t *testing.T) {
 			t.Errorf("%d ms delay: a new leader took %d ms", way/milli, worst/milli)
 		}
 		t.Logf("%d ms delay: a new leader took at most %d ms", way/milli, worst/milli)
+	}
+}
+
+// Of two replicas with equal logs that campaign at once, the one with the higher ID yields, but only once per term.
+func TestSimultaneousPreVotes(t *testing.T) {
+	for _, c := range []struct {
+		name    string
+		logTerm uint64 // subtracted from the rival's last term
+		want    []bool // whether each attempt proceeds to the vote
+	}{{"equal logs", 0, []bool{false, true}}, {"older log", 1, []bool{true}}} {
+		s := newSim(t, 1, 3, 1)
+		s.waitQuiescent()
+		followers := s.othersThan(s.leader(1))
+		slices.SortFunc(followers, func(a, b *simNode) int {
+			return cmp.Compare(s.replicaID(1, a.id), s.replicaID(1, b.id))
+		})
+		rival, n := followers[0], followers[1]
+		g, from := n.w.byShard[1].group, s.replicaID(1, rival.id)
+		term := g.Term
+		s.partition(n.id)
+		campaigns := false
+		s.trace = func(at *simNode, _ *Input, out *Output) {
+			campaigns = campaigns || at == n && slices.ContainsFunc(out.Messages, func(m RaftMessage) bool {
+				return m.Shard == 1 && m.Msg.GetType() == raftpb.MsgPreVote
+			})
+		}
+		for attempt, want := range c.want {
+			campaigns = false
+			s.until(5*second, "a PreVote", func() bool { return campaigns })
+			for _, kind := range []raftpb.MessageType{raftpb.MsgPreVote, raftpb.MsgPreVoteResp} {
+				n.in.Messages = append(n.in.Messages, RaftMessage{Shard: 1, Peer: rival.id, Msg: &raftpb.Message{
+					Type: kind.Enum(), From: &from, To: &g.ID, Term: new(term + 1), Index: new(g.Log.Last()),
+					LogTerm: new(term - c.logTerm),
+				}})
+			}
+			if s.run(100 * milli); g.Term > term != want {
+				t.Errorf("%s, attempt %d: the term went from %d to %d", c.name, attempt+1, term, g.Term)
+			}
+		}
 	}
 }
