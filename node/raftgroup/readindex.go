@@ -17,7 +17,6 @@ type ReadQueue[T any] struct {
 	inflight []T
 	id       uint64 // context of the round in flight, or 0
 	deadline Time
-	timeouts int // consecutive rounds that timed out
 	// attached is the round of beats that the items in flight wait for, or 0, and attachedIndex their read index.
 	attached, attachedIndex uint64
 
@@ -69,32 +68,40 @@ func (q *ReadQueue[T]) ConfirmAttached(g *Group) bool {
 	return true
 }
 
-// Start starts a round if one is due, and reports whether it did. A round that timed out is retried under a
-// new context. The timeout is half an election timeout and backs off exponentially, since a group may span
-// regions. Attached items join the round, because beats stop when the leader wakes.
+// Start starts a round if one is due, and reports whether it did. Attached items join the round, because beats stop
+// when the leader wakes.
+//
+// Raft's heartbeats repeat an unconfirmed round, but only while the group has other members. The request is therefore
+// repeated after an election timeout. It keeps its items and its context, so that a slow confirmation of the first
+// request still counts.
 func (q *ReadQueue[T]) Start(g *Group) bool {
 	switch {
 	case q.attached != 0 && (q.urgent || !g.Quiescence.active):
 		q.next, q.attached = append(q.inflight, q.next...), 0
 	case q.id != 0 && g.host.Now() >= q.deadline:
-		q.timeouts++
-		q.next = append(q.inflight, q.next...)
+		q.request(g)
+		return true
 	case q.id != 0 || !q.urgent:
 		return false
 	}
 	q.inflight, q.next, q.urgent = q.next, nil, false
 	g.lastReadID++
-	q.id, q.deadline = g.lastReadID, g.host.Now()+g.ElectionTimeout()/2<<min(q.timeouts, 3)
-	g.Raft.ReadIndex(binary.LittleEndian.AppendUint64(nil, q.id))
+	q.id = g.lastReadID
+	q.request(g)
 	return true
 }
 
-// Confirm processes the read states of a Ready. It ignores those of retried rounds and earlier terms.
+func (q *ReadQueue[T]) request(g *Group) {
+	q.deadline = g.host.Now() + g.ElectionTimeout()
+	g.Raft.ReadIndex(binary.LittleEndian.AppendUint64(nil, q.id))
+}
+
+// Confirm processes the read states of a Ready. It ignores duplicates and those of earlier terms.
 func (q *ReadQueue[T]) Confirm(states []raft.ReadState) {
 	for _, s := range states {
 		if q.id != 0 && len(s.RequestCtx) == 8 && binary.LittleEndian.Uint64(s.RequestCtx) == q.id {
 			q.confirmed = append(q.confirmed, confirmedRound[T]{s.Index, q.inflight})
-			q.inflight, q.id, q.deadline, q.timeouts = nil, 0, 0, 0
+			q.inflight, q.id, q.deadline = nil, 0, 0
 		}
 	}
 }

@@ -52,7 +52,8 @@ func (h *heartbeats) visit(l *leader) {
 		reads.queue.Attach(h.round, l.raft.LastIndex)
 		g.Quiescence.Send(h.round, h.add)
 		reads.confirmAttached()
-	} else if reads.queue.Flush() {
+	} else if reads.queue.Idle() && reads.queue.Flush() {
+		// Back-to-back ReadIndex rounds would keep a leader with slow followers from ever becoming quiescent.
 		l.r.Wake()
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
@@ -382,5 +383,47 @@ func TestQuiescentLearner(t *testing.T) {
 	s.traffic(3*second, func() { c.renew(leader) })
 	if acks.byNode[leader.id] > 0 {
 		t.Error("learners confirmed a renewal")
+	}
+}
+
+// A leader becomes quiescent although renewals keep arriving during ReadIndex rounds that outlast a heartbeat interval.
+func TestSlowRoundsAllowQuiescence(t *testing.T) {
+	s := newSim(t, 1, 3, 1)
+	s.delay = func() Time { return 150 * milli }
+	c, acks := s.client(1, 60_000), s.watch()
+	renew := func() { c.renew() }
+	s.traffic(3*second, renew)
+	if _, others := s.traffic(3*second, renew); others > 0 || s.awake() > 0 {
+		t.Errorf("%d messages without beats in 3 s; %d replicas are awake", others, s.awake())
+	}
+	if age := s.now - c.sent[acks.covered[c.stream]]; age > second {
+		t.Errorf("the newest acknowledged renewal is %d ms old", age/milli)
+	}
+}
+
+// With an RTT above the timeout of a ReadIndex request, a read still takes one to two RTTs: the late confirmation
+// counts, but not for reads that arrived after the first request (W3).
+func TestSlowReadIndexRounds(t *testing.T) {
+	const rtt = 1400 * milli
+	s := newSim(t, 1, 3, 1)
+	leader, start := s.waitLeader(1), s.now
+	s.delay = func() Time { return min((s.now-start)/10, rtt/2) } // a sudden delay would cause an election
+	sentAt, completed := map[uint64]Time{}, 0
+	s.onReply = func(_ *simNode, r Reply) {
+		at, ok := sentAt[r.Response.GetId()]
+		if !ok || at < start+6*rtt {
+			return
+		}
+		completed++
+		if took := s.now - at; r.Response.Failure != nil || took < rtt || took > 2*rtt+100*milli {
+			t.Fatalf("a read took %d ms: %v", took/milli, r.Response)
+		}
+	}
+	s.traffic(20*second, func() {
+		read := &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: s.nameIn(1, 1)}}}
+		sentAt[s.send(leader, 1, 1, read)] = s.now
+	})
+	if completed < 50 {
+		t.Errorf("%d reads completed, want at least 50", completed)
 	}
 }
