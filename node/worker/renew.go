@@ -18,7 +18,6 @@ func (w *Worker) renew(b *Renewals) {
 			switch r := w.lockReplica(shard.ID(k.Shard)); {
 			case r == nil:
 			case r.leader != nil:
-				r.leader.leases.notifyIfEnded(x, k)
 				r.leader.leases.renew(x, i)
 			case r.remoteLeader() != 0:
 				reply := x.response()
@@ -49,8 +48,13 @@ func (ls *lessor) notifyIfEnded(x *renewal, k *lockv1.KnownEpoch) {
 
 // renew renews the session's registration in this shard. entry is the shard's index in x.known.
 func (ls *lessor) renew(x *renewal, entry int) {
+	// The listed number is almost always current, which saves a lookup by session and its cache misses.
+	v, ok := ls.r.m.Get(shard.Registration(x.known[entry].Registration))
+	if !ok || v.Session != x.session {
+		ls.notifyIfEnded(x, x.known[entry])
+		v, ok = ls.r.m.Lookup(x.session)
+	}
 	// Reads are rejected at Limits.Reads, so they cannot crowd out renewals.
-	v, ok := ls.r.m.Lookup(x.session)
 	if !ok || superseded(x.req, &v) || ls.l.reads.pending() >= 2*ls.w.cfg.Limits.Reads {
 		return // safe: without an ack the client does not extend its lease
 	}
