@@ -8,6 +8,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
@@ -96,5 +97,71 @@ func TestResumeUnderLoad(t *testing.T) {
 	b.send(renew, &lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{AllListed: true}}})
 	if w.settle(); !w.streamEnded[b.id] || w.streamStatus[b.id] != nil {
 		t.Errorf("the close did not complete: %v", w.streamStatus[b.id])
+	}
+}
+
+// A stalled node gets no duplicate renewals from a busy gateway, and no acquires until it has had time to catch up. A
+// renewal that it has skipped is resent.
+func TestRenewalsDuringStall(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	n := w.nodes[0]
+	clients := make([]*client, 2*route.MinInFlight)
+	for i := range clients {
+		clients[i] = w.open(StreamID(i + 1))
+		clients[i].acquire(fmt.Sprint(i), 0)
+	}
+	w.settle()
+	wait := func(d time.Duration) {
+		for end := w.now + d; w.now < end; {
+			w.now += renewBatchInterval
+			w.step(Input{Kind: Tick})
+		}
+	}
+	acknowledge := func(r *nodev1.Renew) {
+		w.serveRenew(n, r)
+		w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]})
+		n.out = nil
+	}
+	first, last := clients[0], clients[len(clients)-1]
+	for _, c := range clients[:len(clients)-1] {
+		c.send(c.renewOp())
+	}
+	wait(2 * time.Second)
+	if len(n.renew) != len(clients)-1 {
+		t.Fatalf("%d heartbeats were sent as %d renewals", len(clients)-1, len(n.renew))
+	}
+	acknowledge(n.renew[0])
+	first.poll()
+	first.acquire("new", 0)
+	if evs := first.poll(); len(evs) != 1 || reason.Of(evs[0].GetEnded().GetFailure()) != reason.Overloaded {
+		t.Errorf("an acquire after a slow renewal: got %v, want a rejection", evs)
+	}
+
+	n.renew = nil
+	last.send(last.renewOp())
+	wait(renewBatchInterval)
+	acknowledge(n.renew[0])
+	n.renew = nil
+	wait(2 * maxAckDelay)
+	if len(n.renew) != len(clients)-2 {
+		t.Errorf("%d of %d skipped renewals were resent", len(n.renew), len(clients)-2)
+	}
+}
+
+// The node ignores the ID of a list that it never received, so the ID of an unacknowledged list must not be used.
+func TestUnacknowledgedListIsResent(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	c, n := w.open(1), w.nodes[0]
+	c.hold(t, "a")
+	for i := range 2 {
+		c.send(c.renewOp())
+		w.now += renewBatchInterval
+		w.step(Input{Kind: Tick})
+		if len(n.renew) != 1 || len(n.renew[0].Known) != 1 {
+			t.Fatalf("heartbeat %d: got %v, want one renewal with its list", i+1, n.renew)
+		}
+		n.renew = nil
 	}
 }

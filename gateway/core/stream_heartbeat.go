@@ -57,7 +57,7 @@ type heartbeat struct {
 	acks    *lockv1.RenewedEvent // not sent to the client yet
 	acksDue timer.Timer
 	// gatherUntil limits the extra delay of acknowledgements under load. Until then, the last fully acknowledged
-	// heartbeat leaves the client at least 40% of its lease.
+	// heartbeat leaves the client over half of its lease, so no hold becomes suspect.
 	gatherUntil Time
 	lastAcks    []*lockv1.RenewAck // of the previous RenewedEvent
 }
@@ -184,6 +184,8 @@ type heartbeats struct {
 	streams  []*stream // streams whose heartbeat still awaits acks
 	timer    timer.Timer
 	lastList uint64
+	// slowest is the highest recent latency of a node's response to a heartbeat, observed at slowestAt.
+	slowest, slowestAt Time
 }
 
 // receive replaces the stream's heartbeat with a newer one from the client.
@@ -195,6 +197,11 @@ func (b *heartbeats) receive(st *stream, r *lockv1.RenewOp, overQuota bool) {
 	}
 	if !r.Unchanged {
 		h.setListed(r.Known)
+	}
+	for _, t := range h.pending {
+		if t.node != 0 {
+			h.listsOf(t.node).cached = nil // the node may be silent because it never received the list
+		}
 	}
 	h.number, h.arrived, h.pending, h.needsTargets = r.Number, b.now(), h.pending[:0], true
 	if !overQuota {
@@ -295,8 +302,8 @@ func (b *heartbeats) forward(st *stream) {
 			continue
 		}
 		if t.node == n.ID && t.term == sh.Term && t.sentAt >= n.ConnectedAt {
-			timeout := n.Timeout(max(renewRetryInterval, min(st.sess.ttl/8, 2*time.Second))) + n.QueueDelay()
-			if b.now()-t.sentAt < timeout<<t.retries {
+			timeout := n.Timeout(max(renewRetryInterval, min(st.sess.ttl/8, 2*time.Second)))
+			if b.retryClock(n)-t.sentAt < timeout<<t.retries {
 				continue
 			}
 			t.retries++
@@ -324,6 +331,16 @@ func (b *heartbeats) forward(st *stream) {
 	}
 }
 
+// retryClock returns the time against which the timeouts of renewals sent to n are measured. With many heartbeats
+// outstanding, a late acknowledgement indicates queueing, which retries would worsen. A renewal then counts as lost
+// only once the node has acknowledged a much later one, as in TCP's RACK (RFC 8985).
+func (b *heartbeats) retryClock(n *route.Node) Time {
+	if len(b.streams) >= route.MinInFlight {
+		return n.RenewedThrough()
+	}
+	return b.now()
+}
+
 // acknowledged handles a node's response to one of the stream's heartbeats.
 func (b *heartbeats) acknowledged(st *stream, n *route.Node, r *nodev1.Renewed) {
 	h := &st.heartbeat
@@ -333,13 +350,13 @@ func (b *heartbeats) acknowledged(st *stream, n *route.Node, r *nodev1.Renewed) 
 			if i, ok := h.index(ack.Shard); ok {
 				h.pending[i].acked = true
 				if h.pending[i].node == n.ID {
-					n.ObserveLatency(b.now()-h.pending[i].sentAt, slowRenewal)
+					b.observe(n, &h.pending[i])
 				}
 			}
 		}
 		h.pending = slices.DeleteFunc(h.pending, func(t renewTarget) bool { return t.acked })
 		if len(h.pending) == 0 {
-			h.gatherUntil = h.arrived + st.sess.ttl*3/5
+			h.gatherUntil = h.arrived + st.sess.ttl*19/40
 		}
 	}
 	if len(acks) > 0 {
@@ -347,6 +364,21 @@ func (b *heartbeats) acknowledged(st *stream, n *route.Node, r *nodev1.Renewed) 
 	}
 	for _, ack := range acks {
 		st.followAll(ack.Inventory.GetMovedToShards())
+	}
+}
+
+// observe records the latency of a renewal that n has just acknowledged.
+func (b *heartbeats) observe(n *route.Node, t *renewTarget) {
+	now := b.now()
+	if t.retries == 0 { // otherwise the acknowledgement may be that of an earlier copy
+		n.Renewed(t.sentAt)
+	}
+	latency := now - t.sentAt
+	if latency >= b.slowest || now-b.slowestAt > time.Second {
+		b.slowest, b.slowestAt = latency, now
+	}
+	if b.routes.Busy() || len(b.streams) >= route.MinInFlight {
+		n.ObserveLatency(latency, slowRenewal)
 	}
 }
 
@@ -362,13 +394,17 @@ func (b *heartbeats) gather(st *stream, number uint64, acks []*lockv1.RenewAck) 
 	if h.acks == nil {
 		h.acks = &lockv1.RenewedEvent{Number: number}
 		// Under load the nodes' responses are further apart, and a frame for each would add to the load.
+		// Even late acks are merged briefly, unless the lease may be in its last quarter.
 		now := b.now()
-		due := max(now+renewBatchInterval, h.arrived+st.ackDelay(), min(now+2*(now-h.arrived), h.gatherUntil))
+		due := max(now+renewBatchInterval, min(now+min(b.slowest/4, 2*st.ackDelay()), h.gatherUntil+st.sess.ttl/4))
+		if number == h.number {
+			due = max(due, h.arrived+st.ackDelay(), min(h.arrived+3*(renewBatchInterval+b.slowest), h.gatherUntil))
+		}
 		b.timers.Set(&h.acksDue, due)
 	}
 	h.acks.Acks = append(h.acks.Acks, acks...)
 	// After an ack with dropped events, a migrating hold may need further round trips within its lease.
-	if len(h.pending) == 0 || number != h.number || slices.ContainsFunc(acks, (*lockv1.RenewAck).GetEventsDropped) {
+	if len(h.pending) == 0 || slices.ContainsFunc(acks, (*lockv1.RenewAck).GetEventsDropped) {
 		b.timers.Stop(&h.acksDue)
 		st.frame()
 	}

@@ -105,6 +105,26 @@ func TestRenewalAcksAreBatched(t *testing.T) {
 	deliver(0, all[0])
 	a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: 1000}}})
 	expect("flushed by a rejection", 1, 0)
+
+	wait := func(d time.Duration) {
+		w.now += d
+		w.step(Input{Kind: Tick})
+	}
+	w.settle()
+	a.poll()
+	all = heartbeat()
+	wait(maxAckDelay)
+	deliver(0, all[0])
+	wait(maxAckDelay)
+	expect("slow nodes")
+	deliver(1, all[1])
+	deliver(2, all[2])
+	expect("all slow nodes", 3)
+	all = heartbeat()
+	wait(9 * time.Second)
+	deliver(0, all[0])
+	wait(renewBatchInterval)
+	expect("end of the lease", 1)
 	w.settle()
 }
 

@@ -29,17 +29,19 @@ type Node struct {
 	// ConnectedAt is when the current stream was opened.
 	ConnectedAt Time
 
-	d            *Dispatcher
-	up           bool
-	echo         uint64 // largest node_time_ms received on this stream
-	lastReceived Time
-	lastPing     Time
-	rtt          Time // smoothed; 0 if unknown
-	minRTT       Time // the smallest value of rtt on this stream; approximates the RTT without queueing
-	frameIndex   int  // index in Output.Nodes; stale after the Output is reset
-	healthTimer  timer.Timer
-	congestion   congestion
-	fast         fastLoad
+	d              *Dispatcher
+	up             bool
+	echo           uint64 // largest node_time_ms received on this stream
+	lastReceived   Time
+	lastPing       Time
+	rtt            Time // smoothed; 0 if unknown
+	minRTT         Time // the smallest value of rtt on this stream; approximates the RTT without queueing
+	frameIndex     int  // index in Output.Nodes; stale after the Output is reset
+	healthTimer    timer.Timer
+	congestion     congestion
+	renewedThrough Time
+	recoversAt     Time // see ObserveLatency
+	fast           fastLoad
 }
 
 // connectedNode returns the node if its stream is open, or nil.
@@ -127,6 +129,12 @@ func (n *Node) Frame() *NodeSend {
 	}
 	return &out.Nodes[n.frameIndex]
 }
+
+// Renewed records that the node has acknowledged a renewal that was sent at the given time.
+func (n *Node) Renewed(sentAt Time) { n.renewedThrough = max(n.renewedThrough, sentAt) }
+
+// RenewedThrough returns the send time of the newest renewal that the node has acknowledged.
+func (n *Node) RenewedThrough() Time { return n.renewedThrough }
 
 // Timeout returns d plus four RTTs to the node, which allows for a retransmission and for head-of-line blocking.
 func (n *Node) Timeout(d time.Duration) time.Duration { return d + 4*n.rtt }

@@ -16,6 +16,8 @@ const (
 	// MinInFlight is the number of requests in flight below which a gateway sheds no acquires. With so few
 	// requests, the gateway's own traffic cannot be the cause of high latency.
 	MinInFlight = 256
+	// maxRecovery bounds the time for which one slow renewal makes a node count as congested.
+	maxRecovery = 3 * time.Second
 )
 
 // congestion detects a standing queue on the path to one node. As in CoDel
@@ -48,26 +50,19 @@ func (n *Node) observe(r *Request, resp *nodev1.Response, now Time) {
 	}
 }
 
-// ObserveLatency feeds the latency of a message that is not a Request to the congestion detector. It counts as slow if
-// it exceeds the network time by more than target.
+// ObserveLatency records the latency of a renewal. If it exceeds the network time by more than target, the node counts
+// as congested for as long again, up to maxRecovery, whatever the latency of commands. That leaves it the capacity to
+// clear the backlog of a stall.
 func (n *Node) ObserveLatency(latency, target time.Duration) {
 	if latency > target+2*n.minRTT {
-		n.congestion.slow(latency, n.d.timers.Now)
+		n.recoversAt = max(n.recoversAt, n.d.timers.Now+min(latency, maxRecovery))
 	}
 }
 
-// QueueDelay returns the latest latency if there is a standing queue on the path to the node, or 0.
-func (n *Node) QueueDelay() time.Duration {
-	if n.congestion.standing(n.d.timers.Now) {
-		return n.congestion.latency
-	}
-	return 0
-}
-
-// Congested reports whether there is a standing queue on the path to the shard's leader.
+// Congested reports whether there is a standing queue on the path to the shard's leader, or its renewals were slow.
 func (s *Shard) Congested() bool {
 	n := s.d.nodes[s.LeaderID]
-	return n != nil && n.congestion.standing(s.d.timers.Now)
+	return n != nil && (n.congestion.standing(s.d.timers.Now) || s.d.timers.Now < n.recoversAt)
 }
 
 // Busy reports whether this gateway has enough requests in flight to cause queueing.
@@ -85,7 +80,9 @@ func (d *Dispatcher) Shed(name string, heartbeats int) *lockv1.Failure {
 		return nil
 	}
 	s.shedding = true
-	retryAfter := uint64(min(d.nodes[s.LeaderID].congestion.latency, time.Second).Milliseconds())
+	n := d.nodes[s.LeaderID]
+	delay := max(n.congestion.latency, n.recoversAt-d.timers.Now, TargetLatency)
+	retryAfter := uint64(min(delay, time.Second).Milliseconds())
 	return &lockv1.Failure{
 		Code:    int32(codes.ResourceExhausted),
 		Message: fmt.Sprintf("shard %d is overloaded; retry later", id),
