@@ -165,3 +165,35 @@ func TestUnacknowledgedListIsResent(t *testing.T) {
 		n.renew = nil
 	}
 }
+
+// The first renewals of a failed gateway's sessions must not compete with the commits that fence their old streams.
+func TestMassResumePostponesCommits(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	clients := make([]*client, 2*route.MinInFlight)
+	for i := range clients {
+		clients[i] = w.open(StreamID(i + 1))
+		clients[i].acquire(fmt.Sprint(i), 0)
+	}
+	w.settle()
+	for i, a := range clients {
+		a.poll()
+		renew := a.renewOp()
+		w.step(Input{Kind: StreamClosed, Stream: a.id})
+		b := &client{w: w, id: a.id + StreamID(len(clients))}
+		w.step(Input{Kind: StreamOpened, Stream: b.id})
+		b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{
+			Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 2},
+		}}, renew)
+		// The node responds to commands at once, so only the heartbeats accumulate.
+		n := w.nodes[0]
+		if got, want := len(n.in) > 0, i < route.MinInFlight; got != want {
+			t.Fatalf("resume %d sent %d requests", i+1, len(n.in))
+		}
+		for _, q := range n.in {
+			w.serve(n, q)
+			w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]})
+		}
+		n.in, n.out = nil, nil
+	}
+}

@@ -377,10 +377,13 @@ func (b *heartbeats) observe(n *route.Node, t *renewTarget) {
 	if latency >= b.slowest || now-b.slowestAt > time.Second {
 		b.slowest, b.slowestAt = latency, now
 	}
-	if b.routes.Busy() || len(b.streams) >= route.MinInFlight {
+	if b.loaded() {
 		n.ObserveLatency(latency, slowRenewal)
 	}
 }
+
+// loaded reports whether the gateway has enough requests or heartbeats in flight to cause queueing.
+func (b *heartbeats) loaded() bool { return b.routes.Busy() || len(b.streams) >= route.MinInFlight }
 
 // ackDelay returns the time within which all acknowledgements of a heartbeat normally arrive.
 func (st *stream) ackDelay() time.Duration { return min(st.sess.ttl/32, maxAckDelay) }

@@ -58,7 +58,7 @@ func (st *stream) register(g *registration) {
 // lease depends on that, so it is spread over several heartbeats and postponed under load. Otherwise the commits for
 // all sessions of a failed gateway would compete with their first renewals.
 func (st *stream) fenceEarlierStreams() {
-	if st.sess.streamGen == 1 || st.routes.Busy() {
+	if st.sess.streamGen == 1 || st.table.heartbeats.loaded() {
 		return
 	}
 	left := 1 + len(st.heartbeat.listed)/fenceHeartbeats
