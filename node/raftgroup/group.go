@@ -76,7 +76,8 @@ type Group struct {
 	shard       shard.ID
 	leader      *Leader            // non-nil from BecomeLeader to StepDown
 	stored      logstore.HardState // last submitted; its commit index may lag (W11)
-	syncing     []Time             // submission times of the writes that await a sync
+	ticks       int64              // calls of Tick
+	syncing     []int64            // the tick at which each write that awaits a sync was submitted
 	early       earlyCampaign
 	voteSettles Time   // see awaitsWinner
 	yielded     bool   // in the current PreVote; see breakTie
@@ -172,7 +173,7 @@ func (g *Group) Append(m *raftpb.Message) {
 func (g *Group) Submit(a logstore.Append) {
 	a.Shard, a.Replica = g.shard, g.ID
 	if a.NeedSync {
-		g.syncing = append(g.syncing, g.host.Now())
+		g.syncing = append(g.syncing, g.ticks)
 	}
 	if a.HardState != nil {
 		g.stored = *a.HardState
@@ -194,17 +195,11 @@ func (g *Group) Synced(a *logstore.Append) {
 	}
 }
 
-// SyncDelay returns the age of the oldest write that awaits a sync, or 0 if there is none.
+// SyncDelay returns the age of the oldest write that awaits a sync, or 0 if there is none. It is measured in ticks,
+// which a paused or starved host skips, so that a shortage of CPU time does not count as a stalled disk.
 func (g *Group) SyncDelay() Time {
 	if len(g.syncing) == 0 {
 		return 0
 	}
-	return g.host.Now() - g.syncing[0]
-}
-
-// DiscountPause excludes a process pause of length d from SyncDelay.
-func (g *Group) DiscountPause(d Time) {
-	for i := range g.syncing {
-		g.syncing[i] += d
-	}
+	return Time(g.ticks-g.syncing[0]) * Time(g.cfg.Tick)
 }

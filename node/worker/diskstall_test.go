@@ -25,6 +25,27 @@ func TestDiskStall(t *testing.T) {
 	s.checkReplicas()
 }
 
+// A write that was submitted in a long step has not waited for the disk during that step.
+func TestLongStepIsNoDiskStall(t *testing.T) {
+	s := newSim(t, 12, 3, 1)
+	n := s.waitLeader(1)
+	c := s.client(1, 60_000)
+	c.mustAcquire(s.nameIn(1, 1))
+	n.stuckDisk = true
+	s.send(n, c.stream, 1, c.acquireReq(100, s.nameIn(1, 2), 0))
+	s.until(second, "a write", func() bool { return len(n.unsynced) > 0 })
+	s.now += 3 * second
+	for _, n := range s.nodes {
+		n.tickAt = s.now - 200*milli // the host makes up for three ticks
+	}
+	s.run(10 * milli)
+	n.stuckDisk = false
+	s.run(second)
+	if stalls := n.w.counters.DiskStalls; stalls != 0 || s.leader(1) != n {
+		t.Errorf("got %d disk stalls; the leader kept its role: %v", stalls, s.leader(1) == n)
+	}
+}
+
 // A node with a stalled disk also resigns from idle shards, and wins no election until the disk recovers.
 func TestDiskStallResignsIdleShards(t *testing.T) {
 	s := newSim(t, 14, 3, 6)

@@ -147,7 +147,6 @@ func (w *Worker) Step(in *Input, out *Output) {
 func (w *Worker) handleEvents(in *Input) {
 	if in.ProcessPause > 0 {
 		for _, r := range w.replicas {
-			r.group.DiscountPause(Time(in.ProcessPause))
 			if r.leader != nil {
 				r.leader.leases.extendForPause(in.ProcessPause)
 			}
