@@ -114,6 +114,19 @@ func TestCancelsYieldToSlowRenewals(t *testing.T) {
 	}
 }
 
+func TestLargeCancelBacklogYieldsToRejectedAcquires(t *testing.T) {
+	for holds, want := range map[uint64]int{4 * cancelBatch: cancelBatch, 10 * cancelBatch: 1} {
+		r := newHarness(t)
+		r.holdMany(holds)
+		r.now += ttl
+		r.s.renewals.ackedAt = r.now // the renewals of other shards are on time
+		r.s.retries.overloadedUntil = r.now + time.Second
+		if n := r.count("cancel", func() { r.s.Tick(r.now, &r.out) }); n != want {
+			t.Errorf("%d lost holds: got %d cancels, want %d", holds, n, want)
+		}
+	}
+}
+
 // shed rejects an acquire for overload, with a retry delay of 200 ms.
 func (r *harness) shed(seq uint64, want string) {
 	r.t.Helper()

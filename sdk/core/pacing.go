@@ -10,12 +10,15 @@ import (
 // cancelBatch is the most paced cancels that a session keeps in flight.
 const cancelBatch = 16
 
-// cancelWindow returns the current limit of paced cancels in flight. While renewals are slow or unanswered, a whole
-// batch from every session would delay them further, and be repeated after each reconnect. While a large backlog
-// drains, the batches would delay the expiries that make those cancels unnecessary.
+// cancelWindow returns the current limit of paced cancels in flight. It is 1 in three cases:
+//   - Renewals are slow or unanswered. A batch from every session would delay them further, and be repeated after each
+//     reconnect.
+//   - A large backlog is draining. The batches would delay the expiries that make those cancels unnecessary.
+//   - A large backlog remains, and the service is rejecting acquires. Cancels go ahead of acquires, so the batches
+//     would starve those until every backlog is empty.
 func (s *Session) cancelWindow(now Time) int {
 	if now < s.conn.congestedUntil || s.renewals.acked && now-s.renewals.ackedAt > s.cfg.TTL*3/4 ||
-		s.cancels.draining(s, now) {
+		s.cancels.draining(s, now) || s.cancels.large() && now < s.retries.overloadedUntil {
 		return 1
 	}
 	return cancelBatch
@@ -118,11 +121,12 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 	}
 }
 
+func (q *cancelQueue) large() bool { return len(q.queue) > 4*cancelBatch }
+
 // draining reports whether many cancels are queued and some have completed recently. It turns false two TTLs
 // after the first completion, so that a backlog cannot pause acquires indefinitely.
 func (q *cancelQueue) draining(s *Session, now Time) bool {
-	return len(q.queue) > 4*cancelBatch && q.lastDone != 0 &&
-		now < min(q.lastDone+s.cfg.baseInterval(), q.firstDone+2*s.cfg.TTL)
+	return q.large() && q.lastDone != 0 && now < min(q.lastDone+s.cfg.baseInterval(), q.firstDone+2*s.cfg.TTL)
 }
 
 // acquiresPaused reports whether blocking acquires must wait in the retry queue instead of being sent. There
