@@ -50,7 +50,12 @@ func New(cfg Config) *Core {
 	}
 	c.fast, c.streams.fast = fastTable{env: e, external: map[uint64]*fastOp{}}, &c.fast
 	c.streams.heartbeats.timer.Fire = c.streams.heartbeats.fire
-	e.shed = func(name string) *lockv1.Failure { return e.routes.Shed(name, len(c.streams.heartbeats.streams)) }
+	e.shed = func(name string) *lockv1.Failure {
+		if !c.streams.heartbeats.loaded() {
+			return nil
+		}
+		return e.routes.Shed(name)
+	}
 	return c
 }
 

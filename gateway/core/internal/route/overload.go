@@ -68,10 +68,10 @@ func (s *Shard) Congested() bool {
 // Busy reports whether this gateway has enough requests in flight to cause queueing.
 func (d *Dispatcher) Busy() bool { return len(d.inFlight)-d.waiting-d.fastInFlight >= MinInFlight }
 
-// Shed returns the rejection of a new acquire if the leader of the name's shard is overloaded, or nil. heartbeats is
-// the number of unacknowledged heartbeats, which cause queueing as requests do.
-func (d *Dispatcher) Shed(name string, heartbeats int) *lockv1.Failure {
-	if !d.Busy() && heartbeats < MinInFlight || !d.HasMap() {
+// Shed returns the rejection of a new acquire if the leader of the name's shard is overloaded, or nil. Call it only if
+// the gateway has enough requests or heartbeats in flight to cause queueing; see MinInFlight.
+func (d *Dispatcher) Shed(name string) *lockv1.Failure {
+	if !d.HasMap() {
 		return nil
 	}
 	id, _ := d.router.Route(name)
