@@ -52,6 +52,9 @@ type clientProcess struct {
 	proc  *cluster.Process
 	in    interface{ Close() error }
 	read  sync.WaitGroup
+	// expiries holds, by call, the BeliefEnds event that each current grant gets at its lease deadline. The reader owns
+	// it until read is done.
+	expiries map[uint64]history.Event
 }
 
 func newWorld(t *testing.T, seed uint64) *world {
@@ -109,6 +112,7 @@ func (w *world) startClient(h *host, o clientSpec) *clientProcess {
 	cmd.Stdout = to
 	c := &clientProcess{
 		w: w, index: o.Index, host: h, in: in, proc: cluster.StartProcess(w.t, fmt.Sprint("client ", o.Index), cmd),
+		expiries: map[uint64]history.Event{},
 	}
 	to.Close()
 	c.read.Go(func() {
@@ -116,15 +120,45 @@ func (w *world) startClient(h *host, o clientSpec) *clientProcess {
 		lines := bufio.NewScanner(out)
 		lines.Buffer(nil, 1<<20)
 		for lines.Scan() {
-			var e history.Event
-			if err := json.Unmarshal(lines.Bytes(), &e); err != nil {
+			var r report
+			if err := json.Unmarshal(lines.Bytes(), &r); err != nil {
 				return // the last line was truncated by SIGKILL
 			}
-			w.log.Record(e)
+			c.handle(r)
 		}
 	})
 	w.net.must(json.NewEncoder(in).Encode(o))
 	return c
+}
+
+func (c *clientProcess) handle(r report) {
+	if r.Kind != 0 {
+		c.w.log.Record(r.Event)
+	}
+	if r.Deadline != 0 {
+		r.Kind, r.At = history.BeliefEnds, r.Deadline
+		c.expiries[r.Call] = r.Event
+	} else if r.Kind == history.BeliefEnds {
+		delete(c.expiries, r.Call)
+	}
+}
+
+// kill kills the process, and records the death of its sessions. Grants whose deadline has passed, as during a pause,
+// end at that deadline, as they would if the client had survived to report it.
+func (c *clientProcess) kill() {
+	c.proc.Kill()
+	c.read.Wait()
+	log, at := c.w.log, now()
+	for _, e := range c.expiries {
+		if e.At < at {
+			log.Record(e)
+		}
+	}
+	for _, e := range log.Events() {
+		if e.Kind == history.SessionOpened && e.Client == c.index {
+			log.Record(history.Event{At: at, Kind: history.ClientDied, Client: c.index, Node: -1, Session: e.Session})
+		}
+	}
 }
 
 // stop makes the process close its sessions and waits for it to exit.

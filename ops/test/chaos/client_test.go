@@ -51,7 +51,17 @@ type recorder struct {
 	call  atomic.Uint64
 }
 
-func (r *recorder) record(e history.Event) {
+// report is one line of a client's output.
+type report struct {
+	history.Event
+	// Deadline is the lease deadline of the grant of Event.Call. It accompanies BeliefBegins, and is repeated without a
+	// Kind after each extension, because a client that is killed cannot report when its grants expired.
+	Deadline history.Time
+}
+
+func (r *recorder) record(e history.Event) { r.write(report{Event: e}) }
+
+func (r *recorder) write(e report) {
 	e.Client, e.Node = r.index, -1
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -215,16 +225,16 @@ func hold(stop context.Context, c *mortise.Client, r *recorder, o *clientSpec, o
 	belief := e
 	belief.Token = uint64(g.Token())
 	belief.Kind, belief.At = history.BeliefBegins, now()
+	start, deadline := belief.At, grantDeadline(g)
 	if g.Err() != nil {
 		return // lost before it could be used
 	}
-	r.record(belief)
-	start := belief.At
-	deadline := grantDeadline(g)
+	r.write(report{belief, max(start, deadline)})
 	for end := time.Now().Add(rand.N(400 * time.Millisecond)); time.Now().Before(end) && g.Err() == nil &&
 		stop.Err() == nil; {
-		if d := grantDeadline(g); g.Err() == nil {
+		if d := grantDeadline(g); g.Err() == nil && d > deadline {
 			deadline = d
+			r.write(report{e, deadline})
 		}
 		if invoke.Mode == history.Exclusive && g.Err() == nil {
 			write(o.Store, r.index, name, uint64(g.Token()))

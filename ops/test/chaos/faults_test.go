@@ -100,10 +100,19 @@ var faults = []fault{
 	{"kill clients", "clients", func(w *world) (func(), bool) {
 		i := w.rng.IntN(len(w.clients))
 		c := w.clients[i]
-		c.proc.Kill()
-		c.read.Wait()
-		w.recordDeath(c)
+		c.kill()
 		return func() { w.clients[i] = w.startClient(c.host, clientSpec{Sessions: 3}) }, true
+	}},
+	{"kill paused clients", "clients", func(w *world) (func(), bool) {
+		i := w.rng.IntN(len(w.clients))
+		c := w.clients[i]
+		w.log.Record(history.Event{At: now(), Kind: history.Paused, Client: c.index, Node: -1})
+		c.proc.Signal(syscall.SIGSTOP)
+		return func() {
+			c.kill()
+			w.log.Record(history.Event{At: now(), Kind: history.Resumed, Client: c.index, Node: -1})
+			w.clients[i] = w.startClient(c.host, clientSpec{Sessions: 3})
+		}, true
 	}},
 	{"starve the CPU", "cpu", func(w *world) (func(), bool) {
 		var hogs []*cluster.Process
@@ -125,16 +134,6 @@ var faults = []fault{
 		}
 		return func() {}, true
 	}},
-}
-
-// recordDeath records a ClientDied event for each session of a killed process.
-func (w *world) recordDeath(c *clientProcess) {
-	at := now()
-	for _, e := range w.log.Events() {
-		if e.Kind == history.SessionOpened && e.Client == c.index {
-			w.log.Record(history.Event{At: at, Kind: history.ClientDied, Client: c.index, Node: -1, Session: e.Session})
-		}
-	}
 }
 
 // injectFaults injects random faults, at most two at a time, for the duration d. Then it heals them all.
