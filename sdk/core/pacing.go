@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -17,11 +18,15 @@ const cancelBatch = 16
 //   - A large backlog remains, and the service is rejecting acquires. Cancels go ahead of acquires, so the batches
 //     would starve those until every backlog is empty.
 func (s *Session) cancelWindow(now Time) int {
-	if now < s.conn.congestedUntil || s.renewals.acked && now-s.renewals.ackedAt > s.cfg.TTL*3/4 ||
-		s.cancels.draining(s, now) || s.cancels.large() && now < s.retries.overloadedUntil {
+	if s.renewalsSlow(now) || s.cancels.draining(s, now) || s.cancels.large() && now < s.retries.overloadedUntil {
 		return 1
 	}
 	return cancelBatch
+}
+
+// renewalsSlow reports whether the last renewal ack indicated queueing, or none has arrived for most of a TTL.
+func (s *Session) renewalsSlow(now Time) bool {
+	return now < s.conn.congestedUntil || s.renewals.acked && now-s.renewals.ackedAt > s.cfg.TTL*3/4
 }
 
 // pausedPollInterval is how often the retry queue checks whether acquires are still paused; see
@@ -40,6 +45,8 @@ type cancelQueue struct {
 	// firstDone and lastDone are the times of the first and the latest cancel completion since the queue
 	// became non-empty. Both are 0 until a cancel completes.
 	firstDone, lastDone Time
+	// unreachableAt is the latest time at which the queue was non-empty and no gateway responded, or 0.
+	unreachableAt Time
 }
 
 // push queues the cancel of an acquire, which reports no further Results. An earlier queued cancel of the
@@ -98,6 +105,9 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 	if len(q.batch) < sent {
 		q.firstDone, q.lastDone = earlier(q.firstDone, now), now
 	}
+	if s.conn.unreachable(now) {
+		q.unreachableAt = now
+	}
 	window := s.cancelWindow(now)
 	if now >= q.timeout && s.conn.ready() {
 		// If renewals are acknowledged but no cancel is, the batch waits for an unavailable shard. One cancel per
@@ -123,10 +133,13 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 
 func (q *cancelQueue) large() bool { return len(q.queue) > 4*cancelBatch }
 
-// draining reports whether many cancels are queued and some have completed recently. It turns false two TTLs
-// after the first completion, so that a backlog cannot pause acquires indefinitely.
+// draining reports whether many cancels are queued and are expected to complete: some have done so recently, or the
+// service is recovering and renewals are still slow. A backlog for one unavailable shard does not count. It turns false
+// two TTLs after the first completion, or else after the outage, so that a backlog cannot pause acquires indefinitely.
 func (q *cancelQueue) draining(s *Session, now Time) bool {
-	return q.large() && q.lastDone != 0 && now < min(q.lastDone+s.cfg.baseInterval(), q.firstDone+2*s.cfg.TTL)
+	since := cmp.Or(q.firstDone, q.unreachableAt)
+	return q.large() && since != 0 && now < since+2*s.cfg.TTL &&
+		(q.lastDone != 0 && now < q.lastDone+s.cfg.baseInterval() || s.renewalsSlow(now))
 }
 
 // acquiresPaused reports whether blocking acquires must wait in the retry queue instead of being sent. There

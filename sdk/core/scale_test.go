@@ -187,6 +187,27 @@ func TestAcquiresWaitWhileLostHoldsDrain(t *testing.T) {
 	r.tick(pausedPollInterval, fmt.Sprint("acquire ", 10*cancelBatch+2))
 }
 
+// If acquires were sent as soon as a gateway responds again, they would extend the registrations of the lost holds.
+func TestAcquiresWaitForLostHoldsAfterAnOutage(t *testing.T) {
+	r := newHarness(t)
+	r.holdMany(10 * cancelBatch)
+	r.now += ttl / 3
+	r.s.Tick(r.now, &r.out)
+	r.now += ttl
+	r.s.Tick(r.now, &r.out)
+	r.s.Broken(r.now, 2, nil, &r.out)
+	r.acquire()
+	for end := r.now + 2*ttl; r.now <= end; r.now += time.Second {
+		want := 0
+		if r.now == end {
+			want = 1
+		}
+		if n := r.count("acquire", func() { r.frame(cancelledEvent(0)) }); n != want {
+			t.Fatalf("%v before the end of the pause: got %d acquires, want %d", end-r.now, n, want)
+		}
+	}
+}
+
 func TestAcquiresWaitForAnUnresponsiveStream(t *testing.T) {
 	r := newHarness(t)
 	r.tick(ttl, "dial 1", "renew 2")
