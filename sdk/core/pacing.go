@@ -45,8 +45,10 @@ type cancelQueue struct {
 	// firstDone and lastDone are the times of the first and the latest cancel completion since the queue
 	// became non-empty. Both are 0 until a cancel completes.
 	firstDone, lastDone Time
-	// unreachableAt is the latest time at which the queue was non-empty and no gateway responded, or 0.
-	unreachableAt Time
+	// sawOutage is set if the stream was unreachable since the queue became non-empty. recoveredAt is the time at which
+	// the first such outage ended, or 0.
+	sawOutage   bool
+	recoveredAt Time
 }
 
 // push queues the cancel of an acquire, which reports no further Results. An earlier queued cancel of the
@@ -106,7 +108,9 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 		q.firstDone, q.lastDone = earlier(q.firstDone, now), now
 	}
 	if s.conn.unreachable(now) {
-		q.unreachableAt = now
+		q.sawOutage = true
+	} else if q.sawOutage && q.recoveredAt == 0 {
+		q.recoveredAt = now
 	}
 	window := s.cancelWindow(now)
 	if now >= q.timeout && s.conn.ready() {
@@ -133,13 +137,12 @@ func (q *cancelQueue) advance(s *Session, now Time, out *Output) {
 
 func (q *cancelQueue) large() bool { return len(q.queue) > 4*cancelBatch }
 
-// draining reports whether many cancels are queued and are expected to complete: some have done so recently, or the
-// service is recovering and renewals are still slow. A backlog for one unavailable shard does not count. It turns false
-// two TTLs after the first completion, or else after the outage, so that a backlog cannot pause acquires indefinitely.
+// draining reports whether many cancels are queued and are expected to complete: some have done so recently, or
+// renewals are still slow after an outage. So that a backlog cannot pause acquires indefinitely, it turns false two
+// TTLs after the first completion or, without one, after the outage.
 func (q *cancelQueue) draining(s *Session, now Time) bool {
-	since := cmp.Or(q.firstDone, q.unreachableAt)
-	return q.large() && since != 0 && now < since+2*s.cfg.TTL &&
-		(q.lastDone != 0 && now < q.lastDone+s.cfg.baseInterval() || s.renewalsSlow(now))
+	return q.large() && now < cmp.Or(q.firstDone, q.recoveredAt)+2*s.cfg.TTL &&
+		(q.lastDone != 0 && now < q.lastDone+s.cfg.baseInterval() || q.recoveredAt != 0 && s.renewalsSlow(now))
 }
 
 // acquiresPaused reports whether blocking acquires must wait in the retry queue instead of being sent. There

@@ -197,12 +197,13 @@ func TestAcquiresWaitForLostHoldsAfterAnOutage(t *testing.T) {
 	r.s.Tick(r.now, &r.out)
 	r.s.Broken(r.now, 2, nil, &r.out)
 	r.acquire()
-	for end := r.now + 2*ttl; r.now <= end; r.now += time.Second {
+	for end := r.now + 2*ttl; r.now <= end; r.now += 4 * time.Second { // the stream is unreachable between the frames
 		want := 0
 		if r.now == end {
 			want = 1
 		}
-		if n := r.count("acquire", func() { r.frame(cancelledEvent(0)) }); n != want {
+		r.frame(cancelledEvent(0))
+		if n := r.count("acquire", func() { r.s.Tick(r.now+pausedPollInterval, &r.out) }); n != want {
 			t.Fatalf("%v before the end of the pause: got %d acquires, want %d", end-r.now, n, want)
 		}
 	}
