@@ -49,12 +49,19 @@ func (rd *reader) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Respon
 	resp.Result = &nodev1.Response_Inventory{Inventory: parts[len(parts)-1]}
 }
 
-// ackInventory returns a registration's changes after an epoch for a renewal ack, or nil if they are unknown or many.
+// ackInventory returns the inventory for a renewal ack: the registration's changes after an epoch or, if those are
+// unknown, all of its holds and waits. It returns nil if there are too many.
 func (r *replica) ackInventory(reg shard.Registration, since uint64) *lockv1.InventoryEvent {
 	if delta, ok := r.m.InventorySince(reg, since, maxAckInventory); ok {
 		return r.inventoryParts(reg, &delta, true)[0]
 	}
-	return nil
+	// A client has no epoch for a registration that a migration has just created.
+	if v, ok := r.m.Get(reg); !ok || v.Holds+v.Waits > maxAckInventory {
+		return nil
+	}
+	var all shard.Delta
+	all.Epoch, all.Holds, all.Waits, _ = r.m.Inventory(reg)
+	return r.inventoryParts(reg, &all, false)[0]
 }
 
 // inventoryParts converts an inventory to one or more messages. It omits frozen names, because a renewal in this shard

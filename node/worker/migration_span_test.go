@@ -387,7 +387,11 @@ func TestMigrationEventsRequireResync(t *testing.T) {
 	}
 	renew("frozen, after an inventory", false)
 	h.until(2*second, "the names are served again", func() bool { return len(h.frozen()) == 0 })
+	h.c.epoch = 0
 	renew("unfrozen", true)
+	if inv := last.Inventory; inv == nil || inv.Delta != nil || len(inv.Holds) != len(h.names) {
+		t.Errorf("without a known epoch, the ack has the inventory %v, want all %d holds", inv, len(h.names))
+	}
 	h.stepNet.lose = nil
 	h.finish(10 * second)
 	renew("moved", true)
