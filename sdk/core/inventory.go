@@ -123,10 +123,10 @@ func (s *Session) reconcile(
 		case s.bySeq[a.seq] != a:
 		case (a.phase == phaseHeld || a.phase == phaseUndelivered || a.phase == phaseLost) && (!ok || token != a.token):
 			switch {
+			case len(e.MovedToShards) > 0 && (a.observedAt < requestedAt || a.epoch < e.Epoch):
+				s.detach(a, now, out) // an earlier epoch also proves that the hold predates the inventory
 			case a.observedAt >= requestedAt:
 				complete = false
-			case len(e.MovedToShards) > 0:
-				s.detach(a, now, out)
 			default:
 				s.handleServerLoss(a, Loss{Reason: LostExpired}, now, out)
 			}

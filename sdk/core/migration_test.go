@@ -75,6 +75,22 @@ func TestDetachedHoldIsSearchedAtOnce(t *testing.T) {
 	r.checkLease(1, r.now+ttl, Registration{2, 6})
 }
 
+// A lock is granted after the renewal was sent, and frozen before its ack. The ack must still extend the other holds,
+// since they may be frozen next.
+func TestFrozenGrantDoesNotDeferTheAck(t *testing.T) {
+	r := newHarness(t)
+	sent := r.now
+	r.acquire("acquire 1")
+	r.granted(1, 7, ttl, 5, "granted #1")
+	r.renewed(1, nil)
+	r.tick(ttl/3, "renew 2")
+	r.acquire("acquire 2")
+	r.granted(2, 8, ttl, 5, "granted #2")
+	r.event(ackWith(2, inventoryEvent(1, 5, 62, []uint32{2}, 1, 7)), "inventory 1 2")
+	r.checkLease(1, sent+ttl/3+ttl, Registration{1, 5})
+	r.checkLease(2, r.now+ttl, Registration{})
+}
+
 // A new leader's ack overtakes responses of the old leader, which predate the freeze of their holds. The source's
 // lease must not cover those holds.
 func TestResponsesOlderThanInventory(t *testing.T) {
