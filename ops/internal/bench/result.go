@@ -23,7 +23,7 @@ type Counts struct {
 	Rejections int `json:"rejections"`
 	// Lost counts grants, long-lived or not, that ended before their release.
 	Lost int `json:"lost"`
-	// FirstError is the first failure or loss that was reported, or empty.
+	// FirstError is the first loss that was reported or, without one, the first failure. It is empty without either.
 	FirstError string `json:"first_error"`
 }
 
@@ -33,6 +33,9 @@ func (c *Counts) add(o Counts) {
 	c.Failed += o.Failed
 	c.Dropped += o.Dropped
 	c.Rejections += o.Rejections
+	if c.Lost == 0 && o.Lost > 0 {
+		c.FirstError = cmp.Or(o.FirstError, c.FirstError)
+	}
 	c.Lost += o.Lost
 	c.FirstError = cmp.Or(c.FirstError, o.FirstError)
 }
