@@ -14,13 +14,18 @@ commit=$(version)
 dir=.cache/soak/$commit
 # Each fleet test is a part of its own, so that one failure does not repeat the others.
 fleet=$(sed -nE 's/^func TestFleet([A-Za-z0-9]+)\(.*/fleet-\1/p' ops/test/e2e/fleet*_test.go | xargs)
-all="seeds mutants power-loss chaos sim-scale $fleet"
+# The seeds are divided into ten parts, so that an interruption repeats only a tenth of them.
+seeds=$(echo seeds-{0..9})
+seeds_per_part=$(((${SEEDS:-10000} + 9) / 10))
+all="$seeds mutants power-loss chaos sim-scale $fleet"
 
 # select_command sets cmd to the command of a part.
 select_command() {
 	case $1 in
 	# The commit determines the seeds: they are new for each commit, and a rerun cannot avoid a failed one.
-	seeds) cmd=(make sim "SEEDS=${SEEDS:-10000}" "FIRST=$((16#${commit:0:11}))" ARGS=-all) ;;
+	seeds-*)
+		cmd=(make sim "SEEDS=$seeds_per_part" "FIRST=$((16#${commit:0:11} + ${1#seeds-} * seeds_per_part))" ARGS=-all)
+		;;
 	mutants) cmd=(make sim-mutants ${MUTANT:+"MUTANT=$MUTANT"}) ;;
 	power-loss) cmd=(make power-loss "CLONES=${CLONES:-1000}") ;;
 	chaos) cmd=(make chaos "DURATION=${DURATION:-30m}" ARGS=-tls) ;;
@@ -58,12 +63,12 @@ last_result() {
 
 parts=()
 for part in ${PARTS:-$all}; do
-	if [ "$part" = fleet ]; then
-		parts+=($fleet)
+	if [ "$part" = fleet ] || [ "$part" = seeds ]; then
+		parts+=(${!part})
 	elif [[ " $all " = *" $part "* ]]; then
 		parts+=("$part")
 	else
-		echo "soak: unknown part $part; the parts are: $all (or fleet for all fleet tests)" >&2
+		echo "soak: unknown part $part; the parts are: $all (or seeds or fleet for all such parts)" >&2
 		exit 2
 	fi
 done
