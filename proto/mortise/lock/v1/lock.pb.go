@@ -2238,8 +2238,9 @@ type RenewAck struct {
 	// shard. The client must obtain an inventory of this epoch or later; the ack then applies to the holds
 	// listed there.
 	EventsDropped bool `protobuf:"varint,5,opt,name=events_dropped,json=eventsDropped,proto3" json:"events_dropped,omitempty"`
-	// With events_dropped, a small inventory of this epoch since KnownEpoch.epoch, if the shard has one. It is equivalent
-	// to the response to an InventoryOp that was sent with the renewal.
+	// With events_dropped, an inventory of this epoch if it is small: a delta since KnownEpoch.epoch or, if its `delta`
+	// field is unset, the full inventory. It is equivalent to the response to an InventoryOp that was sent with the
+	// renewal.
 	Inventory *InventoryEvent `protobuf:"bytes,6,opt,name=inventory,proto3" json:"inventory,omitempty"`
 	// The shard's checksum minus KnownEpoch.checksum. Operations in flight cause
 	// transient differences; a stable one calls for an InventoryOp.
