@@ -128,6 +128,17 @@ func TestRenewalAcksAreBatched(t *testing.T) {
 	w.settle()
 }
 
+// The bits of a late response refer to an earlier list, and must not acknowledge the entries of the current one.
+func TestUnchangedBitsRequireTheirList(t *testing.T) {
+	var h heartbeat
+	h.listsOf(1).abbreviated = &nodev1.Renew{ListId: 2, Known: []*lockv1.KnownEpoch{{Shard: 1}}}
+	for id, want := range map[uint64]int{1: 0, 2: 1} {
+		if acks := h.expand(1, &nodev1.Renewed{ListId: id, Unchanged: []byte{1}}); len(acks) != want {
+			t.Errorf("list %d: got %v, want %d acks", id, acks, want)
+		}
+	}
+}
+
 // The SDK takes any frame after a heartbeat as a reason to stay with the gateway.
 func TestCutOffGatewaySendsNoPing(t *testing.T) {
 	w := newSim(5, 3, 3)

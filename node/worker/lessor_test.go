@@ -3,6 +3,7 @@ package worker
 import (
 	"testing"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
@@ -97,6 +98,33 @@ func TestOldLeaseCheckpoint(t *testing.T) {
 	s.run(sent + 4900*milli - s.now)
 	if !c.live() {
 		t.Fatal("a stale lease checkpoint expired the session")
+	}
+}
+
+// The SDK applies a registration's earlier acks to holds that join it later, so a new leader must honour them even if
+// the registration is empty.
+func TestNewLeaderHonoursEmptyLease(t *testing.T) {
+	s := newSim(t, 29, 3, 1)
+	n := s.waitLeader(1)
+	c := s.client(1, 20_000)
+	c.renew()
+	sent := s.now
+	s.run(100 * milli)
+	n.crash()
+	if left := s.waitLeader(1).w.byShard[1].left(c); s.now+left < sent+20*second {
+		t.Errorf("the lease ends %d ms after the renewal was sent, TTL 20000", (s.now+left-sent)/milli)
+	}
+}
+
+// The ack of an abbreviated renewal refers to positions in a list, so the node must not substitute another list.
+func TestUnknownRenewalListIsIgnored(t *testing.T) {
+	var table renewalTable
+	session := make([]byte, len(shard.SessionID{}))
+	table.begin(1, &nodev1.Renew{SessionId: session, ListId: 1, Known: []*lockv1.KnownEpoch{{Shard: 1}}})
+	for id, want := range map[uint64]bool{1: true, 2: false} {
+		if got := table.begin(1, &nodev1.Renew{SessionId: session, ListId: id}) != nil; got != want {
+			t.Errorf("list %d: accepted %v, want %v", id, got, want)
+		}
 	}
 }
 

@@ -331,6 +331,16 @@ func TestMigrationPreservesLeases(t *testing.T) {
 	}
 }
 
+// A registration that a migration has emptied expires, whereas one that was always empty goes idle.
+func TestEmptiedRegistrationExpires(t *testing.T) {
+	h := newMigrationFixture(t, 58, 5_000)
+	unused := h.client(1, 5_000)
+	h.finish(2 * second)
+	if h.run(6 * second); h.c.live() || !unused.live() {
+		t.Errorf("emptied registration live: %v, unused registration live: %v", h.c.live(), unused.live())
+	}
+}
+
 // No renewal is acked between the proposal of a Freeze and its application, because the destination uses the
 // lease times in the Freeze (W6).
 func TestAckAfterFreeze(t *testing.T) {
