@@ -38,14 +38,15 @@ type fastTier struct {
 	// blocked paces the attempts of Lock. TryLock bypasses it, because it does not retry a rejection.
 	blocked *window
 
-	mu    sync.Mutex
-	holds map[*fastHold]struct{} // being renewed
+	mu        sync.Mutex
+	holds     map[*fastHold]struct{} // being renewed
+	abandoned map[*fastCall]struct{} // acquires in flight whose callers have returned
 }
 
 func newFastTier(s *Session) *fastTier {
 	t := &fastTier{s: s, external: s.c.cfg.FastBackend, stream: newStreamBackend(s),
 		releases: make(chan struct{}, maxBackgroundReleases), blocked: newWindow(maxFastInFlight),
-		holds: map[*fastHold]struct{}{}}
+		holds: map[*fastHold]struct{}{}, abandoned: map[*fastCall]struct{}{}}
 	t.ctx, t.cancel = context.WithCancelCause(context.Background())
 	return t
 }
@@ -110,6 +111,48 @@ func (t *fastTier) retry(ctx context.Context, op fast.Op) (result fast.Result, a
 	}
 }
 
+// attempt sends an acquire once, and reports whether it may have taken the lock although it failed. It calls done
+// exactly once, with the outcome.
+//
+// If ctx ends while the acquire is in flight on the stream, attempt returns at once but still awaits the response in
+// the background. Under overload most callers time out first, and their rejections must still slow the session down.
+// Only a late grant or an unknown outcome needs a release, which a gateway cannot shed.
+func (t *fastTier) attempt(ctx context.Context, op fast.Op, done func(error)) (_ fast.Result, mayHold bool, _ error) {
+	finish := func(result fast.Result, err error) (fast.Result, bool, error) {
+		done(err)
+		return result, errors.Is(err, ErrUnavailable), err
+	}
+	if t.external != nil {
+		return finish(t.do(ctx, op))
+	}
+	call, err := t.stream.start(ctx, op)
+	if err != nil {
+		done(err)
+		return fast.Result{}, false, err
+	}
+	select {
+	case e := <-call.done:
+		return finish(fastResult(e))
+	case <-ctx.Done():
+		t.mu.Lock()
+		t.abandoned[call] = struct{}{}
+		t.mu.Unlock()
+		go t.settle(call, done)
+		return fast.Result{}, false, ErrUnavailable
+	}
+}
+
+// settle awaits the response to an abandoned acquire, and releases the lock if it may have been granted.
+func (t *fastTier) settle(call *fastCall, done func(error)) {
+	result, err := fastResult(<-call.done)
+	if done(err); result.OK || errors.Is(err, ErrUnavailable) {
+		t.releaseInBackground(call.msg.Name, call.msg.Token)
+	}
+	t.mu.Lock()
+	delete(t.abandoned, call)
+	t.mu.Unlock()
+}
+
 // acquire takes a fast lock. Unless wait is set, it retries only while the gateway or the shard is unreachable.
 func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acquireSettings) (*Grant, error) {
 	cfg := &t.s.c.cfg
@@ -121,6 +164,10 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 			t.releaseInBackground(name, op.Token)
 		}
 	}()
+	done := func(error) {}
+	if wait {
+		done = t.blocked.done
+	}
 	var last error // why the lock has not been granted yet
 	for try := 0; t.ctx.Err() == nil; try++ {
 		if wait {
@@ -129,15 +176,12 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 			}
 		}
 		sentAt := t.s.clock()
-		result, err := t.do(ctx, op)
-		if wait {
-			t.blocked.done(err)
-		}
+		result, ambiguous, err := t.attempt(ctx, op, done)
 		delay, again := t.pollDelay(try), wait
 		switch {
 		case err != nil:
 			unreachable := errors.Is(err, ErrUnavailable)
-			mayHold = mayHold || unreachable
+			mayHold = mayHold || ambiguous
 			if ctx.Err() != nil && last != nil {
 				return nil, fmt.Errorf("%w: %w", context.Cause(ctx), last)
 			} else if errors.Is(ctx.Err(), context.Canceled) {
@@ -216,16 +260,24 @@ func (t *fastTier) stop(cause error, loss core.LostReason) []*fastHold {
 	return holds
 }
 
-// close stops the tier and releases its locks. It takes at most ackGrace.
+// close stops the tier, and releases its locks and those that abandoned acquires may take. It takes at most ackGrace.
 func (t *fastTier) close() {
-	holds := t.stop(errSessionClosed, core.LostClosed)
+	var ops []fast.Op
+	for _, h := range t.stop(errSessionClosed, core.LostClosed) {
+		ops = append(ops, h.op(fast.Release))
+	}
+	t.mu.Lock()
+	for call := range t.abandoned {
+		ops = append(ops, fast.Op{Verb: fast.Release, Name: call.msg.Name, Token: call.msg.Token})
+	}
+	t.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), ackGrace)
 	defer cancel()
 	var wg sync.WaitGroup
-	for first := range min(len(holds), maxBackgroundReleases) {
+	for first := range min(len(ops), maxBackgroundReleases) {
 		wg.Go(func() {
-			for i := first; i < len(holds) && ctx.Err() == nil; i += maxBackgroundReleases {
-				_, _ = t.do(ctx, holds[i].op(fast.Release))
+			for i := first; i < len(ops) && ctx.Err() == nil; i += maxBackgroundReleases {
+				_, _ = t.do(ctx, ops[i])
 			}
 		})
 	}

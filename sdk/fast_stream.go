@@ -60,6 +60,28 @@ func newStreamBackend(s *Session) *streamBackend {
 
 // Do implements fast.Backend.
 func (b *streamBackend) Do(ctx context.Context, op fast.Op) (fast.Result, error) {
+	call, err := b.start(ctx, op)
+	if err != nil {
+		return fast.Result{}, err
+	}
+	select {
+	case e := <-call.done:
+		return fastResult(e)
+	case <-ctx.Done():
+		return fast.Result{}, ErrUnavailable
+	}
+}
+
+// fastResult converts a value of fastCall.done.
+func fastResult(e *lockv1.FastEvent) (fast.Result, error) {
+	if e == nil {
+		return fast.Result{}, errStreamEnded
+	}
+	return fast.Result{OK: e.Ok, Holder: e.Holder}, failureError(e.Failure)
+}
+
+// start sends op. If it returns an error, op was not sent.
+func (b *streamBackend) start(ctx context.Context, op fast.Op) (*fastCall, error) {
 	call := &fastCall{slots: b.others, done: make(chan *lockv1.FastEvent, 1),
 		msg: lockv1.FastOp{Verb: op.Verb, Name: op.Name, Token: op.Token, TtlMs: uint64(op.TTL.Milliseconds())}}
 	call.kind.Fast, call.op.Op = &call.msg, &call.kind
@@ -69,21 +91,13 @@ func (b *streamBackend) Do(ctx context.Context, op fast.Op) (fast.Result, error)
 	select {
 	case call.slots <- struct{}{}:
 	case <-ctx.Done():
-		return fast.Result{}, ErrUnavailable
+		return nil, ErrUnavailable
 	}
 	if err := b.send(ctx, call); err != nil {
 		<-call.slots
-		return fast.Result{}, err
+		return nil, err
 	}
-	select {
-	case e := <-call.done:
-		if e == nil {
-			return fast.Result{}, errStreamEnded
-		}
-		return fast.Result{OK: e.Ok, Holder: e.Holder}, failureError(e.Failure)
-	case <-ctx.Done():
-		return fast.Result{}, ErrUnavailable
-	}
+	return call, nil
 }
 
 // send queues call on the session's stream, and waits for a stream if there is none.

@@ -15,6 +15,8 @@ import (
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 )
 
 // memoryBackend is a fast.Backend without expiry, whose responses can be delayed or lost.
@@ -170,6 +172,91 @@ func TestFastGrants(t *testing.T) {
 				}
 				test(t, c, b)
 				cluster.close(c)
+				time.Sleep(ackGrace) // background releases
+			})
+		})
+	}
+}
+
+// slowFastStream delays each response to a fast operation by 100 ms, and replaces it if failure is set. It counts the
+// operations that are sent.
+type slowFastStream struct {
+	grpc.ClientStream
+	failure *lockv1.Failure
+	sent    *[fast.Describe + 1]atomic.Int32 // by verb
+}
+
+func (s slowFastStream) SendMsg(m any) error {
+	for _, op := range m.(*lockv1.SessionRequest).Ops {
+		s.sent[op.GetFast().GetVerb()].Add(1)
+	}
+	return s.ClientStream.SendMsg(m)
+}
+
+func (s slowFastStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	for _, e := range m.(*lockv1.SessionResponse).Events {
+		if e := e.GetFast(); e != nil {
+			if time.Sleep(100 * time.Millisecond); s.failure != nil {
+				e.Ok, e.Failure = false, s.failure
+			}
+		}
+	}
+	return err
+}
+
+// Three callers in sequence time out before their responses arrive.
+func TestFastResponseAfterTimeout(t *testing.T) {
+	failure := func(code codes.Code, r string) *lockv1.Failure {
+		return &lockv1.Failure{Code: int32(code), Detail: &lockv1.ErrorDetail{Reason: r}}
+	}
+	for name, test := range map[string]struct {
+		failure      *lockv1.Failure
+		wantReleases bool
+		wantAcquires int32
+	}{
+		"grant":           {nil, true, 3},
+		"unknown outcome": {failure(codes.Unavailable, reason.OutcomeUnknown), true, 3},
+		// The first rejection shrinks the window to one slot, which the second acquire keeps until its response.
+		"rejection": {failure(codes.ResourceExhausted, reason.Overloaded), false, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var sent [fast.Describe + 1]atomic.Int32
+				cluster := newTestCluster(t, "g1:1")
+				cfg := cluster.config(Config{Endpoints: []string{"g1:1"}})
+				cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainStreamInterceptor(func(
+					ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
+					opts ...grpc.CallOption,
+				) (grpc.ClientStream, error) {
+					s, err := open(ctx, desc, cc, method, opts...)
+					return slowFastStream{s, test.failure, &sent}, err
+				}))
+				c, err := Open(t.Context(), cfg)
+				if err != nil {
+					t.Fatal(err)
+				}
+				for i, pause := range []time.Duration{time.Second, 0, time.Second} {
+					ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+					if _, err := c.Lock(ctx, fmt.Sprint(i), WithTier(Fast)); !errors.Is(err, context.DeadlineExceeded) {
+						t.Errorf("caller %d: %v", i, err)
+					}
+					cancel()
+					time.Sleep(pause)
+				}
+				acquires, releases := sent[fast.Acquire].Load(), sent[fast.Release].Load()
+				if acquires != test.wantAcquires || (releases > 0) != test.wantReleases {
+					t.Errorf("sent %d acquires and %d releases", acquires, releases)
+				}
+
+				// Close must not depend on the response to an abandoned acquire.
+				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+				defer cancel()
+				_, _ = c.TryLock(ctx, "last", WithTier(Fast))
+				releases = sent[fast.Release].Load()
+				if cluster.close(c); sent[fast.Release].Load() == releases {
+					t.Error("Close sent no release")
+				}
 				time.Sleep(ackGrace) // background releases
 			})
 		})

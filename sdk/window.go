@@ -2,6 +2,7 @@ package mortise
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -12,8 +13,8 @@ import (
 const windowRecovery = 5 * time.Second
 
 // window paces the attempts of blocked callers. It is a FIFO semaphore whose size adapts like a congestion window: each
-// OVERLOADED rejection shrinks it to fewer slots than are in use, and each admission adds one. Callers beyond the
-// window use no CPU, so the rate of rejections does not grow with their number. It is safe for concurrent use.
+// rejection for lack of capacity shrinks it to fewer slots than are in use, and each admission adds one. Callers beyond
+// the window use no CPU, so the rate of rejections does not grow with their number. It is safe for concurrent use.
 type window struct {
 	slots chan struct{} // has an element for each slot that is in use or withheld
 
@@ -40,10 +41,20 @@ func (w *window) take(ctx context.Context) error {
 	return ErrUnavailable
 }
 
-// done returns the slot of an attempt that ended with err. Other failures than overload, such as a quota, may concern a
-// single name, and leave the size unchanged.
+// isCongestion reports whether err rejects an operation for overload or for a limit of the gateway. Other failures,
+// such as a quota or a shard's limit, may concern only some names.
+func isCongestion(err error) bool {
+	e, ok := errors.AsType[*serviceError](err)
+	if !ok {
+		return false
+	}
+	r := e.detail.GetReason()
+	return r == reason.Overloaded || r == reason.LimitReached && e.detail.GetShard() == 0
+}
+
+// done returns the slot of an attempt that ended with err.
 func (w *window) done(err error) {
-	if Reason(err) == reason.Overloaded {
+	if isCongestion(err) {
 		time.AfterFunc(shedSlotDelay, func() { w.shrink(err) })
 		return
 	}

@@ -13,11 +13,12 @@ import (
 )
 
 func TestWindow(t *testing.T) {
-	exhausted := func(r string) error {
-		detail := &lockv1.ErrorDetail{Reason: r}
+	exhausted := func(r string, shard uint32) error {
+		detail := &lockv1.ErrorDetail{Reason: r, Shard: shard}
 		return failureError(&lockv1.Failure{Code: int32(codes.ResourceExhausted), Detail: detail})
 	}
-	shed, overQuota := exhausted(reason.Overloaded), exhausted(reason.QuotaExceeded)
+	shed, overQuota := exhausted(reason.Overloaded, 1), exhausted(reason.QuotaExceeded, 0)
+	gatewayFull, shardFull := exhausted(reason.LimitReached, 0), exhausted(reason.LimitReached, 1)
 	synctest.Test(t, func(t *testing.T) {
 		w := newWindow(8)
 		// fill takes all free slots, and returns their number and the reason that no more are available.
@@ -42,6 +43,8 @@ func TestWindow(t *testing.T) {
 			{[]error{overQuota}, 0, 1, shed},
 			{[]error{nil, nil}, 0, 3, shed},
 			{nil, windowRecovery, 8, ErrUnavailable},
+			{[]error{shardFull}, shedSlotDelay, 8, ErrUnavailable},
+			{[]error{gatewayFull}, shedSlotDelay, 1, gatewayFull},
 		} {
 			for _, result := range step.attempts {
 				if err := w.take(t.Context()); err != nil {
