@@ -67,3 +67,22 @@ func TestSaturation(t *testing.T) {
 		}
 	}
 }
+
+func TestTargetRowReportsOverload(t *testing.T) {
+	selected, err := selectRows("target")
+	if err != nil {
+		t.Fatal(err)
+	}
+	target := selected[0]
+	mix := bench.Result{
+		Counts: bench.Counts{Offered: 2700, Dropped: 1466, Lost: 500_000}, PerSecond: 1234, Held: 1_500_000,
+		Fast: &bench.Result{PerSecond: 4321},
+	}
+	s := newSample(target.trials[1], mix, resourceUsage{}, resourceUsage{servers: members, at: time.Unix(1, 0)})
+	table := target.table(result{Samples: []sample{s}})
+	for _, want := range []string{"1,234", "4,321", "1,500,000"} {
+		if !strings.Contains(table, want) {
+			t.Errorf("got\n%swant the cell %s", table, want)
+		}
+	}
+}

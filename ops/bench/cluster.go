@@ -30,9 +30,10 @@ type system struct {
 	// start launches the servers and sets c.endpoints. It must wait for readiness only if dial is nil.
 	start func(ctx context.Context, c *cluster, o options) error
 	dial  bench.Dialer // nil selects Mortise's SDK
+	fast  *system      // serves the fast pairs of a load, if this system has no fast tier
 }
 
-var systems = []*system{mortise, mortiseHTTP, etcd, etcdHTTP, zooKeeper, redisServer, postgres}
+var systems = []*system{mortise, mortiseHTTP, etcd, etcdHTTP, etcdAndRedis, zooKeeper, redisServer, postgres}
 
 // systemIndex returns the position of a system in systems, or -1.
 func systemIndex(name string) int {

@@ -7,6 +7,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
+	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/bench"
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
@@ -18,7 +20,18 @@ import (
 var (
 	etcd     = &system{name: "etcd", version: versionFrom("etcd", "--version"), start: startEtcd, dial: dialEtcd}
 	etcdHTTP = &system{name: "etcd HTTP", version: etcd.version, start: startEtcd, dial: dialEtcdHTTP}
+
+	// etcdAndRedis serves strict locks from etcd and fast locks from Redis.
+	etcdAndRedis = &system{
+		name: "etcd + Redis", version: etcdAndRedisVersion, start: startEtcd, dial: dialEtcd, fast: redisServer,
+	}
 )
+
+func etcdAndRedisVersion(ctx context.Context, o options) (string, error) {
+	strict, err := etcd.version(ctx, o)
+	fast, fastErr := redisServer.version(ctx, o)
+	return strict + " + " + fast, errors.Join(err, fastErr)
+}
 
 func startEtcd(_ context.Context, c *cluster, _ options) error {
 	addrs, err := loopback.Addrs(2 * members)
@@ -43,7 +56,17 @@ func startEtcd(_ context.Context, c *cluster, _ options) error {
 	return nil
 }
 
-type etcdClient struct{ session *concurrency.Session }
+// etcdRetryBackoff is the wait before a failed acquire is retried.
+const etcdRetryBackoff = 100 * time.Millisecond
+
+// etcdClient retries failed acquires and replaces an expired session, as Mortise's SDK does.
+type etcdClient struct {
+	client *clientv3.Client
+	ttl    int // in seconds
+
+	mu      sync.Mutex
+	session *concurrency.Session
+}
 
 func dialEtcd(ctx context.Context, cfg bench.Config, index int) (bench.Client, error) {
 	// Like the clients of the other systems, each one connects to a single member.
@@ -52,26 +75,50 @@ func dialEtcd(ctx context.Context, cfg bench.Config, index int) (bench.Client, e
 	if err != nil {
 		return nil, err
 	}
-	session, err := concurrency.NewSession(c, concurrency.WithTTL(int(cfg.TTL.Seconds())))
-	if err != nil {
+	client := &etcdClient{client: c, ttl: int(cfg.TTL.Seconds())}
+	if _, err := client.liveSession(); err != nil {
 		c.Close()
 		return nil, err
 	}
-	return etcdClient{session}, nil
+	return client, nil
 }
 
-func (c etcdClient) Lock(ctx context.Context, name string) (bench.Grant, error) {
-	mutex := concurrency.NewMutex(c.session, name)
-	if err := mutex.Lock(ctx); err != nil {
-		return nil, err
+func (c *etcdClient) liveSession() (*concurrency.Session, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.session == nil || c.session.Ctx().Err() != nil {
+		session, err := concurrency.NewSession(c.client, concurrency.WithTTL(c.ttl))
+		if err != nil {
+			return nil, err
+		}
+		c.session = session
 	}
-	return etcdGrant{mutex, c.session}, nil
+	return c.session, nil
 }
 
-func (c etcdClient) Close(ctx context.Context) error {
+func (c *etcdClient) Lock(ctx context.Context, name string) (bench.Grant, error) {
+	for {
+		session, err := c.liveSession()
+		if err == nil {
+			mutex := concurrency.NewMutex(session, name)
+			if err = mutex.Lock(ctx); err == nil {
+				return etcdGrant{mutex, session}, nil
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return nil, err
+		case <-time.After(etcdRetryBackoff):
+		}
+	}
+}
+
+func (c *etcdClient) Close(ctx context.Context) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.session.Orphan()
-	_, err := c.session.Client().Revoke(ctx, c.session.Lease())
-	return errors.Join(err, c.session.Client().Close())
+	_, err := c.client.Revoke(ctx, c.session.Lease())
+	return errors.Join(err, c.client.Close())
 }
 
 type etcdGrant struct {
@@ -80,7 +127,13 @@ type etcdGrant struct {
 }
 
 func (g etcdGrant) Release(ctx context.Context) error { return g.mutex.Unlock(ctx) }
-func (g etcdGrant) Err() error                        { return g.session.Ctx().Err() }
+
+func (g etcdGrant) Err() error {
+	if g.session.Ctx().Err() != nil {
+		return errors.New("the session's lease has expired")
+	}
+	return nil
+}
 
 type etcdHTTPClient struct {
 	*jsonClient

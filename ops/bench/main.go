@@ -40,7 +40,7 @@ func main() {
 	flag.DurationVar(&o.duration, "duration", 3*time.Second, "length of a sample under load")
 	flag.DurationVar(&o.idle, "idle", 6700*time.Millisecond, "length of an idle sample; renewals recur every 3.3s")
 	flag.DurationVar(&o.settle, "settle", 4*time.Second, "wait before an idle sample")
-	names := flag.String("rows", "", "comma-separated `names` of the rows to measure (default all)")
+	names := flag.String("rows", "", "comma-separated `names` of the rows to measure (default: all but target)")
 	docs := flag.String("docs", "", "measure nothing; merge the results into the documents in this `directory`")
 	loadProcess := flag.String("load-process", "", "internal: run as a load process for this `system`")
 	flag.Usage = usage
@@ -72,7 +72,8 @@ func usage() {
 
 Starts Mortise and its peers on this machine and measures them in turns. Progress goes to
 standard error and tables to standard output. Ctrl-C stops all servers and keeps the finished
-rows. ZOOKEEPER_JAR overrides the path of Debian's zookeeper.jar.
+rows. ZOOKEEPER_JAR overrides the path of Debian's zookeeper.jar. The row target runs only if
+it is named, because it needs about 25 minutes and 12 GB of memory.
 
 Rows:
 `)

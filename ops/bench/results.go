@@ -43,6 +43,12 @@ type sample struct {
 	CPUPercent  float64 `json:"server_cpu_percent"`               // of one core; mean over the servers
 	MemoryMB    float64 `json:"server_memory_mb"`                 // resident; mean over the servers
 	ClientCores float64 `json:"client_cores"`
+	Held        int     `json:"held,omitempty"` // long-lived locks at the end of the sample
+
+	// The fast pairs of a mixed load. PerSecond, P50 and P99 then describe its strict pairs.
+	FastPerSecond float64 `json:"fast_pairs_per_s,omitempty"`
+	FastP99       float64 `json:"fast_acquire_p99_ms,omitempty"`
+
 	// Saturated means that the system did not sustain the rate of an open loop.
 	Saturated bool `json:"saturated,omitempty"`
 }
@@ -54,12 +60,15 @@ func newSample(t trial, r bench.Result, before, after resourceUsage) sample {
 		key: key{t.system.name, t.x}, PerSecond: round(r.PerSecond), P50: r.Acquire.P50, P99: r.Acquire.P99,
 		CPUPercent:  round(100 * cpu / after.at.Sub(before.at).Seconds() / servers),
 		MemoryMB:    round(float64(after.residentBytes) / 1e6 / servers),
-		ClientCores: round(r.ClientCores),
+		ClientCores: round(r.ClientCores), Held: r.Held,
 	}
-	if r.Completed > 0 {
+	if r.Fast != nil {
+		s.FastPerSecond, s.FastP99 = round(r.Fast.PerSecond), r.Fast.Acquire.P99
+	}
+	if r.Completed > 0 && r.Fast == nil {
 		s.CPUPerPair = round(1e6 * cpu / float64(r.Completed))
 	}
-	if rate := float64(t.load.Rate); rate > 0 {
+	if rate := float64(t.load.Rate); rate > 0 && !t.overload {
 		s.Saturated = (r.Failed+r.Dropped)*100 >= r.Offered || r.PerSecond < 0.9*rate
 	}
 	return s
@@ -79,6 +88,10 @@ var (
 	serverCPU  = metric{"CPU per server, % of a core", func(s sample) float64 { return s.CPUPercent }}
 	clientCPU  = metric{"client CPU, cores", func(s sample) float64 { return s.ClientCores }}
 	memory     = metric{"memory per server, MB", func(s sample) float64 { return s.MemoryMB }}
+	held       = metric{"held locks", func(s sample) float64 { return float64(s.Held) }}
+
+	fastThroughput = metric{"fast pairs/s", func(s sample) float64 { return s.FastPerSecond }}
+	fastP99        = metric{"fast acquire p99, ms", func(s sample) float64 { return s.FastP99 }}
 )
 
 // keys returns the trials that have a sample, in the order of measurement.

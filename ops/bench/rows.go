@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/bench"
 )
@@ -18,7 +19,14 @@ type trial struct {
 	x              int // value of the row's variable
 	shards         int // overrides the option
 	clients, locks int
-	load           bench.Load
+	load           bench.Load // a zero Duration selects the -duration flag
+	// overload records saturation and missing locks as results, instead of ending the sweep or failing the row.
+	overload bool
+}
+
+// sameSetup reports whether two trials need the same servers, clients and held locks.
+func (t trial) sameSetup(o trial) bool {
+	return t.system == o.system && t.shards == o.shards && t.clients == o.clients && t.locks == o.locks
 }
 
 func (t trial) idle() bool { return t.load.Workers == 0 && t.load.Rate == 0 }
@@ -29,7 +37,8 @@ type row struct {
 	variable    string // meaning of trial.x, or empty if the trials differ only in their system
 	trials      []trial
 	once        bool     // one round, regardless of the options
-	alone       bool     // each sample has a new cluster, and no other cluster runs
+	alone       bool     // each setup has a new cluster, and no other cluster runs
+	optional    bool     // measured only if it is selected by name
 	columns     []metric // of the table
 	panels      []metric // of the chart, if there is one
 }
@@ -68,12 +77,19 @@ var rows = []row{
 	idleCost("locks", "idle servers against held locks", "held locks", lockCounts, lockCounts[:2], func(t *trial) {
 		t.clients, t.locks = 100, t.x
 	}),
+	{
+		name: "target", title: "the target workload", variable: "offered fast pairs/s", once: true, alone: true,
+		columns: []metric{throughput, p50, p99, fastThroughput, fastP99, held, clientCPU, memory}, optional: true,
+		trials: append(targetTrials(mortise), targetTrials(etcdAndRedis)...),
+	},
 }
 
 var (
 	allServices   = []*system{mortise, etcd, zooKeeper, redisServer, postgres}
 	sessionCounts = []int{100, 400, 1200}
 	lockCounts    = []int{2000, 20_000, 200_000}
+
+	targetFastRate = bench.MixFastRate(bench.FleetRate)
 )
 
 func closedLoop(name, title string, clients, workers, names int, systems ...*system) row {
@@ -95,6 +111,15 @@ func idleCost(name, title, variable string, mortiseXs, etcdXs []int, configure f
 	}
 }
 
+// targetTrials returns the target workload without and with its fast pairs. The two share a fill, which takes minutes.
+func targetTrials(s *system) []trial {
+	fleet := bench.FleetConfig()
+	return sweep([]*system{s}, []int{0, targetFastRate}, func(t *trial) {
+		t.clients, t.locks, t.overload = fleet.Clients, fleet.Locks, true
+		t.load = bench.Load{Rate: bench.FleetRate, FastRate: t.x, Duration: time.Minute}
+	})
+}
+
 // sweep returns a trial for each value and system, in an order that alternates the systems.
 func sweep(systems []*system, xs []int, configure func(*trial)) (trials []trial) {
 	for _, x := range xs {
@@ -107,10 +132,10 @@ func sweep(systems []*system, xs []int, configure func(*trial)) (trials []trial)
 	return trials
 }
 
-// selectRows returns the rows in a comma-separated list, or all rows if it is empty.
+// selectRows returns the rows in a comma-separated list, or all but the optional rows if it is empty.
 func selectRows(list string) ([]row, error) {
 	if list == "" {
-		return rows, nil
+		return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.optional }), nil
 	}
 	var known []string
 	for _, r := range rows {

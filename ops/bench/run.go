@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"runtime"
 	"slices"
+	"sync"
 	"syscall"
 	"time"
 
@@ -76,15 +77,17 @@ func (r *runner) measureRow(ctx context.Context, row row) (result, error) {
 	if row.alone {
 		defer r.stop(nil)
 	}
+	var previous trial
 	for round := range res.Rounds {
 		saturated := map[*system]bool{}
 		for _, t := range row.trials {
 			if saturated[t.system] {
 				continue
 			}
-			if row.alone {
+			if row.alone && !t.sameSetup(previous) {
 				r.stop(nil)
 			}
+			previous = t
 			s, err := r.measure(ctx, t)
 			if err = cmp.Or(ctx.Err(), err); err != nil {
 				return res, fmt.Errorf("%s: %w", t.system.name, err)
@@ -100,14 +103,12 @@ func (r *runner) sampleLength(t trial) time.Duration {
 	if t.idle() {
 		return r.idle
 	}
-	return r.duration
+	return cmp.Or(t.load.Duration, r.duration)
 }
 
 func (r *runner) measure(ctx context.Context, t trial) (sample, error) {
-	if r.fleets[t.system] == nil {
-		if err := r.prepare(ctx, t); err != nil {
-			return sample{}, err
-		}
+	if err := r.prepare(ctx, t); err != nil {
+		return sample{}, err
 	}
 	c := r.clusters[t.system]
 	before, err := c.usage()
@@ -115,28 +116,58 @@ func (r *runner) measure(ctx context.Context, t trial) (sample, error) {
 		return sample{}, err
 	}
 	t.load.Duration = r.sampleLength(t)
-	res, err := r.fleets[t.system].Run(ctx, "sample", t.load)
+	res, err := r.apply(ctx, "sample", t.system, t.load)
 	after, usageErr := c.usage()
 	if err = cmp.Or(usageErr, err); err != nil {
 		return sample{}, err
 	}
-	if res.Lost > 0 || !t.idle() && res.Completed == 0 || t.load.Workers > 0 && res.Failed > 0 {
+	if !t.overload && (res.Lost > 0 || !t.idle() && res.Completed == 0 || t.load.Workers > 0 && res.Failed > 0) {
 		return sample{}, fmt.Errorf("the sample is invalid: %v; first error: %s", res, res.FirstError)
 	}
 	if res.Failed > 0 {
 		log.Printf("  %s failed %d of %d pairs; first error: %s",
 			t.system.name, res.Failed, res.Offered, res.FirstError)
 	}
+	if f := res.Fast; f != nil && f.Failed > 0 {
+		log.Printf("  %s failed %d of %d fast pairs; first error: %s", t.system.name, f.Failed, f.Offered, f.FirstError)
+	}
 	return newSample(t, res, before, after), nil
 }
 
-// prepare starts the trial's clients, and its cluster if necessary, and warms them up.
+// apply runs one phase. If another system serves the fast pairs, its clients run concurrently.
+func (r *runner) apply(ctx context.Context, name string, s *system, load bench.Load) (bench.Result, error) {
+	if s.fast == nil || load.FastRate == 0 {
+		return r.fleets[s].Run(ctx, name, load)
+	}
+	var fast bench.Result
+	var fastErr error
+	var wg sync.WaitGroup
+	fastLoad := bench.Load{Rate: load.FastRate, Duration: load.Duration}
+	wg.Go(func() { fast, fastErr = r.fleets[s.fast].Run(ctx, name+", fast", fastLoad) })
+	load.FastRate = 0
+	res, err := r.fleets[s].Run(ctx, name, load)
+	wg.Wait()
+	res.Fast, res.ClientCores = &fast, res.ClientCores+fast.ClientCores
+	return res, cmp.Or(err, fastErr)
+}
+
+// prepare starts the trial's cluster and clients unless they are running, and warms up new clients.
 func (r *runner) prepare(ctx context.Context, t trial) error {
+	if r.fleets[t.system] != nil {
+		return nil
+	}
+	if t.system.fast != nil {
+		// One worker for each client opens every connection before the sample.
+		fast := trial{system: t.system.fast, clients: t.clients, load: bench.Load{Workers: t.clients, Names: 1}}
+		if err := r.prepare(ctx, fast); err != nil {
+			return err
+		}
+	}
 	warmUp := t.load
-	warmUp.Duration = r.duration / 2
+	warmUp.Duration = r.sampleLength(t) / 2
 	if t.idle() {
 		warmUp.Duration = r.settle
-	} else if t.load.Rate > 0 {
+	} else if t.load.Rate > 0 && t.load.Names > 0 { // without names, the workers would contend for one
 		warmUp.Workers = 256
 	}
 	if r.clusters[t.system] == nil {
@@ -153,7 +184,10 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 	}
 	cfg := bench.FleetConfig()
 	cfg.Endpoints, cfg.Clients, cfg.Locks = r.clusters[t.system].endpoints, t.clients, t.locks
-	cfg.Processes, cfg.InFlight, cfg.MaxPending = 1+t.clients/1000, 512, 4096
+	cfg.Processes, cfg.InFlight, cfg.MaxPending = max(1+t.clients/1000, t.locks/250_000), 512, 4096
+	if t.overload { // the fill and the samples take minutes
+		cfg.Progress = os.Stderr
+	}
 	fleet, err := bench.Start(cfg, func() *exec.Cmd { return r.loadProcess(t.system) })
 	if err != nil {
 		return err
@@ -162,10 +196,14 @@ func (r *runner) prepare(ctx context.Context, t trial) error {
 	if res, err := fleet.Fill(ctx); err != nil {
 		return err
 	} else if res.Held != t.locks {
-		return fmt.Errorf("acquired %d of %d locks: %s", res.Held, t.locks, res.FirstError)
+		err = fmt.Errorf("acquired %d of %d locks: %s", res.Held, t.locks, res.FirstError)
+		if !t.overload {
+			return err
+		}
+		log.Printf("  %s %v", t.system.name, err)
 	}
-	res, err := fleet.Run(ctx, "warm-up", warmUp)
-	if err == nil && res.Lost > 0 {
+	res, err := r.apply(ctx, "warm-up", t.system, warmUp)
+	if err == nil && res.Lost > 0 && !t.overload {
 		err = fmt.Errorf("lost %d locks: %s", res.Lost, res.FirstError)
 	}
 	return err

@@ -7,11 +7,15 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
+
+	"github.com/mortise-lock/mortise/ops/internal/bench"
 )
 
 // number formats a non-negative value with thousands separators, and with decimals only if it is small.
 func number(v float64) string {
 	switch {
+	case v == 0:
+		return "0"
 	case v < 0.995:
 		return fmt.Sprintf("%.2f", v)
 	case v < 99.95:
@@ -97,6 +101,8 @@ func (r row) table(res result) string {
 			switch values := res.series(k, m); {
 			case len(values) == 0:
 				line = append(line, "saturated")
+			case m.label == fastP99.label && k.X == 0:
+				line = append(line, "")
 			case i == 0:
 				line = append(line, values.String())
 			default:
@@ -142,6 +148,12 @@ func summary(all results) string {
 	add("server CPU per pair, µs", "workers-256", cpuPerPair, m(0), e(0), "etcd", "60 µs")
 	add("pairs/s, HTTP/JSON", "http", throughput, key{mortiseHTTP.name, 0}, key{etcdHTTP.name, 0}, "etcd", "ratio 3")
 	add("pairs/s, 256 shards", "shards", throughput, m(256), m(16), "16 shards", "ratio 0.8")
+	ours, peers, beside := m(targetFastRate), key{etcdAndRedis.name, targetFastRate}, "Redis beside etcd"
+	add("target workload, held locks", "target", held, ours, peers, "etcd", integer(bench.FleetConfig().Locks))
+	add("target workload, strict pairs/s", "target", throughput, ours, peers, "etcd", integer(bench.FleetRate))
+	add("target workload, fast pairs/s", "target", fastThroughput, ours, peers, beside, integer(targetFastRate))
+	add("target workload, strict p99, ms", "target", p99, ours, peers, "etcd", "15 ms")
+	add("target workload, fast p99, ms", "target", fastP99, ours, peers, beside, "3 ms")
 	add("idle node, 1,024 shards, % of a core", "idle", serverCPU, m(1024), e(1), "etcd", "")
 	add("idle node, 1,024 shards, MB", "idle", memory, m(1024), e(1), "etcd", "")
 	add("idle node, 4,096 shards, % of a core", "idle", serverCPU, m(4096), e(1), "etcd", "5%")
