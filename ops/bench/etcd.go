@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/bench"
@@ -18,12 +17,14 @@ import (
 )
 
 var (
-	etcd     = &system{name: "etcd", version: versionFrom("etcd", "--version"), start: startEtcd, dial: dialEtcd}
+	etcd = &system{
+		name: "etcd", version: versionFrom("etcd", "--version"), start: startEtcd, dial: dialEtcd(false),
+	}
 	etcdHTTP = &system{name: "etcd HTTP", version: etcd.version, start: startEtcd, dial: dialEtcdHTTP}
 
 	// etcdAndRedis serves strict locks from etcd and fast locks from Redis.
 	etcdAndRedis = &system{
-		name: "etcd + Redis", version: etcdAndRedisVersion, start: startEtcd, dial: dialEtcd, fast: redisServer,
+		name: "etcd + Redis", version: etcdAndRedisVersion, start: startEtcd, dial: dialEtcd(true), fast: redisServer,
 	}
 )
 
@@ -56,38 +57,51 @@ func startEtcd(_ context.Context, c *cluster, _ options) error {
 	return nil
 }
 
-// etcdRetryBackoff is the wait before a failed acquire is retried.
+// etcdRetryBackoff is the wait before a failed call is retried.
 const etcdRetryBackoff = 100 * time.Millisecond
 
-// etcdClient retries failed acquires and replaces an expired session, as Mortise's SDK does.
+// etcdClient replaces an expired session, as Mortise's SDK does.
 type etcdClient struct {
 	client *clientv3.Client
-	ttl    int // in seconds
+	ttl    int64 // in seconds
+	// retry repeats failed acquires and releases until their deadline. Without it, an error invalidates a closed-loop
+	// sample instead of silently lowering its throughput.
+	retry bool
 
-	mu      sync.Mutex
+	mu      chan struct{} // a mutex whose waiters respect their deadlines
 	session *concurrency.Session
 }
 
-func dialEtcd(ctx context.Context, cfg bench.Config, index int) (bench.Client, error) {
-	// Like the clients of the other systems, each one connects to a single member.
-	endpoint := cfg.Endpoints[index%len(cfg.Endpoints)]
-	c, err := clientv3.New(clientv3.Config{Context: ctx, Endpoints: []string{endpoint}, Logger: zap.NewNop()})
-	if err != nil {
-		return nil, err
+func dialEtcd(retry bool) bench.Dialer {
+	return func(ctx context.Context, cfg bench.Config, index int) (bench.Client, error) {
+		// Like the clients of the other systems, each one connects to a single member.
+		endpoint := cfg.Endpoints[index%len(cfg.Endpoints)]
+		client, err := clientv3.New(clientv3.Config{Context: ctx, Endpoints: []string{endpoint}, Logger: zap.NewNop()})
+		if err != nil {
+			return nil, err
+		}
+		c := &etcdClient{client: client, ttl: int64(cfg.TTL.Seconds()), retry: retry, mu: make(chan struct{}, 1)}
+		if _, err := c.liveSession(ctx); err != nil {
+			client.Close()
+			return nil, err
+		}
+		return c, nil
 	}
-	client := &etcdClient{client: c, ttl: int(cfg.TTL.Seconds())}
-	if _, err := client.liveSession(); err != nil {
-		c.Close()
-		return nil, err
-	}
-	return client, nil
 }
 
-func (c *etcdClient) liveSession() (*concurrency.Session, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (c *etcdClient) liveSession(ctx context.Context) (*concurrency.Session, error) {
+	select {
+	case c.mu <- struct{}{}:
+		defer func() { <-c.mu }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 	if c.session == nil || c.session.Ctx().Err() != nil {
-		session, err := concurrency.NewSession(c.client, concurrency.WithTTL(c.ttl))
+		lease, err := c.client.Grant(ctx, c.ttl) // NewSession would ignore the deadline
+		if err != nil {
+			return nil, err
+		}
+		session, err := concurrency.NewSession(c.client, concurrency.WithLease(lease.ID))
 		if err != nil {
 			return nil, err
 		}
@@ -96,37 +110,49 @@ func (c *etcdClient) liveSession() (*concurrency.Session, error) {
 	return c.session, nil
 }
 
-func (c *etcdClient) Lock(ctx context.Context, name string) (bench.Grant, error) {
+func (c *etcdClient) do(ctx context.Context, call func(context.Context) error) error {
 	for {
-		session, err := c.liveSession()
-		if err == nil {
-			mutex := concurrency.NewMutex(session, name)
-			if err = mutex.Lock(ctx); err == nil {
-				return etcdGrant{mutex, session}, nil
-			}
+		err := call(ctx)
+		if err == nil || !c.retry {
+			return err
 		}
 		select {
 		case <-ctx.Done():
-			return nil, err
+			return err
 		case <-time.After(etcdRetryBackoff):
 		}
 	}
 }
 
+func (c *etcdClient) Lock(ctx context.Context, name string) (bench.Grant, error) {
+	g := etcdGrant{client: c}
+	err := c.do(ctx, func(ctx context.Context) (err error) {
+		if g.session, err = c.liveSession(ctx); err != nil {
+			return err
+		}
+		g.mutex = concurrency.NewMutex(g.session, name)
+		return g.mutex.Lock(ctx)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return g, nil
+}
+
+// Close must not be called concurrently with Lock.
 func (c *etcdClient) Close(ctx context.Context) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	c.session.Orphan()
 	_, err := c.client.Revoke(ctx, c.session.Lease())
 	return errors.Join(err, c.client.Close())
 }
 
 type etcdGrant struct {
+	client  *etcdClient
 	mutex   *concurrency.Mutex
 	session *concurrency.Session
 }
 
-func (g etcdGrant) Release(ctx context.Context) error { return g.mutex.Unlock(ctx) }
+func (g etcdGrant) Release(ctx context.Context) error { return g.client.do(ctx, g.mutex.Unlock) }
 
 func (g etcdGrant) Err() error {
 	if g.session.Ctx().Err() != nil {

@@ -37,10 +37,10 @@ func main() {
 	flag.StringVar(&o.results, "results", ".cache/bench", "`directory` that receives a JSON file for each row")
 	flag.IntVar(&o.rounds, "rounds", 3, "rounds of each throughput row; the other rows have one")
 	flag.IntVar(&o.shards, "shards", 0, "shards of Mortise, in the rows that do not vary them (default: the server's)")
-	flag.DurationVar(&o.duration, "duration", 3*time.Second, "length of a sample under load")
+	flag.DurationVar(&o.duration, "duration", 3*time.Second, "length of a sample under load, except in target")
 	flag.DurationVar(&o.idle, "idle", 6700*time.Millisecond, "length of an idle sample; renewals recur every 3.3s")
 	flag.DurationVar(&o.settle, "settle", 4*time.Second, "wait before an idle sample")
-	names := flag.String("rows", "", "comma-separated `names` of the rows to measure (default: all but target)")
+	names := flag.String("rows", "", "comma-separated `names` of the rows to measure (default: all except target)")
 	docs := flag.String("docs", "", "measure nothing; merge the results into the documents in this `directory`")
 	loadProcess := flag.String("load-process", "", "internal: run as a load process for this `system`")
 	flag.Usage = usage
@@ -72,8 +72,8 @@ func usage() {
 
 Starts Mortise and its peers on this machine and measures them in turns. Progress goes to
 standard error and tables to standard output. Ctrl-C stops all servers and keeps the finished
-rows. ZOOKEEPER_JAR overrides the path of Debian's zookeeper.jar. The row target runs only if
-it is named, because it needs about 25 minutes and 12 GB of memory.
+rows. ZOOKEEPER_JAR overrides the path of Debian's zookeeper.jar. The target row runs only if
+it is named, because it needs about 25 minutes and more than 8 GB of memory.
 
 Rows:
 `)

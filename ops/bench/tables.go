@@ -132,7 +132,7 @@ func summary(all results) string {
 	add := func(label, row string, m metric, ours, other key, otherLabel, aim string) {
 		if a, b := all[row].series(ours, m), all[row].series(other, m); len(a) > 0 && len(b) > 0 {
 			ratio := ""
-			if slices.Min(b) > 0 {
+			if slices.Min(b) > 0 && other.System != etcdAndRedis.name { // a ratio to an overloaded peer misleads
 				ratio = a.over(b).String()
 			}
 			lines = append(lines,
@@ -148,12 +148,13 @@ func summary(all results) string {
 	add("server CPU per pair, µs", "workers-256", cpuPerPair, m(0), e(0), "etcd", "60 µs")
 	add("pairs/s, HTTP/JSON", "http", throughput, key{mortiseHTTP.name, 0}, key{etcdHTTP.name, 0}, "etcd", "ratio 3")
 	add("pairs/s, 256 shards", "shards", throughput, m(256), m(16), "16 shards", "ratio 0.8")
-	ours, peers, beside := m(targetFastRate), key{etcdAndRedis.name, targetFastRate}, "Redis beside etcd"
-	add("target workload, held locks", "target", held, ours, peers, "etcd", integer(bench.FleetConfig().Locks))
-	add("target workload, strict pairs/s", "target", throughput, ours, peers, "etcd", integer(bench.FleetRate))
-	add("target workload, fast pairs/s", "target", fastThroughput, ours, peers, beside, integer(targetFastRate))
-	add("target workload, strict p99, ms", "target", p99, ours, peers, "etcd", "15 ms")
-	add("target workload, fast p99, ms", "target", fastP99, ours, peers, beside, "3 ms")
+	fleet, mix := key{etcdAndRedis.name, 0}, key{etcdAndRedis.name, targetFastRate}
+	add("fleet workload, held locks", "target", held, m(0), fleet, "etcd", integer(bench.FleetConfig().Locks))
+	add("fleet workload, pairs/s", "target", throughput, m(0), fleet, "etcd", integer(bench.FleetRate))
+	add("mix, strict pairs/s", "target", throughput, m(mix.X), mix, "etcd", integer(bench.FleetRate))
+	add("mix, strict p99, ms", "target", p99, m(mix.X), mix, "etcd", "15 ms")
+	add("mix, fast pairs/s", "target", fastThroughput, m(mix.X), mix, "Redis", integer(targetFastRate))
+	add("mix, fast p99, ms", "target", fastP99, m(mix.X), mix, "Redis", "3 ms")
 	add("idle node, 1,024 shards, % of a core", "idle", serverCPU, m(1024), e(1), "etcd", "")
 	add("idle node, 1,024 shards, MB", "idle", memory, m(1024), e(1), "etcd", "")
 	add("idle node, 4,096 shards, % of a core", "idle", serverCPU, m(4096), e(1), "etcd", "5%")
