@@ -77,13 +77,19 @@ func (w *World) CutOneWay(from, to int) (heal func()) {
 	return func() { w.net.cutOneWay(from, to, -1) }
 }
 
+// CutLink blocks the traffic between two hosts in both directions until heal is called.
+func (w *World) CutLink(a, b int) (heal func()) {
+	out, in := w.CutOneWay(a, b), w.CutOneWay(b, a)
+	return func() { out(); in() }
+}
+
 // Slow adds a latency of d to frames sent from one host to another until heal is called.
 func (w *World) Slow(from, to int, d Time) (heal func()) {
 	w.net.slow[from][to] += d
 	return func() { w.net.slow[from][to] -= d }
 }
 
-// Node, Gateway and Host return host addresses for Cut, CutOneWay and Slow.
+// Node, Gateway and Host return host addresses for Cut, CutLink, CutOneWay and Slow.
 func (w *World) Node(n int) int    { return w.nodes[n-1].p.id }
 func (w *World) Gateway(n int) int { return w.gws[n-1].p.id }
 func (c *Client) Host() int        { return c.p.id }
