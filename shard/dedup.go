@@ -6,9 +6,9 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// resultLive reports whether a cached result is within ResultRetention and its registration is live.
+// resultLive reports whether a cached result is within Retention.Results and its registration is live.
 func (s *state) resultLive(a *acqRec) bool {
-	return a.at > s.time-ResultRetention && s.regs.At(a.reg).state == regLive
+	return a.at > s.time-int64(s.limits.Retention.Results) && s.regs.At(a.reg).state == regLive
 }
 
 // cacheResult converts an acquire into a cached result, or frees it if the client will not retry it. The

@@ -12,7 +12,7 @@
 //	set_limit.go                      changing the limit of a counted lock
 //	dedup.go                          cached results
 //	registration*.go                  the lifecycle of a session in the shard
-//	limits.go                         resource limits and retention periods
+//	limits.go, retention.go           resource limits and retention periods
 //	timeouts.go, gc.go                time-driven commands, garbage collection
 //	read*.go                          queries
 //	migration*.go                     moving names between shards
@@ -95,7 +95,7 @@
 //   - On EventImported, extend the lease to at least Event.LeaseRemaining from now. A registration created by
 //     the import gets only that time, until a new leader grants it a full TTL.
 //   - On EventMoved, resend waits and renewals to Event.Shard. MovedTo reports the same shards for
-//     MovedRetention.
+//     Retention.Redirects.
 //   - Call Locate with every read, and delay the read while the name is frozen. Validate listings with
 //     Listable.
 //

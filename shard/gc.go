@@ -120,7 +120,7 @@ func (m *Machine) gcSelector(sel *Selector) {
 	}
 }
 
-// gcMovedSpan frees the registration list of at most one moved span that is older than MovedRetention.
+// gcMovedSpan frees the registration list of at most one moved span that is older than Retention.Redirects.
 func (m *Machine) gcMovedSpan() {
 	if m.movedTrimmed == len(m.moved) || m.movedRecently(&m.moved[m.movedTrimmed]) {
 		return

@@ -52,6 +52,11 @@ type Limits struct {
 	// "value_bytes_per_registration"). ValueBytes should be well below StagedBytes, since one span may have all values.
 	ValueBytes                uint32
 	ValueBytesPerRegistration uint32
+	// ChunkBytes is the target size of an import chunk. Each chunk costs a commit at the destination, so a typical span
+	// should fit in one. It must leave room for the last record below MaxImport.
+	ChunkBytes uint32
+
+	Retention Retention
 }
 
 // DefaultLimits returns limits that keep a shard within a few gigabytes.
@@ -77,6 +82,9 @@ func DefaultLimits() Limits {
 
 		ValueBytes:                32 << 20,
 		ValueBytesPerRegistration: 4 << 20,
+		ChunkBytes:                768 << 10,
+
+		Retention: Retention{}.WithDefaults(),
 	}
 }
 
@@ -87,7 +95,7 @@ func (l *Limits) fields() []*uint32 {
 		&l.ContendedPerRegistration, &l.ResultsPerRegistration, &l.EventsPerRegistration,
 		&l.Tombstones, &l.LostHolds,
 		&l.Holds, &l.Waits, &l.Migrations, &l.SpansPerMigration, &l.FrozenSpans, &l.StagedBytes, &l.Selectors,
-		&l.MovedSpans, &l.ValueBytes, &l.ValueBytesPerRegistration,
+		&l.MovedSpans, &l.ValueBytes, &l.ValueBytesPerRegistration, &l.ChunkBytes,
 	}
 }
 
@@ -99,6 +107,7 @@ func (l *Limits) setDefaults() {
 			*f = *d.fields()[i]
 		}
 	}
+	l.Retention = l.Retention.WithDefaults()
 }
 
 // limitCode identifies a limit in a cached rejection. The values are persisted and must not change.
@@ -179,20 +188,12 @@ const (
 	// MinTTL and MaxTTL bound the TTL of a session.
 	MinTTL = int64(time.Second)
 	MaxTTL = int64(10 * time.Minute)
-	// ResultRetention is how long an acquire's result is cached after the acquire ends.
-	ResultRetention = int64(4 * time.Minute)
-	// TombstoneRetention is how long an ended registration's tombstone is kept. It exceeds MaxTTL.
-	TombstoneRetention = int64(15 * time.Minute)
 	// MaxLostListed is the most lost holds that a tombstone lists. Above it, only their count is kept.
 	MaxLostListed = 1024
 	// MaxFreezeLeases is the maximum length of Migration.Leases.
 	MaxFreezeLeases = 8_192
 	// MaxImport is the maximum size of an import chunk in bytes.
 	MaxImport = 1 << 20
-	// MovedRetention is how long the source redirects the registrations of a migrated span.
-	MovedRetention = int64(10 * time.Minute)
-	// IdleTimeout is how long an empty registration must be unused before it is dropped.
-	IdleTimeout = 600_000_000_000 // 10 minutes; untyped because callers use their own time types
 	// MaxCounter bounds fencing tokens, registration numbers and epochs, so that JSON numbers and SQL BIGINT
 	// columns represent them exactly.
 	MaxCounter = 1 << 53

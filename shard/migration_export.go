@@ -5,10 +5,6 @@ import (
 	"slices"
 )
 
-// exportChunkSize is the target size of an import chunk. Each chunk costs a commit at the destination, during which the
-// span's leases are not renewed, so a typical span fits in one. It leaves headroom for the last record below MaxImport.
-const exportChunkSize = 768 << 10
-
 // Export encodes a frozen span as a sequence of KindImport commands. It reads a snapshot incrementally, so it
 // may run between entries or on another goroutine.
 //
@@ -56,7 +52,9 @@ func (s *Snapshot) Export(migration uint64, span uint32) *Export {
 	if i < 0 {
 		return nil
 	}
-	x := &Export{s: s, f: &s.frozen[i], known: make(map[uint32]bool), scan: s.results.head, chunkSize: exportChunkSize}
+	x := &Export{
+		s: s, f: &s.frozen[i], known: make(map[uint32]bool), scan: s.results.head, chunkSize: int(s.limits.ChunkBytes),
+	}
 	for _, m := range x.f.members {
 		x.addRegistration(s.acqs.At(m.acq).reg)
 	}

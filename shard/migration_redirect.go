@@ -105,9 +105,11 @@ func (m *Machine) movedName(name string, hash uint64) (ID, bool) {
 	return 0, false
 }
 
-// movedRecently reports whether the span was purged within the last MovedRetention. An older span still
+// movedRecently reports whether the span was purged within the last Retention.Redirects. An older span still
 // redirects requests by lock name, but no longer records which registrations had acquires in it.
-func (s *state) movedRecently(v *movedSpan) bool { return v.at > s.time-MovedRetention }
+func (s *state) movedRecently(v *movedSpan) bool {
+	return v.at > s.time-int64(s.limits.Retention.Redirects)
+}
 
 // redirectUnregistered fills res for a command whose registration is not live. If its acquires were frozen or
 // migrated, they may survive at the destination, so the result is StatusMoved instead of
@@ -139,7 +141,7 @@ func (m *Machine) redirectUnregistered(c *Command, res *Result) {
 	}
 }
 
-// MovedTo returns the sorted, distinct shards to which r's holds or waits migrated within MovedRetention.
+// MovedTo returns the sorted, distinct shards to which r's holds or waits migrated within Retention.Redirects.
 // Renewals and closes must reach these shards too.
 func (m *Machine) MovedTo(r Registration) []ID {
 	var out []ID

@@ -156,7 +156,7 @@ func TestListable(t *testing.T) {
 	expect(p.src, "y", p.src.m.Generation(), true, false)
 }
 
-// TestMovedTo checks that redirects last for MovedRetention for registrations, and until eviction for names.
+// TestMovedTo checks that redirects last for Retention.Redirects for registrations, and until eviction for names.
 func TestMovedTo(t *testing.T) {
 	p := newPair(t, Limits{MovedSpans: 2})
 	ann, ben := p.src.register(1), p.src.register(2)
@@ -172,7 +172,7 @@ func TestMovedTo(t *testing.T) {
 			t.Fatal(got, p.src.m.MovedTo(ben))
 		}
 	}
-	p.src.time += LeaderTime(MovedRetention)
+	p.src.time += LeaderTime(p.src.m.limits.Retention.Redirects)
 	for range 5 {
 		p.src.apply(Command{Kind: KindEndLockDelay, Name: "none"})
 	}

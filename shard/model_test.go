@@ -98,7 +98,7 @@ func (m *model) apply(term uint64, b Batch) {
 func (m *model) clean() {
 	for _, r := range m.regs {
 		for id, a := range r.acqs {
-			if a.state == AcquireEnded && (a.at+ResultRetention <= m.time ||
+			if a.state == AcquireEnded && (a.at+int64(defaultRetention.Results) <= m.time ||
 				id.Seq != 0 && id.Seq < r.firstIncompleteSeq && (a.token == 0 || isRelease(a.reason))) {
 				delete(r.acqs, id)
 			}
@@ -243,7 +243,7 @@ func (m *model) command(c Command) (res Result) {
 	case KindDropIdle:
 		r := m.regs[c.Registration]
 		if r == nil || r.count(AcquireGranted, nil)+r.count(AcquireWaiting, nil) > 0 ||
-			m.time-r.lastUsed < IdleTimeout {
+			m.time-r.lastUsed < int64(defaultRetention.Idle) {
 			return Result{Status: StatusNoEffect}
 		}
 		m.end(r, ReasonIdle, Command{})
@@ -406,7 +406,7 @@ func sameParams(a, b Command) bool {
 // ended returns a session's unexpired tombstone, or nil.
 func (m *model) ended(s SessionID) *EndedView {
 	for i := range m.ends {
-		if e := &m.ends[i]; e.Session == s && int64(e.At)+TombstoneRetention > m.time {
+		if e := &m.ends[i]; e.Session == s && int64(e.At)+int64(defaultRetention.Tombstones) > m.time {
 			return e
 		}
 	}
@@ -753,3 +753,5 @@ func (m *model) end(r *mReg, reason Reason, by Command) int {
 	}
 	return len(holds)
 }
+
+var defaultRetention = DefaultLimits().Retention

@@ -108,7 +108,7 @@ func (m *Machine) linkRegistration(slot uint32) {
 	m.openUsage(slot)
 	m.regBySession[r.session] = slot
 	m.regByNumber[r.number] = slot
-	m.idleTimers.set(slot, r.lastUsed+IdleTimeout)
+	m.idleTimers.set(slot, r.lastUsed+m.idleTimeout())
 }
 
 // addEpochEvent advances a registration's epoch, and records and emits the event e. seqs identifies the
@@ -186,8 +186,10 @@ func (m *Machine) dropIdle(c *Command, res *Result) {
 	m.endRegistration(slot, ReasonIdle)
 }
 
+func (m *Machine) idleTimeout() int64 { return int64(m.limits.Retention.Idle) }
+
 func (m *Machine) isIdle(r *regRec, now int64) bool {
-	return r.numHolds == 0 && r.numWaits == 0 && !r.isHome() && now-r.lastUsed >= IdleTimeout
+	return r.numHolds == 0 && r.numWaits == 0 && !r.isHome() && now-r.lastUsed >= m.idleTimeout()
 }
 
 // endRegistration ends a registration and returns the number of holds it had.

@@ -6,7 +6,7 @@ import (
 )
 
 // tombstone records how a session's last registration ended and which holds it lost. It is kept for
-// TombstoneRetention. Beyond Limits.Tombstones or Limits.LostHolds, the oldest are evicted.
+// Retention.Tombstones. Beyond Limits.Tombstones or Limits.LostHolds, the oldest are evicted.
 type tombstone struct {
 	session SessionID
 	number  Registration
@@ -55,8 +55,10 @@ func (m *Machine) Ended(s SessionID) (EndedView, bool) {
 		Actor: e.actor, Comment: e.comment, Holds: int(e.holds), Lost: e.lost}, true
 }
 
-// tombstoneLive reports whether e is within TombstoneRetention.
-func (s *state) tombstoneLive(e *tombstone) bool { return e.at > s.time-TombstoneRetention }
+// tombstoneLive reports whether e is within Retention.Tombstones.
+func (s *state) tombstoneLive(e *tombstone) bool {
+	return e.at > s.time-int64(s.limits.Retention.Tombstones)
+}
 
 // findTombstone returns the handle of a session's unexpired tombstone, or none.
 func (m *Machine) findTombstone(s SessionID) uint32 {

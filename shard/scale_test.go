@@ -172,7 +172,7 @@ func TestManyNames(t *testing.T) {
 	for r.m.gcQueue != nil {
 		r.apply(Command{Kind: KindDropIdle})
 	}
-	r.time += LeaderTime(ResultRetention)
+	r.time += LeaderTime(r.m.limits.Retention.Results)
 	for range 200 {
 		r.apply(Command{Kind: KindDropIdle})
 	}

@@ -51,6 +51,9 @@ func (c *coder) header(x *headerRecord) {
 	for _, f := range x.limits.fields() {
 		c.uvarint32(f)
 	}
+	for _, f := range x.limits.Retention.fields() {
+		c.varint((*int64)(f))
+	}
 	x.limits.setDefaults()
 	c.uvarint(&x.generation)
 	c.uvarint(&x.completedBelow)

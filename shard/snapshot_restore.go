@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Restore reads and validates a complete snapshot. Errors come from r, or wrap ErrCorrupt or ErrNewerFormat.
@@ -170,6 +171,11 @@ func (l *loader) header(x *headerRecord) error {
 		!counterOK(x.nextToken) || !counterOK(x.nextReg) || !counterOK(x.firstEpoch) || x.nextArrival < 1 ||
 		x.generation < 1 {
 		return errors.New("header field out of range")
+	}
+	for _, period := range x.limits.Retention.fields() {
+		if *period < 0 || *period > time.Duration(MaxWait) {
+			return errors.New("retention period out of range")
+		}
 	}
 	m := l.m
 	m.id, m.index, m.term, m.time = ID(x.id), x.index, x.term, x.time
@@ -408,7 +414,8 @@ func (l *loader) cachedResult(slot uint32, x *acquireRecord) error {
 		Reason(x.permits) > ReasonIdle {
 		return errors.New("cached result field out of range")
 	}
-	if x.at < 0 || x.at <= m.time-ResultRetention || m.results.tail != none && m.acqs.At(m.results.tail).at > x.at {
+	if x.at < 0 || x.at <= m.time-int64(m.limits.Retention.Results) ||
+		m.results.tail != none && m.acqs.At(m.results.tail).at > x.at {
 		return errors.New("cached result is out of order or expired")
 	}
 	if resultObsolete(x.id.Seq, m.regs.At(slot).firstIncompleteSeq, x.token, Reason(x.permits)) {
@@ -483,7 +490,7 @@ func (l *loader) tombstone(e *tombstone) error {
 	switch {
 	case e.number < 1 || uint64(e.number) >= m.nextReg || e.session == SessionID{}:
 		return errors.New("tombstone has an invalid session or registration number")
-	case e.at < 0 || e.at <= m.time-TombstoneRetention || e.at > m.time ||
+	case e.at < 0 || e.at <= m.time-int64(m.limits.Retention.Tombstones) || e.at > m.time ||
 		m.tombstoneList.tail != none && m.tombstones.At(m.tombstoneList.tail).at > e.at:
 		return errors.New("tombstone is out of order or expired")
 	case e.reason != ReasonClosed && e.reason != ReasonIdle && !isInvoluntary(e.reason):

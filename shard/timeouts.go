@@ -45,13 +45,13 @@ func (m *Machine) Due(now LeaderTime, maxCommands int) []Command {
 			m.idleTimers.drop(t.h)
 			stillDue = append(stillDue, t.h)
 		case r.numHolds == 0 && r.numWaits == 0 && !r.isHome():
-			m.idleTimers.set(t.h, r.lastUsed+IdleTimeout)
+			m.idleTimers.set(t.h, r.lastUsed+m.idleTimeout())
 		default:
-			m.idleTimers.set(t.h, int64(now)+IdleTimeout)
+			m.idleTimers.set(t.h, int64(now)+m.idleTimeout())
 		}
 	}
 	for _, h := range stillDue {
-		m.idleTimers.set(h, m.regs.At(h).lastUsed+IdleTimeout)
+		m.idleTimers.set(h, m.regs.At(h).lastUsed+m.idleTimeout())
 	}
 	return out
 }

@@ -36,7 +36,7 @@ func TestDueIsExact(t *testing.T) {
 		t.Fatal("the waiter was not granted")
 	}
 	// A registration with a hold is not idle, so its timer is rescheduled.
-	r.time = IdleTimeout * 3
+	r.time = LeaderTime(defaultRetention.Idle) * 3
 	if c := r.m.Due(r.time, 10); len(c) != 0 {
 		t.Fatal(c)
 	}

@@ -45,7 +45,7 @@ const (
 	// KindClose closes or revokes a registration. Lock-delays apply only to a revocation. Without a registration
 	// number, it first finds or creates the session's registration, as KindRegister does.
 	KindClose Kind = 8
-	// KindDropIdle ends an empty registration that has been unused for IdleTimeout.
+	// KindDropIdle ends an empty registration that has been unused for Retention.Idle.
 	KindDropIdle Kind = 9
 	// KindEndLockDelay ends an elapsed lock-delay or minimum hold and grants the lock to its waiters.
 	KindEndLockDelay Kind = 10
@@ -84,7 +84,7 @@ const (
 	ReasonCancelled         Reason = 8 // cancelled by the caller
 	ReasonReleased          Reason = 9 // released by the session itself
 	ReasonRegistrationEnded Reason = 10
-	ReasonIdle              Reason = 11 // the empty registration reached IdleTimeout
+	ReasonIdle              Reason = 11 // the empty registration reached Retention.Idle
 )
 
 // Status is the result code of a command.

@@ -27,7 +27,7 @@ func TestLinks(t *testing.T) {
 	if idle.Active {
 		t.Error("link is still active")
 	}
-	if due := r.m.Due(2*IdleTimeout, 10); slices.ContainsFunc(due, func(c Command) bool {
+	if due := r.m.Due(2*LeaderTime(defaultRetention.Idle), 10); slices.ContainsFunc(due, func(c Command) bool {
 		return c.Kind == KindDropIdle
 	}) {
 		t.Error("an unused home registration is due to leave")
@@ -96,7 +96,8 @@ func TestUnaryLossIsKept(t *testing.T) {
 		r := newRig(t)
 		reg := r.register(1)
 		token := r.holdUnary(reg, 0)
-		b := Batch{Time: 2 * IdleTimeout, Commands: []Command{c, {Kind: KindDropIdle, Registration: reg}}}
+		late := 2 * LeaderTime(defaultRetention.Idle)
+		b := Batch{Time: late, Commands: []Command{c, {Kind: KindDropIdle, Registration: reg}}}
 		if err := r.m.Apply(r.m.Applied()+1, 1, b.AppendTo(nil), &r.out); err != nil {
 			t.Fatal(err)
 		}

@@ -36,7 +36,7 @@ func (e *env) now() Time { return e.timers.Now }
 
 // New returns a Core without a placement map or connected nodes.
 func New(cfg Config) *Core {
-	cfg.Limits = cfg.Limits.WithDefaults()
+	cfg.Limits, cfg.Retention = cfg.Limits.WithDefaults(), cfg.Retention.WithDefaults()
 	e := &env{cfg: cfg}
 	e.routes = route.New(&e.timers, cfg.Random, cfg.Region)
 	c := &Core{

@@ -39,7 +39,7 @@ type streamRegistration struct {
 // invalidateIfIdle makes the next use of a long unused registration repeat Register. The shard may have removed it, and
 // reliably reports that only for registrations that the client lists in its heartbeats.
 func (st *stream) invalidateIfIdle(g *registration) {
-	if g.state == regLive && st.now()-g.usedAt > shard.IdleTimeout/2 && !g.inventoryPending &&
+	if g.state == regLive && st.now()-g.usedAt > st.cfg.Retention.Idle/2 && !g.inventoryPending &&
 		st.heartbeat.registration(uint32(g.shard.ID)) != g.num {
 		g.state, g.num, g.sinceEpoch = regNone, 0, 0
 	}

@@ -194,6 +194,8 @@ type Config struct {
 	// Random returns 64 random bits, for jitter and session IDs.
 	Random func() uint64
 	Limits Limits
+	// Retention must equal that of the shards.
+	Retention shard.Retention
 	// Region is the gateway's region. If it has no shards, all shards count as local.
 	Region string
 	// ExternalFast passes fast operations to Output.Fast instead of the shards' leaders.

@@ -68,6 +68,7 @@ func (mg *Manager) initialReplica(m *placementv1.Map, s *placementv1.Shard, id, 
 	if s.Id != 0 {
 		replica.Machine = shard.New(shard.Config{
 			ID: replica.Shard, Owns: placement.Selectors(s), Floor: floor, Index: InitialIndex, Term: InitialTerm,
+			Limits: mg.Limits,
 		})
 	}
 	return replica, mg.writeBase(m, replica)

@@ -53,6 +53,8 @@ type Manager struct {
 	Logger  Logger
 	// WallClock is used only to derive lower bounds for fencing tokens; see [placement.TokenBound].
 	WallClock func() time.Time
+	// Limits are those of the shards that the node creates. They must be equal on all nodes.
+	Limits shard.Limits
 }
 
 // ErrRemoved means that the placement map no longer lists the node.

@@ -77,6 +77,10 @@ type Limits struct {
 	Wakes int
 	// SpanNames is about the largest number of locks that a migration freezes at once. Default: 5,000.
 	SpanNames int
+	// InventoryBytes is the approximate size of one message of an inventory. Default: 256 KiB.
+	InventoryBytes int
+	// AckInventory bounds the holds and waits in the inventory of a renewal ack. Default: 64.
+	AckInventory int
 	// FastBytes bounds the memory of the fast locks of all shards. Default: 256 MiB, or about a million locks.
 	FastBytes int
 }
@@ -119,6 +123,8 @@ func (c *Config) setDefaults() {
 	orDefault(&c.Limits.Campaigns, 64)
 	orDefault(&c.Limits.Wakes, 128)
 	orDefault(&c.Limits.SpanNames, 5000)
+	orDefault(&c.Limits.InventoryBytes, 256<<10)
+	orDefault(&c.Limits.AckInventory, 64)
 	orDefault(&c.Limits.FastBytes, 256<<20)
 	orDefault(&c.Snapshots.Entries, 100_000)
 	orDefault(&c.Snapshots.Bytes, 8<<20)

@@ -9,12 +9,6 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// inventoryPartBytes is the approximate size of one message of an inventory.
-const inventoryPartBytes = 256 << 10
-
-// maxAckInventory bounds the holds and waits in the inventory of a renewal ack. That many fit in one part.
-const maxAckInventory = 64
-
 // serveInventories serves at least one waiting inventory, and more while the step's work budget lasts.
 func (rd *reader) serveInventories() {
 	for len(rd.inventories) > 0 {
@@ -29,7 +23,7 @@ func (rd *reader) serveInventories() {
 // inventory sends a registration's holds and waits in parts, and leaves the last part in resp.
 func (rd *reader) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Response) {
 	reg := shard.Registration(q.Registration)
-	delta, isDelta := rd.r.m.InventorySince(reg, q.SinceEpoch, inventoryPartBytes/binary.MaxVarintLen64)
+	delta, isDelta := rd.r.m.InventorySince(reg, q.SinceEpoch, rd.w.cfg.Limits.InventoryBytes/binary.MaxVarintLen64)
 	ok := isDelta
 	if !isDelta {
 		delta.Epoch, delta.Holds, delta.Waits, ok = rd.r.m.Inventory(reg)
@@ -52,16 +46,25 @@ func (rd *reader) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Respon
 // ackInventory returns the inventory for a renewal ack: the registration's changes after an epoch or, if those are
 // unknown, all of its holds and waits. It returns nil if there are too many.
 func (r *replica) ackInventory(reg shard.Registration, since uint64) *lockv1.InventoryEvent {
-	if delta, ok := r.m.InventorySince(reg, since, maxAckInventory); ok {
-		return r.inventoryParts(reg, &delta, true)[0]
+	limit := r.w.cfg.Limits.AckInventory
+	if delta, ok := r.m.InventorySince(reg, since, limit); ok {
+		return onlyPart(r.inventoryParts(reg, &delta, true))
 	}
 	// A client has no epoch for a registration that a migration has just created.
-	if v, ok := r.m.Get(reg); !ok || v.Holds+v.Waits > maxAckInventory {
+	if v, ok := r.m.Get(reg); !ok || v.Holds+v.Waits > limit {
 		return nil
 	}
 	var all shard.Delta
 	all.Epoch, all.Holds, all.Waits, _ = r.m.Inventory(reg)
-	return r.inventoryParts(reg, &all, false)[0]
+	return onlyPart(r.inventoryParts(reg, &all, false))
+}
+
+// onlyPart returns nil if an inventory has several parts.
+func onlyPart(parts []*lockv1.InventoryEvent) *lockv1.InventoryEvent {
+	if len(parts) > 1 {
+		return nil
+	}
+	return parts[0]
 }
 
 // inventoryParts converts an inventory to one or more messages. It omits frozen names, because a renewal in this shard
@@ -87,7 +90,7 @@ func (r *replica) inventoryParts(
 	}
 	reserve := func(name string) {
 		const overhead = 24
-		if size += len(name) + overhead; size > inventoryPartBytes {
+		if size += len(name) + overhead; size > r.w.cfg.Limits.InventoryBytes {
 			inv.More = true
 			startPart()
 		}

@@ -39,7 +39,7 @@ func TestInventoryInParts(t *testing.T) {
 			t.Fatalf("part %d of %d says part %d, more %v, epoch %d",
 				i, len(parts), inv.GetPart(), inv.GetMore(), inv.GetEpoch())
 		}
-		if size := proto.Size(p); size > 2*inventoryPartBytes {
+		if size := proto.Size(p); size > 512<<10 {
 			t.Errorf("part %d has %d bytes", i, size)
 		}
 		for _, h := range inv.Holds {

@@ -79,7 +79,7 @@ func (ls *lessor) serveProbe(q *nodev1.Probe, regAtArrival shard.Registration, r
 	}
 	for _, l := range ls.r.m.Links(session) {
 		res.Links = append(res.Links, &nodev1.Link{Shard: uint32(l.Shard), Version: l.Version, Active: l.Active,
-			Old: int64(ls.l.leaderTime())-l.Version >= shard.IdleTimeout})
+			Old: int64(ls.l.leaderTime())-l.Version >= int64(ls.r.m.Limits().Retention.Idle)})
 	}
 	if q.LossesAfter != nil {
 		res.Losses = lossesAfter(ls.r.m, v.Registration, q.LossesAfter)

@@ -1,6 +1,9 @@
 package sim
 
-import "github.com/mortise-lock/mortise/node/worker"
+import (
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/shard"
+)
 
 // Config describes a simulated cluster. Zero fields take the default in brackets; a zero fault probability
 // disables that fault.
@@ -59,6 +62,8 @@ type Config struct {
 	// Snapshots and Limits are passed to the configuration of every worker.
 	Snapshots worker.SnapshotPolicy
 	Limits    worker.Limits
+	// ShardLimits are the limits and retention periods of every lock shard.
+	ShardLimits shard.Limits
 	// Names is the number of locks in the workload [8].
 	Names int
 	// Load is the clients' workload and Faults the mix of random faults. The function Run needs both;
@@ -95,6 +100,7 @@ func (c *Config) setDefaults() {
 	orDefault(&c.StepTime, 50*us)
 	orDefault(&c.SnapshotTime, 200*ms)
 	orDefault(&c.Names, 8)
+	c.ShardLimits.Retention = c.ShardLimits.Retention.WithDefaults()
 }
 
 // Load describes the clients' random workload.

@@ -58,7 +58,9 @@ func (w *World) newGateway(idx int, p *proc) *gateway {
 func (g *gateway) start() {
 	w := g.w
 	g.inc, g.started = g.p.inc, g.p.mono()
-	g.core = gwcore.New(gwcore.Config{Tokens: w.codec, Random: w.rng.Uint64, Region: regionNames[g.p.region]})
+	g.core = gwcore.New(gwcore.Config{
+		Tokens: w.codec, Random: w.rng.Uint64, Region: regionNames[g.p.region], Retention: w.cfg.ShardLimits.Retention,
+	})
 	g.inbox, g.armed, g.wakeAt = nil, false, 0
 	g.cpu, g.out = cpu{}, gwcore.Output{} // the previous process may have died during a step
 	g.generation, g.mapSource, g.mapAt, g.mapHint, g.lastMapRequest = 0, g.idx, 0, 0, 0

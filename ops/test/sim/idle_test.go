@@ -2,8 +2,6 @@ package sim
 
 import (
 	"testing"
-
-	"github.com/mortise-lock/mortise/shard"
 )
 
 // TestIdleRegistrations checks that empty registrations are neither renewed nor
@@ -47,7 +45,7 @@ func TestIdleRegistrations(t *testing.T) {
 		t.Fatal("the dead client's hold did not expire")
 	}
 	b.Session.Close()
-	if w.Run(shard.IdleTimeout + 10*second); registrations() != 0 {
+	if w.Run(w.cfg.ShardLimits.Retention.Idle + 10*second); registrations() != 0 {
 		t.Errorf("%d registrations were not collected", registrations())
 	}
 	end(t, w)

@@ -58,7 +58,7 @@ func TestWaitMigratesToRemovedRegistration(t *testing.T) {
 	w.Lock(open(), exclusive(name, Wait), second)
 	w.Run(30 * second)
 	w.Transfer(2, w.Leader(2)%3+1)
-	w.Run(shard.IdleTimeout)
+	w.Run(w.cfg.ShardLimits.Retention.Idle)
 	w.propose(placement.BeginMigration{From: 1, To: 2, Names: selectName(name),
 		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", Actor: "test", StartedUnixMS: 1}, nil)
 	w.Run(10 * second)

@@ -21,7 +21,7 @@ type lifecycleEnv struct{ n *node }
 
 func (n *node) replicaManager() *lifecycle.Manager {
 	return &lifecycle.Manager{
-		Node: uint64(n.id), Storage: lifecycleEnv{n}, Logger: lifecycleEnv{n},
+		Node: uint64(n.id), Storage: lifecycleEnv{n}, Logger: lifecycleEnv{n}, Limits: n.w.cfg.ShardLimits,
 		WallClock: func() time.Time { return time.UnixMilli(n.p.wallMS()) },
 	}
 }

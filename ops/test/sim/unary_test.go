@@ -217,7 +217,7 @@ func TestUnarySessionSurvivesMergeOfItsHome(t *testing.T) {
 	s.via = w.gws[1]
 	s.renewFor(30 * second)
 	w.expectMerged(t, s.Home.Shard)
-	s.renewFor(shard.IdleTimeout + 60*second)
+	s.renewFor(w.cfg.ShardLimits.Retention.Idle + 60*second)
 	s.expectHeld(h.Name, true)
 	s.close()
 	s.expectHeld(h.Name, false)
