@@ -1,7 +1,9 @@
 package eventloop
 
 import (
+	"cmp"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/node/worker"
@@ -33,6 +35,7 @@ const (
 // The zero value is ready to use. It is not safe for concurrent use.
 type Repeater struct {
 	latest   map[heartbeatKey]sentHeartbeat
+	recorded uint64      // heartbeats so far
 	ticks    int         // processed by the worker
 	tickedAt worker.Time // when the worker last completed a step with a tick
 	next     worker.Time // earliest time of the next repetition
@@ -49,6 +52,7 @@ type heartbeatKey struct {
 type sentHeartbeat struct {
 	message worker.RaftMessage
 	tick    int
+	number  uint64 // in the order of sending
 }
 
 // Record notes a completed step, which processed the given number of ticks and sent the given messages. It retains the
@@ -65,7 +69,8 @@ func (r *Repeater) Record(now worker.Time, ticks int, sent []worker.RaftMessage)
 			key.shard = m.Beats[0].Shard
 		}
 		if key.kind == raftpb.MsgHeartbeat || key.kind == raftpb.MsgHeartbeatResp {
-			r.latest[key] = sentHeartbeat{*m, r.ticks}
+			r.recorded++
+			r.latest[key] = sentHeartbeat{*m, r.ticks, r.recorded}
 		}
 	}
 	if ticks > 0 {
@@ -77,13 +82,15 @@ func (r *Repeater) Record(now worker.Time, ticks int, sent []worker.RaftMessage)
 	}
 }
 
-// Due returns the messages to resend now, in no particular order. Call it every TickInterval.
+// Due returns the messages to resend now, in their original order. Call it every TickInterval.
 func (r *Repeater) Due(now worker.Time) (messages []worker.RaftMessage) {
 	if now < r.next || r.debt >= maxDebt || r.ticks == 0 {
 		return nil
 	}
 	r.debt, r.next = min(r.debt+repeatInterval+now-r.next, maxDebt), now+repeatInterval
-	for _, h := range r.latest {
+	for _, h := range slices.SortedFunc(maps.Values(r.latest), func(a, b sentHeartbeat) int {
+		return cmp.Compare(a.number, b.number)
+	}) {
 		messages = append(messages, h.message)
 	}
 	return messages

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -55,12 +54,4 @@ func (w *World) currentState(id shard.ID) *shard.Machine {
 		return n.loopOf(id).w.Machine(id)
 	}
 	return nil
-}
-
-// checkLeaseLoss reports a violation if a lease expired before any fault was injected. Short TTLs are exempt,
-// because one latency spike can exhaust them.
-func (s *Session) checkLeaseLoss(cause core.LostReason) {
-	if s.w.faultFree && cause == core.LostDeadline && s.core.TTL() >= 3*second+5*s.w.maxWANRTT() {
-		s.w.violate("lease", fmt.Sprintf("session %s (TTL %v) lost its lease without any fault", s.Name, s.core.TTL()))
-	}
 }

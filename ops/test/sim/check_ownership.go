@@ -113,6 +113,9 @@ func (oc *ownershipChecker) observeSpans(o *shardOwnership, m *shard.Machine) {
 				continue
 			}
 			oc.w.stats.Spans[state]++
+			if f := oc.w.faults.onSpanChange; f != nil {
+				f(o.id, h.Peer)
+			}
 			k := spanID{o.id, h.ID, uint32(i + 1)}
 			if state == shard.SpanFrozen {
 				oc.frozen[k] = oc.w.now

@@ -26,7 +26,6 @@ type regionChecker struct{ w *World }
 // run performs the multi-region checks while the workload is running.
 func (rc regionChecker) run() {
 	w := rc.w
-	w.faultFree = true
 	for range 1 + w.rng.IntN(3) {
 		w.faults.changePin(faultArgs{})
 		w.Run(w.upTo(2 * second))
@@ -36,7 +35,6 @@ func (rc regionChecker) run() {
 			rehomeTimeout, w.final.pendingPlacement()))
 		return
 	}
-	w.faultFree = false
 	if w.rng.IntN(2) == 0 { // partition while a migration is in flight
 		w.faults.changePin(faultArgs{})
 		w.Run(w.upTo(4 * second))

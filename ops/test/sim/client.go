@@ -24,6 +24,7 @@ type Client struct {
 	openSessions []*Session // stream sessions that have not ended
 	unarySession *unarySession
 	dead         bool
+	describing   bool // see describeUntilAnswered
 	scripted     bool // does not run the random workload
 	reserved     bool // in use by a scripted multi-step fault (fault_composite.go)
 }
@@ -52,6 +53,7 @@ type Session struct {
 	flushing     bool
 	closed       bool
 	closeCall    uint64
+	received     map[heldToken]bool       // the grants that have reached the application
 	fastCalls    map[uint64]func(ok bool) // by FastOp.id
 }
 
@@ -76,6 +78,7 @@ func (c *Client) Open(ttl Time) *Session {
 		streams: map[core.StreamID]*clientStream{}, grants: map[core.ID]*Grant{},
 		leases: map[core.Registration]*renewedLease{}, openAcquires: map[uint64]*ledgerEntry{},
 		resent: map[uint64]bool{}, waits: map[uint64]core.Registration{}, fastCalls: map[uint64]func(bool){},
+		received: map[heldToken]bool{},
 	}
 	s.core = core.New(core.Config{
 		Client: s.Name, TTL: ttl, DriftPPM: 21_000, Endpoints: len(c.gws),
@@ -295,6 +298,7 @@ func (s *Session) Close() {
 		s.c.Session = nil
 	}
 	s.do(func(now core.Time) { s.core.Close(now, &s.out) })
+	s.w.progress.watchCall(s.subject(""), "close", 0, func() bool { return !s.closed })
 }
 
 // abandon stops waiting for the response to Close, as the SDK's Session.Close does when its context ends.

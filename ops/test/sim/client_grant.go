@@ -34,6 +34,7 @@ type Grant struct {
 	relCall      uint64
 	seq          uint64
 	requeuedBit  uint64
+	grantedAt    Time // in world time
 	grantedUntil Time
 	maxHoldAt    Time
 	lease        *renewedLease
@@ -69,6 +70,11 @@ func (s *Session) Acquire(req core.Request) *Grant {
 		g.id = s.core.Acquire(now, req, &s.out)
 		s.grants[g.id] = g
 	})
+	pending := func() bool { return g.State == Pending && !s.closed }
+	w.progress.watchCall(s.subject(req.Name), "acquire", 0, func() bool { return pending() && !g.Queued })
+	if req.Wait > 0 && req.Wait < Wait {
+		w.progress.watchCall(s.subject(req.Name), "wait", req.Wait, pending)
+	}
 	return g
 }
 
@@ -85,9 +91,10 @@ func (s *Session) handleResult(r *core.Result) {
 				s.c.Index, g.call, g.Req.Name, g.State))
 			return
 		}
-		g.seq = r.Seq
+		g.seq, g.grantedAt = r.Seq, s.w.now
 		g.State, g.Token, g.grantedUntil, g.maxHoldAt = Held, r.Token, r.Deadline, r.MaxHoldAt
 		g.lease = s.leaseOf(r.Registration)
+		s.received[heldToken{g.Req.Name, r.Token}] = true
 		g.finish(history.OK)
 		s.w.stats.Grants++
 		g.beginBelief()
@@ -110,6 +117,9 @@ func (s *Session) handleResult(r *core.Result) {
 		g.finish(o)
 		g.markDone()
 	case core.ResultQueued:
+		if !g.Queued {
+			g.watchWait()
+		}
 		g.Queued = true
 		s.w.stats.Queued++
 		s.w.record(history.Event{
@@ -119,7 +129,9 @@ func (s *Session) handleResult(r *core.Result) {
 	case core.ResultLost:
 		g.Lost = r.Lost
 		s.w.stats.LostBy[r.Lost]++
-		s.checkLeaseLoss(r.Lost)
+		if r.Lost == core.LostDeadline || r.Lost == core.LostExpired || r.Lost == core.LostSession {
+			g.lapse()
+		}
 		g.endBelief()
 		if g.relCall != 0 {
 			g.released(history.Lost)
@@ -209,6 +221,14 @@ func (g *Grant) endBelief() {
 	})
 }
 
+// lapse ends a hold that the application still wants, and judges the loss unless the maximum hold time has passed.
+func (g *Grant) lapse() {
+	if g.actsAsHolder && (g.maxHoldAt == 0 || g.s.c.p.local() < g.maxHoldAt) {
+		g.s.w.progress.judgeLoss(g.s.subject(g.Req.Name))
+	}
+	g.endBelief()
+}
+
 // grantDeadline is the event that makes a client stop acting as holder at the hold's deadline. It fires even
 // while the process is paused, because the SDK reads the clock whenever the application checks a hold.
 type grantDeadline struct{ *Grant }
@@ -223,7 +243,7 @@ func (b grantDeadline) fire(inc uint64) {
 		p.w.q.push(p.at(g.deadline()), b, inc)
 		return
 	}
-	g.endBelief()
+	g.lapse()
 	// Sometimes the application checks the hold before the SDK's timer fires.
 	if !p.paused && !g.s.closed && p.w.rng.IntN(2) == 0 {
 		cause := core.LostDeadline
@@ -241,7 +261,7 @@ func (g *Grant) Release() {
 		return
 	}
 	if g.actsAsHolder && s.c.p.local() >= g.deadline() {
-		g.endBelief() // the SDK checks the deadline on release
+		g.lapse() // the SDK checks the deadline on release
 	}
 	if !g.actsAsHolder {
 		// The lease expired locally, but the service may still have the hold.
@@ -251,6 +271,7 @@ func (g *Grant) Release() {
 		})
 		return
 	}
+	s.w.progress.countSurvivor(s.subject(g.Req.Name), s.w.now-g.grantedAt)
 	g.endBelief()
 	g.State, g.relCall = Releasing, s.w.newCall()
 	s.w.stats.Ops++
@@ -259,6 +280,7 @@ func (g *Grant) Release() {
 		Name: g.Req.Name, Token: g.Token,
 	})
 	s.do(func(now core.Time) { s.core.Release(now, g.id, &s.out) })
+	s.w.progress.watchCall(s.subject(g.Req.Name), "release", 0, func() bool { return g.State == Releasing && !s.closed })
 }
 
 // Cancel cancels the acquire. It does nothing unless the state is Pending.

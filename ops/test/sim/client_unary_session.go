@@ -24,7 +24,10 @@ type unarySession struct {
 	holds []*unaryHold
 	ended bool
 	gw    int
-	roams bool // sends each KeepAlive to the next gateway
+	// keepAliveGateway is like gw, but for renewals, so that the failovers of other calls do not make them skip one.
+	keepAliveGateway int
+	renewal          int  // counts the renewals, without their retries
+	roams            bool // sends each KeepAlive to the next gateway
 	// lastReleased is the lock that the workload released last, or "". If it is set, the next KeepAlive is
 	// raced against a new acquire in that lock's shard; see reacquire.
 	lastReleased string
@@ -53,6 +56,7 @@ type unaryHold struct {
 	polls        int  // polls remaining until the client abandons the wait without a Cancel
 	actsAsHolder bool
 	done         bool // released or cancelled; later responses are ignored
+	cleaningUp   bool // a Release or Cancel is being retried
 	onGranted    func(*unaryHold)
 	ledgerEntry  *ledgerEntry
 }
@@ -84,7 +88,7 @@ func (u *unarySession) open() {
 			return
 		}
 		if r, ok := resp.(*lockv1.OpenSessionResponse); ok && f == nil {
-			u.id = r.SessionId
+			u.id, u.keepAliveGateway = r.SessionId, u.gw
 			u.c.p.later(u.ttl/3, u.keepAlive)
 			return
 		}
@@ -101,37 +105,52 @@ func (u *unarySession) open() {
 // drift by 1%.
 func (u *unarySession) margin() Time { return u.ttl*21/1000 + 20*ms }
 
+// keepAlive renews the session every third of the TTL.
 func (u *unarySession) keepAlive() {
 	if !u.live() {
 		return
 	}
+	u.renewal++
+	u.sendKeepAlive(u.renewal, false)
+	u.c.p.later(u.ttl/3, u.keepAlive)
+}
+
+// sendKeepAlive makes one attempt at a renewal. Until an attempt has covered all holds, another follows every ninth of
+// the TTL, at the next gateway and with every hold named (H5 in docs/client-protocol.md).
+func (u *unarySession) sendKeepAlive(renewal int, retry bool) {
 	sent := u.c.p.local()
 	u.w.stats.KeepAlives++
 	q := &lockv1.KeepAliveRequest{SessionId: u.id}
 	var named []*unaryHold
 	for _, h := range u.holds {
-		if h.token != 0 && h.named {
+		if h.token != 0 && (h.named || retry) {
 			named, q.Holds = append(named, h), append(q.Holds, &lockv1.HoldRef{Name: h.req.Name, Token: h.token})
 		}
 	}
 	if u.lastReleased != "" {
 		u.c.p.later(u.w.upTo(10*ms), u.reacquire)
 	}
-	if u.roams {
-		u.gw++
+	if u.roams || retry {
+		u.keepAliveGateway++
 	}
-	u.c.unary(u.gateway(), q, u.ttl/3, func(resp any, f *lockv1.Failure) {
+	index := u.keepAliveGateway
+	u.c.unary(u.c.gws[index%len(u.c.gws)], q, u.ttl/2, func(resp any, f *lockv1.Failure) {
 		r, _ := resp.(*lockv1.KeepAliveResponse)
 		if u.w.tracing() {
 			u.w.note(u.c.p, fmt.Sprintf("keepalive of %s sent %v ago: %v %v", u.Name, u.c.p.local()-sent, r, f))
 		}
 		if r == nil || f != nil {
-			u.gw++
 			return
+		}
+		if r.Renewed {
+			u.keepAliveGateway = index
 		}
 		for _, l := range r.Lost {
 			for _, h := range slices.Clone(u.holds) {
 				if h.token == l.Token && h.req.Name == l.Name {
+					if l.Reason == lockv1.LostReason_LOST_REASON_EXPIRED {
+						h.lapse()
+					}
 					h.endBelief()
 					u.drop(h)
 				}
@@ -142,7 +161,7 @@ func (u *unarySession) keepAlive() {
 			case lockv1.HoldState_HOLD_STATE_HELD:
 				h.extend(sent + Time(r.LeaseForMs)*ms - u.margin())
 			case lockv1.HoldState_HOLD_STATE_LOST:
-				h.endBelief()
+				h.lapse()
 			}
 		}
 		if !r.Renewed {
@@ -154,7 +173,12 @@ func (u *unarySession) keepAlive() {
 			}
 		}
 	})
-	u.c.p.later(u.ttl/3, u.keepAlive)
+	u.c.p.later(u.ttl/9, func() {
+		uncovered := func(h *unaryHold) bool { return h.actsAsHolder && h.until < sent+u.ttl*3/4 }
+		if u.live() && u.renewal == renewal && slices.ContainsFunc(u.holds, uncovered) {
+			u.sendKeepAlive(renewal, true)
+		}
+	})
 }
 
 func (u *unarySession) drop(h *unaryHold) {
@@ -394,9 +418,11 @@ func (h *unaryHold) cancel(tries int) {
 		h.cancelCall = u.w.newCall()
 		e.Call = h.cancelCall
 		u.w.record(e)
+		h.watchCleanup("cancel")
 	}
 	req := &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId}
 	u.c.unary(u.gateway(), req, 3*second, func(resp any, f *lockv1.Failure) {
+		h.cleaningUp = f != nil && tries <= 50
 		if f == nil && !u.c.dead {
 			e.Kind, e.Call, e.Outcome = history.Return, h.cancelCall, history.OK
 			u.w.record(e)
@@ -442,6 +468,14 @@ func (b unaryDeadline) fire(inc uint64) {
 		p.w.q.push(p.at(h.until), b, inc)
 		return
 	}
+	h.lapse()
+}
+
+// lapse ends a hold that the application still wants, and judges the loss.
+func (h *unaryHold) lapse() {
+	if h.actsAsHolder {
+		h.u.w.progress.judgeLoss(h.u.subject(h.req.Name))
+	}
 	h.endBelief()
 }
 
@@ -462,6 +496,13 @@ func (h *unaryHold) release() {
 		Name: h.req.Name, Token: h.token,
 	})
 	h.sendRelease(call, 0)
+	h.watchCleanup("release")
+}
+
+// watchCleanup checks that the hold's Release or Cancel gets a final response.
+func (h *unaryHold) watchCleanup(what string) {
+	h.cleaningUp = true
+	h.u.w.progress.watchCall(h.u.subject(h.req.Name), what, 0, func() bool { return h.cleaningUp && h.u.live() })
 }
 
 func (h *unaryHold) sendRelease(call uint64, tries int) {
@@ -481,6 +522,7 @@ func (h *unaryHold) sendRelease(call uint64, tries int) {
 			Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name,
 			Name: h.req.Name, Token: h.token,
 		}
+		h.cleaningUp = false
 		switch cause := f.GetDetail().GetReason(); {
 		case f == nil:
 			ret.Outcome = history.OK
@@ -490,6 +532,7 @@ func (h *unaryHold) sendRelease(call uint64, tries int) {
 			ret.Outcome = history.Lost
 			u.w.record(ret)
 		case tries < 50:
+			h.cleaningUp = true
 			u.gw++
 			u.c.p.later(u.w.upTo(500*ms), func() { h.sendRelease(call, tries+1) })
 		default:

@@ -107,13 +107,15 @@ func (c *Client) randomOp(l *Load) {
 	case x < l.Unary:
 		c.randomUnaryOp(l)
 	case x < l.Unary+l.Describe:
-		c.Describe(w.randomName().name)
+		c.describeUntilAnswered(w.randomName().name)
 	case x < l.Unary+l.Describe+l.Admin:
 		c.randomAdminOp()
 	case x < l.Unary+l.Describe+l.Admin+l.Reopen:
 		s := c.Session
 		s.Close()
-		c.p.later(s.core.TTL()/2+5*second, s.abandon)
+		if w.rng.IntN(2) == 0 {
+			c.p.later(s.core.TTL()/2+5*second, s.abandon)
+		}
 	default:
 		s := c.Session
 		if len(s.list) >= 12 {
@@ -172,13 +174,41 @@ func (c *Client) write(name string, token uint64) {
 // Describe requests the holders of a lock and records the response in the history.
 func (c *Client) Describe(name string) { c.describe(name, nil) }
 
+// describeUntilAnswered repeats a Describe at one endpoint after the other, like an SDK. To bound the load during an
+// outage, a client repeats one call at a time.
+func (c *Client) describeUntilAnswered(name string) {
+	if c.describing {
+		c.Describe(name)
+		return
+	}
+	c.describing = true
+	answered, endpoint := false, c.w.rng.IntN(len(c.gws))
+	pending := func() bool { return !answered && !c.w.workloadStopped }
+	var attempt func()
+	attempt = func() {
+		if pending() {
+			endpoint++
+			c.describeAt(c.gws[endpoint%len(c.gws)], name, func([]*lockv1.Holder) {
+				c.describing, answered = c.describing && answered, true
+			})
+			c.p.later(second, attempt)
+		}
+	}
+	attempt()
+	c.w.progress.watchCall(subject{c: c, ttl: minCallTime, name: name}, "Describe", 0, pending)
+}
+
 func (c *Client) describe(name string, onSuccess func([]*lockv1.Holder)) {
+	c.describeAt(c.randomGateway(), name, onSuccess)
+}
+
+func (c *Client) describeAt(g *gateway, name string, onSuccess func([]*lockv1.Holder)) {
 	w := c.w
 	id, sentAt := w.newCall(), w.now
 	w.stats.Ops++
 	w.stats.Describes++
 	w.record(history.Event{Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Describe, Call: id, Name: name})
-	c.unary(c.randomGateway(), &lockv1.DescribeRequest{Name: name}, 3*second, func(resp any, f *lockv1.Failure) {
+	c.unary(g, &lockv1.DescribeRequest{Name: name}, 3*second, func(resp any, f *lockv1.Failure) {
 		r, ok := resp.(*lockv1.DescribeResponse)
 		if !ok || f != nil {
 			return

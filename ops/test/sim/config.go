@@ -139,9 +139,17 @@ type Stats struct {
 	MaxFreeze Time
 	// MaxLocalGrant is the highest latency of an uncontended local acquire during a region partition.
 	MaxLocalGrant Time
-	Failed        [8]uint64
-	LostBy        [16]uint64
-	Faults        [numFaults]uint64
+	// ExcusedLosses counts the holds that were lost under an exception to P12, and SlowCalls the calls that an
+	// interruption delayed by more than a TTL.
+	ExcusedLosses                              [numExceptions]uint64
+	SlowCalls, UnexcusedLosses, UnexcusedCalls uint64
+	// WatchedCalls counts the calls that P12 was applied to, and SurvivingHolds the holds that were kept for a TTL after
+	// a failure.
+	WatchedCalls, SurvivingHolds uint64
+	RepeatedHeartbeats           uint64
+	Failed                       [8]uint64
+	LostBy                       [16]uint64
+	Faults                       [numFaults]uint64
 }
 
 func (s *Stats) add(o *Stats) {
@@ -153,6 +161,9 @@ func (s *Stats) add(o *Stats) {
 		{&s.Snapshots, &o.Snapshots}, {&s.Installed, &o.Installed}, {&s.Transfers, &o.Transfers},
 		{&s.ProcessPauses, &o.ProcessPauses}, {&s.Stale, &o.Stale}, {&s.CorruptDisks, &o.CorruptDisks},
 		{&s.MapChanges, &o.MapChanges}, {&s.Replies, &o.Replies}, {&s.Operators, &o.Operators},
+		{&s.SlowCalls, &o.SlowCalls}, {&s.UnexcusedLosses, &o.UnexcusedLosses}, {&s.UnexcusedCalls, &o.UnexcusedCalls},
+		{&s.WatchedCalls, &o.WatchedCalls}, {&s.SurvivingHolds, &o.SurvivingHolds},
+		{&s.RepeatedHeartbeats, &o.RepeatedHeartbeats},
 		{&s.FastGrants, &o.FastGrants}, {&s.FastLosses, &o.FastLosses},
 	} {
 		*f.a += *f.b
@@ -160,6 +171,9 @@ func (s *Stats) add(o *Stats) {
 	s.MaxFreeze, s.MaxLocalGrant = max(s.MaxFreeze, o.MaxFreeze), max(s.MaxLocalGrant, o.MaxLocalGrant)
 	for i := range s.Spans {
 		s.Spans[i] += o.Spans[i]
+	}
+	for i := range s.ExcusedLosses {
+		s.ExcusedLosses[i] += o.ExcusedLosses[i]
 	}
 	for i := range s.Failed {
 		s.Failed[i] += o.Failed[i]

@@ -31,6 +31,8 @@ type injector struct {
 	proposalGen map[worker.NodeID]int
 	// onFrozen, if set, is called once when the next migration span is frozen.
 	onFrozen func(from, to shard.ID)
+	// onSpanChange, if set, is called whenever a migration span changes its state in a shard.
+	onSpanChange func(id, peer shard.ID)
 	// dropStepResults is the set of source shards whose MigrationStep RPCs get no response. The step that
 	// begins a migration is exempt.
 	dropStepResults map[shard.ID]bool

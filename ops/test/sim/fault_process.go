@@ -48,6 +48,19 @@ func (in *injector) pauseNode(f faultArgs) bool {
 	return true
 }
 
+// stallWorker stops one worker for up to 5 s, as a saturated scheduler does. The node's ticks and heartbeat repeater
+// keep running.
+func (in *injector) stallWorker(f faultArgs) bool {
+	w := in.w
+	if !f.node.running() {
+		return false
+	}
+	l, d := pick(w, f.node.loops), 300*ms+w.upTo(w.upTo(5*second))
+	l.stalledUntil = max(l.stalledUntil, min(w.now+d, in.phase.end))
+	w.note(f.node.p, "a worker stalls for "+d.String())
+	return true
+}
+
 // pauseClient pauses or suspends a client for up to 45 s.
 func (in *injector) pauseClient(f faultArgs) bool {
 	if len(in.w.Clients) == 0 {

@@ -67,6 +67,11 @@ const (
 	FaultNewRegion
 	FaultMigratedWaiterExpiry
 	FaultIdleAcquire
+	FaultLinkCut
+	FaultLinkOneWay
+	FaultLinkSlow
+	FaultLinkInMigration
+	FaultWorkerStall
 	numFaults
 
 	// numBasicFaults is the number of kinds from which Swarm draws at random. It enables the others explicitly.
@@ -164,4 +169,9 @@ var faultTable = [numFaults]struct {
 	FaultNewRegion:            {"new region", needsRegions, (*injector).addRegion},
 	FaultMigratedWaiterExpiry: {"source expiry of a migrated waiter", needsDriver, (*injector).expireMigratedWaiter},
 	FaultIdleAcquire:          {"acquire in an idle registration", needsNothing, (*injector).idleAcquire},
+	FaultLinkCut:              {"lasting link cut", needsNothing, (*injector).failLink},
+	FaultLinkOneWay:           {"lasting one-way link cut", needsNothing, (*injector).failLink},
+	FaultLinkSlow:             {"lasting link delay", needsNothing, (*injector).failLink},
+	FaultLinkInMigration:      {"lasting link fault at a migration step", needsDriver, (*injector).failLinkInMigration},
+	FaultWorkerStall:          {"worker stall", needsNothing, (*injector).stallWorker},
 }

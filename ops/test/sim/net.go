@@ -65,14 +65,23 @@ func (n *network) delay(from, to *proc) Time {
 	if from == to {
 		return 10*us + w.upTo(20*us)
 	}
-	d := w.cfg.Latency + w.upTo(w.cfg.Jitter) + n.slow[from.id][to.id]
+	d := w.cfg.Latency + w.upTo(w.cfg.Jitter)
+	usual := d
+	d += n.slow[from.id][to.id]
 	if w.cfg.Spikes > 0 && w.chance(w.cfg.Spikes) {
 		d += w.upTo(400 * ms)
 	}
 	if from.region != to.region {
 		d += n.wan[from.region][to.region].delay(w)
+		usual += n.wan[from.region][to.region].latency
 	}
+	w.availability.late(from, to, d-usual)
 	return d
+}
+
+// addedLatency returns the latency that faults currently add to every frame from one host to another.
+func (n *network) addedLatency(from, to *proc) Time {
+	return n.slow[from.id][to.id] + n.wan[from.region][to.region].extra
 }
 
 // pipe carries frames one way, in order.

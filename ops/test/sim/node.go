@@ -73,6 +73,9 @@ type loop struct {
 	// seen is the last sampled applied index of each shard.
 	seen map[shard.ID]uint64
 	inc  uint64
+	// stalledUntil is the time before which the worker does not run, although the rest of its process does.
+	stalledUntil Time
+	repeater     eventloop.Repeater
 }
 
 type (
@@ -84,6 +87,10 @@ type (
 func (e stepEvent) fire(inc uint64) {
 	l := e.loop
 	if l.inc != inc || l.n.p.inc != inc {
+		return
+	}
+	if w := l.n.w; w.now < l.stalledUntil {
+		w.q.push(l.stalledUntil, e, inc)
 		return
 	}
 	l.armed = false
@@ -123,6 +130,7 @@ func (n *node) tick() {
 	for _, l := range n.loops {
 		l.in.Ticks += ticks
 		l.wake()
+		l.repeatHeartbeats(at)
 	}
 	n.w.q.push(n.p.at(at+eventloop.TickInterval), tickEvent{n}, n.p.inc)
 	n.sendHeartbeats()
@@ -131,6 +139,14 @@ func (n *node) tick() {
 		n.fatal(errors.New("the disk has been stalled for a minute"))
 	case n.draining && n.drainEnd <= at:
 		n.finishShutdown()
+	}
+}
+
+// repeatHeartbeats resends the heartbeats of a worker that has missed its ticks.
+func (l *loop) repeatHeartbeats(now Time) {
+	if due := l.repeater.Due(worker.Time(now)); len(due) > 0 {
+		l.n.w.stats.RepeatedHeartbeats += uint64(len(due))
+		l.n.sendAll(due)
 	}
 }
 
@@ -188,6 +204,7 @@ func (l *loop) finishStep() {
 	if n.p.inc != inc {
 		return // crashed during the dispatch
 	}
+	l.repeater.Record(worker.Time(n.p.local()), in.Ticks, out.Messages)
 	eventloop.ResetInput(in)
 	if out.Next != 0 {
 		l.setTimer(n.p.at(Time(out.Next)))

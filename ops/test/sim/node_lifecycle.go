@@ -29,6 +29,7 @@ func (w *World) newNode(region int) *node {
 	idx := len(w.nodes)
 	n := &node{w: w, p: w.newProc(fmt.Sprintf("node%d", idx+1), region), idx: idx}
 	n.p.node = idx
+	w.availability.addServer(n.p)
 	n.disk = newDisk(n)
 	for _, o := range w.nodes {
 		n.links = append(n.links, [classes]*raftLink{newRaftLink(n, o, classControl), newRaftLink(n, o, classAppend)})

@@ -30,6 +30,7 @@ type proc struct {
 	// The process's client index and node index in history events. Each is -1 if the process is not of that
 	// kind.
 	client, node int
+	server       servers // has only this process, or is empty for a client
 
 	conns []*conn // open streams, oldest first
 	// accept has the listener for each kind of stream. Without one, the connection is reset.

@@ -143,7 +143,42 @@ func Swarm(seed uint64) Config {
 	if quotas := rand.New(rand.NewPCG(seed, 0x71756f7461)); quotas.IntN(5) == 0 {
 		c.OverQuota = 0.3 * quotas.Float64()
 	}
+	swarmLinks(rand.New(rand.NewPCG(seed, 0x6c696e6b73)), &c)
+	if stalls := rand.New(rand.NewPCG(seed, 0x7374616c6c)); stalls.IntN(4) == 0 {
+		c.Faults.Weights[FaultWorkerStall] = stalls.Float64()
+	}
 	return c
+}
+
+// swarmLinks adds lasting link faults to a quarter of the seeds. Another quarter gets few other faults, long holds and
+// TTLs of 10 to 30 s, so that the exceptions to P12 rarely apply.
+func swarmLinks(r *rand.Rand, c *Config) {
+	s, scale := c.Faults, 0.3
+	switch r.IntN(4) {
+	case 0:
+	case 1:
+		clear(s.Weights[:])
+		c.Load.TTLs = []Time{10 * second, second * Time(10+r.IntN(21))}
+		c.Load.LongHold, c.Load.Admin, c.Names = 0.1+0.3*r.Float64(), 0, max(c.Names, 16)
+		s.Interval, s.MaxDuration, scale = second*Time(8+r.IntN(12)), 60*second, 1
+		for range 3 {
+			s.Weights[r.IntN(int(FaultMapChange))] += 0.2
+		}
+		if c.Driver && r.IntN(3) > 0 {
+			s.Interval /= 2
+			for _, f := range []Fault{FaultSplit, FaultMerge, FaultIsolate, FaultMoveReplica, FaultDuringFreeze} {
+				s.Weights[f] = r.Float64()
+			}
+			if c.Regions > 1 {
+				s.Weights[FaultPin], s.Weights[FaultRegionCut] = 2, 0.2
+			}
+		}
+	default:
+		return
+	}
+	for f := FaultLinkCut; f <= FaultLinkInMigration; f++ {
+		s.Weights[f] = scale * r.Float64()
+	}
 }
 
 // swarmRegions turns c into a cluster of two or three regions. It shrinks the workload and the fault phase,

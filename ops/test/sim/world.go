@@ -47,26 +47,27 @@ type World struct {
 	codec      *sessiontoken.Codec
 	names      []lockName
 
-	lastCall  uint64
-	history   []history.Event
-	hash      uint64
-	stats     Stats
-	problems  []Problem
-	trace     func(line string)
-	batches   []*raftBatch
-	outbox    [][classes][]worker.RaftMessage
-	online    *onlineChecker
-	fast      *fastChecker
-	store     map[string]uint64 // the fenced store: highest fencing token by lock name
-	ledger    ledger
-	maps      mapsSeen
-	ownership ownershipChecker
+	lastCall     uint64
+	history      []history.Event
+	hash         uint64
+	stats        Stats
+	problems     []Problem
+	trace        func(line string)
+	batches      []*raftBatch
+	outbox       [][classes][]worker.RaftMessage
+	online       *onlineChecker
+	fast         *fastChecker
+	progress     *progressChecker
+	availability *availability
+	store        map[string]uint64 // the fenced store: highest fencing token by lock name
+	ledger       ledger
+	maps         mapsSeen
+	ownership    ownershipChecker
 	// byID has every node that a map lists.
 	byID            map[worker.NodeID]*node
 	faults          *injector
 	final           *finalChecker
 	workloadStopped bool
-	faultFree       bool // set while losing a lease counts as a violation
 	// onFrame, if set, observes the frames sent on established client-gateway and gateway-node streams.
 	onFrame func(frame any)
 	// onRaftMessage, if set, observes the messages sent between nodes, except snapshots.
@@ -92,6 +93,7 @@ func New(cfg Config) *World {
 	}
 	w.faults = &injector{w: w, proposalGen: map[worker.NodeID]int{}, dropStepResults: map[shard.ID]bool{}}
 	w.final = &finalChecker{w: w}
+	w.availability, w.progress = newAvailability(w), &progressChecker{w: w, adminCalls: map[string]Time{}}
 	w.net.w = w
 	w.net.initWAN()
 	w.trace = cfg.Trace
@@ -123,6 +125,7 @@ func New(cfg Config) *World {
 		p := w.nodes[i%cfg.Nodes].p
 		if !cfg.Embedded {
 			p = w.newProc(fmt.Sprintf("gateway%d", i+1), i%cfg.Regions)
+			w.availability.addServer(p)
 		}
 		w.gws = append(w.gws, w.newGateway(i, p))
 	}
@@ -139,6 +142,9 @@ func New(cfg Config) *World {
 		w.AddClient()
 	}
 	w.every(second, w.net.expireBlocked)
+	if w.progress.enabled() {
+		w.every(sampleInterval, w.availability.sample)
+	}
 	return w
 }
 
@@ -245,6 +251,7 @@ func (w *World) record(e history.Event) {
 	}
 	w.history = append(w.history, e)
 	w.online.observe(&w.history[len(w.history)-1])
+	w.progress.observe(&w.history[len(w.history)-1])
 	if w.tracing() {
 		w.traceEvent(&e)
 	}

@@ -1,0 +1,194 @@
+package sim
+
+import (
+	"math/bits"
+	"slices"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+const (
+	// sampleInterval is the resolution of the availability log.
+	sampleInterval = 100 * ms
+	// maxDelay is the latency, beyond the usual one, above which P12 counts a link or a disk as failed.
+	maxDelay = 500 * ms
+)
+
+// servers is a set of nodes and standalone gateways; see proc.server.
+type servers uint64
+
+// availability logs which processes, links and disks work. It reads only the simulated environment, and takes from the
+// cluster only the location of names and replicas, so a shard that fails to elect or to serve is never its own excuse.
+type availability struct {
+	w       *World
+	servers []*proc
+	log     []*environment // one entry per change
+	scratch environment
+	inc     []uint64 // by process, at the previous sample
+	// lateUntil has, by pair of processes, the arrival time of the last frame that took longer than maxDelay.
+	lateUntil map[[2]int]Time
+	changes   int // ownershipChecker.changes at the previous sample
+}
+
+// environment is the state of the world from one sample until the next entry of the log.
+type environment struct {
+	at Time
+	// reach has, by process, the running servers to which it has a working link in both directions. It is empty for a
+	// process that is down or paused.
+	reach []servers
+	// running has the clients that are neither down nor paused, by process.
+	running []bool
+	// voting has the nodes whose disks and workers work.
+	voting    servers
+	placement *placementv1.Map
+	owners    []shardOwnership
+}
+
+func newAvailability(w *World) *availability {
+	return &availability{w: w, lateUntil: map[[2]int]Time{}}
+}
+
+// addServer gives a node or a standalone gateway its element of the type servers.
+func (a *availability) addServer(p *proc) {
+	p.server = 1 << len(a.servers)
+	a.servers = append(a.servers, p)
+}
+
+// late records that a message between two processes is delayed by d beyond the usual latency.
+func (a *availability) late(from, to *proc, d Time) {
+	if d > maxDelay {
+		k := [2]int{from.id, to.id}
+		a.lateUntil[k] = max(a.lateUntil[k], a.w.now+d)
+	}
+}
+
+func (a *availability) sample() {
+	w, e := a.w, &a.scratch
+	*e = environment{at: w.now, reach: e.reach[:0], running: e.running[:0], placement: w.maps.newest}
+	for _, p := range w.procs {
+		if p.id == len(a.inc) {
+			a.inc = append(a.inc, p.inc)
+		}
+		// A process that has restarted since the previous sample counts as down in this one.
+		e.running = append(e.running, p.up && !p.paused && p.inc == a.inc[p.id])
+		a.inc[p.id] = p.inc
+	}
+	for _, p := range w.procs {
+		var reach servers
+		for _, s := range a.servers {
+			if e.running[p.id] && e.running[s.id] && !w.net.isCut(p.id, s.id) && !w.net.isCut(s.id, p.id) {
+				reach |= s.server
+				if w.net.addedLatency(p, s)+w.net.addedLatency(s, p) > maxDelay {
+					reach &^= s.server
+				}
+			}
+		}
+		e.reach = append(e.reach, reach)
+	}
+	for k, until := range a.lateUntil {
+		if until < w.now {
+			delete(a.lateUntil, k)
+			continue
+		}
+		e.reach[k[0]] &^= w.procs[k[1]].server
+		e.reach[k[1]] &^= w.procs[k[0]].server
+	}
+	for _, n := range w.nodes {
+		stalled := slices.ContainsFunc(n.loops, func(l *loop) bool { return w.now < l.stalledUntil })
+		if d := n.disk; !stalled && !d.stalled && !d.low && d.extra <= maxDelay && !n.draining {
+			e.voting |= n.p.server
+		}
+	}
+	if len(a.log) > 0 {
+		last := a.log[len(a.log)-1]
+		if a.changes == w.ownership.changes {
+			e.owners = last.owners
+			if e.placement == last.placement && e.voting == last.voting &&
+				slices.Equal(e.reach, last.reach) && slices.Equal(e.running, last.running) {
+				return
+			}
+		}
+	}
+	if e.owners == nil {
+		for _, o := range w.ownership.all {
+			e.owners = append(e.owners, shardOwnership{id: o.id, owns: slices.Clone(o.owns), serves: o.serves})
+		}
+	}
+	a.changes = w.ownership.changes
+	saved := *e
+	a.log, a.scratch = append(a.log, &saved), environment{}
+}
+
+// since returns the entries of the log that describe the time from t on.
+func (a *availability) since(t Time) []*environment {
+	i, _ := slices.BinarySearchFunc(a.log, t, func(e *environment, t Time) int { return int(e.at - t) })
+	return a.log[max(i-1, 0):]
+}
+
+// reachOf returns the servers that p reaches. A process that started after the sample reaches all that run.
+func (a *availability) reachOf(e *environment, p *proc) (s servers) {
+	if p.id < len(e.reach) {
+		return e.reach[p.id]
+	}
+	for _, o := range a.servers {
+		if o.id < len(e.running) && e.running[o.id] {
+			s |= o.server
+		}
+	}
+	return s
+}
+
+// voters returns the nodes of a shard's voters before and after its pending replica move, if any.
+func (a *availability) voters(e *environment, id shard.ID) (before, after servers) {
+	o := placement.OperatorOf(e.placement, uint32(id))
+	for _, r := range placement.ShardByID(e.placement, uint32(id)).GetReplicas() {
+		s := a.w.byID[worker.NodeID(r.Node)].p.server
+		if !slices.Contains(o.GetNewReplicas(), r.Id) {
+			before |= s
+		}
+		if !slices.Contains(o.GetOldReplicas(), r.Id) {
+			after |= s
+		}
+	}
+	return before, after
+}
+
+// reachesQuorum reports whether p reaches a majority of a shard's voters that have working disks and reach each other.
+func (a *availability) reachesQuorum(e *environment, p *proc, id shard.ID) bool {
+	before, after := a.voters(e, id)
+	candidates := (before | after) & e.voting & a.reachOf(e, p)
+	for q := candidates; q != 0; q = (q - 1) & candidates {
+		if 2*(q&before).len() > before.len() && 2*(q&after).len() > after.len() && a.connected(e, q, q) {
+			return true
+		}
+	}
+	return false
+}
+
+// connected reports whether every server in from reaches every server in to.
+func (a *availability) connected(e *environment, from, to servers) bool {
+	return !slices.ContainsFunc(a.servers, func(p *proc) bool {
+		return from&p.server != 0 && to&^a.reachOf(e, p) != 0
+	})
+}
+
+func (s servers) len() int { return bits.OnesCount64(uint64(s)) }
+
+// owner returns the shard that is responsible for a name. Both shards of a migration own a name for a while, so the
+// previous owner is preferred.
+func (e *environment) owner(name string, previous shard.ID) (id shard.ID, frozen bool) {
+	contains := func(s shard.Selector) bool { return s.Contains(name) }
+	frozen = true
+	for _, o := range e.owners {
+		if slices.ContainsFunc(o.owns, contains) {
+			if id == 0 || o.id == previous {
+				id = o.id
+			}
+			frozen = frozen && !slices.ContainsFunc(o.serves, contains)
+		}
+	}
+	return id, frozen
+}

@@ -1,0 +1,327 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/mortise-lock/mortise/ops/test/history"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// This file checks P12 as docs/design/availability.md states it.
+
+const (
+	// electionTime bounds the replacement of a leader, without network latency.
+	electionTime = 3 * second
+	// minCallTime is the least time without an interruption that a call gets to complete.
+	minCallTime = 10 * second
+)
+
+// Exception is a reason for which P12 permits the loss of a hold.
+type Exception uint8
+
+// The exceptions, in the order in which they are tried.
+const (
+	EndedByAdmin Exception = iota
+	PausedClient
+	NoQuorum
+	ShortTTL
+	RepeatedFailures
+	numExceptions
+)
+
+func (e Exception) String() string {
+	return [...]string{"ended by an admin", "paused client", "no reachable quorum", "short TTL", "repeated failures"}[e]
+}
+
+// progressChecker judges every hold that is lost by its deadline or by expiry, and every call that takes long.
+type progressChecker struct {
+	w *World
+	// adminCalls has the time of the latest forced release of each lock and revocation of each session.
+	adminCalls map[string]Time
+}
+
+// subject is a hold or a call.
+type subject struct {
+	c       *Client
+	session string
+	ttl     Time
+	name    string   // "" for a call that concerns every shard
+	home    shard.ID // of a unary session; 0 otherwise
+	isCall  bool
+}
+
+// interruptions describes a period as one subject experienced it.
+type interruptions struct {
+	// outage is the time without a reachable quorum. total adds the recovery times.
+	outage, total Time
+	paused        bool
+	// degraded is set if any process, link or disk concerned did not work at some time.
+	degraded bool
+	shards   []shard.ID
+	events   []string
+}
+
+// enabled is false in the scale scenarios, whose subject is overload (P11).
+func (pc *progressChecker) enabled() bool { return !pc.w.cfg.NoHistory && pc.w.cfg.CPUCost == 0 }
+
+func (pc *progressChecker) observe(e *history.Event) {
+	if e.Kind == history.Invoke && (e.Op == history.ForceRelease || e.Op == history.Revoke) {
+		pc.adminCalls[e.Name+e.Session] = pc.w.now
+	}
+}
+
+// roundTrip bounds the usual latency of a request, which passes a gateway, a leader and a follower.
+func (w *World) roundTrip() Time { return 6*(w.cfg.Latency+w.cfg.Jitter) + w.maxWANRTT() }
+
+// recoveryTime bounds the interruption that a failure causes, if it leaves the given number of endpoints unusable.
+func (pc *progressChecker) recoveryTime(ttl Time, unusable int) Time {
+	return max(electionTime, ttl/3) + Time(unusable)*ttl/10 + 3*pc.w.roundTrip()
+}
+
+// slack is the time that a lease has left when a renewal is due, less the client's margin.
+func slack(ttl Time) Time { return ttl * 63 / 100 }
+
+// tooShort reports whether P12 excludes a TTL even while nothing fails.
+func (pc *progressChecker) tooShort(ttl Time) bool { return ttl < 3*second+5*pc.w.maxWANRTT() }
+
+// measure returns the interruptions of a subject in a period that has passed.
+func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) {
+	a := pc.w.availability
+	a.sample()
+	var coveredUntil Time
+	cover := func(begin, end Time) {
+		r.total += max(min(end, to)-max(begin, coveredUntil, from), 0)
+		coveredUntil = max(coveredUntil, end)
+	}
+	// An earlier failure matters if its recovery time extends into the period.
+	log := a.since(from - pc.recoveryTime(s.ttl, len(s.c.gws)))
+	var owner shard.ID
+	for i, e := range log {
+		until := pc.w.now
+		if i+1 < len(log) {
+			until = log[i+1].at
+		}
+		var frozen bool
+		owner, frozen = e.owner(s.name, owner)
+		if e.at < from-s.ttl/3 {
+			r.shards = r.shards[:0] // a renewal has since reported any migration
+		}
+		concerned := []shard.ID{owner, s.home}
+		var peer shard.ID
+		if m := placement.MigrationOf(e.placement, uint32(owner)); s.isCall && frozen && m != nil {
+			peer = shard.ID(m.FromShard+m.ToShard) - owner
+			concerned = append(concerned, peer)
+		}
+		if s.name == "" {
+			for _, o := range e.placement.Shards[1:] {
+				concerned = append(concerned, shard.ID(o.Id))
+			}
+		}
+		for _, id := range concerned {
+			if id != 0 && !slices.Contains(r.shards, id) {
+				r.shards = append(r.shards, id)
+			}
+		}
+		unusable := pc.unusableEndpoints(e, s.c, r.shards)
+		recovery := pc.recoveryTime(s.ttl, unusable%len(s.c.gws))
+		stopped := s.c.p.id < len(e.running) && !e.running[s.c.p.id]
+		switch {
+		case unusable == len(s.c.gws) || peer != 0 && !pc.shardsConnected(e, owner, peer):
+			if i+1 < len(log) {
+				recovery = pc.recoveryTime(s.ttl, pc.unusableEndpoints(log[i+1], s.c, r.shards)%len(s.c.gws))
+			}
+			cover(e.at-sampleInterval, until+recovery)
+			if until+recovery > from {
+				r.outage += max(until-max(e.at, from), 1)
+				r.paused = r.paused || stopped
+				r.events = append(r.events, fmt.Sprintf("no quorum from %v to %v", e.at, until))
+			}
+		case i > 0 && pc.failed(log[i-1], e, s.c, r.shards):
+			cover(e.at-sampleInterval, e.at+recovery)
+			r.events = append(r.events, fmt.Sprintf("failure at %v with %d unusable endpoints", e.at, unusable))
+		}
+		r.degraded = r.degraded || until > from && pc.failed(nil, e, s.c, r.shards)
+	}
+	return r
+}
+
+// unusableEndpoints counts the client's endpoints that it does not reach, or that lack a quorum of one of the shards.
+func (pc *progressChecker) unusableEndpoints(e *environment, c *Client, shards []shard.ID) (n int) {
+	a := pc.w.availability
+	for _, g := range c.gws {
+		if a.reachOf(e, c.p)&g.p.server == 0 ||
+			slices.ContainsFunc(shards, func(id shard.ID) bool { return !a.reachesQuorum(e, g.p, id) }) {
+			n++
+		}
+	}
+	return n
+}
+
+// shardsConnected reports whether all running voters of two shards reach each other.
+func (pc *progressChecker) shardsConnected(e *environment, x, y shard.ID) bool {
+	a := pc.w.availability
+	var both servers
+	for _, id := range []shard.ID{x, y} {
+		before, after := a.voters(e, id)
+		both |= before | after
+	}
+	for _, p := range a.servers {
+		if a.reachOf(e, p) == 0 {
+			both &^= p.server
+		}
+	}
+	return a.connected(e, both, both) && !pc.w.faults.dropStepResults[x]
+}
+
+// failed reports whether something that worked in the environment before does not work in e: one of the client's
+// endpoints, a replica of the shards, or a link between any of these. With a nil environment before, everything worked.
+func (pc *progressChecker) failed(before, e *environment, c *Client, shards []shard.ID) bool {
+	a := pc.w.availability
+	var endpoints, replicas servers
+	for _, g := range c.gws {
+		endpoints |= g.p.server
+	}
+	for _, id := range shards {
+		x, y := a.voters(e, id)
+		replicas |= x | y
+	}
+	lost := func(p *proc, peers servers) bool {
+		if before != nil {
+			peers &= a.reachOf(before, p)
+		}
+		return peers&^a.reachOf(e, p) != 0
+	}
+	disks := replicas
+	if before != nil {
+		disks &= before.voting
+	}
+	return disks&^e.voting != 0 || lost(c.p, endpoints) || slices.ContainsFunc(a.servers, func(p *proc) bool {
+		return p.server&(endpoints|replicas) != 0 && lost(p, replicas)
+	})
+}
+
+// judgeLoss reports a violation unless an exception applies to a hold whose lease has just ended.
+func (pc *progressChecker) judgeLoss(s subject) {
+	w := pc.w
+	if !pc.enabled() {
+		return
+	}
+	r := pc.measure(&s, w.now-s.ttl, w.now)
+	_, revoked := pc.adminCalls[s.session]
+	forcedAt, forced := pc.adminCalls[s.name]
+	var why Exception
+	switch exhausted := r.total >= slack(s.ttl); {
+	case revoked || forced && w.now-forcedAt < 2*s.ttl:
+		why = EndedByAdmin
+	case exhausted && r.paused:
+		why = PausedClient
+	case exhausted && r.outage > 0:
+		why = NoQuorum
+	case pc.tooShort(s.ttl) || (r.degraded || r.total > 0) && pc.recoveryTime(s.ttl, 1) >= slack(s.ttl):
+		why = ShortTTL
+	case exhausted:
+		why = RepeatedFailures
+	default:
+		w.stats.UnexcusedLosses++
+		pc.violate(fmt.Sprintf("session %s (TTL %v) lost %s, although it was interrupted for only %v of the "+
+			"last lease; %s", s.session, s.ttl, s.name, r.total, &r))
+		return
+	}
+	w.stats.ExcusedLosses[why]++
+}
+
+// countSurvivor counts a hold that is being released if it has outlasted a failure by a whole lease.
+func (pc *progressChecker) countSurvivor(s subject, heldFor Time) {
+	if now := pc.w.now; pc.enabled() && heldFor > s.ttl && pc.measure(&s, now-heldFor, now-s.ttl).total > 0 {
+		pc.w.stats.SurvivingHolds++
+	}
+}
+
+// watchCall reports a violation if a call is still pending after a TTL, and at least minCallTime, without an
+// interruption. wait is the time for which the call may block.
+func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending func() bool) {
+	w := pc.w
+	if !pc.enabled() {
+		return
+	}
+	s.isCall = true
+	w.stats.WatchedCalls++
+	limit, inc, counted := max(s.ttl, minCallTime), s.c.p.inc, false
+	var check func()
+	check = func() {
+		if s.c.p.inc != inc || !pending() {
+			return
+		}
+		if !counted {
+			counted = true
+			w.stats.SlowCalls++
+		}
+		r := pc.measure(&s, w.now-limit, w.now)
+		if r.total > 0 || pc.tooShort(s.ttl) {
+			w.after(second, check)
+			return
+		}
+		w.stats.UnexcusedCalls++
+		pc.violate(fmt.Sprintf("the %s of %s by session %s (TTL %v) has not completed within %v without an "+
+			"interruption; %s", what, s.name, s.session, s.ttl, limit, &r))
+	}
+	w.after(wait+limit, check)
+}
+
+// heldToken identifies a hold.
+type heldToken struct {
+	name  string
+	token uint64
+}
+
+// watchWait polls the lock of a queued acquire. Once the shard has granted it to the session, the grant must arrive.
+func (g *Grant) watchWait() {
+	s, w, name := g.s, g.s.w, g.Req.Name
+	if !w.progress.enabled() {
+		return
+	}
+	// undelivered returns the token of a hold that the session has not received, or 0.
+	undelivered := func() uint64 {
+		if m := w.currentState(w.shardOf(name)); m != nil && g.State == Pending && !s.closed {
+			for _, h := range m.Describe(name).Holders {
+				if h.Session == s.id && !s.received[heldToken{name, uint64(h.Token)}] {
+					return uint64(h.Token)
+				}
+			}
+		}
+		return 0
+	}
+	w.after(minCallTime/2, func() {
+		if token := undelivered(); token != 0 {
+			w.progress.watchCall(s.subject(name), "grant", 0, func() bool { return undelivered() == token })
+		}
+		if g.State == Pending && !s.closed {
+			g.watchWait()
+		}
+	})
+}
+
+func (pc *progressChecker) violate(text string) {
+	if enforceP12 {
+		pc.w.violate("P12", text)
+	}
+}
+
+// enforceP12 is set by the test flag -p12.
+var enforceP12 bool
+
+func (r *interruptions) String() string {
+	return strings.Join(append([]string{fmt.Sprint("shards ", r.shards)}, r.events...), ", ")
+}
+
+func (s *Session) subject(name string) subject {
+	return subject{c: s.c, session: s.Name, ttl: s.core.TTL(), name: name}
+}
+
+func (u *unarySession) subject(name string) subject {
+	id, _ := u.w.codec.Verify(u.id)
+	return subject{c: u.c, session: u.Name, ttl: u.ttl, name: name, home: id.Home.Shard}
+}
