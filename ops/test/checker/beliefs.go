@@ -22,9 +22,9 @@ func (x *index) beliefEnd(l *lock, b *belief) int {
 	if end == none {
 		end = len(x.ev)
 	}
-	end = forcedFrom(l.forced, b.token, b.invoked, end)
+	end = forcedFrom(l.forced, l.name, b.token, b.invoked, end)
 	if s := x.sessions[b.session]; s != nil {
-		end = forcedFrom(s.forced, 0, b.invoked, end)
+		end = forcedFrom(s.forced, l.name, b.token, b.invoked, end)
 	}
 	return end
 }

@@ -20,6 +20,9 @@ type Options struct {
 	// ForgivePaused treats a client as not acting as holder while it is paused. Set it if the observer cannot
 	// tell when a paused client's lease ran out and so records BeliefEnds only when the client resumes.
 	ForgivePaused bool
+	// ForcesMarked states that the history has a Forced event wherever a ForceRelease or Revoke ended a hold. Only those
+	// events then excuse an overlap. Otherwise a call without a definite outcome excuses all later holds in its scope.
+	ForcesMarked bool
 	// MaxViolations limits the length of the result. The default is 20.
 	MaxViolations int
 	// MaxSteps limits each linearizability search. A lock's history is cut into windows of consecutive
@@ -65,6 +68,7 @@ var Checks = map[string]string{
 		"none after.",
 	"order":    "The grants, hold ends and describes of each lock are linearizable.",
 	"min-hold": "No lock is granted during a minimum hold that was neither cancelled nor force-released.",
+	"notice":   "A client stops acting as holder within one TTL after a force has ended its hold.",
 	"value":    "A describe shows each hold with the value of its acquire.",
 	"fifo":     "An acquire invoked after another was acknowledged as queued is granted after it.",
 	"orphan": "Every hold stems from an acquire, and a hold that its client abandoned or never received is " +

@@ -2,18 +2,18 @@ package checker
 
 import "github.com/mortise-lock/mortise/ops/test/history"
 
-// force is an admin's forced release or session revocation. It may take effect at any point between two
-// events.
+// force is a forced release, a release by token or a revocation. It may take effect at any point between two events.
 type force struct {
 	from, to int    // event indexes; to is len(events) if the outcome is unknown
+	name     string // the affected lock, or "" for all locks
 	token    uint64 // fencing token of the affected hold, or 0 for all holds
 }
 
-// indexForces attaches forced releases to their locks and revocations to their sessions.
+// indexForces attaches each force to its session or, if it applies to all sessions, to its lock.
 func (x *index) indexForces(invoked []int, returns map[uint64]int) {
 	for _, i := range invoked {
 		e := &x.ev[i]
-		f := force{from: i, to: len(x.ev), token: e.Token}
+		f := force{from: i, to: len(x.ev), name: e.Name, token: e.Token}
 		if e.Kind == history.Forced {
 			f.to = i
 		} else if r, ok := returns[e.Call]; ok && x.ev[r].Outcome != history.OutcomeUnknown {
@@ -25,24 +25,52 @@ func (x *index) indexForces(invoked []int, returns map[uint64]int) {
 				}
 			}
 		}
-		if e.Name != "" {
-			l := x.lock(e.Name)
-			l.forced = append(l.forced, f)
-		} else if e.Session != "" {
+		switch {
+		case x.opts.ForcesMarked && e.Kind != history.Forced:
+		case e.Session != "" && e.Op != history.ForceRelease:
 			s := x.session(e.Session)
 			s.forced = append(s.forced, f)
+		case e.Name != "":
+			l := x.lock(e.Name)
+			l.forced = append(l.forced, f)
 		}
 	}
 }
 
-// forcedFrom returns the earliest event at which one of fs may have ended the hold with the given fencing
+// forcedFrom returns the earliest event at which one of fs may have ended the hold with the given lock name and fencing
 // token, whose acquire was invoked at event invokeIdx. The result is at most endIdx. It can precede the
 // grant's arrival at the client.
-func forcedFrom(fs []force, token uint64, invokeIdx, endIdx int) int {
+func forcedFrom(fs []force, name string, token uint64, invokeIdx, endIdx int) int {
 	for _, f := range fs {
-		if (f.token == 0 || f.token == token) && f.to >= invokeIdx {
+		if (f.name == "" || f.name == name) && (f.token == 0 || f.token == token) && f.to >= invokeIdx {
 			endIdx = min(endIdx, max(f.from, invokeIdx))
 		}
 	}
 	return endIdx
+}
+
+// checkNotices reports a client that acts as holder for more than a TTL after its hold has certainly ended. A force
+// excuses only the lease that the client already had: no later renewal may extend it. The client's clock may be 1%
+// slow.
+func (x *index) checkNotices(l *lock, holds []hold) {
+	if x.opts.ForgivePaused {
+		return
+	}
+	for i := range holds {
+		h := &holds[i]
+		if h.acq == nil || h.acq.belief == nil || h.endHi == len(x.ev) {
+			continue
+		}
+		ttl, end := x.ttl(h.session), h.acq.belief.end
+		if end == none {
+			end = len(x.ev) - 1
+		}
+		if ttl > 0 && x.ev[end].At > x.ev[h.endHi].At+ttl/99*100 {
+			x.report("P7", "notice", end, []int{h.endHi, end},
+				"lock %q: lease extended after the end of the hold: %s acts as holder with token %d until %s, more "+
+					"than its TTL of %v after the hold had ended (%s)",
+				l.name, h.actor(), h.token, x.at(end), when(ttl), x.explain(h.endHi))
+			return
+		}
+	}
 }

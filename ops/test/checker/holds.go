@@ -45,6 +45,7 @@ func (x *index) checkHolds(l *lock) {
 	if x.checkBounds(l, holds) || x.checkLimit(l, holds) {
 		return
 	}
+	x.checkNotices(l, holds)
 	x.checkLinearizable(l, holds, seen)
 }
 

@@ -25,6 +25,7 @@ func TestScenarios(t *testing.T) {
 			}
 			var o Options
 			o.ForgivePaused = d.HasArg("forgive")
+			o.ForcesMarked = d.HasArg("marked")
 			o.FreeWithin = argument(t, d, "free")
 			o.ServeWithin = argument(t, d, "serve")
 			var b strings.Builder

@@ -65,7 +65,7 @@ func (x *index) waitEnd(a *acquire) history.Time {
 				end = min(end, e)
 			}
 		}
-		end = forcedFrom(s.forced, 0, a.invoke, end)
+		end = forcedFrom(s.forced, x.ev[a.invoke].Name, 0, a.invoke, end)
 	}
 	return x.ev[end].At
 }

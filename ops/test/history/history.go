@@ -54,7 +54,8 @@ const (
 	Baseline
 	// Waiting means that the client was notified that its acquire is queued. Fields: Call, Seq.
 	Waiting
-	// Forced is a ForceRelease or Revoke that takes effect exactly at this event. Fields: Name or Session.
+	// Forced marks that holds whose acquires were invoked earlier may end from now on without their clients' consent.
+	// Fields: Name, Session or both, and optionally Token, to select the holds. With Session, minimum holds remain.
 	Forced
 )
 

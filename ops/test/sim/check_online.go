@@ -13,12 +13,6 @@ type onlineChecker struct {
 	beliefs map[string][]*history.Event // holds that clients currently rely on, by lock name
 	granted map[nameToken]uint64        // the call that received each fencing token
 	applied map[shardIndex]appliedHash
-	// pendingForces counts the forced releases with no known outcome, by lock name, and all revocations, by
-	// session name. The online checks skip the holds that these calls may have ended; package checker
-	// examines them later.
-	pendingForces map[string]int
-	forceReleased map[nameToken]bool
-	forced        map[uint64]bool // holds that an admin call may have ended, by call ID
 }
 
 type nameToken struct {
@@ -39,15 +33,11 @@ type appliedHash struct {
 func newOnlineChecker(w *World) *onlineChecker {
 	return &onlineChecker{
 		w: w, beliefs: map[string][]*history.Event{}, granted: map[nameToken]uint64{},
-		applied: map[shardIndex]appliedHash{}, pendingForces: map[string]int{},
-		forceReleased: map[nameToken]bool{}, forced: map[uint64]bool{},
+		applied: map[shardIndex]appliedHash{},
 	}
 }
 
 func (k *onlineChecker) observe(e *history.Event) {
-	if e.Op == history.ForceRelease || e.Op == history.Revoke {
-		k.observeAdminCall(e)
-	}
 	switch e.Kind {
 	case history.BeliefBegins:
 		k.checkExclusion(e)
@@ -75,7 +65,7 @@ func (k *onlineChecker) observe(e *history.Event) {
 			return
 		}
 		for _, b := range k.beliefs[e.Name] {
-			if b.Token == e.Token && b.Mode == history.Exclusive && !k.forced[b.Call] {
+			if b.Token == e.Token && b.Mode == history.Exclusive && !k.w.forces.mayHaveEnded(b) {
 				k.w.violate("P2", fmt.Sprintf("client %d relies on %s with token %d, and the store has seen a "+
 					"greater one", e.Client, e.Name, e.Token))
 			}
@@ -92,12 +82,12 @@ func (k *onlineChecker) observe(e *history.Event) {
 }
 
 func (k *onlineChecker) checkExclusion(e *history.Event) {
-	if k.pendingForces[e.Name] > 0 || k.pendingForces[e.Session] > 0 || k.forceReleased[nameToken{e.Name, e.Token}] {
-		return // an admin call may already have ended this hold
+	if k.w.forces.mayHaveEnded(e) {
+		return
 	}
 	permits := uint64(e.Permits)
 	for _, b := range k.beliefs[e.Name] {
-		if k.forced[b.Call] {
+		if k.w.forces.mayHaveEnded(b) {
 			continue
 		}
 		permits += uint64(b.Permits)
@@ -113,30 +103,4 @@ func (k *onlineChecker) checkExclusion(e *history.Event) {
 	}
 	copied := *e
 	k.beliefs[e.Name] = append(k.beliefs[e.Name], &copied)
-}
-
-// observeAdminCall tracks the invocation or return of a ForceRelease or Revoke.
-func (k *onlineChecker) observeAdminCall(e *history.Event) {
-	key := e.Name + e.Session // exactly one is set, and lock and session names never collide
-	switch {
-	case e.Kind == history.Return && e.Outcome != history.OutcomeUnknown:
-		if e.Op == history.ForceRelease {
-			k.pendingForces[key]-- // revocations stay counted, since the client may still receive an earlier grant
-		}
-		if e.Token != 0 {
-			k.forceReleased[nameToken{e.Name, e.Token}] = true
-		}
-		for _, h := range e.Holders {
-			k.forceReleased[nameToken{e.Name, h.Token}] = true
-		}
-	case e.Kind == history.Invoke:
-		k.pendingForces[key]++
-		for _, alive := range k.beliefs {
-			for _, b := range alive {
-				if b.Name == e.Name || b.Session == e.Session {
-					k.forced[b.Call] = true
-				}
-			}
-		}
-	}
 }

@@ -89,7 +89,7 @@ func (rc regionChecker) probeLocalNames(c *Client, until, maxLatency Time) {
 			w.after(q.Wait/2, func() { satisfied = satisfied || h.cancelCall != 0 })
 		}
 		w.after(limit, func() {
-			if revoked := w.online.pendingForces[session] > 0; !satisfied && !revoked && rc.routable(o, name, c) {
+			if !satisfied && !w.forces.revoked[session] && rc.routable(o, name, c) {
 				w.violate("region", fmt.Sprintf("no grant %v after client %d requested the free lock %s from shard "+
 					"%d in its own region %s",
 					limit, c.Index, name, o.id, regionNames[c.p.region]))

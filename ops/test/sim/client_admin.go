@@ -10,7 +10,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// randomAdminOp lists locks, lists sessions, force-releases a lock or revokes a session.
+// randomAdminOp lists locks, lists sessions, force-releases a lock, releases a hold by its token or
+// revokes a session.
 func (c *Client) randomAdminOp() {
 	w := c.w
 	switch w.rng.IntN(4) {
@@ -24,6 +25,8 @@ func (c *Client) randomAdminOp() {
 			switch {
 			case w.rng.IntN(3) == 0:
 				c.ForceRelease(name, 0)
+			case len(holders) > 0 && w.rng.IntN(2) == 0:
+				c.ReleaseByToken(name, pick(w, holders))
 			case len(holders) > 0:
 				c.ForceRelease(name, holders[w.rng.IntN(len(holders))].Token)
 			}
@@ -123,7 +126,7 @@ func (c *Client) ForceRelease(name string, token uint64) {
 	w.stats.Ops++
 	w.stats.Forced++
 	id := w.newCall()
-	q := &lockv1.ForceReleaseRequest{Name: name, Reason: "injected by simulator"}
+	q := &lockv1.ForceReleaseRequest{Name: name, Reason: forceReason(id)}
 	if token != 0 {
 		q.Token = &token
 	}
@@ -137,6 +140,26 @@ func (c *Client) ForceRelease(name string, token uint64) {
 		}
 		if r, ok := resp.(*lockv1.ForceReleaseResponse); ok && f == nil {
 			e.Outcome, e.Holders = history.OK, holdersOf(r.Released)
+		}
+		w.record(e)
+	})
+}
+
+// ReleaseByToken releases a hold that Describe has reported, without naming its session.
+func (c *Client) ReleaseByToken(name string, h *lockv1.Holder) {
+	w := c.w
+	w.stats.Ops++
+	e := history.Event{
+		Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Release, Call: w.newCall(), Name: name,
+		Token: h.Token,
+	}
+	w.record(e)
+	w.record(history.Event{Kind: history.Forced, Client: -1, Node: -1, Name: name, Session: h.Client, Token: h.Token})
+	req := &lockv1.ReleaseRequest{Name: name, Token: h.Token}
+	c.unary(c.randomGateway(), req, 3*second, func(_ any, f *lockv1.Failure) {
+		if e.Kind = history.Return; f == nil {
+			e.Outcome = history.OK
+			w.cover(pathReleaseByToken)
 		}
 		w.record(e)
 	})
@@ -161,7 +184,7 @@ func (c *Client) Revoke(id, client string) {
 	w.record(history.Event{
 		Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client,
 	})
-	c.unary(c.randomGateway(), &lockv1.RevokeSessionRequest{Id: id, Reason: "injected by simulator"}, 3*second,
+	c.unary(c.randomGateway(), &lockv1.RevokeSessionRequest{Id: id, Reason: forceReason(call)}, 3*second,
 		func(resp any, f *lockv1.Failure) {
 			e := history.Event{
 				Kind: history.Return, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client,

@@ -108,7 +108,7 @@ type Load struct {
 	// OpInterval is the mean time between two operations of a client, and HoldFor the mean duration of a
 	// hold.
 	OpInterval, HoldFor Time
-	// Fractions of operations that are unary acquires, Describe calls, admin calls (list, force-release, revoke)
+	// Fractions of operations that are unary acquires, Describe calls, admin calls (see randomAdminOp)
 	// and session reopens. The remaining operations are stream acquires.
 	Unary, Describe, Admin, Reopen float64
 	// Fast is the fraction of operations that are accompanied by one in the fast tier.
@@ -150,6 +150,8 @@ type Stats struct {
 	Failed                       [8]uint64
 	LostBy                       [16]uint64
 	Faults                       [numFaults]uint64
+	// Paths counts the rare paths of coverage.go.
+	Paths [numPaths]uint64
 }
 
 func (s *Stats) add(o *Stats) {
@@ -180,6 +182,9 @@ func (s *Stats) add(o *Stats) {
 	}
 	for i := range s.LostBy {
 		s.LostBy[i] += o.LostBy[i]
+	}
+	for i := range s.Paths {
+		s.Paths[i] += o.Paths[i]
 	}
 	for i := range s.Faults {
 		s.Faults[i] += o.Faults[i]

@@ -199,6 +199,7 @@ func (l *loop) finishStep() {
 		}
 	}
 	inc := l.inc
+	n.w.forces.appended(out.Appends)
 	l.sample()
 	l.dispatch(out, stage)
 	if n.p.inc != inc {
@@ -353,6 +354,7 @@ func (l *loop) sample() {
 		}
 		l.seen[id] = at
 		if id != 0 {
+			l.n.w.forces.applied(l.w.Machine(id))
 			l.n.w.ownership.observe(id, l.w.Machine(id))
 		}
 		if at%32 == 0 && at > 0 && !l.n.w.cfg.NoHistory {

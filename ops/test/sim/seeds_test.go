@@ -97,6 +97,7 @@ func TestSeeds(t *testing.T) {
 	var virtual time.Duration
 	var hash uint64 // equal for two builds if they run the seeds identically
 	var with [numFaults]int
+	var withPath [numPaths]int
 	ran, began, lastReport := 0, time.Now(), time.Now()
 	for seed := first; seed < first+uint64(n); seed++ {
 		if n > 1 && !wanted(seed) {
@@ -112,6 +113,9 @@ func TestSeeds(t *testing.T) {
 				if k > 0 {
 					with[f]++
 				}
+			}
+			for p, k := range r.Stats.Paths {
+				withPath[p] += int(min(k, 1))
 			}
 			if len(r.Problems) > 0 {
 				if *allFlag {
@@ -162,6 +166,14 @@ func TestSeeds(t *testing.T) {
 		fmt.Fprintf(&b, "; %s %d in %d seeds", f, sum.Faults[f], with[f])
 	}
 	fmt.Printf("sim: faults%s\n", b.String()[1:])
+	b.Reset()
+	for p, name := range pathNames {
+		fmt.Fprintf(&b, "; %s %d in %d seeds", name, sum.Paths[p], withPath[p])
+		if ran >= 200 && *withFlag+*onlyFlag == "" && withPath[p] == 0 {
+			t.Errorf("none of %d seeds took the path %q", ran, name)
+		}
+	}
+	fmt.Printf("sim: paths%s\n", b.String()[1:])
 	if ran >= 500 && *withFlag == "" {
 		for f := range numFaults {
 			if with[f]*100 < ran {

@@ -63,6 +63,7 @@ type World struct {
 	ledger       ledger
 	maps         mapsSeen
 	ownership    ownershipChecker
+	forces       *forceTracker
 	// byID has every node that a map lists.
 	byID            map[worker.NodeID]*node
 	faults          *injector
@@ -98,6 +99,7 @@ func New(cfg Config) *World {
 	w.net.initWAN()
 	w.trace = cfg.Trace
 	w.online, w.fast = newOnlineChecker(w), newFastChecker(w)
+	w.forces = newForceTracker(w)
 	var infos []placement.NodeInfo
 	for i := range cfg.Nodes {
 		infos = append(infos, w.nodeInfo(i, w.regionOf(i)))
@@ -250,6 +252,7 @@ func (w *World) record(e history.Event) {
 		w.history = slices.Grow(w.history, len(w.history)) // append would grow it by only a quarter
 	}
 	w.history = append(w.history, e)
+	w.forces.observe(&w.history[len(w.history)-1])
 	w.online.observe(&w.history[len(w.history)-1])
 	w.progress.observe(&w.history[len(w.history)-1])
 	if w.tracing() {

@@ -1,0 +1,121 @@
+package sim
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+
+	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/ops/test/history"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// forceTracker finds the log entries of forced releases and revocations, and records a Forced event when a replica
+// first applies one. Such a call excuses an overlap only from then on, and only for the locks of that shard that were
+// requested before. The call's response cannot tell that much: after a timeout, it may take effect at any time.
+type forceTracker struct {
+	w *World
+	// open has the Invoke events of the calls without a definite outcome, by the reason that they state.
+	open map[string]history.Event
+	// seen has the entries of open calls that any replica has appended, and pending those that none has applied.
+	seen    map[forceEntry]bool
+	pending []forceEntry
+	// marked has, for each scope of a Forced event, the last call ID that had been assigned at that time.
+	marked map[forceScope]uint64
+	// names lists the locks that each session has requested.
+	names map[string][]string
+	// revoked is the set of sessions that an admin has tried to revoke.
+	revoked map[string]bool
+}
+
+// forceEntry is a command of an open call in a shard's log.
+type forceEntry struct {
+	shard       shard.ID
+	index, term uint64
+	reason      string
+}
+
+// forceScope selects holds like the fields of a Forced event.
+type forceScope struct {
+	name, session string
+	token         uint64
+}
+
+const forceReasonPrefix = "simulated call "
+
+// forceReason returns the reason that an admin's call states, which identifies the call in log entries.
+func forceReason(call uint64) string { return fmt.Sprint(forceReasonPrefix, call) }
+
+func newForceTracker(w *World) *forceTracker {
+	return &forceTracker{
+		w: w, open: map[string]history.Event{}, marked: map[forceScope]uint64{}, names: map[string][]string{},
+		revoked: map[string]bool{}, seen: map[forceEntry]bool{},
+	}
+}
+
+func (ft *forceTracker) observe(e *history.Event) {
+	switch {
+	case e.Kind == history.Forced:
+		ft.marked[forceScope{e.Name, e.Session, e.Token}] = ft.w.lastCall
+	case e.Kind == history.Invoke && e.Op == history.Acquire:
+		if !slices.Contains(ft.names[e.Session], e.Name) {
+			ft.names[e.Session] = append(ft.names[e.Session], e.Name)
+		}
+	case e.Op != history.ForceRelease && e.Op != history.Revoke:
+	case e.Kind == history.Invoke:
+		ft.open[forceReason(e.Call)], ft.revoked[e.Session] = *e, e.Op == history.Revoke
+	case e.Outcome != history.OutcomeUnknown:
+		delete(ft.open, forceReason(e.Call))
+	}
+}
+
+// mayHaveEnded reports whether a Forced event covers the hold of a BeliefBegins event.
+func (ft *forceTracker) mayHaveEnded(b *history.Event) bool {
+	return max(ft.marked[forceScope{b.Name, "", 0}], ft.marked[forceScope{b.Name, "", b.Token}],
+		ft.marked[forceScope{b.Name, b.Session, 0}], ft.marked[forceScope{b.Name, b.Session, b.Token}]) >= b.Call
+}
+
+// appended scans the entries that a replica appends to its log.
+func (ft *forceTracker) appended(appends []logstore.Append) {
+	if len(ft.open) == 0 {
+		return
+	}
+	for i := range appends {
+		for _, e := range appends[i].Entries {
+			if !bytes.Contains(e.GetData(), []byte(forceReasonPrefix)) {
+				continue
+			}
+			batch, _ := shard.DecodeBatch(e.GetData())
+			for k := range batch.Commands {
+				x := forceEntry{appends[i].Shard, e.GetIndex(), e.GetTerm(), batch.Commands[k].Comment}
+				if _, open := ft.open[x.reason]; open && !ft.seen[x] {
+					ft.seen[x], ft.pending = true, append(ft.pending, x)
+				}
+			}
+		}
+	}
+}
+
+// applied marks the effects of the entries that m has applied. It must run before ownershipChecker.observe, so that it
+// also sees the names that the shard has lost since.
+func (ft *forceTracker) applied(m *shard.Machine) {
+	ft.pending = slices.DeleteFunc(ft.pending, func(x forceEntry) bool {
+		call, open := ft.open[x.reason]
+		if !open || x.shard != m.ID() || x.index > m.Applied() {
+			return !open
+		}
+		names := []string{call.Name}
+		if call.Op == history.Revoke {
+			names = ft.names[call.Session]
+		}
+		for _, name := range names {
+			owned := func(s shard.Selector) bool { return s.Contains(name) }
+			if m.Owns(name) || slices.ContainsFunc(ft.w.ownership.get(x.shard).owns, owned) {
+				ft.w.record(history.Event{
+					Kind: history.Forced, Client: -1, Node: -1, Name: name, Session: call.Session, Token: call.Token,
+				})
+			}
+		}
+		return true
+	})
+}
