@@ -175,6 +175,9 @@ paths:
     post:
       operationId: RevokeSession
       summary: End another client's session; audited
+      description: >-
+        If the response lists unreachable_shards, or the call fails with UNAVAILABLE, the gateway keeps trying for 15
+        minutes. Repeat the call until it lists none or fails with NOT_FOUND.
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/RevokeSessionRequest"}}}

@@ -21,8 +21,10 @@ const (
 // callTable holds the unary calls in progress and accounts for their resources.
 type callTable struct {
 	*env
-	byID        map[CallID]*call
-	closers     int // running session closers, which may outlive their calls
+	byID    map[CallID]*call
+	closers int // running session closers, which may outlive their calls
+	// revoking has the closers of the revocations that continue after their responses.
+	revoking    map[shard.SessionID]*closer
 	listingRows int // rows reserved by running listings
 }
 

@@ -13,11 +13,15 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 )
 
 // homeTimeout is how long CloseSession waits for the home shard to list the session's other shards. After
 // that, it searches all shards.
 const homeTimeout = time.Second
+
+// revokeRetryDelay is the time after which a revocation repeats the steps that shards have rejected.
+const revokeRetryDelay = time.Second
 
 func closeSession(cl *call, unary *unaryTable, r *lockv1.CloseSessionRequest) *lockv1.Failure {
 	id, f := cl.verify(r.SessionId)
@@ -46,6 +50,9 @@ func revokeSession(cl *call, r *lockv1.RevokeSessionRequest) *lockv1.Failure {
 
 // closer ends a session's registrations, each as soon as it is found. It runs until the call's deadline even if the
 // caller disconnects, so closers are counted separately from calls.
+//
+// An incomplete revocation continues after its response, for as long as the shards that it has reached remember it. A
+// closed session's client stops renewing, but a revoked one may never be notified and would keep its other locks.
 type closer struct {
 	*env
 	cl     *call
@@ -57,6 +64,7 @@ type closer struct {
 	steps     []*closeStep
 	timeout   timer.Timer
 	fallback  timer.Timer // starts the search if the home shard does not respond, or the fencing if any shard does not
+	retry     timer.Timer // repeats the failed steps of a revocation
 	fencing   bool        // a stream session is being revoked
 	responded bool
 	total     lockv1.RevokeSessionResponse
@@ -85,8 +93,11 @@ func (x *closer) start() *lockv1.Failure {
 	x.timers.Set(&x.timeout, x.cl.softDeadline)
 	x.timeout.Fire = func() {
 		x.respond()
-		x.stop()
+		if x.cl.table.revoking[x.id.Session] != x {
+			x.stop()
+		}
 	}
+	x.retry.Fire = x.retryFailed
 	if home := x.id.Home; home != (Home{}) {
 		x.add(&closeStep{shard: home.Shard}, home.Registration)
 		x.fallback.Fire = x.startSearch
@@ -140,9 +151,21 @@ func (x *closer) send(s *closeStep, q *nodev1.Request, next route.OwnerFunc) {
 			next(resp)
 		} else {
 			s.failure = f
+			if x.revoke != nil {
+				x.timers.Within(&x.retry, revokeRetryDelay)
+			}
 		}
 		x.progress()
 	})
+}
+
+func (x *closer) retryFailed() {
+	for _, s := range x.steps {
+		if s.failure != nil {
+			s.failure = nil
+			x.close(s, 0)
+		}
+	}
 }
 
 // close ends a registration. registration is 0 if its number is unknown.
@@ -198,7 +221,8 @@ func (x *closer) progress() {
 		return
 	}
 	x.respond()
-	if !slices.ContainsFunc(x.steps, func(s *closeStep) bool { return s.rpc.Pending() }) {
+	continues := func(s *closeStep) bool { return s.rpc.Pending() || x.revoke != nil && s.failure != nil }
+	if !slices.ContainsFunc(x.steps, continues) {
 		x.stop()
 	}
 }
@@ -211,7 +235,11 @@ func (x *closer) stopSearch() {
 
 func (x *closer) stop() {
 	x.cl.table.closers--
+	if x.cl.table.revoking[x.id.Session] == x {
+		delete(x.cl.table.revoking, x.id.Session)
+	}
 	x.timers.Stop(&x.timeout)
+	x.timers.Stop(&x.retry)
 	x.stopSearch()
 	for _, s := range x.steps {
 		s.rpc.Stop()
@@ -245,6 +273,11 @@ func (x *closer) respond() {
 	x.responded = true
 	t := &x.total
 	unfinished, f := x.unfinished()
+	if x.revoke != nil && f != nil {
+		first := cmp.Or(x.cl.table.revoking[x.id.Session], x) // repeated calls add no background work
+		x.cl.table.revoking[x.id.Session], first.timeout.Fire = first, first.stop
+		x.timers.After(&first.timeout, x.cfg.Retention.Tombstones)
+	}
 	switch {
 	case x.revoke == nil:
 		if s := x.unary.sessions[x.id.Session]; s != nil && s.ended == nil && f == nil {
@@ -252,10 +285,15 @@ func (x *closer) respond() {
 		}
 		x.cl.respond(&lockv1.CloseSessionResponse{}, f)
 	case f != nil && t.Shards == 0:
+		f = proto.CloneOf(f)
+		f.Code, f.Message = int32(codes.Unavailable), f.Message+"; the gateway keeps trying to revoke the session"
 		x.cl.fail(f)
-	case !slices.ContainsFunc(x.steps, func(s *closeStep) bool { return !s.fence }):
-		x.cl.fail(fail(codes.NotFound, reason.SessionEnded, "id", "must be a live session",
-			"no shard has a live session with this id"))
+	case t.Shards == 0 && !slices.ContainsFunc(x.steps, func(s *closeStep) bool { return !s.fence }):
+		message := "no shard has a live session with this id"
+		if x.fencing {
+			message += "; it was already revoked, and every shard has recorded that"
+		}
+		x.cl.fail(fail(codes.NotFound, reason.SessionEnded, "id", "must be a live session", message))
 	default:
 		// Respond with a copy: optional steps may still add to x.total while another goroutine encodes the
 		// response.

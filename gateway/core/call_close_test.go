@@ -60,10 +60,44 @@ func TestRevokeFencesEveryShardThatItReaches(t *testing.T) {
 	}
 	checkFenced(w.shards[:3]...)
 
+	w.run(time.Minute)
 	w.elect(down, 1)
-	w.settle()
-	w.call(t, 11, revoke)
+	w.run(10 * time.Second)
 	checkFenced(down)
+	if a := w.call(t, 11, revoke); codes.Code(a.Failure.GetCode()) != codes.NotFound {
+		t.Errorf("repeated revoke: %v, want NOT_FOUND", a)
+	}
+}
+
+// A revocation outlasts the rejections of a shard, but not Retention.Tombstones. Repeating it adds no work.
+func TestRevokeRetriesRejectedSteps(t *testing.T) {
+	for outage, want := range map[time.Duration]bool{time.Minute: true, 16 * time.Minute: false} {
+		w := newSim(29, 2, 3)
+		w.boot()
+		c := w.open(1)
+		c.hold(t, nameIn(w, 1))
+		id, _ := plainSessions{}.Verify(c.sessionToken)
+		w.reject = func(req *nodev1.Request) *nodev1.Response {
+			if req.GetClose() != nil {
+				return reject(codes.Internal, "INTERNAL")
+			}
+			return nil
+		}
+		for call := range CallID(3) {
+			a := w.call(t, 10+call, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"})
+			if w.run(callTimeout); codes.Code(a.Failure.GetCode()) != codes.Unavailable || w.core.calls.closers != 1 {
+				t.Fatalf("revoke: %v with %d closers, want UNAVAILABLE and one", a, w.core.calls.closers)
+			}
+		}
+		w.run(outage)
+		w.reject = nil
+		w.run(5 * time.Second)
+		e := w.shards[0].lastEnd(id.Session)
+		revoked := e != nil && e.endReason == lockv1.LostReason_LOST_REASON_REVOKED
+		if revoked != want || w.core.calls.closers != 0 {
+			t.Errorf("after an outage of %v: revoked %v, %d closers", outage, revoked, w.core.calls.closers)
+		}
+	}
 }
 
 // A revocation's registrations have a placeholder TTL and stream generation, so none may remain if the revocation is

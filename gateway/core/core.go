@@ -43,7 +43,7 @@ func New(cfg Config) *Core {
 		env: e,
 		streams: streamTable{env: e, byID: map[StreamID]*stream{}, bySession: map[shard.SessionID]*stream{},
 			heartbeats: heartbeats{env: e}},
-		calls: callTable{env: e, byID: map[CallID]*call{}},
+		calls: callTable{env: e, byID: map[CallID]*call{}, revoking: map[shard.SessionID]*closer{}},
 		unary: unaryTable{
 			env: e, sessions: map[shard.SessionID]*unarySession{}, acquires: map[acquireKey]*acquireCall{},
 		},

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -11,6 +12,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 func newSession(a *app) *cobra.Command {
@@ -98,6 +101,10 @@ func newSessionRevoke(a *app) *cobra.Command {
 			`Ends the session on every shard and releases its locks, as if it had expired. The
 client is notified but may still be running. ID is a session ID from 'mortise
 session ls' or 'mortise lock show', or a session token (s_...) from the HTTP API.
+
+If a gateway cannot reach every shard, the command tries the other endpoints. If
+none can, it exits with 69, and the gateways keep trying for 15 minutes. Repeat
+it to confirm the outcome: 0 or 66 means that no shard has the session any more.
 ` + exitCodesHelp(66, 69),
 		Args: exactArgs(1, "one session ID"),
 	}
@@ -116,26 +123,40 @@ session ls' or 'mortise lock show', or a session token (s_...) from the HTTP API
 		if err := a.confirm(cmd, yes, description); err != nil {
 			return err
 		}
-		r, err := call(cmd.Context(), a, "session revoke",
-			func(ctx context.Context, cc *grpc.ClientConn) (*lockv1.RevokeSessionResponse, error) {
-				return lockClient(cc).RevokeSession(ctx, &lockv1.RevokeSessionRequest{Id: id, Reason: withUser(reason)})
-			})
-		if err != nil {
-			return err
-		}
-		if len(r.UnreachableShards) > 0 {
-			return &Error{
-				Kind: Unreachable,
-				Next: "retry when those shards are available",
-				Err: fmt.Errorf("session partially revoked: %s released, but shards %v did not respond and "+
-					"may have more",
-					plural(int(r.HoldsReleased), "hold"), r.UnreachableShards),
-			}
-		}
-		a.logf("session revoked; %s released", plural(int(r.HoldsReleased), "hold"))
-		return nil
+		return a.revoke(cmd.Context(), &lockv1.RevokeSessionRequest{Id: id, Reason: withUser(reason)})
 	}
 	return c
+}
+
+// revoke revokes a session. A gateway that does not reach every shard counts as unavailable, so the next one is tried.
+func (a *app) revoke(ctx context.Context, req *lockv1.RevokeSessionRequest) error {
+	var released uint64
+	var unreachable []uint32
+	_, err := call(ctx, a, "session revoke", func(ctx context.Context, cc *grpc.ClientConn) (any, error) {
+		r, err := lockClient(cc).RevokeSession(ctx, req)
+		released += r.GetHoldsReleased()
+		switch {
+		case len(r.GetUnreachableShards()) > 0:
+			unreachable = r.UnreachableShards
+			return nil, status.Error(codes.Unavailable, "some shards did not respond")
+		case unreachable != nil && status.Code(err) == codes.NotFound:
+			return nil, nil // an earlier attempt has completed meanwhile
+		}
+		return nil, err
+	})
+	var e *Error
+	if errors.As(err, &e) && e.Kind != Interrupted && unreachable != nil {
+		return &Error{
+			Kind: Unreachable,
+			Next: "repeat this command when those shards are available",
+			Err: fmt.Errorf("session partially revoked: %s released, but shards %v did not respond and may have "+
+				"more; the gateway keeps trying", plural(int(released), "hold"), unreachable),
+		}
+	}
+	if err == nil {
+		a.logf("session revoked; %s released", plural(int(released), "hold"))
+	}
+	return err
 }
 
 // parseSessionID parses a hexadecimal session ID or a session token. Tokens are secrets and are never echoed in

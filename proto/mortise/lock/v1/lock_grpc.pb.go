@@ -110,6 +110,10 @@ type LockServiceClient interface {
 	// RevokeSession lets an admin end a session. Lock-delays apply as for an expiry. Later unary calls are
 	// rejected (see CloseSession). A stream receives a RegistrationEndedEvent, cannot register again in the
 	// affected shards, and must abandon the session.
+	//
+	// If the response lists unreachable_shards, or the call fails with UNAVAILABLE, the revocation is incomplete. The
+	// gateway continues it for 15 minutes, unless it restarts. Repeat the call to confirm the outcome: a response
+	// without unreachable_shards, or NOT_FOUND, means that no shard has the session.
 	RevokeSession(ctx context.Context, in *RevokeSessionRequest, opts ...grpc.CallOption) (*RevokeSessionResponse, error)
 }
 
@@ -352,6 +356,10 @@ type LockServiceServer interface {
 	// RevokeSession lets an admin end a session. Lock-delays apply as for an expiry. Later unary calls are
 	// rejected (see CloseSession). A stream receives a RegistrationEndedEvent, cannot register again in the
 	// affected shards, and must abandon the session.
+	//
+	// If the response lists unreachable_shards, or the call fails with UNAVAILABLE, the revocation is incomplete. The
+	// gateway continues it for 15 minutes, unless it restarts. Repeat the call to confirm the outcome: a response
+	// without unreachable_shards, or NOT_FOUND, means that no shard has the session.
 	RevokeSession(context.Context, *RevokeSessionRequest) (*RevokeSessionResponse, error)
 	mustEmbedUnimplementedLockServiceServer()
 }
