@@ -25,7 +25,7 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		return
 	}
 	m.reportRegistration(slot, res)
-	if r := m.regs.At(slot); r.streamGen != 0 && r.numHolds+r.numWaits == 0 {
+	if v := m.registrationView(slot); !v.NeedsLease() {
 		defer func() { res.Activated = res.State == AcquireGranted || res.State == AcquireWaiting }()
 	}
 	hash := HashName(c.Name)

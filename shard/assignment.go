@@ -20,11 +20,11 @@ func (m *Machine) assign(h *Migration, res *Result) {
 	}
 	for len(m.frozen) > 0 {
 		f := &m.frozen[0]
-		m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.to})
+		m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.peer})
 	}
 	m.generation++ // first, so that a listing that began in the old generation sees the ownership changes
 	for i, s := range withoutAll(m.owns, h.Owns) {
-		f := frozenSpan{migration: h.ID, span: uint32(i + 1), to: h.Peer, sel: s}
+		f := frozenSpan{migration: h.ID, span: uint32(i + 1), peer: h.Peer, sel: s}
 		m.gcSelector(&f.sel)
 		m.collectMembers(&f)
 		m.suspendTimers(&f)

@@ -155,7 +155,7 @@ func (c *coder) command(x *Command) {
 		c.text(&x.Comment)
 	case KindLeaseCheckpoint:
 		c.leases(&x.LeaseCheckpoint)
-	case KindBeginMigration, KindFreeze, KindImport, KindPurge, KindRejectSpan, KindUnfreeze, KindAssign:
+	case KindBeginMigration, KindFreeze, KindImport, KindPurge, KindRejectSpan, KindUnfreeze, KindActivate, KindAssign:
 		if c.reading {
 			x.Migration = new(Migration)
 		}
@@ -193,7 +193,11 @@ func (c *coder) migration(k Kind, h *Migration) {
 	switch k {
 	case KindFreeze:
 		c.selector(&h.Selector)
-		c.leases(&h.Leases)
+	case KindActivate:
+		for i := range listLen(c, &h.Leases) {
+			c.raw16((*[16]byte)(&h.Leases[i].Session))
+			c.varint(&h.Leases[i].Remaining)
+		}
 	case KindImport:
 		c.uvarint(&h.ExportIndex)
 		c.uvarint32(&h.Chunk)

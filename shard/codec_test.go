@@ -34,7 +34,7 @@ func sampleBatch() Batch {
 		{Kind: KindLeaseCheckpoint, LeaseCheckpoint: []LeaseRemainder{{1, 2, 3}, {4, 5, -6}}},
 		{Kind: KindBeginMigration, Migration: &Migration{ID: 1, Peer: 2}},
 		{Kind: KindFreeze, Migration: &Migration{
-			ID: 1, CompletedBelow: 1, Peer: 2, Span: 1, Generation: 2, Leases: []LeaseRemainder{{1, 1, 5}},
+			ID: 1, CompletedBelow: 1, Peer: 2, Span: 1, Generation: 2,
 			Selector: Selector{Prefix: "n", Excluded: []string{"na", "nb"}, HashFirst: 1, HashLast: maxHash},
 		}},
 		{Kind: KindRejectSpan, Migration: &Migration{ID: 1, Peer: 2, Span: 2, Generation: 3}},
@@ -43,6 +43,7 @@ func sampleBatch() Batch {
 				ID: 1, Peer: 2, Span: 3, Generation: 4, ExportIndex: 5, Chunk: 1, Data: "\x03rest",
 			},
 		},
+		{Kind: KindActivate, Migration: &Migration{ID: 1, Peer: 2, Span: 3, Leases: []SpanLease{{SessionID{1}, 5}}}},
 		{Kind: KindUnfreeze, Migration: &Migration{ID: 1, Peer: 2, Span: 1, Generation: 3}},
 		{Kind: KindPurge, Migration: &Migration{ID: 1, Peer: 2, Span: 1, Generation: 3}},
 		{

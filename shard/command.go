@@ -55,7 +55,7 @@ type Command struct {
 	Migration *Migration
 }
 
-// LeaseRemainder is the time left on a registration's lease at a leadership transfer or a freeze.
+// LeaseRemainder is the time left on a registration's lease at a leadership transfer.
 type LeaseRemainder struct {
 	Registration Registration
 	Epoch        uint64
@@ -85,8 +85,7 @@ type Result struct {
 	Reason         Reason // why the acquire, hold or session ended
 	Actor, Comment string
 	Position       int
-	// Activated is set if the acquire became the only hold or wait of a stream session's registration, which
-	// therefore needs a lease from now on.
+	// Activated is set if the registration needed no lease before this acquire, and needs one from now on.
 	Activated bool
 	// Holders lists up to MaxHoldersShown current holders if the acquire waits, timed out, or found the lock
 	// busy or in a conflicting mode.
@@ -111,7 +110,7 @@ type Result struct {
 	Client string
 	Waits  int
 	Lost   []LostHold
-	// Shard is the migration's destination, for StatusFrozen and StatusMoved.
+	// Shard is the migration's destination, for StatusMoved, and for StatusFrozen at the source.
 	Shard ID
 	// MigrationTargets lists, for KindClose, the shards to which the registration's holds or waits are migrating or
 	// have recently migrated. The close must not be acknowledged until the session is closed there too, or
@@ -133,19 +132,17 @@ const (
 	// EventLost: a hold ended without a release or cancel from its session's current stream.
 	EventLost EventKind = 3
 	// EventRegistered: a registration was created. If Shard is set, an import from that shard created it, and
-	// an EventImported in the same entry gives its remaining lease.
+	// its lease starts with a later EventImported.
 	EventRegistered EventKind = 4
 	// EventRegistrationEnded: a registration ended. Each of its waits gets an EventWaitEnded; its holds get
 	// no EventLost.
 	EventRegistrationEnded EventKind = 5
 	// EventLeaseCheckpoint: a LeaseCheckpoint command was applied.
 	EventLeaseCheckpoint EventKind = 6
-	// The registration's holds and waits in Selector were, respectively, frozen for a migration to Shard,
-	// unfrozen, moved to Shard, or imported from Shard.
-	EventFrozen   EventKind = 7
-	EventUnfrozen EventKind = 8
-	EventMoved    EventKind = 9
-	EventImported EventKind = 10
+	// EventMoved: the registration's holds and waits in Selector were purged after their migration to Shard.
+	EventMoved EventKind = 7
+	// EventImported: the registration's holds and waits in Selector were activated after their migration from Shard.
+	EventImported EventKind = 8
 )
 
 // Event reports a side effect of a command to the leader, which notifies the affected session.
@@ -239,12 +236,15 @@ type InventoryHold struct {
 	Acquire AcquireID
 	Name    string
 	Token   Token
+	// Incoming is set if the hold was imported and its span is not active yet. The source may still list it.
+	Incoming bool
 }
 
 // InventoryWait is one wait of a registration.
 type InventoryWait struct {
-	Acquire AcquireID
-	Name    string
+	Acquire  AcquireID
+	Name     string
+	Incoming bool // as in InventoryHold
 }
 
 // RegistrationView describes a live registration.
@@ -257,10 +257,14 @@ type RegistrationView struct {
 	StreamGen    uint64
 	Holds        int
 	Waits        int
+	// Incoming is the number of those holds and waits that were imported in a span that is not active yet.
+	Incoming int
 	// Checksum is the sum of the seqs of the holds and waits, modulo 2^64.
 	Checksum uint64
 }
 
-// NeedsLease reports whether the registration must expire when its deadline passes. An empty registration of
-// a stream session protects no lock; KindDropIdle removes it.
-func (v *RegistrationView) NeedsLease() bool { return v.StreamGen == 0 || v.Holds+v.Waits > 0 }
+// NeedsLease reports whether the registration must expire when its deadline passes. Incoming holds and waits cannot
+// expire. An empty registration of a stream session protects no lock; KindDropIdle removes it.
+func (v *RegistrationView) NeedsLease() bool {
+	return v.Holds+v.Waits > v.Incoming || v.StreamGen == 0 && v.Incoming == 0
+}

@@ -37,7 +37,7 @@ func (s *scenario) switchShard(name string) {
 func (s *scenario) parseMigration(f []string) (Command, bool) {
 	kind := map[string]Kind{
 		"begin": KindBeginMigration, "freeze": KindFreeze, "purge": KindPurge, "reject": KindRejectSpan,
-		"unfreeze": KindUnfreeze,
+		"unfreeze": KindUnfreeze, "activate": KindActivate,
 	}[f[0]]
 	if kind == 0 {
 		return Command{}, false
@@ -61,8 +61,9 @@ func (s *scenario) parseMigration(f []string) (Command, bool) {
 		case "lease":
 			client, left, _ := strings.Cut(v, ":")
 			d, _ := time.ParseDuration(left)
-			r, _ := s.m.Get(s.regs[client])
-			h.Leases = append(h.Leases, LeaseRemainder{r.Registration, r.Epoch, int64(d)})
+			l := SpanLease{Remaining: int64(d)}
+			copy(l.Session[:], client)
+			h.Leases = append(h.Leases, l)
 		}
 	}
 	return Command{Kind: kind, Migration: h}, true
@@ -78,7 +79,7 @@ func parseSpanID(s string) (uint64, uint32) {
 func showMigration(c Command) string {
 	name := map[Kind]string{
 		KindBeginMigration: "begin", KindFreeze: "freeze", KindImport: "import", KindPurge: "purge",
-		KindRejectSpan: "reject", KindUnfreeze: "unfreeze",
+		KindRejectSpan: "reject", KindUnfreeze: "unfreeze", KindActivate: "activate",
 	}[c.Kind]
 	if c.Kind == KindBeginMigration {
 		return fmt.Sprintf("%s %d", name, c.Migration.ID)
@@ -91,7 +92,7 @@ func showSpan(r Result) string {
 	s := fmt.Sprintf(", generation %d", h.Generation)
 	if h.SpanState != SpanUnknown {
 		s = fmt.Sprintf(", span %s", [...]string{"", "frozen", "purged", "unfrozen", "imported",
-			"rejected"}[h.SpanState]) + s
+			"rejected", "active"}[h.SpanState]) + s
 	}
 	if h.Chunks > 0 {
 		s += fmt.Sprintf(", %d chunks staged", h.Chunks)
@@ -101,12 +102,7 @@ func showSpan(r Result) string {
 
 func showChange(e Event) string {
 	label, peer := e.Selector.Prefix+"*", shardName(e.Shard)
-	switch e.Kind {
-	case EventFrozen:
-		return label + " frozen for migration to " + peer
-	case EventUnfrozen:
-		return label + " unfrozen, not migrated to " + peer
-	case EventMoved:
+	if e.Kind == EventMoved {
 		return label + " moved to " + peer
 	}
 	s := label + " imported from " + peer
@@ -154,6 +150,8 @@ func (s *scenario) owns(out *strings.Builder) {
 		out.WriteByte('\n')
 	}
 	for _, f := range s.m.FrozenSpans() {
-		fmt.Fprintf(out, "frozen %s*, %d locks, migrating to %s\n", f.Selector.Prefix, f.Names, shardName(f.To))
+		direction := map[bool]string{false: "to", true: "from"}[f.Incoming]
+		fmt.Fprintf(out, "frozen %s*, %d locks, migrating %s %s\n",
+			f.Selector.Prefix, f.Names, direction, shardName(f.Peer))
 	}
 }

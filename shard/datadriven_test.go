@@ -87,7 +87,8 @@ func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
 		}
 		fmt.Fprintf(&out, "epoch %d\n", epoch)
 		for _, h := range holds {
-			fmt.Fprintf(&out, "holds %s (%s) token %d\n", h.Name, showID(h.Acquire), h.Token)
+			fmt.Fprintf(&out, "holds %s (%s) token %d%s\n", h.Name, showID(h.Acquire), h.Token,
+				map[bool]string{true: ", incoming"}[h.Incoming])
 		}
 		for _, w := range waits {
 			fmt.Fprintf(&out, "waits %s (%s)\n", w.Name, showID(w.Acquire))
@@ -100,7 +101,7 @@ func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
 		for _, e := range events {
 			if e.Change != ChangeLost {
 				fmt.Fprintf(&out, "%d: %s\n", e.Epoch, showChange(Event{
-					Kind: EventFrozen + EventKind(e.Change) - 1, Selector: e.Selector, Shard: e.Shard,
+					Kind: EventMoved + EventKind(e.Change) - 1, Selector: e.Selector, Shard: e.Shard,
 				}))
 				continue
 			}
@@ -268,7 +269,7 @@ func (s *scenario) run(out *strings.Builder, c []Command) {
 				client, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), e.Epoch)
 		case EventRegistrationEnded:
 			fmt.Fprintf(out, "-> %s: registration %d ended: %s\n", client, e.Registration, showReason(e.Reason))
-		case EventFrozen, EventUnfrozen, EventMoved, EventImported:
+		case EventMoved, EventImported:
 			fmt.Fprintf(out, "-> %s: %s, epoch %d\n", client, showChange(e), e.Epoch)
 		}
 	}
@@ -355,10 +356,10 @@ func showResult(k Kind, r Result) string {
 		"ok", "no registration", "old stream generation", "stale", "mismatch", "not owner", "token not current",
 		"mode conflict", "permit limit mismatch",
 		"limit", "no effect", "invalid", "session ended", "not the holder",
-		"frozen, migrating to ", "moved to ", "wrong generation", "no such migration", "overlap",
+		"frozen", "moved", "wrong generation", "no such migration", "overlap",
 	}[r.Status]
 	if r.Shard != 0 {
-		s += shardName(r.Shard)
+		s += map[Status]string{StatusFrozen: ", migrating"}[r.Status] + " to " + shardName(r.Shard)
 	}
 	if r.Migration != nil {
 		return s + showSpan(r)

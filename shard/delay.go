@@ -43,7 +43,7 @@ func (d delay) valid(now int64) bool {
 		return d == delay{}
 	}
 	return d.until > 0 && d.token != 0 && d.minHold >= 0 && d.minHold <= MaxMinHold &&
-		d.until-d.minHold <= now+MaxLockDelay
+		d.until-d.minHold <= now+MaxTTL+MaxLockDelay // see endRetained
 }
 
 // setDelay replaces the delay in a lock's extension. The caller must update its timer.

@@ -62,7 +62,8 @@
 //  11. A session has at most one tombstone, which precedes its live registration.
 //  12. Owned selectors are disjoint. Frozen spans are disjoint and fully owned.
 //  13. A frozen span is immutable. If a registration ends, its holds and waits in the span
-//     are retained, and end when the span is unfrozen or imported.
+//     are retained, and end when the span is unfrozen or activated. No expiry ends a hold
+//     or wait in an incoming span.
 //  14. Each transition of a span applies once, and is recorded until the migration
 //     completes. A new transition must carry the shard's current generation.
 //
@@ -74,24 +75,27 @@
 //  1. Send KindBeginMigration to the destination. A response to it, or to an import, shows
 //     that the destination can commit.
 //  2. Propose KindFreeze, but only if that request was sent within the last second, plus
-//     network latency. From then on, renewal acks exclude the span. Migration.Leases lists
-//     the registrations that have not renewed within a third of their TTL.
+//     network latency. Renewals at the source still cover the span.
 //  3. Export the span and send the KindImport commands in order. MigrationResult gives the
-//     next chunk, and the generation to retry with after StatusWrongGeneration.
-//  4. Propose KindPurge once the destination reports SpanImported.
-//  5. If that takes more than a second, send KindRejectSpan. Propose KindUnfreeze if the
-//     destination reports SpanRejected, or KindPurge if it reports SpanImported.
+//     next chunk, and the generation to retry with after StatusWrongGeneration. After the
+//     last chunk the destination owns the span, but keeps it frozen: the span is incoming.
+//  4. If that takes more than a second, send KindRejectSpan. Propose KindUnfreeze if the
+//     destination reports SpanRejected.
+//  5. Propose KindPurge once the destination reports SpanImported. From then on, renewals
+//     at the source exclude the span.
+//  6. Send KindActivate, with the lease times that remained when the purge applied.
 //
 // The source never unfreezes or purges without such a response. All commands are idempotent, so a new leader
-// resumes each of FrozenSpans at step 3 or 5. A migration is complete when its source has no frozen span
-// after the last command.
+// resumes an outgoing span at step 3 or 4, and repeats step 6 without lease times for the last purged span. A
+// migration is complete when neither shard has a frozen span after the last command.
 //
 // Callers have these obligations:
 //
 //   - Retry StatusFrozen after a backoff, and StatusMoved at Result.Shard, with the same AcquireID and the
 //     session's registration on that shard.
 //   - Close a session on all of Result.MigrationTargets before acknowledging the close. Imported holds and
-//     waits of a closed or revoked session end on arrival.
+//     waits of a closed or revoked session end at the activation. After a revocation, their locks stay
+//     unavailable for the remaining lease and the lock-delay.
 //   - On EventImported, extend the lease to at least Event.LeaseRemaining from now. A registration created by
 //     the import gets only that time, until a new leader grants it a full TTL.
 //   - On EventMoved, resend waits and renewals to Event.Shard. MovedTo reports the same shards for
@@ -106,6 +110,6 @@
 //
 // Acquire, release and cancel take constant time, except for the O(log n) heap of wait timeouts. Ending a
 // registration is linear in its waits, contended holds and frozen acquires, plus at most MaxLostListed lost
-// holds. A freeze scans all lock records, at about 10 ms per million. Import and purge take about 1 µs per
-// hold.
+// holds. A freeze or an import scans all lock records, at about 10 ms per million. Import and purge also take about
+// 1 µs per hold.
 package shard

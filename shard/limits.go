@@ -190,8 +190,8 @@ const (
 	MaxTTL = int64(10 * time.Minute)
 	// MaxLostListed is the most lost holds that a tombstone lists. Above it, only their count is kept.
 	MaxLostListed = 1024
-	// MaxFreezeLeases is the maximum length of Migration.Leases.
-	MaxFreezeLeases = 8_192
+	// MaxSpanLeases is the maximum length of Migration.Leases.
+	MaxSpanLeases = 8_192
 	// MaxImport is the maximum size of an import chunk in bytes.
 	MaxImport = 1 << 20
 	// MaxCounter bounds fencing tokens, registration numbers and epochs, so that JSON numbers and SQL BIGINT

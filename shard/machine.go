@@ -184,7 +184,7 @@ func (m *Machine) applyCommand(c *Command, res *Result) {
 		m.setLimit(c, res)
 	case KindLeaseCheckpoint:
 		m.emit(Event{Kind: EventLeaseCheckpoint, LeaseCheckpoint: c.LeaseCheckpoint})
-	case KindBeginMigration, KindFreeze, KindImport, KindPurge, KindRejectSpan, KindUnfreeze:
+	case KindBeginMigration, KindFreeze, KindImport, KindPurge, KindRejectSpan, KindUnfreeze, KindActivate:
 		m.applyMigration(c, res)
 	case KindAssign:
 		m.assign(c.Migration, res)

@@ -21,9 +21,9 @@ type Migration struct {
 	Peer ID
 	// Selector is the set of names that KindFreeze freezes.
 	Selector Selector
-	// Leases lists up to MaxFreezeLeases remaining lease times, for KindFreeze. A registration that is missing,
-	// or listed with a stale epoch, gets a full TTL at the destination.
-	Leases []LeaseRemainder
+	// Leases lists up to MaxSpanLeases remaining lease times, for KindActivate. A session that is missing gets a
+	// full TTL.
+	Leases []SpanLease
 	// ExportIndex is the source's applied index at the export, Chunk the chunk number from 1, and Data its payload.
 	// Export sets them for KindImport.
 	ExportIndex uint64
@@ -35,11 +35,17 @@ type Migration struct {
 	Floor uint64
 }
 
+// SpanLease is the time that was left on a session's lease at the source when a span was purged.
+type SpanLease struct {
+	Session   SessionID
+	Remaining int64 // ns
+}
+
 // SpanState is the state of a span on one shard. The values are persisted.
 type SpanState uint8
 
 // States of a span: at its source it is frozen, then purged or unfrozen; at its
-// destination it is imported or rejected.
+// destination it is either rejected, or imported and then active.
 const (
 	SpanUnknown   SpanState = 0
 	SpanFrozen    SpanState = 1
@@ -47,7 +53,8 @@ const (
 	SpanUnfrozen  SpanState = 3
 	SpanImported  SpanState = 4
 	SpanRejected  SpanState = 5
-	numSpanStates SpanState = 6
+	SpanActive    SpanState = 6
+	numSpanStates SpanState = 7
 )
 
 // MigrationResult is returned for every well-formed migration command, including rejected ones.
@@ -68,11 +75,9 @@ type Change uint8
 // Except for ChangeLost, a change applies to all of a registration's holds and waits in a selector.
 const (
 	ChangeLost     Change = 0 // a hold ended
-	ChangeFrozen   Change = 1 // frozen for a migration
-	ChangeUnfrozen Change = 2 // the span's migration was aborted
-	ChangeMoved    Change = 3 // migrated to another shard
-	ChangeImported Change = 4 // migrated from another shard
-	numChanges     Change = 5
+	ChangeMoved    Change = 1 // migrated to another shard
+	ChangeImported Change = 2 // migrated from another shard
+	numChanges     Change = 3
 )
 
 // migrationRec records a migration's progress on this shard until it completes.
@@ -84,13 +89,14 @@ type migrationRec struct {
 	spans      []SpanState // indexed by span number minus 1
 }
 
-// frozenSpan is a span that this shard has frozen as the source of a migration.
+// frozenSpan is a span that this shard owns but does not serve. It is outgoing at a migration's source, from the freeze
+// to the purge, and incoming at the destination, from the import to the activation.
 type frozenSpan struct {
 	migration uint64
 	span      uint32
-	to        ID
+	peer      ID
 	sel       Selector
-	leases    []LeaseRemainder // in order of registration
+	incoming  bool
 
 	// locks and members are derived by collectMembers. Their handles stay valid because the span is
 	// immutable.
@@ -133,7 +139,7 @@ func (h *Migration) valid(k Kind, self ID) bool {
 	if h == nil || h.ID == 0 || h.Peer == self || (h.Span == 0) != (k == KindBeginMigration) {
 		return false
 	}
-	return k != KindFreeze || len(h.Leases) <= MaxFreezeLeases && h.Selector.Validate() == nil
+	return len(h.Leases) <= MaxSpanLeases && (k != KindFreeze || h.Selector.Validate() == nil)
 }
 
 // Validate checks a migration command that the shard localShard received from another shard, and returns a
@@ -160,6 +166,16 @@ func (h *Migration) Validate(k Kind, localShard ID) error {
 	return nil
 }
 
+// spanTransitions gives the state that each command requires of its span, and the state that it leads to.
+var spanTransitions = map[Kind]struct{ from, to SpanState }{
+	KindFreeze:     {SpanUnknown, SpanFrozen},
+	KindPurge:      {SpanFrozen, SpanPurged},
+	KindUnfreeze:   {SpanFrozen, SpanUnfrozen},
+	KindImport:     {SpanUnknown, SpanImported},
+	KindRejectSpan: {SpanUnknown, SpanRejected},
+	KindActivate:   {SpanImported, SpanActive},
+}
+
 // applyMigration applies a migration command. A duplicate returns the recorded span state regardless of its
 // generation. A new transition requires the current generation, which fences delayed commands (invariant 14).
 func (m *Machine) applyMigration(c *Command, res *Result) {
@@ -170,20 +186,16 @@ func (m *Machine) applyMigration(c *Command, res *Result) {
 	}
 	m.dropMigrationsBelow(h.CompletedBelow)
 	defer func() { res.Migration = m.migrationResult(h, c.Kind) }()
-	want := [...]SpanState{
-		KindFreeze: SpanFrozen, KindPurge: SpanPurged, KindUnfreeze: SpanUnfrozen, KindImport: SpanImported,
-		KindRejectSpan: SpanRejected,
-	}[c.Kind]
+	step := spanTransitions[c.Kind]
 	rec := m.findMigration(h.ID)
 	state := rec.state(h.Span)
-	endsFreeze := c.Kind == KindPurge || c.Kind == KindUnfreeze
 	switch {
 	case c.Kind == KindBeginMigration:
 		m.beginMigration(h, rec, res)
 		return
-	case state == want:
+	case state == step.to:
 		return
-	case state != SpanUnknown && !(endsFreeze && state == SpanFrozen), endsFreeze && state == SpanUnknown:
+	case state != step.from:
 		res.Status = StatusNoEffect
 		return
 	case rec == nil && h.ID < m.completedBelow && c.Kind == KindRejectSpan:
@@ -209,7 +221,7 @@ func (m *Machine) applyMigration(c *Command, res *Result) {
 		m.setSpanState(h, SpanRejected)
 	case KindPurge:
 		m.purge(h)
-	case KindUnfreeze:
+	case KindUnfreeze, KindActivate:
 		m.unfreeze(h)
 	}
 }
@@ -281,13 +293,18 @@ func (m *Machine) setSpanState(h *Migration, to SpanState) {
 	m.generation++
 }
 
-// dropMigrationsBelow drops the records and staged chunks of completed migrations. As a safeguard, it keeps
-// the record of a migration that still has a frozen span here.
+// dropMigrationsBelow activates the incoming spans of completed migrations, and drops their records and staged chunks.
+// As a safeguard, it keeps the record of a migration that still has an outgoing span here.
 func (m *Machine) dropMigrationsBelow(below uint64) {
 	if below <= m.completedBelow {
 		return
 	}
 	m.completedBelow = below
+	for _, f := range m.frozen {
+		if f.incoming && f.migration < below {
+			m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.peer})
+		}
+	}
 	m.migrations = slices.DeleteFunc(slices.Clone(m.migrations), func(r migrationRec) bool {
 		return r.id < below && !slices.ContainsFunc(m.frozen, func(f frozenSpan) bool { return f.migration == r.id })
 	})
@@ -314,11 +331,12 @@ func (m *Machine) Migrations() []MigrationView {
 	return out
 }
 
-// FrozenSpan describes a span that the source has yet to purge or unfreeze.
+// FrozenSpan describes a span that the source has yet to purge or unfreeze, or the destination to activate.
 type FrozenSpan struct {
 	Migration uint64
 	Span      uint32
-	To        ID
+	Peer      ID
+	Incoming  bool // this shard is the destination
 	Selector  Selector
 	Names     int // number of locks
 }
@@ -327,7 +345,7 @@ type FrozenSpan struct {
 func (m *Machine) FrozenSpans() []FrozenSpan {
 	out := make([]FrozenSpan, len(m.frozen))
 	for i, f := range m.frozen {
-		out[i] = FrozenSpan{f.migration, f.span, f.to, f.sel, len(f.locks)}
+		out[i] = FrozenSpan{f.migration, f.span, f.peer, f.incoming, f.sel, len(f.locks)}
 	}
 	return out
 }
@@ -338,6 +356,20 @@ func (f *frozenSpan) memberRange(r Registration) (first, end int) {
 	first, _ = slices.BinarySearchFunc(f.members, r, order)
 	end, _ = slices.BinarySearchFunc(f.members, r+1, order)
 	return first, end
+}
+
+// membersOf returns the span's holds and waits that belong to r.
+func (f *frozenSpan) membersOf(r Registration) []spanMember {
+	first, end := f.memberRange(r)
+	return f.members[first:end]
+}
+
+// destination returns the shard to which the span is migrating, or 0 if it is incoming.
+func (f *frozenSpan) destination() ID {
+	if f.incoming {
+		return 0
+	}
+	return f.peer
 }
 
 // CompletedBelow returns the ID below which all migrations and assignments have completed.

@@ -62,6 +62,7 @@ func BenchmarkMigration(b *testing.B) {
 				if got := dst.m.Stats().Holds; got < 19_900 || got > 20_000 {
 					b.Fatal(got)
 				}
+				clock("activate-us", func() { do(dst, KindActivate, Migration{ID: id, Span: 1, Peer: 1}) })
 				clock("unfreeze-us", func() { do(src, KindUnfreeze, h) })
 				// Measure the purge at the destination, so that the source can be reused.
 				h.ID, h.CompletedBelow, h.Peer = id+1, 0, 3

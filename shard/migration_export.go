@@ -48,8 +48,8 @@ func (m *Machine) Export(migration uint64, span uint32) *Export {
 
 // Export starts an export from s, or returns nil if the span is not frozen in s.
 func (s *Snapshot) Export(migration uint64, span uint32) *Export {
-	i := slices.IndexFunc(s.frozen, func(f frozenSpan) bool { return f.migration == migration && f.span == span })
-	if i < 0 {
+	i := s.frozenIndex(migration, span)
+	if i < 0 || s.frozen[i].incoming {
 		return nil
 	}
 	x := &Export{
@@ -114,7 +114,7 @@ func (x *Export) step() {
 		h := s.headerRecord()
 		h.owns = []Selector{x.f.sel}
 		c.header(&h)
-		s.writeFrozen(c, x.f, &x.n, x.maybeFlush)
+		writeFrozen(c, x.f, &x.n)
 		x.enterStage(exportRegistrations)
 	case exportRegistrations:
 		if x.next == len(x.regs) {

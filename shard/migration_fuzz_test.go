@@ -18,10 +18,13 @@ func importSamples(t testing.TB) (out []importSample) {
 		w.step()
 		for _, src := range w.shards {
 			for _, f := range src.frozen {
+				if f.incoming {
+					continue
+				}
 				x := src.rep[0].Export(f.migration, f.span)
 				c, _ := x.Next(1 << 30)
 				x.Close()
-				dst := w.shards[f.to-1].rep[0]
+				dst := w.shards[f.peer-1].rep[0]
 				if len(out) < 6 && len(src.rep[0].FrozenSpans()) > 0 &&
 					dst.findMigration(f.migration).state(f.span) == SpanUnknown {
 					c.Migration.ExportIndex += 1 << 20

@@ -1,7 +1,6 @@
 package shard
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,7 +8,8 @@ import (
 
 // This file is the destination side of a migration. A span arrives as chunks of snapshot records. They are
 // validated and restored into a staging Machine that clients cannot see. The last chunk merges the staging
-// machine into the shard atomically.
+// machine into the shard atomically. The span then stays frozen until KindActivate, because the source may still be
+// renewing its holds.
 
 // stagedIndex returns the index of a span in m.staged, or -1.
 func (m *Machine) stagedIndex(h *Migration) int {
@@ -62,6 +62,7 @@ func (m *Machine) importChunk(h *Migration, res *Result) {
 	t := st.load.m
 	if m.canMerge(t, h, res) {
 		m.merge(t)
+		m.addFrozen(frozenSpan{migration: h.ID, span: h.Span, peer: h.Peer, sel: t.frozen[0].sel, incoming: true})
 		m.setSpanState(h, SpanImported)
 		m.recordOwnershipChange(t.frozen[0].sel)
 	}
@@ -85,7 +86,7 @@ func (m *Machine) canMerge(t *Machine, h *Migration, res *Result) bool {
 		return false
 	}
 	f := &t.frozen[0]
-	if f.migration != h.ID || f.span != h.Span || f.to != m.id || !f.sel.equal(&t.owns[0]) {
+	if f.migration != h.ID || f.span != h.Span || f.peer != m.id || !f.sel.equal(&t.owns[0]) {
 		res.Status = StatusInvalid
 		return false
 	}
@@ -118,7 +119,8 @@ func (m *Machine) canMerge(t *Machine, h *Migration, res *Result) bool {
 			return false
 		}
 	}
-	return !m.exceedsLimit(int(m.numRegs)+fresh, limitRegistrations, res) &&
+	return !m.exceedsLimit(len(m.frozen)+1, limitFrozenSpans, res) &&
+		!m.exceedsLimit(int(m.numRegs)+fresh, limitRegistrations, res) &&
 		!m.exceedsLimit(int(m.numHolds+m.numWaits+t.numHolds+t.numWaits), limitHolds, res) &&
 		!m.exceedsLimit(int(m.numWaits+t.numWaits), limitWaits, res) &&
 		!m.exceedsLimit(m.valueBytes+t.valueBytes, limitValueBytes, res) &&
@@ -129,7 +131,7 @@ func (m *Machine) canMerge(t *Machine, h *Migration, res *Result) bool {
 type importTarget struct {
 	slot   uint32
 	fresh  bool // created by this import, so it has no conflicting cached results
-	closed bool // the session was closed at the destination, so its acquires end on arrival
+	closed bool // the session was closed at the destination, so its acquires end at the activation
 }
 
 // merger copies a staging machine into the embedded destination machine.
@@ -137,19 +139,15 @@ type merger struct {
 	*Machine
 	from  *Machine
 	slots map[uint32]importTarget // by registration slot in the staging machine
-	ended map[uint32]uint32       // acquires to end on arrival: staging handle to destination handle
 	load  loader
 }
 
 // merge copies staging machine t into m. Tokens are preserved, registrations and waits are renumbered, and
 // times are translated to m's leader time.
 func (m *Machine) merge(t *Machine) {
-	f := &t.frozen[0]
 	m.nextToken = max(m.nextToken, t.nextToken)
-	m.owns = With(m.owns, f.sel)
-	in := &merger{
-		Machine: m, from: t, slots: make(map[uint32]importTarget), ended: make(map[uint32]uint32), load: loader{m: m},
-	}
+	m.owns = With(m.owns, t.frozen[0].sel)
+	in := &merger{Machine: m, from: t, slots: make(map[uint32]importTarget), load: loader{m: m}}
 	in.registrations()
 	in.renumberWaits()
 	for h := uint32(1); h < t.locks.End(); h++ {
@@ -158,30 +156,6 @@ func (m *Machine) merge(t *Machine) {
 	for h := t.results.head; h != none; h = t.acqs.At(h).lnext {
 		in.cachedResult(h)
 	}
-	sel := f.sel
-	for s := t.firstReg; s != none; s = t.regs.At(s).next {
-		r := t.regs.At(s)
-		if r.numHolds+r.numWaits == 0 || in.slots[s].closed {
-			continue
-		}
-		left := r.ttl
-		i, ok := slices.BinarySearchFunc(f.leases, r.number, func(x LeaseRemainder, n Registration) int {
-			return cmp.Compare(x.Registration, n)
-		})
-		if ok {
-			left = f.leases[i].Remaining
-		}
-		m.addEpochEvent(in.slots[s].slot, f.seqs(r.number),
-			EpochEvent{Change: ChangeImported, Selector: &sel, Shard: t.id}, left)
-	}
-	var retained []spanMember
-	for _, x := range f.members {
-		if h := in.ended[x.acq]; h != none {
-			x.acq = h
-			retained = append(retained, x)
-		}
-	}
-	m.endRetained(retained)
 }
 
 // translateTime converts the source's leader time to the destination's, preserving the offset from now.
@@ -194,23 +168,17 @@ func (in *merger) registrations() {
 		r := t.regs.At(s)
 		inUse := r.numHolds+r.numWaits > 0
 		slot, ok := in.regBySession[r.session]
-		if inUse && (!ok || in.regs.At(slot).dormant) && in.wasClosed(r.session) {
-			// The session was closed here, but the export predates its close at the source.
-			slot = in.regs.Add(&in.cow)
-			*in.regs.Mut(&in.cow, slot) = regRec{
-				client: strings.Clone(r.client), state: regEnded, endedAt: in.time, reason: ReasonClosed,
-			}
+		e, _ := in.Ended(r.session)
+		if inUse && (!ok || in.regs.At(slot).dormant) && (e.Reason == ReasonClosed || e.Reason == ReasonRevoked) {
+			// The session has ended here, but not at the source before the export.
+			slot = in.addEnded(regRec{
+				session: r.session, client: r.client, ttl: r.ttl, endedAt: in.time, reason: e.Reason,
+			})
 			in.slots[s] = importTarget{slot, true, true}
 			continue
 		}
 		if !ok {
-			slot = in.regs.Add(&in.cow)
-			*in.regs.Mut(&in.cow, slot) = regRec{
-				number: Registration(in.nextReg), session: r.session, client: strings.Clone(r.client), ttl: r.ttl,
-				epoch: in.firstEpoch, lastUsed: in.time, state: regLive, dormant: true,
-			}
-			in.nextReg++
-			in.linkRegistration(slot)
+			slot = in.addRegistration(regRec{session: r.session, client: r.client, ttl: r.ttl, dormant: true})
 		}
 		in.slots[s] = importTarget{slot, !ok, false}
 		if d := in.regs.Mut(&in.cow, slot); inUse {
@@ -228,12 +196,19 @@ func (in *merger) registrations() {
 		if r.state != regEnded {
 			continue
 		}
-		slot := in.regs.Add(&in.cow)
-		*in.regs.Mut(&in.cow, slot) = regRec{
-			client: r.client, state: regEnded, endedAt: in.translateTime(r.endedAt), reason: r.reason,
-		}
+		// The record has no session, because the source has renewed nothing since the registration ended.
+		slot := in.addEnded(regRec{client: r.client, endedAt: in.translateTime(r.endedAt), reason: r.reason})
 		in.slots[s] = importTarget{slot, true, false}
 	}
+}
+
+// addEnded adds an ended registration that retains imported holds and waits until the activation.
+func (in *merger) addEnded(r regRec) uint32 {
+	r.number, r.client, r.state = Registration(in.nextReg), strings.Clone(r.client), regEnded
+	in.nextReg++
+	slot := in.regs.Add(&in.cow)
+	*in.regs.Mut(&in.cow, slot) = r
+	return slot
 }
 
 // renumberWaits gives the imported waits arrival numbers of the destination, preserving their order.
@@ -284,11 +259,7 @@ func (in *merger) lock(l *lockRec) {
 			if !at.fresh {
 				in.dropStaleResult(at.slot, r.id, hash)
 			}
-			n, err := in.load.addAcquire(list.kind, at.slot, &r)
-			in.must(err)
-			if a.bits&flagRetained != 0 || at.closed {
-				in.ended[h] = n
-			}
+			in.must(in.load.addAcquire(list.kind, at.slot, &r))
 			if l.ext == none {
 				break
 			}
@@ -323,8 +294,7 @@ func (in *merger) cachedResult(h uint32) {
 		return
 	}
 	r.at = in.time
-	_, err := in.load.addAcquire(recResult, slot, &r)
-	in.must(err)
+	in.must(in.load.addAcquire(recResult, slot, &r))
 }
 
 // must panics on an error. The records were validated during staging, and a partial merge cannot be undone.

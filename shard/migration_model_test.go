@@ -17,8 +17,11 @@ type testShard struct {
 	locks  map[string]*lockModel // owned names, including frozen ones
 	frozen []frozenSpan
 	regs   map[SessionID]Registration
-	closed map[SessionID]bool // sessions closed on this shard
+	closed map[SessionID]Reason // sessions closed or revoked on this shard
 }
+
+// modelTTL is the TTL of all sessions.
+const modelTTL = 1e10
 
 // lockModel is the expected state of a lock on one shard.
 type lockModel struct {
@@ -28,17 +31,18 @@ type lockModel struct {
 
 // acquireModel is an expected hold or wait. endedAt is set if its session ended while the lock was frozen.
 type acquireModel struct {
-	session   SessionID
-	seq       uint64
-	mode      Mode
-	delay     int64
-	minHold   int64
-	value     string
-	grantedAt int64
-	token     Token
-	deadline  int64 // wait deadline
-	endedAt   int64
-	expired   bool
+	session     SessionID
+	seq         uint64
+	mode        Mode
+	delay       int64
+	minHold     int64
+	value       string
+	grantedAt   int64
+	token       Token
+	deadline    int64 // wait deadline
+	endedAt     int64
+	expired     bool // or revoked
+	revokedHere bool // the source of its migration may still renew it
 }
 
 func (a *acquireModel) is(s SessionID, seq uint64) bool { return a.session == s && a.seq == seq }
@@ -68,7 +72,7 @@ func (p *lockModel) end(now int64, over func(a *acquireModel) (at int64, expired
 	for _, list := range []*[]acquireModel{&p.holds, &p.queue} {
 		*list = slices.DeleteFunc(slices.Clone(*list), func(a acquireModel) bool {
 			at, expired, gone := over(&a)
-			if gone && expired && a.token != 0 && a.delay > 0 && at+a.delay > now {
+			if gone && expired && a.token != 0 && at+a.delay > now {
 				p.delay = max(p.delay, at+a.delay)
 			}
 			if gone && a.token != 0 && a.grantedAt+a.minHold > now {
@@ -80,16 +84,42 @@ func (p *lockModel) end(now int64, over func(a *acquireModel) (at int64, expired
 	p.grantWaiters(now)
 }
 
-// endRetained removes the acquires of ended sessions after an unfreeze or import.
+// endRetained removes the acquires of ended sessions after an unfreeze or activation.
 func (p *lockModel) endRetained(now int64) {
 	p.end(now, func(a *acquireModel) (int64, bool, bool) { return a.endedAt, a.expired, a.endedAt != 0 })
 }
 
-// markClosed marks the acquires of sessions that were closed at the destination as ended.
-func (p *lockModel) markClosed(now int64, closed map[SessionID]bool) {
+// activate starts serving an incoming span.
+func (s *testShard) activate(f frozenSpan, leases []SpanLease) {
+	s.frozen = slices.DeleteFunc(s.frozen,
+		func(o frozenSpan) bool { return o.migration == f.migration && o.span == f.span })
+	now := int64(s.time)
+	for name, p := range s.locks {
+		if !f.sel.Contains(name) {
+			continue
+		}
+		for i := range p.holds {
+			if a := &p.holds[i]; a.revokedHere {
+				s.w.count["revoked at the destination"]++
+				a.endedAt = now + modelTTL
+				if j := slices.IndexFunc(leases, func(l SpanLease) bool { return l.Session == a.session }); j >= 0 {
+					a.endedAt = now + leases[j].Remaining
+				}
+			}
+		}
+		p.endRetained(now)
+	}
+}
+
+// markClosed marks the acquires of sessions that were closed or revoked at the destination as ended.
+func (p *lockModel) markClosed(now int64, closed map[SessionID]Reason) {
 	for _, list := range [][]acquireModel{p.holds, p.queue} {
 		for i := range list {
-			if a := &list[i]; a.endedAt == 0 && closed[a.session] {
+			a := &list[i]
+			if a.revokedHere = a.endedAt == 0 && closed[a.session] == ReasonRevoked; a.revokedHere {
+				a.expired = true
+			}
+			if a.endedAt == 0 && closed[a.session] != ReasonNone {
 				a.endedAt = now
 			}
 		}
@@ -121,11 +151,16 @@ func (s *testShard) frozenAt(name string) *frozenSpan {
 	return nil
 }
 
-// endSession removes a session's acquires from the model, or marks them as ended if they are frozen.
-func (s *testShard) endSession(id SessionID, expired bool) {
-	now := int64(s.time)
+// endSession removes a session's acquires from the model, or marks them as ended if they are frozen. An expiry
+// spares the incoming ones.
+func (s *testShard) endSession(id SessionID, reason Reason) {
+	now, expired := int64(s.time), reason == ReasonExpired || reason == ReasonRevoked
 	for name, p := range s.locks {
-		if s.frozenAt(name) == nil {
+		f := s.frozenAt(name)
+		if f != nil && f.incoming && reason == ReasonExpired {
+			continue
+		}
+		if f == nil {
 			p.end(now, func(a *acquireModel) (int64, bool, bool) {
 				return now, expired, a.session == id && a.endedAt == 0
 			})
@@ -134,12 +169,28 @@ func (s *testShard) endSession(id SessionID, expired bool) {
 		for _, list := range [][]acquireModel{p.holds, p.queue} {
 			for i := range list {
 				if list[i].session == id && list[i].endedAt == 0 {
-					list[i].endedAt, list[i].expired = now, expired
+					list[i].endedAt, list[i].expired, list[i].revokedHere = now, expired, reason == ReasonRevoked
 				}
 			}
 		}
 	}
 	delete(s.regs, id)
+}
+
+// numAcquires counts a session's live holds and waits that are incoming, and the others.
+func (s *testShard) numAcquires(id SessionID) (incoming, others int) {
+	for name, p := range s.locks {
+		for _, a := range slices.Concat(p.holds, p.queue) {
+			switch f := s.frozenAt(name); {
+			case a.session != id || a.endedAt != 0:
+			case f != nil && f.incoming:
+				incoming++
+			default:
+				others++
+			}
+		}
+	}
+	return incoming, others
 }
 
 // granted checks that the model predicted a grant and that its token increased, then records the token.

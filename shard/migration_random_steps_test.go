@@ -82,29 +82,38 @@ func (w *world) begin() {
 	w.spans[h.ID]++
 	h.Peer, h.Span = dst.id, w.spans[h.ID]
 	h.Selector = randomSpan(w.rng, owns[w.rng.Intn(len(owns))])
-	for _, id := range w.sessions {
-		if v, ok := src.rep[0].Lookup(id); ok && w.rng.Intn(2) == 0 {
-			h.Leases = append(h.Leases, LeaseRemainder{v.Registration, v.Epoch, 5e9})
-		}
-	}
 	w.send(src, KindFreeze, h)
 }
 
-// oldest returns the lowest ID of an incomplete migration.
+// oldest returns the lowest ID of a migration with an outgoing span.
 func (w *world) oldest() uint64 {
 	first := w.migrations
 	for _, s := range w.shards {
 		for _, f := range s.frozen {
-			first = min(first, f.migration)
+			if !f.incoming {
+				first = min(first, f.migration)
+			}
 		}
 	}
 	return first
 }
 
 // advance transfers none, part or all of a frozen span and may abort it. It then purges or unfreezes the span
-// according to the destination's response.
+// according to the destination's response. An incoming span is activated if its source has purged it.
 func (w *world) advance(src *testShard, f frozenSpan) {
-	dst := w.shards[f.to-1]
+	dst := w.shards[f.peer-1]
+	if f.incoming {
+		if dst.rep[0].frozenIndex(f.migration, f.span) < 0 {
+			h := Migration{ID: f.migration, Span: f.span, Peer: f.peer}
+			for _, id := range w.sessions {
+				if w.rng.Intn(2) == 0 {
+					h.Leases = append(h.Leases, SpanLease{id, 5e9})
+				}
+			}
+			w.send(src, KindActivate, h)
+		}
+		return
+	}
 	state := SpanUnknown
 	if w.rng.Intn(4) > 0 {
 		state = w.transfer(src, dst, f)
@@ -129,7 +138,7 @@ func (w *world) transfer(src, dst *testShard, f frozenSpan) SpanState {
 	defer y.Close()
 	x.chunkSize = 1 + w.rng.Intn(500)
 	y.chunkSize = x.chunkSize
-	exported := exportedModel{int64(src.rep[0].Time()), map[string]*lockModel{}}
+	exported := exportedModel{int64(src.rep[0].Time()), f.sel, map[string]*lockModel{}}
 	for name, p := range src.locks {
 		if f.sel.Contains(name) {
 			exported.locks[name] = p.clone()
@@ -161,8 +170,15 @@ func (w *world) transfer(src, dst *testShard, f frozenSpan) SpanState {
 // deliver applies a migration command and mirrors the reported transition in the model.
 func (w *world) deliver(s *testShard, c Command) Result {
 	h := c.Migration
-	before := s.rep[0].Generation()
+	before, completed := s.rep[0].Generation(), s.rep[0].CompletedBelow()
 	return s.apply(c, func(r Result) {
+		for _, f := range slices.Clone(s.frozen) {
+			if below := s.rep[0].CompletedBelow(); f.incoming && below > completed && f.migration < below {
+				w.count["activated by a later migration"]++
+				s.activate(f, nil)
+				before++
+			}
+		}
 		if r.Migration == nil || r.Migration.Generation == before {
 			return
 		}
@@ -172,7 +188,7 @@ func (w *world) deliver(s *testShard, c Command) Result {
 		switch c.Kind {
 		case KindFreeze:
 			requireResult(w.t, i < 0, c, r)
-			s.frozen = append(s.frozen, frozenSpan{migration: h.ID, span: h.Span, to: h.Peer, sel: h.Selector})
+			s.frozen = append(s.frozen, frozenSpan{migration: h.ID, span: h.Span, peer: h.Peer, sel: h.Selector})
 		case KindPurge, KindUnfreeze:
 			requireResult(w.t, i >= 0, c, r)
 			f := s.frozen[i]
@@ -188,9 +204,14 @@ func (w *world) deliver(s *testShard, c Command) Result {
 				}
 			}
 			w.count[map[Kind]string{KindPurge: "purged", KindUnfreeze: "unfrozen"}[c.Kind]]++
+		case KindActivate:
+			w.count["activated"]++
+			s.activate(s.frozen[i], h.Leases)
 		case KindImport:
 			w.count["imported"]++
 			exported := w.exports[exportKey{h.ID, h.Span, h.ExportIndex}]
+			s.frozen = append(s.frozen,
+				frozenSpan{migration: h.ID, span: h.Span, peer: h.Peer, sel: exported.sel, incoming: true})
 			for name, p := range exported.locks {
 				if s.id == 1 {
 					w.count["back"]++
@@ -198,7 +219,6 @@ func (w *world) deliver(s *testShard, c Command) Result {
 				s.locks[name] = p.clone()
 				s.locks[name].translateTimes(now - exported.at)
 				s.locks[name].markClosed(now, s.closed)
-				s.locks[name].endRetained(now)
 			}
 		}
 	})
@@ -207,9 +227,9 @@ func (w *world) deliver(s *testShard, c Command) Result {
 // finish completes all migrations, closes all sessions and checks that no hold or wait remains.
 func (w *world) finish() {
 	w.late = nil
-	for _, src := range w.shards {
-		for len(src.frozen) > 0 {
-			w.advance(src, src.frozen[0])
+	for slices.ContainsFunc(w.shards, func(s *testShard) bool { return len(s.frozen) > 0 }) {
+		if src := w.shards[w.rng.Intn(len(w.shards))]; len(src.frozen) > 0 {
+			w.advance(src, src.frozen[w.rng.Intn(len(src.frozen))])
 		}
 	}
 	for _, id := range w.sessions {
@@ -217,7 +237,7 @@ func (w *world) finish() {
 	}
 	w.closeAll()
 	for _, s := range w.shards {
-		s.time += LeaderTime(MaxLockDelay)
+		s.time += LeaderTime(modelTTL + MaxLockDelay)
 		s.due()
 		if st := s.rep[0].Stats(); st.Holds+st.Waits != 0 {
 			w.t.Fatalf("shard %d: holds or waits remain: %+v", s.id, st)

@@ -51,6 +51,7 @@ type exportKey struct {
 
 type exportedModel struct {
 	at    int64 // the source's time
+	sel   Selector
 	locks map[string]*lockModel
 }
 
@@ -68,7 +69,7 @@ func newWorld(t testing.TB, seed int64) *world {
 		cfg := Config{ID: ID(i + 1), Floor: uint64(1000 * (1 + i*w.rng.Intn(2))), Index: 10, Term: 1}
 		s := &testShard{
 			w: w, id: cfg.ID, time: LeaderTime(i * 50e9), locks: map[string]*lockModel{},
-			regs: map[SessionID]Registration{}, closed: map[SessionID]bool{},
+			regs: map[SessionID]Registration{}, closed: map[SessionID]Reason{},
 		}
 		if i == 0 {
 			cfg.Owns = everything()
@@ -192,7 +193,7 @@ func (s *testShard) register(id SessionID) bool {
 	if s.regs[id] != 0 {
 		return true
 	}
-	c := Command{Kind: KindRegister, Session: id, Client: s.w.client(id), TTL: 1e10, StreamGen: 1}
+	c := Command{Kind: KindRegister, Session: id, Client: s.w.client(id), TTL: modelTTL, StreamGen: 1}
 	r := s.apply(c, func(Result) {})
 	if r.Status == StatusOK {
 		s.regs[id] = r.Registration
@@ -203,7 +204,7 @@ func (s *testShard) register(id SessionID) bool {
 // checkRedirect reports whether the name is frozen or not owned, and if so checks the result's status.
 func (s *testShard) checkRedirect(c Command, r Result) bool {
 	if f := s.frozenAt(c.Name); f != nil {
-		requireResult(s.w.t, r.Status == StatusFrozen && r.Shard == f.to, c, r)
+		requireResult(s.w.t, r.Status == StatusFrozen && r.Shard == f.destination(), c, r)
 		return true
 	}
 	if s.locks[c.Name] == nil {
@@ -371,7 +372,7 @@ func (w *world) releaseOrCancel() {
 	})
 }
 
-// endRandomSession expires a session on one shard or closes it on all, and stops retrying its acquires.
+// endRandomSession expires or revokes a session on one shard or closes it on all, and stops retrying its acquires.
 func (w *world) endRandomSession() {
 	k, s := w.rng.Intn(len(w.sessions)), w.shards[w.rng.Intn(len(w.shards))]
 	id := w.sessions[k]
@@ -381,11 +382,24 @@ func (w *world) endRandomSession() {
 	for _, list := range []*[]sentAcquire{&w.sent, &w.done} {
 		*list = slices.DeleteFunc(*list, func(a sentAcquire) bool { return a.session == id })
 	}
-	if w.rng.Intn(3) > 0 {
+	switch n := w.rng.Intn(6); {
+	case n == 0:
+		s.apply(Command{Kind: KindClose, Registration: s.regs[id], Reason: ReasonRevoked}, func(Result) {
+			s.closed[id] = ReasonRevoked
+			s.endSession(id, ReasonRevoked)
+		})
+		return
+	case n < 4:
 		v, _ := s.rep[0].Get(s.regs[id])
+		incoming, others := s.numAcquires(id)
 		s.apply(Command{Kind: KindExpire, Registration: s.regs[id], Epoch: v.Epoch, Term: 1}, func(r Result) {
-			requireResult(w.t, r.Status == StatusOK, Command{}, r)
-			s.endSession(id, true)
+			requireResult(w.t, (r.Status == StatusNoEffect) == (incoming > 0 && others == 0), Command{}, r)
+			if incoming > 0 {
+				w.count[map[bool]string{false: "expiry refused", true: "spared by an expiry"}[others > 0]]++
+			}
+			if r.Status == StatusOK {
+				s.endSession(id, ReasonExpired)
+			}
 		})
 		return
 	}
@@ -406,17 +420,17 @@ func (w *world) closeAll() {
 			c := Command{Kind: KindClose, Registration: s.regs[id], StreamGen: 1}
 			s.apply(c, func(r Result) {
 				requireResult(w.t, r.Status == StatusOK, c, r)
-				s.closed[id] = true
+				s.closed[id] = ReasonClosed
 				for name, p := range s.locks {
 					f := s.frozenAt(name)
-					if f != nil && slices.ContainsFunc(append(slices.Clone(p.holds), p.queue...),
+					if f != nil && !f.incoming && slices.ContainsFunc(append(slices.Clone(p.holds), p.queue...),
 						func(a acquireModel) bool {
 							return a.session == id && a.endedAt == 0
 						}) {
-						requireResult(w.t, slices.Contains(r.MigrationTargets, f.to), c, r)
+						requireResult(w.t, slices.Contains(r.MigrationTargets, f.peer), c, r)
 					}
 				}
-				s.endSession(id, false)
+				s.endSession(id, ReasonClosed)
 			})
 		}
 	}
@@ -467,7 +481,7 @@ func (s *testShard) due() {
 			p, now := s.locks[c.Name], int64(s.time)
 			switch {
 			case c.Kind == KindDropIdle:
-				s.endSession(s.session(c.Registration), false)
+				s.endSession(s.session(c.Registration), ReasonIdle)
 			case c.Kind == KindEndLockDelay:
 				requireResult(s.w.t, (r.Status == StatusOK) == (p.delay != 0) && p.delay <= now, c, r)
 				p.delay = 0
@@ -513,6 +527,7 @@ func TestEqualTokens(t *testing.T) {
 		c, _ := x.Next(1000)
 		x.Close()
 		do(dst, KindImport, *c.Migration)
+		do(dst, KindActivate, Migration{ID: h.ID, Span: 1, Peer: src.m.ID()})
 	}
 	ben := dst.register(2)
 	for i, name := range []string{"z", "x", "y"} {
@@ -566,7 +581,10 @@ func TestRandomMigrations(t *testing.T) {
 		}
 	}
 	t.Log(total)
-	for _, label := range []string{"frozen", "imported", "purged", "unfrozen", "back", "late"} {
+	for _, label := range []string{
+		"frozen", "imported", "purged", "unfrozen", "activated", "back", "late", "activated by a later migration",
+		"expiry refused", "spared by an expiry", "revoked at the destination",
+	} {
 		if total[label] == 0 {
 			t.Errorf("no seed covered case %q", label)
 		}

@@ -16,8 +16,8 @@ const (
 	LocationMoved   Location = 3 // migrated to a known shard
 )
 
-// Locate returns a name's location and, if it is frozen or moved, the destination. Call it at the same applied
-// index as the read that it guards.
+// Locate returns a name's location and, if it is in an outgoing span or has moved, the destination. Call it at the same
+// applied index as the read that it guards.
 func (m *Machine) Locate(name string) (Location, ID) {
 	var res Result
 	if m.serves(name, HashName(name), &res) {
@@ -83,7 +83,7 @@ func (m *Machine) frozenSpanOf(name string, hash uint64) *frozenSpan {
 // redirect. Ownership takes precedence over redirects, because a name can migrate back.
 func (m *Machine) serves(name string, hash uint64, res *Result) bool {
 	if f := m.frozenSpanOf(name, hash); f != nil {
-		res.Status, res.Shard = StatusFrozen, f.to
+		res.Status, res.Shard = StatusFrozen, f.destination()
 		return false
 	}
 	if m.ownsName(name, hash) {
@@ -117,11 +117,10 @@ func (s *state) movedRecently(v *movedSpan) bool {
 func (m *Machine) redirectUnregistered(c *Command, res *Result) {
 	res.Status = StatusNoRegistration
 	if c.Name != "" {
-		if f := m.frozenSpanOf(c.Name, HashName(c.Name)); f != nil {
-			if first, end := f.memberRange(c.Registration); first < end {
-				res.Status, res.Shard = StatusMoved, f.to
-				return
-			}
+		f := m.frozenSpanOf(c.Name, HashName(c.Name))
+		if f != nil && !f.incoming && len(f.membersOf(c.Registration)) > 0 {
+			res.Status, res.Shard = StatusMoved, f.peer
+			return
 		}
 	}
 	for i := len(m.moved) - 1; i >= 0 && m.movedRecently(&m.moved[i]); i-- {
@@ -154,16 +153,20 @@ func (m *Machine) MovedTo(r Registration) []ID {
 	return slices.Compact(out)
 }
 
-// MigrationTargets is like MovedTo, but includes the destinations of frozen spans in which r has a hold or wait.
+// MigrationTargets is like MovedTo, but includes the destinations of outgoing spans in which r has a hold or wait.
 func (m *Machine) MigrationTargets(r Registration) []ID {
-	out := m.MovedTo(r)
-	for i := range m.frozen {
-		if lo, hi := m.frozen[i].memberRange(r); lo < hi {
-			out = append(out, m.frozen[i].to)
-		}
-	}
+	out := append(m.MovedTo(r), m.frozenTo(r)...)
 	slices.Sort(out)
 	return slices.Compact(out)
+}
+
+func (m *Machine) frozenTo(r Registration) (out []ID) {
+	for i := range m.frozen {
+		if f := &m.frozen[i]; !f.incoming && len(f.membersOf(r)) > 0 {
+			out = append(out, f.peer)
+		}
+	}
+	return out
 }
 
 // Destinations returns the shards to which holds or waits of a registration, live or ended, have migrated recently, and
@@ -179,10 +182,5 @@ func (m *Machine) Destinations(r Registration) (moved, frozen []ID) {
 			}
 		}
 	}
-	for i := range m.frozen {
-		if lo, hi := m.frozen[i].memberRange(r); lo < hi {
-			frozen = append(frozen, m.frozen[i].to)
-		}
-	}
-	return moved, frozen
+	return moved, m.frozenTo(r)
 }

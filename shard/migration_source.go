@@ -10,7 +10,7 @@ import (
 // This file is the source side of a migration. A freeze scans the lock records for the span's holds and waits
 // and stops their timers. The span is then immutable (invariant 13): commands on its names are rejected, and
 // an ending registration leaves its acquires in place. The handles collected at the freeze therefore stay
-// valid until the span is unfrozen or purged.
+// valid until the span is unfrozen or purged. The destination keeps an incoming span frozen in the same way.
 
 func (m *Machine) freeze(h *Migration, res *Result) {
 	sel := h.Selector.clone()
@@ -20,32 +20,36 @@ func (m *Machine) freeze(h *Migration, res *Result) {
 		res.Status = StatusNotOwner
 		return
 	case i >= 0:
-		res.Status, res.Shard = StatusFrozen, m.frozen[i].to
+		res.Status, res.Shard = StatusFrozen, m.frozen[i].destination()
 		return
 	case m.exceedsLimit(len(m.frozen)+1, limitFrozenSpans, res),
 		m.exceedsLimit(len(Without(m.owns, sel)), limitSelectors, res):
 		return
 	}
-	f := frozenSpan{migration: h.ID, span: h.Span, to: h.Peer, sel: sel}
-	m.gcSelector(&f.sel)
-	m.collectMembers(&f)
-	for _, l := range h.Leases {
-		slot, ok := m.regByNumber[l.Registration]
-		if !ok || m.regs.At(slot).epoch != l.Epoch || l.Remaining < 0 || l.Remaining > m.regs.At(slot).ttl {
-			continue
-		}
-		if first, end := f.memberRange(l.Registration); first < end {
-			f.leases = append(f.leases, LeaseRemainder{Registration: l.Registration, Remaining: l.Remaining})
-		}
-	}
-	slices.SortStableFunc(f.leases, func(a, b LeaseRemainder) int {
-		return cmp.Compare(a.Registration, b.Registration)
-	})
-	f.leases = slices.CompactFunc(f.leases, func(a, b LeaseRemainder) bool { return a.Registration == b.Registration })
-	m.frozen = append(slices.Clone(m.frozen), f)
-	m.suspendTimers(&f)
+	m.gcSelector(&sel)
+	m.addFrozen(frozenSpan{migration: h.ID, span: h.Span, peer: h.Peer, sel: sel})
 	m.setSpanState(h, SpanFrozen)
-	m.notifyMembers(&f, ChangeFrozen)
+}
+
+// addFrozen collects a span's members, stops their timers and adds it to m.frozen.
+func (m *Machine) addFrozen(f frozenSpan) {
+	m.collectMembers(&f)
+	m.suspendTimers(&f)
+	m.frozen = append(slices.Clone(m.frozen), f)
+}
+
+// SpanSessions returns the sessions that have holds or waits in a frozen span, with their live or ended registrations.
+func (m *Machine) SpanSessions(migration uint64, span uint32) map[SessionID]Registration {
+	out := make(map[SessionID]Registration)
+	for _, x := range m.frozen[m.frozenIndex(migration, span)].members {
+		out[m.regs.At(m.acqs.At(x.acq).reg).session] = x.reg
+	}
+	return out
+}
+
+// frozenIndex returns the index of a span in s.frozen, or -1.
+func (s *state) frozenIndex(migration uint64, span uint32) int {
+	return slices.IndexFunc(s.frozen, func(f frozenSpan) bool { return f.migration == migration && f.span == span })
 }
 
 // eachLock calls yield for every lock record in sel, in no particular order. The top hash byte in each record
@@ -143,7 +147,7 @@ func (m *Machine) resumeTimers(f *frozenSpan) {
 }
 
 // notifyMembers records an epoch event for each live registration with a hold or wait in the span.
-func (m *Machine) notifyMembers(f *frozenSpan, change Change) {
+func (m *Machine) notifyMembers(f *frozenSpan, change Change, leases spanLeases) {
 	var last Registration
 	sel := f.sel
 	for _, x := range f.members {
@@ -152,20 +156,20 @@ func (m *Machine) notifyMembers(f *frozenSpan, change Change) {
 		}
 		last = x.reg
 		if slot, ok := m.regByNumber[x.reg]; ok {
-			m.addEpochEvent(slot, f.seqs(x.reg), EpochEvent{Change: change, Selector: &sel, Shard: f.to}, 0)
+			m.regs.Mut(&m.cow, slot).lastUsed = m.time // the session must learn of the change before an idle timeout
+			m.addEpochEvent(slot, f.seqs(x.reg), EpochEvent{Change: change, Selector: &sel, Shard: f.peer},
+				leases.remaining(m.regs.At(slot)))
 		}
 	}
 }
 
 // retainFrozen keeps an ending registration's frozen holds and waits, because a frozen span is immutable
 // (invariant 13). They are unlinked from the registration and flagged as retained, but stay on their locks
-// until the span is unfrozen or imported.
+// until the span is unfrozen, purged or activated.
 func (m *Machine) retainFrozen(slot uint32) {
 	number := m.regs.At(slot).number
 	for i := range m.frozen {
-		f := &m.frozen[i]
-		first, end := f.memberRange(number)
-		for _, x := range f.members[first:end] {
+		for _, x := range m.frozen[i].membersOf(number) {
 			if x.waits {
 				m.emitWaitEnded(x.acq, ReasonRegistrationEnded)
 			}
@@ -177,11 +181,11 @@ func (m *Machine) retainFrozen(slot uint32) {
 	}
 }
 
-// endRetained ends the holds and waits of ended registrations in a span that was just unfrozen or imported.
+// endRetained ends the holds and waits of ended registrations in a span that was just unfrozen or activated.
 // It removes all of them before granting, so that no lock goes to an ended registration.
-func (m *Machine) endRetained(members []spanMember) {
+func (m *Machine) endRetained(f *frozenSpan, leases spanLeases) {
 	touched := m.touched[:0]
-	for _, x := range members {
+	for _, x := range f.members {
 		a := m.acqs.At(x.acq)
 		if a.bits&flagRetained == 0 {
 			continue
@@ -189,7 +193,13 @@ func (m *Machine) endRetained(members []spanMember) {
 		touched = append(touched, a.lock)
 		slot := a.reg
 		if a.state() == acqGranted {
-			m.endContended(x.acq)
+			r := m.regs.At(slot)
+			endedAt := r.endedAt
+			if f.incoming && r.reason == ReasonRevoked && r.session != (SessionID{}) {
+				// The revocation may have missed the source, which then renewed the hold until the purge.
+				endedAt = m.time + leases.remaining(r)
+			}
+			m.endContended(x.acq, m.delayAfter(x.acq, endedAt, r.reason))
 		} else {
 			m.dequeue(x.acq)
 			m.dropAcquire(x.acq)
@@ -204,19 +214,24 @@ func (m *Machine) endRetained(members []spanMember) {
 
 // takeFrozen removes a span from m.frozen and returns it.
 func (m *Machine) takeFrozen(h *Migration) frozenSpan {
-	i := slices.IndexFunc(m.frozen, func(f frozenSpan) bool { return f.migration == h.ID && f.span == h.Span })
+	i := m.frozenIndex(h.ID, h.Span)
 	f := m.frozen[i]
 	m.frozen = slices.Delete(slices.Clone(m.frozen), i, i+1)
 	return f
 }
 
-// unfreeze resumes serving a span that the destination has rejected.
+// unfreeze starts serving a span: an outgoing one that the destination has rejected, or an incoming one that the source
+// has purged.
 func (m *Machine) unfreeze(h *Migration) {
-	f := m.takeFrozen(h)
-	m.setSpanState(h, SpanUnfrozen)
+	f, leases := m.takeFrozen(h), newSpanLeases(h.Leases)
 	m.resumeTimers(&f)
-	m.notifyMembers(&f, ChangeUnfrozen)
-	m.endRetained(f.members)
+	if f.incoming {
+		m.setSpanState(h, SpanActive)
+		m.notifyMembers(&f, ChangeImported, leases)
+	} else {
+		m.setSpanState(h, SpanUnfrozen)
+	}
+	m.endRetained(&f, leases)
 }
 
 // purge removes a span that its destination has imported.
@@ -230,7 +245,7 @@ func (m *Machine) purge(h *Migration) {
 func (m *Machine) disownSpan(f *frozenSpan) {
 	m.recordOwnershipChange(f.sel)
 	m.owns = Without(m.owns, f.sel)
-	v := movedSpan{migration: f.migration, span: f.span, to: f.to, sel: f.sel, at: m.time}
+	v := movedSpan{migration: f.migration, span: f.span, to: f.peer, sel: f.sel, at: m.time}
 	for _, x := range f.members {
 		// Include ended registrations: the destination may have imported their holds before they ended.
 		if n := len(v.regs); n == 0 || v.regs[n-1] != x.reg {
@@ -243,7 +258,7 @@ func (m *Machine) disownSpan(f *frozenSpan) {
 		m.moved = m.moved[n:]
 		m.movedTrimmed = max(m.movedTrimmed-n, 0)
 	}
-	m.notifyMembers(f, ChangeMoved)
+	m.notifyMembers(f, ChangeMoved, nil)
 }
 
 // removeAll frees the locks, holds and waits collected in f.

@@ -47,6 +47,13 @@ func (p pair) transfer(id uint64, span uint32) (r Result) {
 	return r
 }
 
+// activate activates an imported span at the destination.
+func (p pair) activate(id uint64, span uint32) {
+	if r := p.dst.step(KindActivate, Migration{ID: id, Span: span, Peer: p.src.m.ID()}); r.Status != StatusOK {
+		p.dst.t.Fatalf("%+v", r)
+	}
+}
+
 // TestMigrationLimits checks that each limit rejects a migration step by name and that no span is imported.
 func TestMigrationLimits(t *testing.T) {
 	names := func(s string) Selector { return Selector{Prefix: s, HashLast: maxHash} }
@@ -142,8 +149,11 @@ func TestListable(t *testing.T) {
 	p.transfer(1, 1)
 	expect(p.dst, "x/1", here, false, false)
 	expect(p.dst, "y", here, true, false)
-	expect(p.dst, "x/1", p.dst.m.Generation(), true, false)
+	here = p.dst.m.Generation()
+	expect(p.dst, "x/1", here, false, true)
 	p.src.step(KindPurge, h)
+	p.activate(1, 1)
+	expect(p.dst, "x/1", here, true, false)
 	expect(p.src, "", at, false, false)
 	expect(p.src, "y", at, true, false)
 	expect(p.src, "x", p.src.m.Generation(), true, false)
@@ -291,6 +301,7 @@ func TestImportOverGarbage(t *testing.T) {
 	p.src.step(KindFreeze, h)
 	p.transfer(1, 1)
 	p.src.step(KindPurge, h)
+	p.activate(1, 1)
 	if p.src.m.locks.Len() != 1 {
 		t.Fatal("no garbage record remains; the test is vacuous")
 	}
@@ -328,7 +339,9 @@ func TestRegistrationsMove(t *testing.T) {
 	}
 	p.transfer(1, 1)
 	fresh := map[Registration]bool{}
-	for _, e := range p.dst.out.Events {
+	events := slices.Clone(p.dst.out.Events)
+	p.activate(1, 1)
+	for _, e := range append(events, p.dst.out.Events...) {
 		switch e.Kind {
 		case EventRegistered:
 			fresh[e.Registration] = e.Shard == 1
@@ -370,8 +383,8 @@ func TestValidateMigration(t *testing.T) {
 	}
 }
 
-// TestCloseDuringMigration closes a session on both shards between export and import. Its hold must end on
-// arrival, and the next waiter must be granted.
+// TestCloseDuringMigration closes a session on both shards between export and import. Its hold must end at
+// the activation, and the next waiter must be granted.
 func TestCloseDuringMigration(t *testing.T) {
 	p := newPair(t, Limits{})
 	ann, ben := p.src.register(1), p.src.register(2)
@@ -395,6 +408,7 @@ func TestCloseDuringMigration(t *testing.T) {
 	if r := p.dst.step(KindImport, *read.Migration); r.Migration.SpanState != SpanImported {
 		t.Fatalf("%+v", r)
 	}
+	p.activate(1, 1)
 	if v := p.dst.m.Describe("x"); len(v.Holders) != 1 || v.Holders[0].Session != (SessionID{1, 2}) || v.Waiters != 0 {
 		t.Fatalf("%+v", v)
 	}

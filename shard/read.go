@@ -97,9 +97,8 @@ func (m *Machine) Inventory(r Registration) (epoch uint64, holds []InventoryHold
 	for _, l := range []list{g.uncontended, g.contended} {
 		for h := l.head; h != none; {
 			a := m.acqs.At(h)
-			holds = append(holds, InventoryHold{
-				Acquire: m.acquireID(a), Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token),
-			})
+			name := string(m.nameOf(m.locks.At(a.lock)))
+			holds = append(holds, InventoryHold{m.acquireID(a), name, Token(a.token), m.isIncoming(name)})
 			h = a.next
 		}
 	}
@@ -108,7 +107,8 @@ func (m *Machine) Inventory(r Registration) (epoch uint64, holds []InventoryHold
 	})
 	for _, h := range m.sortedAcquires(g.waits) {
 		a := m.acqs.At(h)
-		waits = append(waits, InventoryWait{Acquire: m.acquireID(a), Name: string(m.nameOf(m.locks.At(a.lock)))})
+		name := string(m.nameOf(m.locks.At(a.lock)))
+		waits = append(waits, InventoryWait{m.acquireID(a), name, m.isIncoming(name)})
 	}
 	return g.epoch, holds, waits, true
 }
@@ -182,6 +182,7 @@ func (m *Machine) registrationView(slot uint32) RegistrationView {
 	return RegistrationView{
 		Session: r.session, Client: r.client, TTL: r.ttl, Registration: r.number, Epoch: r.epoch,
 		StreamGen: r.streamGen, Holds: int(r.numHolds), Waits: int(r.numWaits), Checksum: r.checksum,
+		Incoming: m.numIncoming(r.number),
 	}
 }
 

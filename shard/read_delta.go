@@ -36,8 +36,7 @@ func (l *changeLog) expire(now int64) {
 
 // seqs returns the seqs of a registration's holds and waits in a frozen span.
 func (f *frozenSpan) seqs(r Registration) (seqs []uint64) {
-	first, end := f.memberRange(r)
-	for _, x := range f.members[first:end] {
+	for _, x := range f.membersOf(r) {
 		seqs = append(seqs, x.seq)
 	}
 	return seqs
@@ -46,11 +45,12 @@ func (f *frozenSpan) seqs(r Registration) (seqs []uint64) {
 // Delta is the part of a registration's inventory that epoch events have affected.
 type Delta struct {
 	Epoch uint64
-	// Scope holds the affected seqs in ascending order. Holds and Waits are those of them that still exist.
+	// Scope holds the affected seqs and those of incoming spans, in ascending order. Holds and Waits are those of them
+	// that still exist.
 	Scope []uint64
 	Holds []InventoryHold
 	Waits []InventoryWait
-	// Checksum is RegistrationView.Checksum without the holds and waits in frozen spans.
+	// Checksum is RegistrationView.Checksum.
 	Checksum uint64
 }
 
@@ -71,11 +71,13 @@ func (m *Machine) InventorySince(r Registration, since uint64, limit int) (Delta
 				return Delta{}, false
 			}
 		}
-		// A seq usually has two events: the freeze of its span, and the outcome.
-		if len(d.Scope)+len(seqs) > 2*limit {
+		if len(d.Scope)+len(seqs) > limit {
 			return Delta{}, false
 		}
 		d.Scope = append(d.Scope, seqs...)
+	}
+	for _, x := range m.incoming(r) {
+		d.Scope = append(d.Scope, x.seq)
 	}
 	slices.Sort(d.Scope)
 	if d.Scope = slices.Compact(d.Scope); len(d.Scope) > min(limit, int(g.numHolds+g.numWaits)) {
@@ -89,17 +91,12 @@ func (m *Machine) InventorySince(r Registration, since uint64, limit int) (Delta
 				return false
 			}
 			if name := string(m.nameOf(m.locks.At(a.lock))); a.state() == acqGranted {
-				d.Holds = append(d.Holds, InventoryHold{Acquire: id, Name: name, Token: Token(a.token)})
+				d.Holds = append(d.Holds, InventoryHold{id, name, Token(a.token), m.isIncoming(name)})
 			} else {
-				d.Waits = append(d.Waits, InventoryWait{Acquire: id, Name: name})
+				d.Waits = append(d.Waits, InventoryWait{id, name, m.isIncoming(name)})
 			}
 			return true
 		})
-	}
-	for i := range m.frozen {
-		for _, seq := range m.frozen[i].seqs(r) {
-			d.Checksum -= seq
-		}
 	}
 	return d, true
 }

@@ -22,7 +22,7 @@ func (m *Machine) Recover(minCounter uint64, mapOwned, mapMigrating []Selector) 
 		// If the migration has completed, a purge would redirect clients to a destination that may no longer
 		// exist. Unfreeze the span instead; the next loop drops the names that the map gives to other shards.
 		if !Covers(mapMigrating, f.sel) {
-			m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.to})
+			m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.peer})
 		}
 	}
 	for _, s := range withoutAll(withoutAll(m.owns, mapOwned), mapMigrating) {

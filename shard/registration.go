@@ -62,19 +62,27 @@ func (m *Machine) register(c *Command, res *Result) {
 	if !m.mayRegister(c, res) || m.exceedsLimit(int(m.numRegs)+1, limitRegistrations, res) {
 		return
 	}
-	slot := m.regs.Add(&m.cow)
-	*m.regs.Mut(&m.cow, slot) = regRec{
-		number: Registration(m.nextReg), session: c.Session, client: strings.Clone(c.Client), ttl: c.TTL,
-		epoch: m.firstEpoch, streamGen: c.StreamGen, firstIncompleteSeq: c.FirstIncompleteSeq, lastUsed: m.time,
-		state: regLive,
+	r := regRec{
+		session: c.Session, client: c.Client, ttl: c.TTL, streamGen: c.StreamGen,
+		firstIncompleteSeq: c.FirstIncompleteSeq,
 	}
 	if c.Home {
-		m.regs.Mut(&m.cow, slot).links = []Link{{Shard: m.id, Active: true}}
+		r.links = []Link{{Shard: m.id, Active: true}}
 	}
-	m.nextReg++
-	m.linkRegistration(slot)
+	slot := m.addRegistration(r)
 	m.reportRegistration(slot, res)
 	m.emitRegistered(slot, 0)
+}
+
+// addRegistration adds r as a live registration with the next number, and returns its slot.
+func (m *Machine) addRegistration(r regRec) uint32 {
+	r.number, r.client = Registration(m.nextReg), strings.Clone(r.client)
+	r.epoch, r.lastUsed, r.state = m.firstEpoch, m.time, regLive
+	m.nextReg++
+	slot := m.regs.Add(&m.cow)
+	*m.regs.Mut(&m.cow, slot) = r
+	m.linkRegistration(slot)
+	return slot
 }
 
 // emitRegistered emits EventRegistered. If an import created the registration, sourceShard is the migration's
@@ -131,7 +139,7 @@ func (m *Machine) addEpochEvent(slot uint32, seqs []uint64, e EpochEvent, leaseR
 		r.lastUsed = m.time // postpone the idle timeout, so that the next KeepAlive can still report the loss
 	}
 	m.emit(Event{
-		Kind:    [numChanges]EventKind{EventLost, EventFrozen, EventUnfrozen, EventMoved, EventImported}[e.Change],
+		Kind:    [numChanges]EventKind{EventLost, EventMoved, EventImported}[e.Change],
 		Session: r.session, Registration: r.number, Epoch: r.epoch,
 		Acquire: e.Acquire, Name: e.Name, Token: e.Token, Reason: e.Reason, Actor: e.Actor, Comment: e.Comment,
 		Selector: e.Selector, Shard: e.Shard, LeaseRemaining: leaseRemaining, Client: r.client,
@@ -139,13 +147,13 @@ func (m *Machine) addEpochEvent(slot uint32, seqs []uint64, e EpochEvent, leaseR
 }
 
 func (m *Machine) expire(c *Command, res *Result) {
-	slot, ok := m.regByNumber[c.Registration]
-	if !ok || m.regs.At(slot).dormant || m.regs.At(slot).epoch != c.Epoch || c.Term != m.term {
+	v, ok := m.Get(c.Registration)
+	if !ok || v.Epoch != c.Epoch || c.Term != m.term || v.Incoming > 0 && !v.NeedsLease() {
 		res.Status = StatusNoEffect
 		return
 	}
 	res.Registration, res.Epoch = c.Registration, c.Epoch
-	res.NumEnded = m.endRegistration(slot, ReasonExpired)
+	res.NumEnded = m.expireRegistration(m.regByNumber[c.Registration])
 }
 
 func (m *Machine) close(c *Command, res *Result) {
@@ -221,7 +229,7 @@ func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 		touched = append(touched, m.acqs.At(h).lock)
 	}
 	for _, h := range holds {
-		m.endContended(h)
+		m.endContended(h, m.delayAfterRegistration(h))
 	}
 	waits := m.sortedAcquires(m.regs.At(slot).waits)
 	for _, h := range waits {
@@ -240,10 +248,10 @@ func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 	return ended
 }
 
-// endContended removes a hold of an ended registration and starts its delay, if any. The caller must
+// endContended removes a hold of an ended registration and starts the delay d, if any. The caller must
 // settle the lock.
-func (m *Machine) endContended(h uint32) {
-	lock, d := m.acqs.At(h).lock, m.delayAfterRegistration(h)
+func (m *Machine) endContended(h uint32, d delay) {
+	lock := m.acqs.At(h).lock
 	m.removeHolder(h)
 	m.dropAcquire(h)
 	m.extendDelay(lock, d)

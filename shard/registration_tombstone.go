@@ -69,12 +69,6 @@ func (m *Machine) findTombstone(s SessionID) uint32 {
 	return h
 }
 
-// wasClosed reports whether the session's tombstone records a close or a revocation.
-func (m *Machine) wasClosed(s SessionID) bool {
-	h := m.findTombstone(s)
-	return h != none && (m.tombstones.At(h).reason == ReasonClosed || m.tombstones.At(h).reason == ReasonRevoked)
-}
-
 // mayRegister checks a new registration against the session's tombstone, and fills res if it is rejected.
 //
 // A close or revocation is final. An expiry is final for a unary session, because the cached results that

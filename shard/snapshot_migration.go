@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// A snapshot stores migration state in this order: migrations, frozen spans with their remaining leases,
-// moved spans, and staged spans with their chunks.
+// A snapshot stores migration state in this order: migrations, frozen spans, moved spans, and staged spans with their
+// chunks.
 
 func (c *coder) migrationRecord(r *migrationRec) {
 	c.uvarint(&r.id)
@@ -48,17 +48,10 @@ func (c *coder) retainedRegistration(r *regRec) {
 	c.uint8((*uint8)(&r.reason))
 }
 
-func (s *state) writeFrozen(c *coder, f *frozenSpan, n *endRecord, flush func()) {
+func writeFrozen(c *coder, f *frozenSpan, n *endRecord) {
 	c.kind(recFrozen)
-	c.span(&f.migration, &f.span, &f.to, &f.sel)
+	c.span(&f.migration, &f.span, &f.peer, &f.sel)
 	n.migrations++
-	flush()
-	for _, l := range f.leases {
-		c.kind(recLease)
-		c.uvarint((*uint64)(&l.Registration))
-		c.varint(&l.Remaining)
-		flush()
-	}
 }
 
 func (s *state) writeMigrations(c *coder, n *endRecord, flush func()) {
@@ -69,7 +62,8 @@ func (s *state) writeMigrations(c *coder, n *endRecord, flush func()) {
 		flush()
 	}
 	for i := range s.frozen {
-		s.writeFrozen(c, &s.frozen[i], n, flush)
+		writeFrozen(c, &s.frozen[i], n)
+		flush()
 	}
 	for _, v := range s.moved {
 		if !s.movedRecently(&v) {
@@ -118,7 +112,7 @@ var errMigrations = errors.New("inconsistent migration records")
 // migrationRecord decodes, validates and restores one record of migration state.
 func (l *loader) migrationRecord(k recordKind, c *coder) error {
 	m := l.m
-	if l.span && k != recFrozen && k != recLease && k != recRetained {
+	if l.span && k != recFrozen && k != recRetained {
 		return errors.New("unexpected migration record in an imported span")
 	}
 	var err error
@@ -139,20 +133,10 @@ func (l *loader) migrationRecord(k recordKind, c *coder) error {
 		l.n.migrations++
 	case recFrozen:
 		var f frozenSpan
-		c.span(&f.migration, &f.span, &f.to, &f.sel)
+		c.span(&f.migration, &f.span, &f.peer, &f.sel)
 		if c.err == nil {
 			err = l.frozen(&f)
 		}
-	case recLease:
-		var r LeaseRemainder
-		c.uvarint((*uint64)(&r.Registration))
-		c.varint(&r.Remaining)
-		f := &m.frozen[len(m.frozen)-1]
-		if n := len(f.leases); n >= MaxFreezeLeases || n > 0 && f.leases[n-1].Registration >= r.Registration ||
-			r.Remaining < 0 || r.Remaining > MaxTTL {
-			err = errMigrations
-		}
-		f.leases = append(f.leases, r)
 	case recMoved:
 		var v movedSpan
 		c.movedRecord(&v)
@@ -195,8 +179,10 @@ func (l *loader) migrationRecord(k recordKind, c *coder) error {
 
 func (l *loader) frozen(f *frozenSpan) error {
 	m := l.m
+	state := m.findMigration(f.migration).state(f.span)
+	f.incoming = state == SpanImported
 	if !f.sel.isCanonical() || f.span == 0 || !Covers(m.owns, f.sel) || len(m.frozen) >= int(m.limits.FrozenSpans) ||
-		!l.span && m.findMigration(f.migration).state(f.span) != SpanFrozen ||
+		!l.span && state != SpanFrozen && !f.incoming ||
 		slices.ContainsFunc(m.frozen, func(o frozenSpan) bool {
 			return o.sel.Overlaps(f.sel) || o.migration == f.migration && o.span == f.span
 		}) {
@@ -213,7 +199,8 @@ func (l *loader) retainedRegistration(r *regRec) error {
 	if _, twice := l.retained[r.number]; twice || m.regByNumber[r.number] != none ||
 		r.number < 1 || uint64(r.number) >= m.nextReg ||
 		validateText("client", r.client, MaxClient) != nil || r.endedAt < -maxTime || r.endedAt > m.time ||
-		r.reason == ReasonNone || r.reason > ReasonIdle || len(r.events) > 0 || r.dormant {
+		r.reason == ReasonNone || r.reason > ReasonIdle || len(r.events) > 0 || r.dormant ||
+		r.ttl < 0 || r.ttl > MaxTTL {
 		return errors.New("invalid retained registration")
 	}
 	r.client = strings.Clone(r.client)
@@ -235,7 +222,7 @@ func (l *loader) finishMigrations() error {
 	frozen := 0
 	for i := range m.migrations {
 		for _, s := range m.migrations[i].spans {
-			if s == SpanFrozen {
+			if s == SpanFrozen || s == SpanImported {
 				frozen++
 			}
 		}

@@ -17,13 +17,12 @@ const (
 	// Migration records precede the registrations.
 	recMigration recordKind = 9
 	recFrozen    recordKind = 10
-	recLease     recordKind = 11 // follows its frozen span, in registration order
-	recMoved     recordKind = 12 // oldest first
-	recStaged    recordKind = 13
-	recChunk     recordKind = 14 // follows its staged span
+	recMoved     recordKind = 11 // oldest first
+	recStaged    recordKind = 12
+	recChunk     recordKind = 13 // follows its staged span
 	// recRetained is an ended registration with holds or waits in a frozen span. It follows the live
 	// registrations.
-	recRetained recordKind = 15
+	recRetained recordKind = 14
 )
 
 // Snapshot records omit slab handles and state that awaits GC, since both differ between replicas. All

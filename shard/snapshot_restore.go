@@ -82,8 +82,7 @@ func (l *loader) enterStage(k recordKind) error {
 		}
 		return nil
 	}
-	if rank(k) < rank(l.stage) || k == recLease && l.stage != recFrozen && l.stage != recLease ||
-		k == recChunk && l.stage != recStaged && l.stage != recChunk {
+	if rank(k) < rank(l.stage) || k == recChunk && l.stage != recStaged && l.stage != recChunk {
 		return errors.New("records out of order")
 	}
 	l.stage = k
@@ -101,7 +100,7 @@ func rank(k recordKind) int {
 		return 0 // the caller rejects the record
 	}
 	return [...]int{
-		recHeader: 1, recMigration: 2, recFrozen: 3, recLease: 3, recMoved: 4, recStaged: 5, recChunk: 5,
+		recHeader: 1, recMigration: 2, recFrozen: 3, recMoved: 4, recStaged: 5, recChunk: 5,
 		recRegistration: 6, recRetained: 7,
 		recLock: 8, recHold: 8, recWait: 8, recResult: 9, recTombstone: 10, recEnd: 11,
 	}[k]
@@ -158,7 +157,7 @@ func (l *loader) record(k recordKind, c *coder) error {
 		}
 		l.done = true
 		return l.finishMigrations()
-	case recMigration, recFrozen, recLease, recMoved, recStaged, recChunk, recRetained:
+	case recMigration, recFrozen, recMoved, recStaged, recChunk, recRetained:
 		return l.migrationRecord(k, c)
 	}
 	return fmt.Errorf("unknown record kind %d", k)
@@ -279,8 +278,7 @@ func (l *loader) acquire(k recordKind, x *acquireRecord) error {
 	if !validID(x.id) || l.isDuplicate(k, slot, x) {
 		return errors.New("missing or duplicate acquire ID")
 	}
-	_, err := l.addAcquire(k, slot, x)
-	return err
+	return l.addAcquire(k, slot, x)
 }
 
 // isDuplicate reports whether an acquire with the same registration, ID and lock name is already loaded.
@@ -292,18 +290,18 @@ func (l *loader) isDuplicate(k recordKind, slot uint32, x *acquireRecord) bool {
 	return l.m.findAcquireExact(slot, x.id, hash) != none
 }
 
-// addAcquire validates x and adds it to a registration. It returns the handle of a hold or wait.
-func (l *loader) addAcquire(k recordKind, slot uint32, x *acquireRecord) (uint32, error) {
+// addAcquire validates x and adds it to a registration.
+func (l *loader) addAcquire(k recordKind, slot uint32, x *acquireRecord) error {
 	m := l.m
 	if x.at < -maxTime || x.at > m.time || int64(x.delay) > MaxLockDelay/millisecond || x.mode > maxMode ||
 		!x.options.valid(x.mode) {
-		return none, errors.New("acquire field out of range")
+		return errors.New("acquire field out of range")
 	}
 	if k == recResult {
-		return none, l.cachedResult(slot, x)
+		return l.cachedResult(slot, x)
 	}
 	if x.mode == 0 || x.permits == 0 || x.mode != Counted && x.permits != 1 {
-		return none, errors.New("an acquire's mode and permits disagree")
+		return errors.New("an acquire's mode and permits disagree")
 	}
 	h := m.newAcquire(slot, x.id)
 	a := m.acqs.Mut(&m.cow, h)
@@ -312,9 +310,9 @@ func (l *loader) addAcquire(k recordKind, slot uint32, x *acquireRecord) (uint32
 	m.setPollDeadline(h, x.pollDeadline)
 	m.setOptions(h, x.options)
 	if k == recHold {
-		return h, l.hold(h, x)
+		return l.hold(h, x)
 	}
-	return h, l.wait(h, x)
+	return l.wait(h, x)
 }
 
 // link links a hold or wait to its live registration and returns true, or flags it as retained if the

@@ -66,6 +66,8 @@ const (
 	KindUpdateLinks Kind = 20
 	// KindSetLimit changes the limit of a counted lock in use on behalf of an admin.
 	KindSetLimit Kind = 21
+	// KindActivate is the last command of a span's migration: the destination starts to serve it.
+	KindActivate Kind = 22
 )
 
 // Reason is the cause for which a hold, wait or registration ended. The values are persisted.

@@ -633,16 +633,7 @@ func TestKeepAliveDuringMigration(t *testing.T) {
 						if !g.live || g.sess != id.Session || o.state != stateGranted {
 							continue
 						}
-						until := g.deadline
-						if x := mv.spanOf(o.name); x != nil && !x.imported {
-							until = w.now + x.remainingLease[g]
-							for _, d := range x.to.regs {
-								if d.live && d.sess == g.sess {
-									until = max(until, d.deadline)
-								}
-							}
-						}
-						if until < lease-time.Millisecond {
+						if until := g.deadline; until < lease-time.Millisecond {
 							t.Fatalf("seed %d: keep-alive %d promised %v, but %s in shard %d has %v",
 								seed, i, lease-w.now, o.name, sh.id, until-w.now)
 						}

@@ -16,7 +16,7 @@ import (
 )
 
 // This file models migrations step by step: a span is frozen, and then either imported and purged, or
-// unfrozen.
+// unfrozen. The destination receives the locks with the purge, which includes the activation.
 
 // migrationState is the migration and lease state of a registration.
 type migrationState struct {
@@ -27,11 +27,11 @@ type migrationState struct {
 }
 
 type span struct {
-	names          []string
-	from, to       *modelShard
-	imported       bool
-	remainingLease map[*modelRegistration]Time
-	waits          []string // keys of the waits that get MOVED from the source
+	names    []string
+	from, to *modelShard
+	imported bool
+	members  map[*modelRegistration]bool
+	waits    []string // keys of the waits that get MOVED from the source
 }
 
 type migrator struct {
@@ -108,7 +108,7 @@ func (m *migrator) checkOwnership(s *modelShard, req *nodev1.Request) *nodev1.Re
 	case *nodev1.Request_Describe:
 		name = q.Describe.Name
 	case *nodev1.Request_Probe:
-		if name = q.Probe.Name; name == "" {
+		if name = q.Probe.Name; name == "" || m.isFrozen(s, name) {
 			return nil
 		}
 	case *nodev1.Request_List:
@@ -151,7 +151,7 @@ func (m *migrator) movedToShards(r *modelRegistration) []uint32 {
 	}
 	out := slices.Clone(r.movedTo)
 	for _, x := range m.spans {
-		if _, ok := x.remainingLease[r]; ok {
+		if x.members[r] {
 			out = append(out, x.to.id)
 		}
 	}
@@ -208,18 +208,15 @@ func (m *migrator) freeze(names []string, to *modelShard) *span {
 			return nil
 		}
 	}
-	x := &span{names: names, from: from, to: to, remainingLease: map[*modelRegistration]Time{}}
+	x := &span{names: names, from: from, to: to, members: map[*modelRegistration]bool{}}
 	for _, r := range from.liveRegs() {
 		for k, o := range r.acquires {
 			if slices.Contains(names, o.name) && o.state != stateEnded {
-				x.remainingLease[r] = r.deadline - m.w.now
+				x.members[r] = true
 				if o.state == stateWaiting {
 					x.waits = append(x.waits, fmt.Sprint(from.id, "/", r.num, "/", k))
 				}
 			}
-		}
-		if _, ok := x.remainingLease[r]; ok {
-			r.bumpEpoch()
 		}
 	}
 	slices.Sort(x.waits)
@@ -231,9 +228,11 @@ func (s *modelShard) liveRegs() []*modelRegistration {
 	return slices.DeleteFunc(sortedRegs(s), func(r *modelRegistration) bool { return !r.live })
 }
 
-// importSpan transfers the span's locks to the destination.
-func (m *migrator) importSpan(x *span) {
-	x.imported = true
+// importSpan decides that the span will migrate.
+func (m *migrator) importSpan(x *span) { x.imported = true }
+
+// transfer moves the span's locks to the destination.
+func (m *migrator) transfer(x *span) {
 	x.to.next = max(x.to.next, x.from.next)
 	imported := map[*modelRegistration]bool{}
 	for _, r := range sortedRegs(x.from) {
@@ -259,7 +258,7 @@ func (m *migrator) importSpan(x *span) {
 			g.streamGen = max(g.streamGen, r.streamGen)
 			g.acquires[k], o.reg = o, g
 			if o.state != stateEnded {
-				g.deadline = max(g.deadline, m.w.now+x.remainingLease[r])
+				g.deadline = max(g.deadline, r.deadline)
 				if !imported[g] {
 					imported[g] = true
 					g.bumpEpoch()
@@ -300,15 +299,11 @@ func (m *migrator) endDeferred(x *span, s *modelShard) {
 // endSpan purges an imported span from the source, or aborts the migration if the span was not imported.
 func (m *migrator) endSpan(x *span) {
 	m.spans = slices.DeleteFunc(m.spans, func(y *span) bool { return y == x })
-	for _, r := range sortedRegs(x.from) {
-		if _, ok := x.remainingLease[r]; ok {
-			r.bumpEpoch()
-		}
-	}
 	if !x.imported {
 		m.endDeferred(x, x.from)
 		return
 	}
+	m.transfer(x)
 	for _, n := range x.names {
 		if m.movedTo[n] == nil {
 			m.movedTo[n] = map[uint32]uint32{}
@@ -318,9 +313,10 @@ func (m *migrator) endSpan(x *span) {
 	}
 	n := m.w.nodes[x.from.leader-1]
 	for _, r := range sortedRegs(x.from) {
-		if _, ok := x.remainingLease[r]; !ok || !r.live {
+		if !x.members[r] || !r.live {
 			continue
 		}
+		r.bumpEpoch()
 		r.movedTo = append(r.movedTo, x.to.id)
 		if n.up && n.pushFor[r.sess] {
 			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(m.w.now),

@@ -23,7 +23,7 @@ func (s *modelShard) probe(q *nodev1.Probe) *nodev1.Response {
 		p.MovedTo = append(p.MovedTo, r.movedTo...)
 		if s.migrator != nil {
 			for _, x := range s.migrator.spans {
-				if _, ok := x.remainingLease[r]; ok {
+				if x.members[r] {
 					p.FrozenTo = append(p.FrozenTo, x.to.id)
 				}
 			}

@@ -57,7 +57,7 @@ type sweepPass struct {
 type migration struct {
 	from, to     shard.ID
 	registration uint64
-	frozen       bool
+	epoch        uint64
 }
 
 func (s *unarySession) newSweep(mode sweepMode, named ...*lockv1.HoldRef) *sweep {
@@ -133,8 +133,8 @@ func (w *sweep) probe(id shard.ID, then func(*nodev1.ProbeResult)) {
 		}
 		then(p)
 		registration := cmp.Or(p.GetRegistration(), p.GetEnded().GetRegistration())
-		for i, to := range slices.Concat(p.GetMovedTo(), p.GetFrozenTo()) {
-			w.follow(migration{id, shard.ID(to), registration, i >= len(p.MovedTo)})
+		for _, to := range p.GetMovedTo() {
+			w.follow(migration{id, shard.ID(to), registration, p.Epoch})
 		}
 	}))
 }
@@ -149,7 +149,7 @@ func (w *sweep) homeProbed(p *nodev1.ProbeResult) {
 		case id == s.home.Shard:
 		case l.Active:
 			w.probe(id, func(p *nodev1.ProbeResult) {
-				if p.GetHolds()+p.GetWaits() == 0 && len(p.GetFrozenTo()) == 0 && !s.losses.due(id, w.now()-s.ttl) {
+				if p.GetHolds()+p.GetWaits() == 0 && !s.losses.due(id, w.now()-s.ttl) {
 					w.updates = append(w.updates, changeLink(l, nodev1.LinkOp_LINK_OP_DEACTIVATE))
 				}
 			})
@@ -175,28 +175,15 @@ func (w *sweep) renewIdle(l *nodev1.Link) {
 	})
 }
 
-// follow extends the sweep to the destination of a migration.
+// follow extends the sweep to the destination of a migration. An earlier probe there does not suffice: it may have
+// renewed an empty registration that was dropped before the import.
 func (w *sweep) follow(m migration) {
 	if slices.Contains(w.migrations, m) {
 		return
 	}
 	w.migrations = append(w.migrations, m)
 	w.updates = append(w.updates, &nodev1.LinkUpdate{Shard: uint32(m.to), Op: nodev1.LinkOp_LINK_OP_ACTIVATE})
-	if w.shards[m.to].GetRegistration() != 0 {
-		return // imported holds join this registration and get its deadline
-	}
-	w.probe(m.to, func(p *nodev1.ProbeResult) {
-		if s := w.sess; m.frozen && p.GetRegistration() == 0 && w.renews() {
-			// Migrating holds keep the deadline that they had when they were frozen. To extend it, register
-			// and renew in the destination; the holds join that registration when they are imported.
-			registered := w.require(func(_ *nodev1.Response) {
-				w.probe(m.to, func(p *nodev1.ProbeResult) {
-					w.failed = w.failed || p.GetRegistration() == 0
-				})
-			})
-			w.send(m.to, registerRequest(s.id, s.client, s.ttl), registered)
-		}
-	})
+	w.probe(m.to, func(*nodev1.ProbeResult) {})
 }
 
 // flush sends all link updates in one command, so that the link to a migration's source is never deactivated

@@ -45,8 +45,6 @@ type entry struct {
 	key      Time // heap key; math.MaxInt64 while expiring or idle
 	pos      int  // index in the heap
 	expiring bool
-	// imported is set if an import has overtaken the expiry in flight, which will therefore have no effect.
-	imported bool
 	// recorded is set if a lease checkpoint has included this deadline since the last renewal.
 	recorded bool
 }
@@ -90,10 +88,10 @@ func (t *Table) Cap(reg shard.Registration, remaining int64, now Time) {
 }
 
 // Extend raises the deadline to at least now+min(remaining, TTL). A migration's destination uses it to honour the lease
-// that remained at the source. The import must have raised the registration's epoch, which voids an expiry in flight.
+// that remained at the source.
 func (t *Table) Extend(reg shard.Registration, remaining int64, now Time) {
 	if e := t.entries[reg]; e != nil {
-		e.deadline, e.imported = max(e.deadline, now-t.shift+min(remaining, e.ttl)), e.expiring
+		e.deadline = max(e.deadline, now-t.shift+min(remaining, e.ttl))
 		t.arm(e)
 	}
 }
@@ -156,7 +154,7 @@ func (t *Table) Expired(now Time, limit int, dst []shard.Registration) []shard.R
 			t.setKey(e, e.deadline)
 			continue
 		}
-		e.expiring, e.imported = true, false
+		e.expiring = true
 		t.setKey(e, math.MaxInt64)
 		dst = append(dst, e.reg)
 		limit--
@@ -179,14 +177,13 @@ func (t *Table) Expiring(reg shard.Registration) bool {
 }
 
 // Remaining returns the time until the deadline, clamped to [0, TTL]; ok is false if reg is unknown. It is 0
-// for an expiring registration, because a late renewal raises the deadline but cannot stop the expiry. Only an import
-// can; see [Table.Extend].
+// for an expiring registration, because a late renewal raises the deadline but cannot stop the expiry.
 func (t *Table) Remaining(reg shard.Registration, now Time) (remaining int64, ok bool) {
 	e := t.entries[reg]
 	if e == nil {
 		return 0, false
 	}
-	if e.expiring && !e.imported {
+	if e.expiring {
 		return 0, true
 	}
 	return min(max(e.deadline-(now-t.shift), 0), e.ttl), true

@@ -150,20 +150,3 @@ func TestExtend(t *testing.T) {
 		t.Fatalf("%d ns are left, want a TTL", left)
 	}
 }
-
-// An import voids the expiry in flight, but not a later one.
-func TestExtendOvertakesExpiry(t *testing.T) {
-	tab := NewTable(0)
-	tab.Grant(1, 9*sec, 0)
-	tab.Expired(9*sec, 9, nil)
-	tab.Extend(1, 5*sec, 10*sec)
-	if left, _ := tab.Remaining(1, 10*sec); left != 5*sec {
-		t.Errorf("%d ns are left, want the imported 5 s", left)
-	}
-	tab.CancelExpiry(1)
-	tab.Expired(15*sec, 9, nil)
-	tab.Renew(1, 15*sec)
-	if left, _ := tab.Remaining(1, 15*sec); left != 0 {
-		t.Errorf("%d ns are left during the second expiry, want 0", left)
-	}
-}

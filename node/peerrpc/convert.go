@@ -6,7 +6,6 @@ package peerrpc
 
 import (
 	"errors"
-	"slices"
 
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
@@ -139,10 +138,9 @@ func EncodeStep(clusterID string, s worker.MigrationStep) *nodev1.MigrationStepR
 // send.
 func DecodeStep(q *nodev1.MigrationStepRequest) (worker.MigrationStep, error) {
 	b, err := shard.DecodeBatch(q.Command)
-	allowed := []shard.Kind{shard.KindBeginMigration, shard.KindImport, shard.KindRejectSpan}
-	if err != nil || len(b.Commands) != 1 || !slices.Contains(allowed, b.Commands[0].Kind) {
+	if err != nil || len(b.Commands) != 1 || !worker.IsMigrationStep(b.Commands[0].Kind) {
 		return worker.MigrationStep{}, status.Errorf(codes.InvalidArgument,
-			"command must be exactly one Begin, Import or Reject in a supported format (decode error: %v)", err)
+			"command must be exactly one migration step in a supported format (decode error: %v)", err)
 	}
 	return worker.MigrationStep{
 		Shard: shard.ID(q.Shard), Kind: b.Commands[0].Kind, Migration: b.Commands[0].Migration,

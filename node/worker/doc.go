@@ -50,7 +50,7 @@
 // # Migrations
 //
 // The source shard's leader drives a migration while Input.DriveMigration is repeated. It splits the names
-// into spans, and freezes, exports and purges one span at a time. Commands for the destination travel as
+// into spans, and freezes, exports, purges and activates one span at a time. Commands for the destination travel as
 // MigrationSteps, one in flight at a time. Timers serve only for retries and timeouts, so a span never waits
 // for a tick. The latency of the Begin step estimates the RTT: a remote destination gets longer timeouts and
 // smaller spans, which keeps a name frozen for only two or three RTTs.
@@ -74,8 +74,7 @@
 //	W5  An Expire carries the epoch and term in which it was decided. Once it is proposed,
 //	    the registration gets no ack unless the Expire is known to have had no effect.
 //	W6  After a LeaseCheckpoint is proposed, no renewal or process pause moves a deadline
-//	    and no renewal is acked, until a later entry of the same term has applied. The
-//	    same holds from the proposal of a Freeze until it has applied.
+//	    and no renewal is acked, until a later entry of the same term has applied.
 //	W7  A new leader uses a LeaseCheckpoint only if it directly precedes the first entry
 //	    of its term. Otherwise every registration gets a full TTL.
 //	W8  Every admitted request gets a response: its result, NOT_LEADER if it was never
@@ -93,21 +92,20 @@
 //	    responds to a leader.
 //	W14 A base has the ConfState at its own index, because later conf changes are
 //	    applied again after a restart.
-//	W15 A Freeze records the lease times that remain when it is proposed. It is proposed
-//	    only within one second plus one RTT of sending a step that the destination
-//	    committed.
-//	W16 A span is unfrozen only after the destination has rejected it, and purged only
-//	    after the destination has imported it.
-//	W17 A migration is reported as completed only after an entry has applied that
-//	    makes any later Freeze of that migration fail.
-//	W18 After a Freeze, Unfreeze, Purge or Import affects a registration, its renewal
-//	    acks extend no hold's lease until the client resyncs. The inventory omits frozen
-//	    names and lists their destinations.
+//	W15 The source renews a frozen hold until the Purge applies, and the Activate carries
+//	    the lease times that remain then. The destination expires no incoming hold.
+//	W16 A span is frozen only within one second plus one RTT of sending a step that the
+//	    destination committed. It is unfrozen only after the destination has rejected it,
+//	    purged only after the destination has imported it, and activated only after that.
+//	W17 A migration is reported as completed only after its last span is active, and an
+//	    entry has applied that makes any later Freeze of that migration fail.
+//	W18 After a Purge or an Activate affects a registration, its renewal acks extend no
+//	    hold's lease until the client resyncs. The inventory lists the destinations.
 //	W19 A recovered replica is created in the step that destroys the survivor, which has
 //	    exchanged no messages since its state was read.
-//	W20 Every registration with a hold or a wait expires at its deadline. An acquire
-//	    raises a deadline only if it makes the registration non-empty, and no
-//	    LeaseCheckpoint or Freeze in flight records that deadline.
+//	W20 Every registration with a hold or a wait that is not incoming expires at its
+//	    deadline. An acquire raises a deadline only if it is the first of those, and no
+//	    LeaseCheckpoint in flight records that deadline.
 //	W21 Commands of one registration and name are proposed in order of arrival.
 //	W22 A fast operation proposes nothing, and reads only the ownership of its name from
 //	    the state machine. No strict request reads the table of fast locks.

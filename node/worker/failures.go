@@ -112,7 +112,7 @@ func (r *replica) failProposal(p *proposal) {
 		switch o, out := &p.ops[i], r.w.out; {
 		case o.mapID != 0:
 			out.MapProposed = append(out.MapProposed, MapProposed{ID: o.mapID, Err: ErrOutcomeUnknown})
-		case isMigrationStep(o.kind):
+		case IsMigrationStep(o.kind):
 			out.MigrationStepsDone = append(out.MigrationStepsDone, MigrationStepDone{ID: o.id, Err: ErrOutcomeUnknown})
 		case o.stream != 0:
 			r.failAmbiguous(o.stream, o.id)
@@ -126,7 +126,7 @@ func (r *replica) rejectQueued(queue []queued) {
 		switch o, out := &queue[i].op, r.w.out; {
 		case o.mapID != 0:
 			out.MapProposed = append(out.MapProposed, MapProposed{ID: o.mapID, Err: ErrNotLeader})
-		case isMigrationStep(o.kind):
+		case IsMigrationStep(o.kind):
 			out.MigrationStepsDone = append(out.MigrationStepsDone, MigrationStepDone{
 				ID: o.id, Err: ErrNotLeader, Leader: r.remoteLeader(),
 			})

@@ -2,7 +2,6 @@ package worker
 
 import (
 	"encoding/binary"
-	"slices"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
@@ -67,18 +66,12 @@ func onlyPart(parts []*lockv1.InventoryEvent) *lockv1.InventoryEvent {
 	return parts[0]
 }
 
-// inventoryParts converts an inventory to one or more messages. It omits frozen names, because a renewal in this shard
-// no longer extends the leases of their holds (W18).
+// inventoryParts converts an inventory to one or more messages.
 func (r *replica) inventoryParts(
 	reg shard.Registration, delta *shard.Delta, isDelta bool,
 ) (parts []*lockv1.InventoryEvent) {
 	r.w.budget -= len(delta.Holds) + len(delta.Waits) + len(delta.Scope)
-	movedTo, frozen := shardIDs(r.m.MigrationTargets(reg)), r.m.FrozenSpans()
-	isFrozen := func(name string) bool {
-		return slices.ContainsFunc(frozen, func(f shard.FrozenSpan) bool { return f.Selector.Contains(name) })
-	}
-	holds := slices.DeleteFunc(delta.Holds, func(h shard.InventoryHold) bool { return isFrozen(h.Name) })
-	waits := slices.DeleteFunc(delta.Waits, func(x shard.InventoryWait) bool { return isFrozen(x.Name) })
+	movedTo := shardIDs(r.m.MovedTo(reg))
 	var inv *lockv1.InventoryEvent
 	size := 0
 	startPart := func() {
@@ -96,13 +89,15 @@ func (r *replica) inventoryParts(
 		}
 	}
 	startPart()
-	for _, h := range holds {
+	for _, h := range delta.Holds {
 		reserve(h.Name)
-		inv.Holds = append(inv.Holds, &lockv1.InventoryHold{Seq: h.Acquire.Seq, Name: h.Name, Token: uint64(h.Token)})
+		inv.Holds = append(inv.Holds, &lockv1.InventoryHold{
+			Seq: h.Acquire.Seq, Name: h.Name, Token: uint64(h.Token), Incoming: h.Incoming,
+		})
 	}
-	for _, x := range waits {
+	for _, x := range delta.Waits {
 		reserve(x.Name)
-		inv.Waits = append(inv.Waits, &lockv1.InventoryWait{Seq: x.Acquire.Seq, Name: x.Name})
+		inv.Waits = append(inv.Waits, &lockv1.InventoryWait{Seq: x.Acquire.Seq, Name: x.Name, Incoming: x.Incoming})
 	}
 	if isDelta {
 		inv.Delta = &lockv1.InventoryDelta{Scope: delta.Scope, Checksum: delta.Checksum}

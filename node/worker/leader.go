@@ -104,6 +104,7 @@ func (l *leader) maybeBecomeReady(e *raftpb.Entry) {
 	}
 	if l.servesLocks() {
 		l.leases.start()
+		l.source.resume()
 	}
 }
 
@@ -206,7 +207,7 @@ func (l *leader) complete(o *op, res *shard.Result, proposed Time) {
 	case shard.KindFreeze, shard.KindPurge, shard.KindUnfreeze, shard.KindAssign:
 		l.source.applied(o, res, proposed)
 		l.fast.applied(o.kind)
-	case shard.KindBeginMigration, shard.KindImport, shard.KindRejectSpan:
+	case shard.KindBeginMigration, shard.KindImport, shard.KindRejectSpan, shard.KindActivate:
 		l.fast.applied(o.kind)
 		l.w.out.MigrationStepsDone = append(l.w.out.MigrationStepsDone, MigrationStepDone{ID: o.id, Result: *res})
 	default:

@@ -14,7 +14,7 @@ const maxIdleRegistrations = 150_000
 type lessor struct {
 	owners
 	table *lease.Table // nil until the leader is ready
-	// barrier is a log index, or 0. It is set when a lease checkpoint or a Freeze records the deadlines. Renewals are
+	// barrier is a log index, or 0. It is set when a lease checkpoint records the deadlines. Renewals are
 	// blocked until an entry of this term with a greater index applies (W6).
 	barrier uint64
 	// deferred holds the renewals that wait for the leader to become ready (W3) or for the barrier.
@@ -84,7 +84,7 @@ func (ls *lessor) observe(ev *shard.Event) {
 	switch now := int64(ls.w.now); ev.Kind {
 	case shard.EventRegistered:
 		ls.table.Grant(ev.Registration, ev.TTL, now)
-		if ev.Shard != 0 { // created by a migration; the EventImported that follows sets the deadline
+		if ev.Shard != 0 { // created by a migration; a later EventImported sets the deadline
 			ls.table.Cap(ev.Registration, 0, now)
 		}
 	case shard.EventImported:
@@ -111,6 +111,8 @@ func (ls *lessor) expire() {
 		switch v, ok := m.Get(reg); {
 		case !ok:
 			ls.table.Forget(reg)
+		case !v.NeedsLease() && v.Incoming > 0:
+			ls.table.Suspend(reg) // until the span is activated (W15)
 		case !v.NeedsLease() && ls.table.Len() < maxIdleRegistrations && len(m.MovedTo(reg)) == 0:
 			// A stream session's registration without holds or waits goes idle instead of expiring, unless its locks
 			// migrated recently. In that case it expires, so that a client that missed the migration learns that its
@@ -125,8 +127,7 @@ func (ls *lessor) expire() {
 }
 
 // checkpoint returns the remaining lease times of the registrations that were not renewed within a third of
-// their TTL. It omits stream registrations without holds or waits, so that an acquire in flight can still raise their
-// deadlines.
+// their TTL. It omits registrations that need no lease, so that an acquire in flight can still raise their deadlines.
 func (ls *lessor) checkpoint() []shard.LeaseRemainder {
 	left := ls.table.Checkpoint(int64(ls.w.now), func(reg shard.Registration) bool {
 		v, ok := ls.r.m.Get(reg)

@@ -1,7 +1,6 @@
 package worker
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -19,8 +18,8 @@ const (
 	// that are frozen together, up to maxSpansPerFreeze; that many still fit in one Import chunk.
 	remoteSpanNames, maxSpansPerFreeze, remoteRTT = 50, 32, Time(10 * time.Millisecond)
 	// For other destinations, up to localSpansPerFreeze spans make up Limits.SpanNames. An import is fast within
-	// fastLocalImport, and slow beyond twice that time. The leases of a frozen span are not renewed, so a loaded
-	// cluster must freeze fewer names at once.
+	// fastLocalImport, and slow beyond twice that time. Frozen names are unavailable, so a loaded cluster must
+	// freeze fewer of them at once.
 	localSpansPerFreeze, fastLocalImport = 4, Time(100 * time.Millisecond)
 	// maxRTT caps the RTT estimate of a slow destination.
 	maxRTT = Time(time.Second)
@@ -43,7 +42,6 @@ type migrationSource struct {
 	// span may belong to a migration other than the current job's, if an earlier leader froze it.
 	span frozenSpan
 
-	freezeDue      bool // the next proposal should start with a Freeze
 	commandPending bool // a Freeze, Purge, Unfreeze or Assign has not applied yet
 	// frozeAt is the proposal time of a Freeze that has applied but that advanceSpan has not seen yet, or 0.
 	frozeAt Time
@@ -186,10 +184,9 @@ func subtract(a, b []shard.Selector) []shard.Selector {
 // successor resolves it.
 func (s *migrationSource) mayFreeze() bool { return !s.l.leaving() && !s.w.draining }
 
-// advance takes the next action. In order of priority, that is a pending assignment, a span frozen in any
-// term, or the next span of the job.
+// advance takes the next action. In order of priority, that is a pending assignment, the activation of a purged
+// span, a span frozen in any term, or the next span of the job.
 func (s *migrationSource) advance() {
-	s.freezeDue = false
 	if !s.l.servesLocks() || s.commandPending {
 		return
 	}
@@ -197,8 +194,13 @@ func (s *migrationSource) advance() {
 		s.enqueue(shard.KindAssign, new(*a))
 		return
 	}
+	if s.span.outcome == shard.SpanPurged {
+		s.maybeSend()
+		return
+	}
 	running := s.job.req != nil && !s.job.completed
-	if frozen := s.r.m.FrozenSpans(); len(frozen) > 0 {
+	frozen := slices.DeleteFunc(s.r.m.FrozenSpans(), func(f shard.FrozenSpan) bool { return f.Incoming })
+	if len(frozen) > 0 {
 		s.advanceSpan(&frozen[0])
 		return
 	}
@@ -255,8 +257,8 @@ func (s *migrationSource) advanceJob() {
 		s.startCall(req.To, shard.KindBeginMigration, &shard.Migration{
 			ID: req.Migration, CompletedBelow: req.Migration, Peer: s.r.shard,
 		})
-	default:
-		s.freezeDue = s.l.proposer.canPropose()
+	case s.l.proposer.canPropose():
+		s.freeze()
 	}
 }
 
@@ -282,32 +284,21 @@ func (s *migrationSource) scan() {
 	}
 }
 
-// takeFreeze returns the Freeze that [migrationSource.advance] has scheduled, or nil. The caller must propose it in
-// this step or discard it (W15).
-func (s *migrationSource) takeFreeze() *shard.Migration {
-	if !s.freezeDue {
-		return nil
-	}
-	s.freezeDue = false
+// freeze queues the Freeze of the job's next span.
+func (s *migrationSource) freeze() {
 	req := s.job.req
-	m := &shard.Migration{ID: req.Migration, CompletedBelow: req.Migration, Span: 1, Peer: req.To,
-		Generation: s.r.m.Generation(), Selector: s.job.nextSpan(), Leases: s.l.leases.checkpoint()}
-	if len(m.Leases) > shard.MaxFreezeLeases {
-		// Keep the shortest leases. Omitted registrations get a full TTL.
-		slices.SortStableFunc(m.Leases, func(a, b shard.LeaseRemainder) int {
-			return cmp.Compare(a.Remaining, b.Remaining)
-		})
-		m.Leases = m.Leases[:shard.MaxFreezeLeases]
+	m := &shard.Migration{
+		ID: req.Migration, CompletedBelow: req.Migration, Span: 1, Peer: req.To, Selector: s.job.nextSpan(),
 	}
 	for _, v := range s.r.m.Migrations() {
 		if v.ID == m.ID {
 			m.Span = uint32(len(v.Spans)) + 1
 		}
 	}
-	return m
+	s.enqueue(shard.KindFreeze, m)
 }
 
-// enqueue queues a Purge, Unfreeze or Assign for this shard's log.
+// enqueue queues a Freeze, Purge, Unfreeze or Assign for this shard's log.
 func (s *migrationSource) enqueue(k shard.Kind, m *shard.Migration) {
 	m.Generation = s.r.m.Generation()
 	s.commandPending = true
@@ -321,7 +312,8 @@ func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
 	switch current := j.is(m.ID); {
 	case o.kind == shard.KindAssign:
 		// An assignment cancels earlier migrations and their frozen spans.
-		s.call, j.req, s.r.assign = nil, nil, nil
+		s.span.closeExport()
+		s.span, s.call, j.req, s.r.assign = frozenSpan{}, nil, nil, nil
 		s.r.Log(raftgroup.LevelWarn, "applied ownership assignment from the placement map",
 			"assignment", m.ID, "status", res.Status)
 	case res.Status == shard.StatusWrongGeneration: // s.advance retries with the current generation
@@ -331,7 +323,9 @@ func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
 			s.r.Log(raftgroup.LevelInfo, "migration completed", "migration", m.ID, "to_shard", uint32(m.Peer),
 				"names_moved", j.moved)
 		}
+	case o.kind == shard.KindPurge && res.Status != shard.StatusOK: // the span is no longer frozen
 	case o.kind == shard.KindPurge:
+		s.activate()
 		s.w.counters.SpansMoved++
 		s.w.counters.NamesMoved += s.span.names
 		if current {

@@ -128,7 +128,7 @@ func testMigrationToSlowShard(t *testing.T, remote bool, minSpans, maxSpans uint
 	if held != names || k.NamesMoved != names || k.SpansUnfrozen > 0 {
 		t.Errorf("of %d names %d have moved: %+v", held, k.NamesMoved, k)
 	}
-	if pause := Time(k.FreezeTimeMax); pause < 2*away || pause > 3*away {
+	if pause := Time(k.FreezeTimeMax); pause < 4*away || pause > 5*away {
 		t.Errorf("spans were frozen for %d ms, %d round trips", pause/milli, pause/(2*away))
 	}
 	if steps[shard.KindImport] != int(k.SpansMoved) || steps[shard.KindRejectSpan] > 0 ||

@@ -1,8 +1,10 @@
 package worker
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/shard"
@@ -11,7 +13,7 @@ import (
 // importTimeout, plus an allowance for the RTT, is how long a span may stay frozen before the source aborts its import.
 const importTimeout = Time(time.Second)
 
-// frozenSpan tracks the export of a frozen span to its destination.
+// frozenSpan tracks a span from its freeze to its activation.
 type frozenSpan struct {
 	migration uint64 // 0 if no span is frozen
 	number    uint32
@@ -26,7 +28,9 @@ type frozenSpan struct {
 	exported    bool // the last chunk was sent
 	ackedChunks uint32
 	aborting    bool            // a Reject was sent
-	outcome     shard.SpanState // the destination's decision
+	outcome     shard.SpanState // the destination's decision, or SpanPurged during the activation
+
+	sessions map[shard.SessionID]shard.Registration // with holds or waits in the span; set for the purge
 }
 
 func (f *frozenSpan) exporting() bool {
@@ -46,13 +50,14 @@ func (s *migrationSource) advanceSpan(frozen *shard.FrozenSpan) {
 	f, now := &s.span, s.w.now
 	if f.migration != frozen.Migration || f.number != frozen.Span {
 		f.closeExport()
-		*f = frozenSpan{migration: frozen.Migration, number: frozen.Span, to: frozen.To, names: uint64(frozen.Names),
+		*f = frozenSpan{migration: frozen.Migration, number: frozen.Span, to: frozen.Peer, names: uint64(frozen.Names),
 			trackedAt: now, frozenAt: cmp.Or(s.frozeAt, now)}
 		s.frozeAt, s.call, s.job.blockedReason = 0, nil, ""
 	}
 	m := &shard.Migration{ID: f.migration, CompletedBelow: f.migration, Span: f.number, Peer: f.to}
 	switch {
 	case f.outcome == shard.SpanImported:
+		f.sessions = s.r.m.SpanSessions(f.migration, f.number)
 		s.enqueue(shard.KindPurge, m)
 	case f.outcome == shard.SpanRejected:
 		s.enqueue(shard.KindUnfreeze, m)
@@ -99,9 +104,6 @@ func (s *migrationSource) handleSpanResult(c *stepCall, res *shard.Result) {
 		f.closeExport()
 		f.outcome = m.SpanState
 		s.job.adjustSpansPerFreeze(s.w.now - f.sentAt)
-		frozenFor := uint64(s.w.now - f.frozenAt)
-		s.w.counters.FreezeTimeSum += frozenFor
-		s.w.counters.FreezeTimeMax = max(s.w.counters.FreezeTimeMax, frozenFor)
 	case m.SpanState == shard.SpanRejected:
 		f.closeExport()
 		f.outcome = m.SpanState
@@ -121,6 +123,45 @@ func (s *migrationSource) handleSpanResult(c *stepCall, res *shard.Result) {
 		}
 		s.abortImport(fmt.Sprintf("shard %d cannot import the span: %s", c.to, rejection(res)))
 	}
+}
+
+// activate sends the Activate of the span whose Purge has just applied. Later renewals do not cover the span, so the
+// lease times are final (W15). A registration that has ended has no time left.
+func (s *migrationSource) activate() {
+	f := &s.span
+	var leases []shard.SpanLease
+	for session, reg := range f.sessions {
+		left, _ := s.l.leases.table.Remaining(reg, int64(s.w.now))
+		leases = append(leases, shard.SpanLease{Session: session, Remaining: left})
+	}
+	// Keep the shortest leases, since an omitted session gets a full TTL.
+	slices.SortFunc(leases, func(a, b shard.SpanLease) int {
+		return cmp.Or(cmp.Compare(a.Remaining, b.Remaining), bytes.Compare(a.Session[:], b.Session[:]))
+	})
+	f.outcome = shard.SpanPurged
+	s.startCall(f.to, shard.KindActivate, &shard.Migration{
+		ID: f.migration, CompletedBelow: f.migration, Span: f.number, Peer: s.r.shard, Generation: s.destGeneration,
+		Leases: leases[:min(len(leases), shard.MaxSpanLeases)],
+	})
+}
+
+// resume repeats the Activate of a span that an earlier leader purged, because the log does not record the response.
+func (s *migrationSource) resume() {
+	for _, v := range s.r.m.Migrations() {
+		if n := len(v.Spans); n > 0 && v.Spans[n-1] == shard.SpanPurged {
+			s.span = frozenSpan{migration: v.ID, number: uint32(n), to: v.Peer}
+			s.activate()
+		}
+	}
+}
+
+// finishSpan handles the destination's response to an Activate.
+func (s *migrationSource) finishSpan() {
+	if at, c := s.span.frozenAt, &s.w.counters; at != 0 {
+		c.FreezeTimeSum += uint64(s.w.now - at)
+		c.FreezeTimeMax = max(c.FreezeTimeMax, uint64(s.w.now-at))
+	}
+	s.span, s.job.blockedReason = frozenSpan{}, ""
 }
 
 // rejection describes why a shard rejected a migration command.

@@ -3,6 +3,7 @@ package worker
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"testing"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -47,6 +48,13 @@ func (h *migrationFixture) frozen() []shard.FrozenSpan {
 	return nil
 }
 
+func (h *migrationFixture) incoming() []shard.FrozenSpan {
+	if n := h.leader(2); n != nil {
+		return n.w.byShard[2].m.FrozenSpans()
+	}
+	return nil
+}
+
 // checkHeldAt checks that all locks are held in the given shard, with their original fencing tokens.
 func (h *migrationFixture) checkHeldAt(at shard.ID) {
 	h.t.Helper()
@@ -67,8 +75,8 @@ func (h *migrationFixture) request(req *nodev1.Request) *nodev1.Response {
 	return h.responses[id][0]
 }
 
-// Requests for frozen names and lists fail with FROZEN. Inventories omit those names and report their
-// destination. Other names are served normally.
+// Requests for frozen names and lists fail with FROZEN. Inventories still list those names, and other names are served
+// normally.
 func TestWhileFrozen(t *testing.T) {
 	h := newMigrationFixture(t, 51, 60_000)
 	h.q.Names[0] = lowerHalf(h.q.Names[0])
@@ -93,13 +101,7 @@ func TestWhileFrozen(t *testing.T) {
 	inv := h.request(
 		&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{
 			Registration: h.c.reg}}}).GetInventory()
-	for _, x := range inv.GetHolds() {
-		if frozen(x.Name) {
-			t.Errorf("the inventory lists %s", x.Name)
-		}
-	}
-	if len(inv.GetHolds()) == 0 || len(inv.Holds) == len(h.names) || len(inv.MovedToShards) != 1 ||
-		inv.MovedToShards[0] != 2 {
+	if len(inv.GetHolds()) != len(h.names) || len(inv.MovedToShards) != 0 {
 		t.Errorf("unexpected result: %v", inv)
 	}
 	if r := h.request(
@@ -177,7 +179,7 @@ func TestImportTimeoutUnfreezesSpan(t *testing.T) {
 	h.checkHeldAt(2)
 }
 
-// No span is frozen for an unresponsive destination (W15).
+// No span is frozen for an unresponsive destination (W16).
 func TestDeadDestination(t *testing.T) {
 	h := newMigrationFixture(t, 50, 60_000)
 	h.stepNet.lose = func(*MigrationStep, *MigrationStepDone) bool { return true }
@@ -228,7 +230,7 @@ func TestFailoverDuringMigration(t *testing.T) {
 			n.crash()
 			h.waitLeader(1)
 			h.waitLeader(2)
-			h.until(5*second, "nothing frozen", func() bool { return len(h.frozen()) == 0 })
+			h.until(5*second, "nothing frozen", func() bool { return len(h.frozen())+len(h.incoming()) == 0 })
 			n.start()
 			h.finish(20 * second)
 			h.checkHeldAt(2)
@@ -341,32 +343,43 @@ func TestEmptiedRegistrationExpires(t *testing.T) {
 	}
 }
 
-// No renewal is acked between the proposal of a Freeze and its application, because the destination uses the
-// lease times in the Freeze (W6).
-func TestAckAfterFreeze(t *testing.T) {
-	h := newMigrationFixture(t, 57, 5_000)
-	acks := h.watch()
-	for _, n := range h.nodes {
-		n.syncTime = 50 * milli
-	}
-	h.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Kind == shard.KindImport }
-	n := h.leader(1)
-	h.until(2*second, "a Freeze in flight", func() bool { h.act(); return n.w.byShard[1].leader.source.commandPending })
-	num := h.c.renew(n)
-	// A read starts a ReadIndex round at once, which would also confirm the renewal.
-	h.send(n, 9, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: h.names[0]}}})
-	h.until(2*second, "the acknowledgement", func() bool {
-		if acks.covered[h.c.stream] == num && len(h.frozen()) == 0 {
-			t.Fatal("acknowledged before the names were frozen")
+// The destination keeps an incoming hold while the source renews it, and afterwards for the time that was left there,
+// even if the source's leader fails before the activation (W15).
+func TestIncomingHoldsOutliveTheirLease(t *testing.T) {
+	for _, failover := range []bool{false, true} {
+		h := newMigrationFixture(t, 57, 5_000)
+		h.stepNet.lose = func(st *MigrationStep, resp *MigrationStepDone) bool {
+			return resp != nil && st.Kind != shard.KindBeginMigration
 		}
-		return acks.covered[h.c.stream] == num
-	})
-	if n.w.byShard[1].leader.leases.barrier != 0 {
-		t.Error("renewals are still blocked")
+		for end := h.now + 15*second; h.now < end; h.run(500 * milli) {
+			h.act()
+			h.c.renew()
+		}
+		if len(h.frozen()) == 0 || len(h.incoming()) == 0 {
+			t.Fatal("the span is not frozen in both shards")
+		}
+		h.c.renew()
+		renewed, limit := h.now, 5500*milli
+		h.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool {
+			return failover && st.Kind == shard.KindActivate
+		}
+		if failover {
+			h.until(2*second, "the purge", func() bool { return len(h.frozen()) == 0 })
+			h.leader(1).crash()
+			h.stepNet.lose, limit = nil, 12*second
+			h.waitLeader(1)
+			h.waitLeader(2)
+		}
+		h.until(2*second, "the activation", func() bool { return len(h.incoming()) == 0 })
+		h.until(limit, "the expiry", func() bool { return h.leader(2).w.byShard[2].m.Stats().Holds == 0 })
+		if took := h.now - renewed; took < 5*second || took > limit {
+			t.Errorf("failover %v: the holds ended %d ms after their last renewal", failover, took/milli)
+		}
 	}
 }
 
-// After each migration event, renewal acks demand a resync until the client has read its inventory (W18).
+// After a purge, but not after a freeze or an unfreeze, renewal acks demand a resync until the client has read its
+// inventory (W18).
 func TestMigrationEventsRequireResync(t *testing.T) {
 	h := newMigrationFixture(t, 49, 60_000)
 	var last *lockv1.RenewAck
@@ -391,20 +404,16 @@ func TestMigrationEventsRequireResync(t *testing.T) {
 	}
 	renew("at first", false)
 	h.freeze()
-	renew("frozen", true)
-	if inv := last.Inventory; len(inv.GetDelta().GetScope()) != len(h.names) || len(inv.Holds) > 0 {
-		t.Errorf("the ack has the inventory %v, want one that omits the %d frozen holds", inv, len(h.names))
-	}
-	renew("frozen, after an inventory", false)
+	renew("frozen", false)
 	h.until(2*second, "the names are served again", func() bool { return len(h.frozen()) == 0 })
-	h.c.epoch = 0
-	renew("unfrozen", true)
-	if inv := last.Inventory; inv == nil || inv.Delta != nil || len(inv.Holds) != len(h.names) {
-		t.Errorf("without a known epoch, the ack has the inventory %v, want all %d holds", inv, len(h.names))
-	}
+	renew("unfrozen", false)
 	h.stepNet.lose = nil
 	h.finish(10 * second)
 	renew("moved", true)
+	if inv := last.Inventory; inv == nil || inv.Delta != nil || len(inv.Holds) > 0 ||
+		!slices.Equal(inv.MovedToShards, []uint32{2}) {
+		t.Errorf("the ack has the inventory %v, want a full one without holds that names shard 2", inv)
+	}
 	renew("moved, after an inventory", false)
 }
 

@@ -28,9 +28,10 @@ type stepAttempt struct {
 	sentAt Time
 }
 
-// isMigrationStep reports whether k is a command that a source sends to a destination.
-func isMigrationStep(k shard.Kind) bool {
-	return k == shard.KindBeginMigration || k == shard.KindImport || k == shard.KindRejectSpan
+// IsMigrationStep reports whether k is a command that a source sends to a destination.
+func IsMigrationStep(k shard.Kind) bool {
+	return k == shard.KindBeginMigration || k == shard.KindImport || k == shard.KindRejectSpan ||
+		k == shard.KindActivate
 }
 
 // startCall sends a step to the destination and abandons the previous call.
@@ -90,6 +91,8 @@ func (s *migrationSource) handleResponse(d *MigrationStepDone, latency Time) {
 		m := *c.migration // the host may still be reading the original
 		m.Generation = s.destGeneration
 		s.startCall(c.to, c.kind, &m)
+	case c.kind == shard.KindActivate:
+		s.finishSpan() // after any other status, the destination has no such incoming span
 	case c.kind != shard.KindBeginMigration:
 		s.handleSpanResult(c, res)
 	case res.Status == shard.StatusOK:
@@ -109,7 +112,7 @@ func (w *Worker) admitMigrationStep(q *MigrationStep) {
 	case r.leader == nil:
 		r.group.Expedite() // the source's span stays frozen until this shard has a leader
 		d.Err, d.Leader = ErrNotLeader, r.remoteLeader()
-	case !isMigrationStep(q.Kind) || q.Migration.Validate(q.Kind, q.Shard) != nil:
+	case !IsMigrationStep(q.Kind) || q.Migration.Validate(q.Kind, q.Shard) != nil:
 		d.Result = shard.Result{
 			Status: shard.StatusInvalid, Migration: &shard.MigrationResult{Generation: r.m.Generation()},
 		}

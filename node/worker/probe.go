@@ -44,7 +44,8 @@ func retryProbe() *lockv1.Failure {
 // serveProbe responds to a probe after its ReadIndex round. regAtArrival is the registration that was live when the
 // probe arrived, or 0.
 func (ls *lessor) serveProbe(q *nodev1.Probe, regAtArrival shard.Registration, resp *nodev1.Response) {
-	if q.Name != "" && ls.r.failUnlessServed(q.Name, resp) {
+	// Both shards of a migration protect a frozen hold (W15).
+	if q.Name != "" && !ls.r.m.Owns(q.Name) && ls.r.failUnlessServed(q.Name, resp) {
 		return
 	}
 	session := shard.SessionID(q.SessionId)

@@ -72,7 +72,7 @@ func commandSize(c *shard.Command) int {
 	n := 96 + len(c.Name) + len(c.Client) + len(c.Actor) + len(c.Comment) + 24*len(c.LeaseCheckpoint) + 16*len(c.Links)
 	n += len(c.Value)
 	if h := c.Migration; h != nil {
-		n += len(h.Data) + 24*len(h.Leases) + len(h.Selector.Prefix)
+		n += len(h.Data) + 26*len(h.Leases) + len(h.Selector.Prefix)
 		for _, x := range h.Selector.Excluded {
 			n += len(x) + 1
 		}
@@ -180,9 +180,7 @@ func (p *proposer) proposeBatches() {
 		return
 	}
 	p.enqueueTimers()
-	if freeze := p.l.source.takeFreeze(); freeze != nil {
-		p.proposeFreeze(freeze)
-	} else if p.entryDue() || len(p.queue) > 0 && !p.delayEnqueues() {
+	if p.entryDue() || len(p.queue) > 0 && !p.delayEnqueues() {
 		p.flush()
 	}
 }
@@ -221,25 +219,9 @@ func (p *proposer) hasPending(c *shard.Command) bool {
 	return slices.ContainsFunc(p.inflight, func(x proposal) bool { return slices.ContainsFunc(x.ops, same) })
 }
 
-// proposeFreeze flushes with a Freeze as the first command. A Freeze records the lease times that remain now,
-// so it is discarded rather than left queued if raft drops the proposal (W15).
-func (p *proposer) proposeFreeze(m *shard.Migration) {
-	q := queued{op: op{kind: shard.KindFreeze, migration: m}, cmd: shard.Command{Kind: shard.KindFreeze, Migration: m}}
-	p.internal = slices.Insert(p.internal, 0, q)
-	before := p.l.raft.LastIndex
-	if !p.flush() {
-		p.internal = slices.Delete(p.internal, 0, 1)
-		return
-	}
-	p.account(1, commandSize(&q.cmd))
-	p.l.source.commandPending = true
-	// Block renewals until the Freeze has applied.
-	p.l.leases.barrier = before // W6
-}
-
 // flush proposes as many queued commands as the limits allow in one MsgProp, usually as one entry. If raft
-// drops the proposal, flush returns false and the commands stay queued.
-func (p *proposer) flush() bool {
+// drops the proposal, the commands stay queued.
+func (p *proposer) flush() {
 	w, limits := p.w, &p.w.cfg.Limits
 	var entries []*raftpb.Entry
 	batch := shard.Batch{Time: p.l.leaderTime(), WallMS: w.in.WallMS, Commands: w.commands}
@@ -271,13 +253,12 @@ func (p *proposer) flush() bool {
 		inflight = append(inflight, next)
 	}
 	if !p.l.raft.Propose(entries...) {
-		return false
+		return
 	}
 	w.counters.Proposals += uint64(len(entries))
 	w.counters.Commands += uint64(len(p.internal) - len(internal) + len(p.queue) - len(queue))
 	p.internal, p.queue, p.inflight = compact(p.internal, internal), compact(p.queue, queue), inflight
 	p.lastProposed, p.needEntry = w.now, false
-	return true
 }
 
 // compact moves the given suffix of buf to the front of buf and drops the rest. It releases a large buffer once it is

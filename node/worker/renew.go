@@ -75,8 +75,8 @@ func superseded(n *nodev1.Renew, v *shard.RegistrationView) bool {
 }
 
 // acknowledge acks a renewal whose ReadIndex round, started after the deadline moved, has completed in this
-// term. It checks the rest of W4: no lease checkpoint or Freeze is in flight, the registration is live, and no expiry
-// of it is in flight.
+// term. It checks the rest of W4: no lease checkpoint is in flight, the registration is live, and no expiry of it is in
+// flight.
 func (ls *lessor) acknowledge(it *readItem) {
 	if ls.barrier != 0 {
 		ls.deferred = append(ls.deferred, *it)

@@ -181,6 +181,6 @@ type Counters struct {
 	// These count the spans migrated to other shards, the locks in them, and the spans whose import was aborted.
 	SpansMoved, NamesMoved, SpansUnfrozen uint64
 	// FreezeTimeSum and FreezeTimeMax measure how long migrated spans were unavailable, in nanoseconds, from the
-	// proposal of the Freeze to the response to the last Import.
+	// proposal of the Freeze to the response to the Activate.
 	FreezeTimeSum, FreezeTimeMax uint64
 }

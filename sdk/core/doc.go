@@ -32,16 +32,16 @@
 // hold belongs to the last registration whose inventory listed its seq and token. It keeps its lease, and all
 // renewal acks of the new registration extend it, even acks of renewals sent before it arrived. A hold that
 // is missing from an inventory with moved_to_shards is detached: no renewal extends its lease, and the
-// session polls inventories until one lists it or the lease ends. Waits keep their seq and therefore their
-// queue position.
+// session polls inventories until one lists it or the lease ends. While both shards list a hold, it stays with
+// the source. Waits keep their seq and therefore their queue position.
 //
 // This is safe for the following reasons:
 //
 //   - A registration never expires before a lease that it acknowledged.
-//   - The source stops extending a hold's lease when its span is frozen, and the destination registration
-//     adopts the later of its own and the imported deadline. A listed hold is therefore protected by every
-//     ack that its registration has issued so far.
-//   - Each departure or arrival raises the registration's epoch and is reported as events_dropped, which
+//   - The source extends a hold's lease until it purges the span. The destination does not expire the hold
+//     before it has adopted the later of its own deadline and the source's. A listed hold is therefore protected
+//     by every ack that its registration has issued so far.
+//   - Each departure raises the registration's epoch and is reported as events_dropped, which
 //     defers later acks until the next inventory (invariant K6).
 //   - A stale inventory of the source can temporarily reattach a hold there, but then applies only acks
 //     issued before the hold left. Later acks were applied only after a newer inventory, which makes the

@@ -94,8 +94,22 @@ func (s *Session) reconcile(
 	}
 	r.inventoryEpoch, r.diff = e.Epoch, 0
 	reg := Registration{e.Shard, e.Registration}
-	listed := make(map[uint64]uint64, len(e.Holds)+len(e.Waits)) // token by seq; 0 for a wait
-	for _, h := range e.Holds {
+	// An incoming hold or wait stays with the source of its migration until that has dropped it: the destination may be
+	// the only one of the two that becomes unreachable.
+	checksum := e.GetDelta().GetChecksum()
+	atSource := func(seq uint64, incoming bool) bool {
+		if a := s.bySeq[seq]; !incoming || a != nil && (a.reg.Number == 0 || a.reg == reg) {
+			return false
+		}
+		checksum -= seq
+		return true
+	}
+	holds := slices.DeleteFunc(slices.Clone(e.Holds),
+		func(h *lockv1.InventoryHold) bool { return atSource(h.Seq, h.Incoming) })
+	waits := slices.DeleteFunc(slices.Clone(e.Waits),
+		func(w *lockv1.InventoryWait) bool { return atSource(w.Seq, w.Incoming) })
+	listed := make(map[uint64]uint64, len(holds)+len(waits)) // token by seq; 0 for a wait
+	for _, h := range holds {
 		listed[h.Seq] = h.Token
 		if a := s.bySeq[h.Seq]; a != nil && a.token == h.Token && a.reg != reg {
 			// Ignore the entry if another registration listed the hold after this inventory was requested.
@@ -108,7 +122,7 @@ func (s *Session) reconcile(
 			a.listed = true
 		}
 	}
-	for _, w := range e.Waits {
+	for _, w := range waits {
 		listed[w.Seq] = 0
 		if a := s.bySeq[w.Seq]; a != nil && a.phase == phaseWaiting {
 			s.attachWait(a, reg)
@@ -137,12 +151,12 @@ func (s *Session) reconcile(
 		}
 	}
 	if len(e.MovedToShards) > 0 {
-		s.searchShards(append([]uint32{e.Shard}, e.MovedToShards...)) // an aborted migration leaves them on e.Shard
+		s.searchShards(append([]uint32{e.Shard}, e.MovedToShards...)) // a later migration may return them
 	}
 	if complete {
 		r.knownEpoch = max(r.knownEpoch, e.Epoch)
 	}
-	for _, h := range e.Holds {
+	for _, h := range holds {
 		switch a := s.bySeq[h.Seq]; {
 		case h.Seq == 0 || h.Seq >= s.nextSeq:
 			// Not acquired by this stream session, for example by a unary call.
@@ -154,12 +168,12 @@ func (s *Session) reconcile(
 				Registration: e.Registration, Epoch: e.Epoch}, now, out)
 		}
 	}
-	for _, w := range e.Waits {
+	for _, w := range waits {
 		if w.Seq != 0 && w.Seq < s.nextSeq && s.bySeq[w.Seq] == nil {
 			s.removeOrphan(w.Seq, w.Name, 0, out)
 		}
 	}
-	if e.Delta != nil && e.Delta.Checksum != r.checksum {
+	if e.Delta != nil && checksum != r.checksum {
 		s.suspectOrphan(e.Shard, now)
 	} else if e.Delta != nil {
 		for _, a := range s.undelivered {

@@ -117,13 +117,16 @@ func (oc *ownershipChecker) observeSpans(o *shardOwnership, m *shard.Machine) {
 				f(o.id, h.Peer)
 			}
 			k := spanID{o.id, h.ID, uint32(i + 1)}
+			if h.Incoming {
+				k.from = h.Peer
+			}
 			if state == shard.SpanFrozen {
 				oc.frozen[k] = oc.w.now
 				if f := oc.w.faults.onFrozen; f != nil {
 					oc.w.faults.onFrozen = nil
 					f(o.id, h.Peer)
 				}
-			} else if since, ok := oc.frozen[k]; ok {
+			} else if since, ok := oc.frozen[k]; ok && (state == shard.SpanUnfrozen || state == shard.SpanActive) {
 				delete(oc.frozen, k)
 				oc.checkFreezeTime(k, since)
 			}

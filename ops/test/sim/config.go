@@ -134,7 +134,7 @@ type Stats struct {
 	// FastLosses counts the extends of fast locks that found the hold gone.
 	FastGrants, FastLosses uint64
 	// Spans counts the state transitions of migration spans, by new state.
-	Spans [6]uint64
+	Spans [shard.SpanActive + 1]uint64
 	// MaxFreeze is the longest time that a migration span was frozen in a fault-free period.
 	MaxFreeze Time
 	// MaxLocalGrant is the highest latency of an uncontended local acquire during a region partition.

@@ -3010,7 +3010,7 @@ type InventoryEvent struct {
 	Part uint32 `protobuf:"varint,6,opt,name=part,proto3" json:"part,omitempty"`
 	// Another part follows.
 	More bool `protobuf:"varint,7,opt,name=more,proto3" json:"more,omitempty"`
-	// Destinations of the registration's in-flight and recent migrations. If this is not empty, a hold missing
+	// Destinations of the registration's recent migrations. If this is not empty, a hold missing
 	// from the inventory may have migrated: it keeps its current lease, and is renewed through the registration
 	// whose inventory lists its token.
 	MovedToShards []uint32 `protobuf:"varint,8,rep,packed,name=moved_to_shards,json=movedToShards,proto3" json:"moved_to_shards,omitempty"`
@@ -3116,8 +3116,8 @@ func (x *InventoryEvent) GetDelta() *InventoryDelta {
 // InventoryDelta restricts an inventory to the seqs that epoch events affected.
 type InventoryDelta struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The affected seqs, ascending. If the inventory has no hold or wait for one of them, that acquire has left
-	// the registration.
+	// The affected seqs and the incoming ones, ascending. If the inventory has no hold or wait for one of them, that
+	// acquire has left the registration.
 	Scope []uint64 `protobuf:"varint,1,rep,packed,name=scope,proto3" json:"scope,omitempty"`
 	// The checksum of the full inventory, as in KnownEpoch.
 	Checksum      uint64 `protobuf:"varint,2,opt,name=checksum,proto3" json:"checksum,omitempty"`
@@ -3171,10 +3171,13 @@ func (x *InventoryDelta) GetChecksum() uint64 {
 
 // InventoryHold is one hold of the session.
 type InventoryHold struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Seq           uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Token         uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Seq   uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
+	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Token uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
+	// The hold is migrating to this shard, and the source may still list it. Renewals at either shard protect it.
+	// A client keeps to the source until that no longer lists the hold.
+	Incoming      bool `protobuf:"varint,4,opt,name=incoming,proto3" json:"incoming,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3230,11 +3233,20 @@ func (x *InventoryHold) GetToken() uint64 {
 	return 0
 }
 
+func (x *InventoryHold) GetIncoming() bool {
+	if x != nil {
+		return x.Incoming
+	}
+	return false
+}
+
 // InventoryWait is one wait of the session.
 type InventoryWait struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Seq           uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Seq   uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
+	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// As in InventoryHold.
+	Incoming      bool `protobuf:"varint,3,opt,name=incoming,proto3" json:"incoming,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3281,6 +3293,13 @@ func (x *InventoryWait) GetName() string {
 		return x.Name
 	}
 	return ""
+}
+
+func (x *InventoryWait) GetIncoming() bool {
+	if x != nil {
+		return x.Incoming
+	}
+	return false
 }
 
 // ClosedEvent is the response to CloseOp, and the last event of the stream.
@@ -5891,14 +5910,16 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05delta\x18\t \x01(\v2\x1f.mortise.lock.v1.InventoryDeltaR\x05delta\"B\n" +
 	"\x0eInventoryDelta\x12\x14\n" +
 	"\x05scope\x18\x01 \x03(\x04R\x05scope\x12\x1a\n" +
-	"\bchecksum\x18\x02 \x01(\x04R\bchecksum\"K\n" +
+	"\bchecksum\x18\x02 \x01(\x04R\bchecksum\"g\n" +
 	"\rInventoryHold\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x03 \x01(\x04R\x05token\"5\n" +
+	"\x05token\x18\x03 \x01(\x04R\x05token\x12\x1a\n" +
+	"\bincoming\x18\x04 \x01(\bR\bincoming\"Q\n" +
 	"\rInventoryWait\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"A\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
+	"\bincoming\x18\x03 \x01(\bR\bincoming\"A\n" +
 	"\vClosedEvent\x122\n" +
 	"\afailure\x18\x01 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"2\n" +
 	"\x11SessionTokenEvent\x12\x1d\n" +

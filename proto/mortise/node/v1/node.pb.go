@@ -1906,7 +1906,7 @@ type Response struct {
 	Failure *v11.Failure `protobuf:"bytes,2,opt,name=failure,proto3" json:"failure,omitempty"`
 	// With NOT_LEADER: the leader, if the node knows it.
 	Leader *LeaderHint `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
-	// With MOVED or FROZEN: the destination shard of the migration. After MOVED (FAILED_PRECONDITION) the
+	// With MOVED, or with FROZEN at the source: the migration's destination. After MOVED (FAILED_PRECONDITION) the
 	// gateway resends the request there, with the session's registration in that shard and the same AcquireId.
 	// After FROZEN (UNAVAILABLE) the request had no effect, and the gateway retries at this shard after a
 	// backoff.
@@ -2732,8 +2732,7 @@ type Probe struct {
 	// Report lost holds, except those of this registration up to this epoch. Unset: report none.
 	LossesAfter *v11.KnownEpoch `protobuf:"bytes,3,opt,name=losses_after,json=lossesAfter,proto3" json:"losses_after,omitempty"`
 	// If set, the probe checks the hold with this lock name and fencing token. The result then omits `ended`,
-	// `losses`, `moved_to`, `frozen_to` and `links`. Like other reads of a lock, it can fail with FROZEN or
-	// MOVED.
+	// `losses`, `moved_to`, `frozen_to` and `links`. It can fail with MOVED, but not with FROZEN.
 	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	Token         uint64 `protobuf:"varint,5,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5705,7 +5704,8 @@ type MigrationStepRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Shard     uint32                 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
-	// An encoded shard.Batch with one command, which begins the migration, imports a chunk or rejects a span.
+	// An encoded shard.Batch with one command, which begins the migration, imports a chunk, or rejects or activates a
+	// span.
 	Command       []byte `protobuf:"bytes,3,opt,name=command,proto3" json:"command,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

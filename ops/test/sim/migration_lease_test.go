@@ -1,0 +1,182 @@
+package sim
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/mortise-lock/mortise/placement"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// untilSpan runs the world until a shard has applied a transition of a span to the given state.
+func untilSpan(t *testing.T, w *World, state shard.SpanState) {
+	t.Helper()
+	before := w.stats.Spans[state]
+	if !w.Until(60*second, func() bool { return w.stats.Spans[state] > before }) {
+		t.Fatalf("no span reached state %d; %v", state, w.problems)
+	}
+}
+
+// TestWANCutDuringRehoming cuts the WAN before the source has purged a span. The holders, their gateway and the source
+// are all in one region, so they must keep their locks for as long as the cut lasts.
+func TestWANCutDuringRehoming(t *testing.T) {
+	for _, c := range []struct {
+		name              string
+		at                shard.SpanState
+		inbound, outbound bool
+	}{
+		{"import lost", shard.SpanFrozen, true, true},
+		{"only responses lost", shard.SpanFrozen, false, true},
+		{"response to the import lost", shard.SpanImported, true, true},
+	} {
+		for seed := range uint64(4) {
+			t.Run(fmt.Sprint(c.name, "/", seed), func(t *testing.T) {
+				w := scenario(t, Config{Seed: 400 + seed, Regions: 2, Driver: true})
+				req := exclusive("us/x", 0)
+				req.Mode = lockv1.Mode_MODE_SHARED
+				stream := w.Lock(w.AddClientIn(0).Open(10*second), req, 5*second)
+				s := openScript(t, w.AddClientIn(0), 10*second)
+				token := invoke[lockv1.AcquireResponse](s,
+					&lockv1.AcquireRequest{SessionId: s.token, Name: req.Name, Mode: req.Mode}).GetToken()
+				source := w.shardOf(req.Name)
+				w.faults.proposeWithRetry(0, placement.SetPin{Prefix: "us/", Region: regionNames[1], Actor: "test"})
+				for frozen := false; !frozen; {
+					s.keepAlive()
+					w.Until(2*second, func() bool {
+						place, _ := w.currentState(source).Locate(req.Name)
+						frozen = place == shard.LocationFrozen
+						return frozen
+					})
+				}
+				if c.at != shard.SpanFrozen {
+					untilSpan(t, w, c.at)
+				}
+				heal := w.CutRegion(1, c.outbound, c.inbound)
+				s.renewFor(40 * second)
+				if !w.currentState(source).Owns(req.Name) {
+					t.Fatal("the span was purged in spite of the cut")
+				}
+				heal()
+				s.renewFor(40 * second)
+				if !stream.Protected() || w.shardOf(req.Name) == source ||
+					!w.currentState(w.shardOf(req.Name)).CheckToken(req.Name, shard.Token(token)) {
+					t.Fatalf("stream hold lost: %v; owner %d, source %d; %v",
+						stream.Lost, w.shardOf(req.Name), source, w.problems)
+				}
+				s.close()
+				end(t, w)
+			})
+		}
+	}
+}
+
+// TestDeadHolderExpiresAfterStalledMigration checks that the destination keeps a hold for as long as the source can
+// have renewed it, and for no longer than a TTL beyond that.
+func TestDeadHolderExpiresAfterStalledMigration(t *testing.T) {
+	const ttl = 10 * second
+	w := scenario(t, Config{Seed: 400, Regions: 2, Driver: true})
+	holder := w.AddClientIn(0)
+	held := w.Lock(holder.Open(ttl), exclusive("us/x", 0), 5*second)
+	next := w.Lock(w.AddClientIn(0).Open(60*second), exclusive("us/x", Wait), second)
+	source := w.shardOf("us/x")
+	w.faults.proposeWithRetry(0, placement.SetPin{Prefix: "us/", Region: regionNames[1], Actor: "test"})
+	w.Until(60*second, func() bool {
+		place, _ := w.currentState(source).Locate("us/x")
+		return place == shard.LocationFrozen
+	})
+	untilSpan(t, w, shard.SpanImported)
+	heal := w.CutRegion(1, true, true)
+	w.Run(3 * ttl)
+	if !held.Protected() {
+		t.Fatalf("the hold was lost: %v", held.Lost)
+	}
+	w.Cut(holder.Host())
+	cutAt := w.now
+	heal()
+	if !w.Until(2*ttl, func() bool { return next.State == Held }) || held.Protected() || len(w.problems) > 0 {
+		t.Fatalf("after %v: waiter in state %d, holder protected %v; %v",
+			w.now-cutAt, next.State, held.Protected(), w.problems)
+	}
+}
+
+// TestIdleDropBeforeImport removes the session's idle registration at the destination between a KeepAlive and the
+// import. The KeepAlive's promise must hold nevertheless.
+func TestIdleDropBeforeImport(t *testing.T) {
+	for seed := range uint64(3) {
+		w := scenario(t, Config{Seed: seed, Shards: 3, Driver: true})
+		const ttl = 10 * second
+		s := openScript(t, w.AddClient(), ttl)
+		from, to := s.Home.Shard%3+1, (s.Home.Shard+1)%3+1
+		w.Transfer(from, 1)
+		w.Transfer(to, 2)
+		s.keepAlive()
+		name := w.NameIn(from, 0)
+		s.lock(name)
+		s.release(s.lock(w.NameIn(to, 0)))
+		idleAt := w.now + Time(w.currentState(to).Limits().Retention.Idle)
+		next := w.Lock(w.AddClient().Open(60*second), exclusive(name, Wait), second)
+		s.renewFor(idleAt - w.now - 12*second)
+		w.Run(idleAt - w.now - 5500*ms)
+		s.keepAlive()
+		w.Run(idleAt - w.now - 700*ms)
+		w.merge(from, to)
+		untilSpan(t, w, shard.SpanFrozen)
+		heal := w.CutOneWay(w.Node(w.Leader(from)), w.Node(w.Leader(to)))
+		sent := w.now
+		r := s.keepAlive()
+		w.Run(sent + 800*ms - w.now)
+		heal()
+		if !w.Until(20*second, next.Protected) || !r.GetRenewed() {
+			t.Fatalf("seed %d: KeepAlive returned %v, waiter in state %d; %v", seed, r, next.State, w.problems)
+		}
+		if promised := Time(r.LeaseForMs) * ms * 99 / 100; w.now-sent < promised {
+			t.Errorf("seed %d: KeepAlive promised %v, but the lock was granted after %v", seed, promised, w.now-sent)
+		}
+	}
+}
+
+// TestMergeAfterPartialRevocation merges a shard that a revocation missed into one that it reached. The session has
+// acquired a lock since, which must outlast its lease and its lock-delay.
+func TestMergeAfterPartialRevocation(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true, Gateways: 2})
+	w.Transfer(1, 1)
+	w.Transfer(2, 2)
+	a, b, admin := w.AddClient(), w.AddClient(), w.AddClient()
+	a.gws, b.gws, admin.gws = w.gws[:1], w.gws[:1], w.gws[1:]
+	s := a.Open(10 * second)
+	w.Lock(s, exclusive(w.NameIn(1, 0), 0), 5*second).Release()
+	id := sessionOf(w, admin, w.Lock(s, exclusive(w.NameIn(2, 0), 0), 5*second))
+	w.Run(12 * second)
+	s.cur.c.abort() // the new stream does not list shard 1, so it misses the revocation there
+	w.Run(12 * second)
+	for n := 1; n <= 3; n++ {
+		if n != 1 {
+			w.CutLink(w.Gateway(2), w.Node(n))
+		}
+	}
+	heal := w.CutLink(w.Node(1), w.Node(2))
+	admin.unary(admin.gws[0], &lockv1.RevokeSessionRequest{Id: id, Reason: "test"}, 10*second,
+		func(any, *lockv1.Failure) {})
+	w.Run(500 * ms)
+	w.KillGateway(2)
+	heal()
+	w.Run(60 * second)
+
+	req := exclusive(w.NameIn(2, 1), 0)
+	req.LockDelay = 5 * second
+	held := w.Lock(s, req, 5*second)
+	next := w.Lock(b.Open(10*second), exclusive(req.Name, Wait), second)
+	if _, revoked := w.currentState(1).Ended(w.currentState(2).Describe(req.Name).Holders[0].Session); !revoked {
+		t.Fatal("the revocation did not reach shard 1")
+	}
+	w.merge(2, 1)
+	if !w.Until(30*second, func() bool { return !held.Protected() || next.Protected() }) || next.Protected() {
+		t.Fatalf("holder protected %v, waiter protected %v; %v", held.Protected(), next.Protected(), w.problems)
+	}
+	lostAt := w.now
+	if !w.Until(30*second, next.Protected) || w.now-lostAt < req.LockDelay || len(w.problems) > 0 {
+		t.Errorf("waiter in state %d after %v, want a grant after the lock-delay; %v",
+			next.State, w.now-lostAt, w.problems)
+	}
+}
