@@ -24,7 +24,7 @@ E2E_TIMEOUT := 20m
 FUZZTIME := 20s
 # Packages tested without the race detector, which would add minutes. They are single-threaded,
 # except ops/test/crash, whose node code is race-tested in node/host.
-SERIAL := ./gateway/core ./node/worker ./ops/test/checker ./ops/test/crash ./ops/test/placementsim ./sdk/core ./sdk/fence
+SERIAL := ./gateway/core ./node/worker ./ops/test/checker ./ops/test/crash ./ops/test/model ./ops/test/placementsim ./sdk/core ./sdk/fence
 # Pattern of all packages excluded from the race run: SERIAL, lint, the examples and the system tests.
 APART := /ops/(demo|examples/.*|test/(lint|mutants|browser|deploy|e2e|chaos|conformance|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
 # Duration of fault injection in `make chaos`.
@@ -252,7 +252,7 @@ endef
 
 # PostgreSQL and MariaDB are for the tests of sdk/fence and Redis for those of the fast tier; the race detector needs a
 # C compiler. mariadb-server-core has the server without a system service. Prometheus checks the dashboard.
-# Chromium is for the tests of the web console.
+# Chromium is for the tests of the web console, and Spin for the protocol model.
 # redis-server also acts as Sentinel.
 .PHONY: deps
 deps: ## Install the Debian packages that the tests need, if they are missing; without root, list them
@@ -267,6 +267,7 @@ deps: ## Install the Debian packages that the tests need, if they are missing; w
 	command -v mypy >/dev/null || need="$$need mypy"; \
 	command -v node >/dev/null || need="$$need nodejs"; \
 	command -v npm >/dev/null || need="$$need npm"; \
+	command -v spin >/dev/null || need="$$need spin"; \
 	command -v gcc >/dev/null || need="$$need gcc libc6-dev"; \
 	$(call APT_INSTALL,the checks)
 
