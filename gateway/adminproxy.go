@@ -3,11 +3,9 @@ package gateway
 import (
 	"cmp"
 	"context"
-	"sync"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
@@ -15,44 +13,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
-
-// connCache holds the node connections for forwarded admin calls, usage reports and the map watch.
-type connCache struct {
-	g  *Gateway
-	mu sync.Mutex
-	m  map[string]*grpc.ClientConn
-}
-
-func (c *connCache) get(addr string) (*grpc.ClientConn, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if cc := c.m[addr]; cc != nil {
-		return cc, nil
-	}
-	cc, err := c.g.dial(addr)
-	if err != nil {
-		return nil, err
-	}
-	if c.m == nil {
-		c.m = map[string]*grpc.ClientConn{}
-	}
-	c.m[addr] = cc
-	return cc, nil
-}
-
-func (c *connCache) nodeClient(addr string) (nodev1.NodeServiceClient, error) {
-	cc, err := c.get(addr)
-	return nodev1.NewNodeServiceClient(cc), err
-}
-
-func (c *connCache) close() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, cc := range c.m {
-		cc.Close()
-	}
-	c.m = nil
-}
 
 const (
 	// initTimeout bounds an Init call.
@@ -86,13 +46,8 @@ func (p adminProxy) forward(ctx context.Context, method api.Method, req proto.Me
 	}
 	var lastErr error
 	for _, addr := range p.g.nodeAddresses() {
-		cc, err := p.g.conns.get(addr)
-		if err != nil {
-			lastErr = err
-			continue
-		}
 		resp := method.ResponseType().New().Interface()
-		err = explainWrongPort(addr, cc.Invoke(ctx, string(method), req, resp))
+		err := explainWrongPort(addr, p.g.conns.Conn(addr).Invoke(ctx, string(method), req, resp))
 		switch code := status.Code(err); {
 		case err == nil:
 			return resp, nil
@@ -124,11 +79,7 @@ func (p adminProxy) initCluster(ctx context.Context, req *placementv1.InitReques
 	ctx, cancel := context.WithTimeout(ctx, initTimeout)
 	defer cancel()
 	addr := p.g.nodeAddresses()[0]
-	cc, err := p.g.conns.get(addr)
-	if err != nil {
-		return nil, err
-	}
-	resp, err := placementv1.NewPlacementServiceClient(cc).Init(ctx, req)
+	resp, err := placementv1.NewPlacementServiceClient(p.g.conns.Conn(addr)).Init(ctx, req)
 	if status.Code(err) == codes.Unavailable {
 		err = status.Errorf(codes.Unavailable, "node %s, to which this gateway sends init: %s",
 			addr, status.Convert(explainWrongPort(addr, err)).Message())

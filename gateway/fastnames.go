@@ -73,12 +73,8 @@ func (g *Gateway) reportFastNames() {
 }
 
 func (g *Gateway) sendFastNames(addr string, q *nodev1.ReportFastNamesRequest) error {
-	cc, err := g.conns.get(addr)
-	if err != nil {
-		return err
-	}
 	ctx, cancel := context.WithTimeout(g.ctx, load.FastReportInterval)
 	defer cancel()
-	_, err = nodev1.NewPeerServiceClient(cc).ReportFastNames(ctx, q)
+	_, err := nodev1.NewPeerServiceClient(g.conns.Conn(addr)).ReportFastNames(ctx, q)
 	return err
 }

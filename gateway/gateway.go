@@ -26,6 +26,7 @@ import (
 	"github.com/mortise-lock/mortise/proto/clusterkey"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/relay"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"google.golang.org/grpc"
@@ -131,7 +132,7 @@ type Gateway struct {
 	ready atomic.Bool
 	state atomic.Pointer[loopState]
 	maps  mapCache
-	conns connCache
+	conns *relay.Pool
 
 	nodeMu sync.Mutex // guards the fields below
 	nodes  map[uint64]*nodeConn
@@ -166,10 +167,10 @@ func New(cfg Config) (*Gateway, error) {
 	})
 	g.loop, g.fastNames = newLoop(g), newFastNames()
 	g.maps.changed = make(chan struct{})
-	g.conns.g = g
+	g.conns = newPool(g)
 	g.state.Store(&loopState{})
 	g.metrics = newMetrics(g, cfg.Registry)
-	g.quotas = quota.NewEnforcer(quota.Config{Tokens: g.tokens, Dial: g.conns.nodeClient, Registry: cfg.Registry})
+	g.quotas = quota.NewEnforcer(quota.Config{Tokens: g.tokens, Conn: g.conns.Conn, Registry: cfg.Registry})
 	g.grants = newGrantStats(g.metrics.tiers.strictGrants)
 	var err error
 	if g.service, g.guard, err = newService(g); err != nil {
@@ -291,6 +292,7 @@ func (g *Gateway) Serve(ctx context.Context) error {
 		}
 	})
 	g.work.Go(func() { g.quotas.Run(g.ctx) })
+	g.work.Go(func() { g.conns.Run(g.ctx) })
 	g.work.Go(g.reportFastNames)
 	g.work.Go(func() { g.clients.disconnectSlowReaders(g.ctx) })
 	if g.lis != nil {
@@ -317,7 +319,7 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	g.http.Close()
 	close(g.disconnected)
 	g.work.Wait()
-	g.conns.close()
+	g.conns.Close()
 	close(stop)
 	<-loopDone
 	return err

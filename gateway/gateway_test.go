@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 )
@@ -139,6 +140,7 @@ func (f *fakeNode) run(t testing.TB, lis net.Listener) {
 	srv := grpc.NewServer()
 	nodev1.RegisterNodeServiceServer(srv, f)
 	placementv1.RegisterPlacementServiceServer(srv, f)
+	healthpb.RegisterHealthServer(srv, health.NewServer())
 	go srv.Serve(lis)
 	t.Cleanup(srv.Stop)
 }
@@ -153,6 +155,14 @@ func start(t testing.TB) (*Gateway, *fakeNode) {
 // ready.
 func startCluster(t testing.TB, clusterID string) (*Gateway, *fakeNode) {
 	t.Helper()
+	f, lis := newFakeNode(t, clusterID)
+	f.run(t, lis)
+	return serve(t, Config{ClusterKeys: clusterkey.Fixed("0123456789abcdef"), Seeds: []string{lis.Addr().String()},
+		Listen: "127.0.0.1:0", HTTPListen: "127.0.0.1:0", MapPath: t.TempDir() + "/map"}), f
+}
+
+func newFakeNode(t testing.TB, clusterID string) (*fakeNode, net.Listener) {
+	t.Helper()
 	lis, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -166,9 +176,13 @@ func startCluster(t testing.TB, clusterID string) (*Gateway, *fakeNode) {
 				Replicas: []*placementv1.Replica{{Id: 2, Node: 1}}, Generation: 1,
 			}},
 		Pins: []*placementv1.Pin{{Prefix: "", Region: "eu"}}, NextNodeId: 2, NextShardId: 2, NextReplicaId: 3}
-	f.run(t, lis)
-	g, err := New(Config{ClusterKeys: clusterkey.Fixed("0123456789abcdef"), Seeds: []string{lis.Addr().String()},
-		Listen: "127.0.0.1:0", HTTPListen: "127.0.0.1:0", MapPath: t.TempDir() + "/map"})
+	return f, lis
+}
+
+// serve runs a gateway, and returns it once it is ready.
+func serve(t testing.TB, cfg Config) *Gateway {
+	t.Helper()
+	g, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -182,7 +196,7 @@ func startCluster(t testing.TB, clusterID string) (*Gateway, *fakeNode) {
 		}
 	})
 	awaitReady(t, g)
-	return g, f
+	return g
 }
 
 func dialGateway(t testing.TB, g *Gateway) *grpc.ClientConn {

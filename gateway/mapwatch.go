@@ -92,6 +92,7 @@ func (g *Gateway) applyMap(m *placementv1.Map, from string) error {
 	g.log.Info("placement map updated", "generation", m.Generation, "cluster", m.ClusterId, "nodes", len(m.Nodes),
 		"shards", len(m.Shards), "from", from)
 	g.loop.post(core.Input{Kind: core.MapUpdate, Map: m, Router: r})
+	g.conns.SetNodes(g.remoteNodes(m))
 	g.syncNodeConns(m)
 	return nil
 }
@@ -174,15 +175,11 @@ func (g *Gateway) watchMap(addr string) error {
 	g.maps.mu.Lock()
 	g.maps.cancelWatch = cancel
 	g.maps.mu.Unlock()
-	cc, err := g.conns.get(addr)
-	if err != nil {
-		return err
-	}
 	req := new(placementv1.WatchMapRequest)
 	if g.guard.HasSettings() {
 		req.AfterGeneration = g.generation()
 	}
-	stream, err := placementv1.NewPlacementServiceClient(cc).WatchMap(ctx, req)
+	stream, err := placementv1.NewPlacementServiceClient(g.conns.Conn(addr)).WatchMap(ctx, req)
 	if err != nil {
 		return explainWrongPort(addr, err)
 	}

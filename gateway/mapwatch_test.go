@@ -39,7 +39,7 @@ func TestSeedWithWrongPort(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer g.conns.close()
+	defer g.conns.Close()
 	_, forwardErr := adminProxy{g}.forward(t.Context(), placementv1.PlacementService_ClusterStatus_FullMethodName,
 		&placementv1.ClusterStatusRequest{})
 	for name, err := range map[string]error{"watchMap": g.watchMap(lis.Addr().String()), "forward": forwardErr} {

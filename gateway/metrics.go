@@ -28,7 +28,7 @@ var opNames = [...]string{
 
 var eventNames = [...]string{
 	"unknown", "opened", "resumed", "renewed", "granted", "waiting", "ended", "cancelled", "released", "lost",
-	"registration_ended", "inventory", "closed", "go_away", "failed", "fast", "session_token",
+	"registration_ended", "inventory", "closed", "go_away", "failed", "fast", "session_token", "unreachable",
 }
 
 const (
@@ -64,6 +64,9 @@ func newMetrics(g *Gateway, reg *prometheus.Registry) *metrics {
 	reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "mortise_gateway_retired_key_tokens_total",
 		Help: "Session tokens accepted under a retired cluster key."},
 		func() float64 { return float64(g.tokens.RetiredUses()) }))
+	reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "mortise_gateway_path_changes_total",
+		Help: "Switches between the direct path to a node and relays."},
+		func() float64 { return float64(g.conns.Stats().Changes) }))
 	gauge := func(name, help string, f func(*loopState) int) {
 		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "mortise_gateway_" + name, Help: help},
 			func() float64 { return float64(f(g.state.Load())) }))
@@ -75,6 +78,8 @@ func newMetrics(g *Gateway, reg *prometheus.Registry) *metrics {
 	gauge("inflight_requests", "Requests in flight at a node.", func(s *loopState) int { return s.InFlight })
 	gauge("unary_sessions", "Cached unary sessions.", func(s *loopState) int { return s.UnarySessions })
 	gauge("nodes_connected", "Nodes whose stream is up.", func(s *loopState) int { return s.Nodes })
+	gauge("nodes_relayed", "Nodes that this gateway reaches through another node.",
+		func(*loopState) int { return g.conns.Stats().Relayed })
 	gauge("shards", "Lock shards in the placement map.", func(s *loopState) int { return s.shards })
 	gauge("shards_led", "Lock shards whose leader this gateway can reach.", func(s *loopState) int { return s.led })
 	gauge("map_generation", "Generation of the placement map in use.", func(*loopState) int {
@@ -165,6 +170,8 @@ func (m *metrics) sent(events []*lockv1.SessionEvent) {
 			i = 16
 		case *lockv1.SessionEvent_Fast:
 			i = 15
+		case *lockv1.SessionEvent_Unreachable:
+			i = 17
 		}
 		m.events[i].Inc()
 	}

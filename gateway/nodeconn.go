@@ -12,8 +12,9 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/relay"
+	"github.com/mortise-lock/mortise/proto/relay/paths"
 	"github.com/mortise-lock/mortise/proto/rpc"
-	"google.golang.org/grpc"
 )
 
 // NodeStream is the gateway's end of a NodeService.Exchange call.
@@ -78,10 +79,29 @@ func (nc *nodeConn) checkKey(check string) {
 	}
 }
 
-// dial opens a client connection to a node's internal listener.
-func (g *Gateway) dial(addr string) (*grpc.ClientConn, error) {
-	// The timeout is short because renewals wait on a broken connection until it is detected.
-	return rpc.DialNode(addr, rpc.NodeOptions{TLS: g.cfg.NodeTLS, AckTimeout: 2 * time.Second, Dialer: g.cfg.Dial})
+func newPool(g *Gateway) *relay.Pool {
+	return relay.NewPool(relay.Config{
+		// The timeout is short because renewals wait on a broken connection until it is detected.
+		NodeOptions: rpc.NodeOptions{TLS: g.cfg.NodeTLS, AckTimeout: 2 * time.Second, Dialer: g.cfg.Dial},
+		Logger:      g.log,
+		OnChange: func(node uint64, p paths.Path) {
+			g.loop.post(core.Input{Kind: core.NodePath, Node: node, Path: p})
+		},
+	})
+}
+
+func (g *Gateway) isLocal(addr string) bool {
+	return g.cfg.Local != nil && g.cfg.Local.Address() == addr
+}
+
+// remoteNodes returns the nodes of m that the gateway reaches over the network.
+func (g *Gateway) remoteNodes(m *placementv1.Map) (nodes []relay.Node) {
+	for _, n := range m.Nodes {
+		if !g.isLocal(n.Address) {
+			nodes = append(nodes, relay.Node{Node: paths.Node{ID: n.Id, Region: n.Region}, Address: n.Address})
+		}
+	}
+	return nodes
 }
 
 // syncNodeConns starts and stops connections to match the map. Only the followMap goroutine calls it.
@@ -120,26 +140,20 @@ func (nc *nodeConn) run(ctx context.Context) {
 		<-nc.prevDone
 	}
 	log := nc.g.log.With("node_id", nc.id, "address", nc.addr)
-	cc, err := nc.g.dial(nc.addr)
-	if err != nil {
-		log.Error("invalid node address", "err", err)
-		return
-	}
-	defer cc.Close()
 	open := func(ctx context.Context) (NodeStream, error) {
-		if local := nc.g.cfg.Local; local != nil && local.Address() == nc.addr {
-			return local.Exchange(ctx), nil
+		if nc.g.isLocal(nc.addr) {
+			return nc.g.cfg.Local.Exchange(ctx), nil
 		}
-		return nodev1.NewNodeServiceClient(cc).Exchange(ctx)
+		return nodev1.NewNodeServiceClient(nc.g.conns.Conn(nc.addr)).Exchange(ctx)
 	}
 	wait, logged := 50*time.Millisecond, false
 	for ctx.Err() == nil {
-		began := time.Now()
+		began, path := time.Now(), nc.g.conns.PathContext(nc.addr)
 		up, err := nc.exchange(ctx, open)
 		if ctx.Err() != nil {
 			return
 		}
-		if up || !logged {
+		if path.Err() == nil && (up || !logged) {
 			log.Warn("node stream failed; reconnecting", "err", err, "was_up", up)
 			logged = true
 		}
@@ -148,6 +162,8 @@ func (nc *nodeConn) run(ctx context.Context) {
 		}
 		select {
 		case <-ctx.Done():
+		case <-path.Done(): // the backoff concerns the previous path
+			wait = 50 * time.Millisecond
 		case <-time.After(wait/2 + rand.N(wait)):
 		}
 		wait = min(wait*2, time.Second)

@@ -101,6 +101,8 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 		c.routes.NodeUp(in.Node)
 	case NodeDown:
 		c.routes.NodeDown(in.Node)
+	case NodePath:
+		c.routes.SetPath(in.Node, in.Path)
 	case NodeFrame:
 		if n := c.routes.BeginFrame(in.Node, in.Response, in.RTT); n != nil {
 			c.handleNodeFrame(n, in.Response)

@@ -44,6 +44,8 @@ type heartbeat struct {
 	pending []renewTarget        // not acknowledged yet, sorted by shard
 	lists   []nodeLists
 	queued  bool // the stream is in heartbeats.streams
+	// reported is the number of the last heartbeat that an UnreachableEvent followed.
+	reported uint64
 	// needsTargets is set until computeTargets has filled h.pending for this heartbeat.
 	needsTargets bool
 	nextCompute  Time // until then, new heartbeats leave computeTargets to the batch timer
@@ -276,6 +278,7 @@ func (b *heartbeats) fire() {
 		} else if b.now() >= h.nextScan || h.routeVersion != b.routes.Version {
 			h.nextScan, h.routeVersion = b.now()+st.ackDelay(), b.routes.Version
 			b.forward(st)
+			st.reportUnreachable()
 		}
 		return !h.queued
 	})

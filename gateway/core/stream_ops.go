@@ -80,7 +80,9 @@ func (st *stream) accept(o *streamOp, name string, f *lockv1.Failure) {
 		st.acquires[o.seq] = o
 	}
 	o.stream, o.Owner, o.Name = st, o, name
-	o.submit()
+	if o.submit(); o.kind != opCancel && o.reg != nil && o.reg.shard.CutOff() {
+		st.reportUnreachable()
+	}
 }
 
 func (o *streamOp) submit() {

@@ -9,6 +9,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/relay/paths"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -47,6 +48,8 @@ const (
 	NodeUp
 	// NodeDown reports that the stream to a node failed (Node).
 	NodeDown
+	// NodePath reports a change in how a node is reached (Node, Path).
+	NodePath
 	// NodeFrame delivers a frame from a node (Node, Response, RTT).
 	NodeFrame
 	// MapUpdate delivers a placement map (Map, Router).
@@ -86,6 +89,7 @@ type Input struct {
 	// GeneratedID is set if the gateway generated the acquire's request ID because the caller supplied none.
 	GeneratedID bool
 	Node        uint64
+	Path        paths.Path
 	Response    *nodev1.ExchangeResponse
 	// RTT is the smoothed RTT to the node, or 0 if unknown.
 	RTT    time.Duration

@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/relay"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -45,12 +46,12 @@ func (in *initializer) checkStopped(ctx context.Context, e *placementv1.ClusterE
 	if len(e.NodeAddresses) > placement.MaxNodes {
 		return status.Errorf(codes.InvalidArgument, "node_addresses must be at most %d", placement.MaxNodes)
 	}
-	conns := connPool{tls: in.proc.cfg.ClientTLS}
-	defer conns.close()
+	conns := newPool(in.proc)
+	defer conns.Close()
 	errs := make([]error, len(e.NodeAddresses))
 	var wg sync.WaitGroup
 	for i, address := range e.NodeAddresses {
-		wg.Go(func() { errs[i] = probePredecessor(ctx, &conns, address, e.ClusterId) })
+		wg.Go(func() { errs[i] = probePredecessor(ctx, conns, address, e.ClusterId) })
 	}
 	wg.Wait()
 	for _, err := range errs {
@@ -63,7 +64,7 @@ func (in *initializer) checkStopped(ctx context.Context, e *placementv1.ClusterE
 
 // probePredecessor returns an error if a process accepts connections at address, unless it proves to be outside the
 // given cluster. A node that is paused, or has certificates of another CA, accepts connections but does not respond.
-func probePredecessor(ctx context.Context, conns *connPool, address, cluster string) error {
+func probePredecessor(ctx context.Context, conns *relay.Pool, address, cluster string) error {
 	c, err := (&net.Dialer{Timeout: predecessorProbeTimeout}).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil
@@ -71,7 +72,7 @@ func probePredecessor(ctx context.Context, conns *connPool, address, cluster str
 	_ = c.Close()
 	ctx, cancel := context.WithTimeout(ctx, predecessorProbeTimeout)
 	defer cancel()
-	switch r, err := nodev1.NewPeerServiceClient(conns.get(address)).Identify(ctx, &nodev1.IdentifyRequest{}); {
+	switch r, err := nodev1.NewPeerServiceClient(conns.Conn(address)).Identify(ctx, &nodev1.IdentifyRequest{}); {
 	case err != nil:
 		return errors.New("an unidentified process listens at its node address " + address +
 			"; if that is another program, delete the address from the export")

@@ -37,13 +37,13 @@ type identityChecker struct {
 // may count as the clone.
 func (c *identityChecker) checkClone(address string, timeout time.Duration) error {
 	// A failed probe must not leave a shared connection to this node's own address in backoff.
-	conns := connPool{tls: c.proc.cfg.ClientTLS}
-	defer conns.close()
+	conns := newPool(c.proc)
+	defer conns.Close()
 	ctx, cancel := context.WithTimeout(c.proc.ctx, timeout)
 	defer cancel()
 	id, _ := c.storage.log.Identity()
 	uptime := c.proc.uptimeMS()
-	r, err := nodev1.NewPeerServiceClient(conns.get(address)).Identify(ctx, &nodev1.IdentifyRequest{})
+	r, err := nodev1.NewPeerServiceClient(conns.Conn(address)).Identify(ctx, &nodev1.IdentifyRequest{})
 	if err != nil || r.ClusterId != id.ClusterID || r.Node != id.NodeID ||
 		r.Process == c.proc.id || r.UptimeMs < uptime {
 		return nil

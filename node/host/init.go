@@ -78,7 +78,7 @@ func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*pl
 		if p.Name == in.proc.cfg.Name {
 			err = in.boot.bootstrap(req)
 		} else {
-			_, err = nodev1.NewPeerServiceClient(in.peers.conns.get(p.Address)).Bootstrap(ctx, req)
+			_, err = nodev1.NewPeerServiceClient(in.peers.conns.Conn(p.Address)).Bootstrap(ctx, req)
 		}
 		switch code := status.Code(err); {
 		case code == codes.FailedPrecondition:
@@ -281,7 +281,7 @@ func (in *initializer) spreadLeaders(ctx context.Context, m *placementv1.Map) {
 		}
 		// The target hosts a replica, so it knows the leader and forwards the request there.
 		q := &placementv1.TransferLeaderRequest{Shard: s.Id, ToNode: placement.PreferredLeader(s)}
-		target := placementv1.NewPlacementServiceClient(in.peers.conns.get(placement.NodeByID(m, q.ToNode).Address))
+		target := placementv1.NewPlacementServiceClient(in.peers.conns.Conn(placement.NodeByID(m, q.ToNode).Address))
 		slots <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-slots }()

@@ -115,7 +115,7 @@ func (b *bootstrapper) join(cluster string) error {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(b.proc.ctx, joinTimeout)
-		r, err = nodev1.NewPeerServiceClient(b.peers.conns.get(g.Address)).Join(ctx, q)
+		r, err = nodev1.NewPeerServiceClient(b.peers.conns.Conn(g.Address)).Join(ctx, q)
 		cancel()
 		if status.Code(err) != codes.Unavailable {
 			break

@@ -8,6 +8,8 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/relay"
+	"github.com/mortise-lock/mortise/proto/relay/paths"
 )
 
 // pullMapTimeout bounds the call that fetches a newer map from a peer.
@@ -86,13 +88,19 @@ func (f *mapFollower) pull(current *placementv1.Map) {
 	}
 }
 
-// connectPeers updates the transport's set of peers and their addresses.
+// connectPeers updates the set of peers, and their addresses, in the transport and the connection pool.
 func (f *mapFollower) connectPeers(m *placementv1.Map) {
 	f.member.transport.KeepPeers(func(id worker.NodeID) bool { return placement.NodeByID(m, uint64(id)) != nil })
+	var peers []relay.Node
 	for _, p := range m.Nodes {
-		err := f.member.transport.SetPeer(worker.NodeID(p.Id), f.peers.addressOf(p))
+		address := f.peers.addressOf(p)
+		if worker.NodeID(p.Id) != f.member.node {
+			peers = append(peers, relay.Node{Node: paths.Node{ID: p.Id, Region: p.Region}, Address: address})
+		}
+		err := f.member.transport.SetPeer(worker.NodeID(p.Id), address)
 		if err != nil && f.proc.ctx.Err() == nil {
 			f.proc.log.Warn("failed to connect to peer", "peer", p.Name, "address", p.Address, "error", err)
 		}
 	}
+	f.peers.conns.SetNodes(peers)
 }

@@ -86,7 +86,7 @@ func (p *mapProposer) reclaimAddress(ctx context.Context, address string, claima
 	old := m.Nodes[i]
 	probeCtx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	r, err := nodev1.NewPeerServiceClient(p.peers.conns.get(address)).Status(probeCtx, &nodev1.StatusRequest{})
+	r, err := nodev1.NewPeerServiceClient(p.peers.conns.Conn(address)).Status(probeCtx, &nodev1.StatusRequest{})
 	if err != nil || r.Status.GetNode() != claimant {
 		return // the proposal will be rejected as a duplicate address
 	}

@@ -145,6 +145,12 @@ func (m *metrics) register() {
 		return float64(free)
 	})
 	m.add("gateway_streams", "Connected gateways.", func() float64 { return float64(n.gateways.streamCount()) })
+	m.add("peers_relayed", "Nodes that this node calls through another node.",
+		func() float64 { return float64(n.peers.conns.Stats().Relayed) })
+	m.add("path_changes_total", "Switches between the direct path to a node and relays.",
+		func() float64 { return float64(n.peers.conns.Stats().Changes) })
+	m.add("relayed_calls_total", "Calls and streams that this node relayed for gateways and other nodes.",
+		func() float64 { return float64(n.peers.conns.Stats().Forwarded) })
 	m.add("slow_gateways_total", "Gateways disconnected because their outbox overflowed.",
 		func() float64 { return float64(n.gateways.slowGateways.Load()) })
 

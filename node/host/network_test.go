@@ -325,9 +325,9 @@ func TestLargeReport(t *testing.T) {
 	defer srv.Stop()
 	nodev1.RegisterPeerServiceServer(srv, busyPeer{})
 	go func() { _ = srv.Serve(lis) }()
-	var conns connPool
-	defer conns.close()
-	r, err := nodev1.NewPeerServiceClient(conns.get(lis.Addr().String())).Load(t.Context(), &nodev1.LoadRequest{})
+	conns := newPool(new(process))
+	defer conns.Close()
+	r, err := nodev1.NewPeerServiceClient(conns.Conn(lis.Addr().String())).Load(t.Context(), &nodev1.LoadRequest{})
 	if err != nil || len(r.LedShards) != 1000 {
 		t.Errorf("%d shards, %v", len(r.GetLedShards()), err)
 	}

@@ -75,7 +75,7 @@ func Open(cfg Config) (*Node, error) {
 	proc := newProcess(cfg, n.fatal)
 	n.proc, n.storage.proc = proc, proc
 	n.maps = &mapStore{storage: &n.storage, changed: make(chan struct{})}
-	n.peers = &peerDirectory{proc: proc, maps: n.maps, conns: connPool{tls: cfg.ClientTLS}}
+	n.peers = &peerDirectory{proc: proc, maps: n.maps, conns: newPool(proc)}
 	n.gateways = &nodeService{proc: proc, maps: n.maps, leaders: &n.leaders, member: n.member.Load,
 		lowOnSpace: func() bool { return n.storage.log.LowOnSpace() },
 		callers:    newCallerCounts(cfg.Region), streams: map[worker.StreamID]*stream{}}
@@ -158,7 +158,7 @@ func (n *Node) open() error {
 }
 
 func (n *Node) serve() {
-	n.server = rpc.NewNodeServer(n.proc.cfg.ServerTLS)
+	n.server = rpc.NewNodeServer(n.proc.cfg.ServerTLS, n.peers.conns.ServerOption())
 	healthpb.RegisterHealthServer(n.server, n.health)
 	nodev1.RegisterNodeServiceServer(n.server, n.gateways)
 	nodev1.RegisterPeerServiceServer(n.server, peerService{n: n})
@@ -248,6 +248,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 		proc: proc, maps: n.maps, peers: n.peers, leaders: &n.leaders, identity: n.identity, member: mb,
 	}
 	proc.work.Go(follower.run)
+	proc.work.Go(func() { n.peers.conns.Run(proc.ctx) })
 	proc.work.Go(reporter.run)
 	proc.work.Go(func() { mb.driver.Run(proc.ctx) })
 	return nil

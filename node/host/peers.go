@@ -3,14 +3,13 @@ package host
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
-	"sync"
 	"time"
 
 	"github.com/mortise-lock/mortise/node/internal/gossip"
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/relay"
 	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -23,7 +22,7 @@ type peerDirectory struct {
 	proc   *process
 	maps   *mapStore
 	gossip *gossip.Gossip
-	conns  connPool
+	conns  *relay.Pool
 }
 
 // addressOf prefers the address in gossip to the one in the map: a node that restarted at a new address cannot update
@@ -38,7 +37,7 @@ func (d *peerDirectory) addressOf(p *placementv1.Node) string {
 }
 
 func (d *peerDirectory) conn(p *placementv1.Node) grpc.ClientConnInterface {
-	return d.conns.get(d.addressOf(p))
+	return d.conns.Conn(d.addressOf(p))
 }
 
 // connByID is like conn. If the map does not list the node, calls fail with UNAVAILABLE.
@@ -53,7 +52,7 @@ func (d *peerDirectory) connByID(id uint64) grpc.ClientConnInterface {
 func (d *peerDirectory) fetchMap(address string, timeout time.Duration) *placementv1.Map {
 	ctx, cancel := context.WithTimeout(d.proc.ctx, timeout)
 	defer cancel()
-	r, _ := placementv1.NewPlacementServiceClient(d.conns.get(address)).GetMap(ctx, &placementv1.GetMapRequest{})
+	r, _ := placementv1.NewPlacementServiceClient(d.conns.Conn(address)).GetMap(ctx, &placementv1.GetMapRequest{})
 	return r.GetMap()
 }
 
@@ -95,38 +94,10 @@ func (d *peerDirectory) noClusterError() error {
 	return errNoCluster
 }
 
-// connPool caches one lazily established connection per address.
-type connPool struct {
-	tls   *tls.Config
-	mu    sync.Mutex
-	conns map[string]*grpc.ClientConn
-}
-
-// get returns the connection to address. If the address is invalid, all calls on the connection fail.
-func (p *connPool) get(address string) grpc.ClientConnInterface {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if c := p.conns[address]; c != nil {
-		return c
-	}
-	c, err := rpc.DialNode(address, rpc.NodeOptions{TLS: p.tls, AckTimeout: 5 * time.Second})
-	if err != nil {
-		return failedConn{err}
-	}
-	if p.conns == nil {
-		p.conns = map[string]*grpc.ClientConn{}
-	}
-	p.conns[address] = c
-	return c
-}
-
-func (p *connPool) close() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, c := range p.conns {
-		_ = c.Close()
-	}
-	p.conns = nil
+func newPool(proc *process) *relay.Pool {
+	return relay.NewPool(relay.Config{
+		NodeOptions: rpc.NodeOptions{TLS: proc.cfg.ClientTLS, AckTimeout: 5 * time.Second}, Logger: proc.log,
+	})
 }
 
 // failedConn is a connection on which every call fails with err.

@@ -29,7 +29,7 @@ func (n *Node) fatal(err error) {
 				n.gateways.disconnect()
 				n.server.Stop()
 				mb.transport.Close()
-				n.peers.conns.close()
+				n.peers.conns.Close()
 			}()
 			select {
 			case <-done:
@@ -78,7 +78,7 @@ func (n *Node) stop() (err error) {
 	if mb := n.member.Load(); mb != nil {
 		mb.transport.Close()
 	}
-	n.peers.conns.close()
+	n.peers.conns.Close()
 	if n.peers.gossip != nil {
 		err = n.peers.gossip.Close()
 	}

@@ -32,12 +32,12 @@ func checkHeaderCount(md metadata.MD) error {
 }
 
 // NewNodeServer returns the server for a node's internal listener. A nil config means plaintext.
-func NewNodeServer(config *tls.Config) *grpc.Server {
-	return newServer(config,
-		grpc.MaxRecvMsgSize(16<<20), grpc.MaxConcurrentStreams(10_000),
+func NewNodeServer(config *tls.Config, opts ...grpc.ServerOption) *grpc.Server {
+	return newServer(config, append([]grpc.ServerOption{
+		grpc.MaxRecvMsgSize(16 << 20), grpc.MaxConcurrentStreams(10_000),
 		grpc.StaticStreamWindowSize(nodeStreamWindow), grpc.StaticConnWindowSize(nodeConnWindow),
 		grpc.WriteBufferSize(nodeWriteBuffer), grpc.ForceServerCodecV2(newFrameCodec()),
-	)
+	}, opts...)...)
 }
 
 // NewGatewayServer returns the server for a gateway's client listener. A nil config means plaintext. Its Stop method

@@ -27,7 +27,8 @@ type connManager struct {
 	rejectedBy   []int // endpoints that rejected the session since the last established stream
 	deniedAt     Time  // the first denial since the last established stream, or 0
 	rebalancer   rebalancer
-	overQuota    *lockv1.Failure // ended the previous stream; nil once a stream is established
+	outages      map[uint32]outage // by shard
+	overQuota    *lockv1.Failure   // ended the previous stream; nil once a stream is established
 
 	congestedUntil Time          // until then, the last renewal ack indicates queueing
 	graceUntil     Time          // timeouts are postponed until then; see stalled
@@ -47,7 +48,7 @@ type stream struct {
 	receivedAt   Time // when the last header or frame arrived
 	received     bool
 	established  bool   // an OpenedEvent or ResumedEvent arrived
-	goAway       bool   // the gateway sent GoAway
+	leaveAt      Time   // if not 0, when to fail over although the gateway responds
 	acked        uint64 // number of the newest renewal that is acknowledged or predates this stream
 	renewed      bool   // a renewal was acknowledged on this stream
 	ready        bool   // operations may be sent
@@ -108,12 +109,9 @@ func (m *connManager) withGrace(timeout Time) Time {
 	return max(timeout, min(m.graceUntil, timeout+m.cfg.baseInterval()/2))
 }
 
-// needsFailover reports whether the current stream, which must exist, is unresponsive or received GoAway.
+// needsFailover reports whether the current stream, which must exist, is unresponsive or must be left.
 func (m *connManager) needsFailover(now Time) bool {
-	if m.cur.goAway {
-		return true
-	}
-	at := m.ackDeadline()
+	at := earlier(m.cur.leaveAt, m.ackDeadline())
 	return at != 0 && now >= at
 }
 
@@ -161,10 +159,10 @@ func (m *connManager) wake() Time {
 	switch {
 	case m.dialing != nil:
 		return m.withGrace(m.dialing.dialDeadline)
-	case m.cur == nil || m.cur.goAway:
+	case m.cur == nil:
 		return max(m.dialAt, 1)
 	}
-	if at := m.ackDeadline(); at != 0 {
+	if at := earlier(m.cur.leaveAt, m.ackDeadline()); at != 0 {
 		return max(at, m.dialAt)
 	}
 	return 0

@@ -90,7 +90,9 @@ func (s *Session) handleEvent(e *lockv1.SessionEvent, now Time, out *Output) {
 			s.end(Loss{Reason: LostSession}, e.Closed.Failure, out)
 		}
 	case *lockv1.SessionEvent_GoAway:
-		s.conn.cur.goAway = true
+		s.conn.cur.leaveAt = max(now, 1)
+	case *lockv1.SessionEvent_Unreachable:
+		s.conn.shardsUnreachable(e.Unreachable, now)
 	case *lockv1.SessionEvent_Failed:
 		s.handleStreamEnd(e.Failed.Failure, now, out)
 	}

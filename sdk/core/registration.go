@@ -117,6 +117,7 @@ func (r *registration) sortedMembers() []*acquire {
 // observeRegistration returns the record of a registration named in an event, or nil if it has ended. A
 // session has one live registration per shard, so a higher number ends the previous one.
 func (s *Session) observeRegistration(shard uint32, number uint64, now Time, out *Output) *registration {
+	s.conn.shardResponded(shard, now)
 	r := s.shard(shard)
 	if number == 0 || number <= r.maxEnded || number < r.number {
 		return nil

@@ -17,6 +17,7 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -27,8 +28,8 @@ const renewalsPerTTL = 10
 // Config configures an Enforcer. All fields are required.
 type Config struct {
 	Tokens core.TokenSigner
-	// Dial returns the client for a node's internal address.
-	Dial     Dialer
+	// Conn returns the connection to a node's internal address, without blocking.
+	Conn     func(address string) grpc.ClientConnInterface
 	Registry prometheus.Registerer
 }
 

@@ -20,9 +20,6 @@ const (
 	syncTimeout = 2 * time.Second
 )
 
-// Dialer returns the client for a node's internal address, without blocking.
-type Dialer func(address string) (nodev1.NodeServiceClient, error)
-
 // Run exchanges usage reports with the nodes until ctx is done.
 func (e *Enforcer) Run(ctx context.Context) {
 	ticker := time.NewTicker(quota.SyncInterval)
@@ -79,10 +76,8 @@ func (e *Enforcer) broadcast(ctx context.Context, q *nodev1.SyncUsageRequest) []
 	results := make(chan *nodev1.SyncUsageResponse, len(addresses))
 	for _, address := range addresses {
 		go func() {
-			var r *nodev1.SyncUsageResponse
-			if node, err := e.cfg.Dial(address); err == nil {
-				r, _ = node.SyncUsage(ctx, q) // the other nodes make up for a failure
-			}
+			// The other nodes make up for a failure.
+			r, _ := nodev1.NewNodeServiceClient(e.cfg.Conn(address)).SyncUsage(ctx, q)
 			results <- r
 		}()
 	}

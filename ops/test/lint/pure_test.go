@@ -37,6 +37,7 @@ var pure = []string{
 	"gateway/core/internal/route",
 	"gateway/core/internal/timer",
 	"sdk/core",
+	"proto/relay/paths",
 }
 
 // contracts lists packages of types, interfaces and pure functions. Pure packages may import these, proto and

@@ -30,6 +30,7 @@ type gateway struct {
 	started    Time // on the monotonic clock
 	inc        uint64
 	lastID     uint64
+	router     *router
 	nodes      map[uint64]*nodeConn
 	streams    map[gwcore.StreamID]*gwStream
 	calls      map[gwcore.CallID]*gwCall
@@ -65,7 +66,7 @@ func (g *gateway) start() {
 	g.cpu, g.out = cpu{}, gwcore.Output{} // the previous process may have died during a step
 	g.generation, g.mapSource, g.mapAt, g.mapHint, g.lastMapRequest = 0, g.idx, 0, 0, 0
 	g.streams, g.calls, g.order = map[gwcore.StreamID]*gwStream{}, map[gwcore.CallID]*gwCall{}, nil
-	g.nodes = map[uint64]*nodeConn{}
+	g.nodes, g.router = map[uint64]*nodeConn{}, newRouter(g.p, g.pathChanged)
 	g.p.later(5*ms+w.upTo(200*ms), func() {
 		g.setMap(w.initialMap) // models a stale cached map
 		g.watchMap()

@@ -10,6 +10,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/relay/paths"
 )
 
 // nodeConn keeps one exchange stream to one node open.
@@ -38,6 +39,7 @@ func (g *gateway) syncNodeConns(m *placementv1.Map) {
 			delete(g.nodes, id)
 		}
 	}
+	g.router.setMap(m)
 	for _, n := range m.Nodes {
 		if g.nodes[n.Id] == nil {
 			nc := &nodeConn{g: g, n: g.w.byID[worker.NodeID(n.Id)], backoff: 50 * ms}
@@ -56,7 +58,11 @@ func (nc *nodeConn) dial() {
 	nc.lastPing, nc.rtt = 0, 0
 	nc.gen++
 	gen := nc.gen
-	nc.c = g.w.dial(exchangeConn, g.p, nc.n.p, nc)
+	if via := g.router.relayTo(nc.n); via != nil {
+		nc.c = g.w.dial(relayConn, g.p, via.p, nc)
+	} else {
+		nc.c = g.w.dial(exchangeConn, g.p, nc.n.p, nc)
+	}
 	// Dial timeout.
 	g.p.later(3*second, func() {
 		if nc.gen == gen && !nc.up {
@@ -66,12 +72,23 @@ func (nc *nodeConn) dial() {
 	})
 }
 
-func (nc *nodeConn) connected(*conn) {
-	nc.up = true
-	nc.g.post(gwcore.Input{Kind: gwcore.NodeUp, Node: uint64(nc.n.id)})
+// pathChanged reports a node's new path to the core, and moves the stream there.
+func (g *gateway) pathChanged(node uint64, from, to paths.Path) {
+	g.post(gwcore.Input{Kind: gwcore.NodePath, Node: node, Path: to})
+	if nc := g.nodes[node]; nc != nil && from.Via != to.Via {
+		nc.backoff = 50 * ms
+		nc.c.close(nc, nil)
+		nc.disconnected()
+	}
 }
 
+func (nc *nodeConn) connected(*conn) {}
+
 func (nc *nodeConn) received(_ *conn, body any) {
+	if !nc.up { // as in production, the node's first frame establishes the stream
+		nc.up = true
+		nc.g.post(gwcore.Input{Kind: gwcore.NodeUp, Node: uint64(nc.n.id)})
+	}
 	f := body.(*nodev1.ExchangeResponse)
 	if f.Pong != 0 {
 		rtt := max(nc.age()-Time(f.Pong), 1)
@@ -103,7 +120,12 @@ func (nc *nodeConn) disconnected() {
 	if g.p.mono()-nc.dialedAt > second {
 		nc.backoff = 50 * ms
 	}
-	g.p.later(nc.backoff/2+g.w.upTo(nc.backoff), nc.dial)
+	gen := nc.gen
+	g.p.later(nc.backoff/2+g.w.upTo(nc.backoff), func() {
+		if nc.gen == gen {
+			nc.dial()
+		}
+	})
 	nc.backoff = min(2*nc.backoff, second)
 }
 

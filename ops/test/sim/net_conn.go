@@ -12,6 +12,7 @@ type connKind uint8
 const (
 	exchangeConn connKind = iota // gateway to node
 	sessionConn                  // client to gateway
+	relayConn                    // gateway to the node that relays its stream to another node
 	connKinds
 )
 

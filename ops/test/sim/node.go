@@ -33,6 +33,7 @@ type node struct {
 	// pending has the callbacks of the calls in flight to the workers, by call ID.
 	pending map[uint64]func(result any)
 	steps   *peerrpc.StepRouter
+	router  *router
 
 	loops    []*loop
 	driver   *driver // nil unless the node runs the placement driver

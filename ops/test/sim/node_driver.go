@@ -109,17 +109,18 @@ func (d *driver) call(id uint64, done responder, serve func(to *node, respond re
 			late = w.upTo(15 * second)
 		}
 	}
+	via := from.router.relayTo(to)
 	respond := func(response any, err error) {
 		if lost {
 			return
 		}
-		w.transmit(to.p, from.p, 0, func() {
+		w.transmitVia(to.p, via, from.p, 0, func() {
 			if !d.stopped() {
 				done(response, err)
 			}
 		})
 	}
-	w.transmit(from.p, to.p, late, func() {
+	w.transmitVia(from.p, via, to.p, late, func() {
 		if to.running() {
 			serve(to, respond)
 		} else {

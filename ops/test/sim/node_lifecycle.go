@@ -11,6 +11,7 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/relay/paths"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -79,6 +80,7 @@ func (n *node) start() error {
 	}
 	n.loops, n.draining, n.currentMap, n.persisting = nil, false, nil, false
 	n.pending, n.steps, n.leaders = map[uint64]func(any){}, peerrpc.NewStepRouter(n.id), exchange.NewLeaders(replicas)
+	n.router = newRouter(n.p, func(uint64, paths.Path, paths.Path) {})
 	n.setMap(lifecycle.StartupMap(n.storedMap, replicas))
 	for _, wk := range workers {
 		n.loops = append(n.loops, &loop{
@@ -88,7 +90,7 @@ func (n *node) start() error {
 	n.started, n.ticker.Last, n.pauses = n.p.local(), worker.Time(n.p.local()), eventloop.PauseDetector{}
 	n.pauses.Observe(n.ticker.Last)
 	n.streams, n.crashIn, n.crashAfterVotes, n.onExpire = nil, 0, 0, nil
-	n.p.accept[exchangeConn] = n.acceptExchange
+	n.p.accept[exchangeConn], n.p.accept[relayConn] = n.acceptExchange, n.acceptRelay
 	for i := range n.links {
 		n.openLinks(i)
 	}

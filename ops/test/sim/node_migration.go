@@ -47,13 +47,14 @@ func (n *node) sendStep(to *node, s worker.MigrationStep, done func(worker.Migra
 			times = 2
 		}
 	}
+	via := n.router.relayTo(to)
 	respond := func(d worker.MigrationStepDone) {
 		if !lost && !(w.faults.dropStepResults[s.Migration.Peer] && s.Kind != shard.KindBeginMigration) {
-			w.transmit(to.p, n.p, 0, func() { done(d) })
+			w.transmitVia(to.p, via, n.p, 0, func() { done(d) })
 		}
 	}
 	for i := range times {
-		w.transmit(n.p, to.p, late+Time(i)*w.upTo(5*second), func() {
+		w.transmitVia(n.p, via, to.p, late+Time(i)*w.upTo(5*second), func() {
 			if !to.running() {
 				respond(worker.MigrationStepDone{Err: worker.ErrOutcomeUnknown})
 				return

@@ -86,6 +86,7 @@ func (n *node) setMap(m *placementv1.Map) {
 		return
 	}
 	n.currentMap = m
+	n.router.setMap(m)
 	if placement.NodeByID(m, uint64(n.id)) == nil {
 		n.p.later(n.w.upTo(5*second), n.retire)
 	}

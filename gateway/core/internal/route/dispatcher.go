@@ -2,6 +2,7 @@ package route
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/relay/paths"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -63,6 +65,7 @@ type Dispatcher struct {
 	generation uint64
 	shards     map[shard.ID]*Shard
 	nodes      map[uint64]*Node
+	impaired   map[uint64]paths.Path // the nodes that are relayed or silent
 
 	inFlight map[uint64]*Request // by attempt ID
 	waiting  int                 // requests in inFlight that have Waiting set
@@ -78,7 +81,8 @@ type Dispatcher struct {
 // New returns a Dispatcher without a map or nodes for a gateway in the given region. random supplies backoff jitter.
 func New(timers *timer.Queue, random func() uint64, region string) *Dispatcher {
 	d := &Dispatcher{timers: timers, random: random, region: region,
-		shards: map[shard.ID]*Shard{}, nodes: map[uint64]*Node{}, inFlight: map[uint64]*Request{}}
+		shards: map[shard.ID]*Shard{}, nodes: map[uint64]*Node{}, inFlight: map[uint64]*Request{},
+		impaired: map[uint64]paths.Path{}}
 	d.rerouteTimer.Fire = d.reroute
 	return d
 }
@@ -109,6 +113,7 @@ func (d *Dispatcher) UpdateMap(m *placementv1.Map, router Router) {
 		return
 	}
 	d.router, d.generation, d.ClusterID = router, m.Generation, m.ClusterId
+	maps.DeleteFunc(d.impaired, func(id uint64, _ paths.Path) bool { return placement.NodeByID(m, id) == nil })
 	previous := slices.Clone(d.Shards)
 	d.updateShards(m.Shards)
 	for _, s := range previous {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/relay/paths"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -34,6 +35,7 @@ type Node struct {
 	echo           uint64 // largest node_time_ms received on this stream
 	lastReceived   Time
 	lastPing       Time
+	activeUntil    Time // see silent
 	rtt            Time // smoothed; 0 if unknown
 	minRTT         Time // the smallest value of rtt on this stream; approximates the RTT without queueing
 	frameIndex     int  // index in Output.Nodes; stale after the Output is reset
@@ -110,6 +112,9 @@ func (d *Dispatcher) BeginFrame(id uint64, f *nodev1.ExchangeResponse, rtt time.
 	n.rtt = min(cmp.Or(rtt, n.rtt), maxRTT)
 	n.minRTT = min(cmp.Or(n.minRTT, n.rtt), n.rtt)
 	n.lastReceived, n.echo = d.timers.Now, max(n.echo, f.NodeTimeMs)
+	if len(f.Responses)+len(f.Renewed) > 0 {
+		n.activeUntil = d.timers.Now + paths.ProbeTimeout
+	}
 	for _, h := range f.Leaders {
 		if s := d.shards[shard.ID(h.Shard)]; s != nil && h.Node == 0 && h.Term == s.Term && s.LeaderID == id {
 			s.setLeader(0) // the leader itself reports that it stepped down; it cannot lead again in this term

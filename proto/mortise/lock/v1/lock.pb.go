@@ -1693,6 +1693,7 @@ type SessionEvent struct {
 	//	*SessionEvent_Failed
 	//	*SessionEvent_SessionToken
 	//	*SessionEvent_Fast
+	//	*SessionEvent_Unreachable
 	Event         isSessionEvent_Event `protobuf_oneof:"event"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1879,6 +1880,15 @@ func (x *SessionEvent) GetFast() *FastEvent {
 	return nil
 }
 
+func (x *SessionEvent) GetUnreachable() *UnreachableEvent {
+	if x != nil {
+		if x, ok := x.Event.(*SessionEvent_Unreachable); ok {
+			return x.Unreachable
+		}
+	}
+	return nil
+}
+
 type isSessionEvent_Event interface {
 	isSessionEvent_Event()
 }
@@ -1947,6 +1957,10 @@ type SessionEvent_Fast struct {
 	Fast *FastEvent `protobuf:"bytes,15,opt,name=fast,proto3,oneof"`
 }
 
+type SessionEvent_Unreachable struct {
+	Unreachable *UnreachableEvent `protobuf:"bytes,16,opt,name=unreachable,proto3,oneof"`
+}
+
 func (*SessionEvent_Opened) isSessionEvent_Event() {}
 
 func (*SessionEvent_Resumed) isSessionEvent_Event() {}
@@ -1978,6 +1992,8 @@ func (*SessionEvent_Failed) isSessionEvent_Event() {}
 func (*SessionEvent_SessionToken) isSessionEvent_Event() {}
 
 func (*SessionEvent_Fast) isSessionEvent_Event() {}
+
+func (*SessionEvent_Unreachable) isSessionEvent_Event() {}
 
 // FastEvent is the response to FastOp.
 type FastEvent struct {
@@ -3430,6 +3446,63 @@ func (*GoAwayEvent) Descriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
 }
 
+// UnreachableEvent reports that a renewal or an operation waits for shards of which the gateway reaches neither the
+// leader nor a quorum. It is sent at most once per RenewOp, and the gateway keeps trying. The client should try the
+// other gateways, but back off: the shards may have no quorum at all.
+type UnreachableEvent struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In ascending order.
+	Shards []uint32 `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	// The number of the newest RenewOp that the gateway has received.
+	Number        uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnreachableEvent) Reset() {
+	*x = UnreachableEvent{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnreachableEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnreachableEvent) ProtoMessage() {}
+
+func (x *UnreachableEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnreachableEvent.ProtoReflect.Descriptor instead.
+func (*UnreachableEvent) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *UnreachableEvent) GetShards() []uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *UnreachableEvent) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
 // FailedEvent reports a fatal stream error, such as an invalid session token. It is the last event of the
 // stream.
 type FailedEvent struct {
@@ -3441,7 +3514,7 @@ type FailedEvent struct {
 
 func (x *FailedEvent) Reset() {
 	*x = FailedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3453,7 +3526,7 @@ func (x *FailedEvent) String() string {
 func (*FailedEvent) ProtoMessage() {}
 
 func (x *FailedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3466,7 +3539,7 @@ func (x *FailedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedEvent.ProtoReflect.Descriptor instead.
 func (*FailedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *FailedEvent) GetFailure() *Failure {
@@ -3488,7 +3561,7 @@ type OpenSessionRequest struct {
 
 func (x *OpenSessionRequest) Reset() {
 	*x = OpenSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3500,7 +3573,7 @@ func (x *OpenSessionRequest) String() string {
 func (*OpenSessionRequest) ProtoMessage() {}
 
 func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3513,7 +3586,7 @@ func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *OpenSessionRequest) GetClient() string {
@@ -3541,7 +3614,7 @@ type OpenSessionResponse struct {
 
 func (x *OpenSessionResponse) Reset() {
 	*x = OpenSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3553,7 +3626,7 @@ func (x *OpenSessionResponse) String() string {
 func (*OpenSessionResponse) ProtoMessage() {}
 
 func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3566,7 +3639,7 @@ func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionResponse.ProtoReflect.Descriptor instead.
 func (*OpenSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *OpenSessionResponse) GetSessionId() string {
@@ -3594,7 +3667,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3606,7 +3679,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3619,7 +3692,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *KeepAliveRequest) GetSessionId() string {
@@ -3647,7 +3720,7 @@ type HoldRef struct {
 
 func (x *HoldRef) Reset() {
 	*x = HoldRef{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3659,7 +3732,7 @@ func (x *HoldRef) String() string {
 func (*HoldRef) ProtoMessage() {}
 
 func (x *HoldRef) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3672,7 +3745,7 @@ func (x *HoldRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRef.ProtoReflect.Descriptor instead.
 func (*HoldRef) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *HoldRef) GetName() string {
@@ -3701,7 +3774,7 @@ type HoldStatus struct {
 
 func (x *HoldStatus) Reset() {
 	*x = HoldStatus{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3713,7 +3786,7 @@ func (x *HoldStatus) String() string {
 func (*HoldStatus) ProtoMessage() {}
 
 func (x *HoldStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3726,7 +3799,7 @@ func (x *HoldStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldStatus.ProtoReflect.Descriptor instead.
 func (*HoldStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *HoldStatus) GetName() string {
@@ -3783,7 +3856,7 @@ type KeepAliveResponse struct {
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3795,7 +3868,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3808,7 +3881,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *KeepAliveResponse) GetRenewed() bool {
@@ -3862,7 +3935,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3874,7 +3947,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3887,7 +3960,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CloseSessionRequest) GetSessionId() string {
@@ -3905,7 +3978,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3917,7 +3990,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3930,7 +4003,7 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
 }
 
 // AcquireRequest requests a lock for a unary session. Fields without a comment are as in AcquireOp.
@@ -3969,7 +4042,7 @@ type AcquireRequest struct {
 
 func (x *AcquireRequest) Reset() {
 	*x = AcquireRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3981,7 +4054,7 @@ func (x *AcquireRequest) String() string {
 func (*AcquireRequest) ProtoMessage() {}
 
 func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3994,7 +4067,7 @@ func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireRequest.ProtoReflect.Descriptor instead.
 func (*AcquireRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *AcquireRequest) GetSessionId() string {
@@ -4108,7 +4181,7 @@ type AcquireResponse struct {
 
 func (x *AcquireResponse) Reset() {
 	*x = AcquireResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4120,7 +4193,7 @@ func (x *AcquireResponse) String() string {
 func (*AcquireResponse) ProtoMessage() {}
 
 func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4133,7 +4206,7 @@ func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResponse.ProtoReflect.Descriptor instead.
 func (*AcquireResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *AcquireResponse) GetGranted() bool {
@@ -4197,7 +4270,7 @@ type ExtendRequest struct {
 
 func (x *ExtendRequest) Reset() {
 	*x = ExtendRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4209,7 +4282,7 @@ func (x *ExtendRequest) String() string {
 func (*ExtendRequest) ProtoMessage() {}
 
 func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4222,7 +4295,7 @@ func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendRequest.ProtoReflect.Descriptor instead.
 func (*ExtendRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ExtendRequest) GetName() string {
@@ -4256,7 +4329,7 @@ type ExtendResponse struct {
 
 func (x *ExtendResponse) Reset() {
 	*x = ExtendResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4268,7 +4341,7 @@ func (x *ExtendResponse) String() string {
 func (*ExtendResponse) ProtoMessage() {}
 
 func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4281,7 +4354,7 @@ func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendResponse.ProtoReflect.Descriptor instead.
 func (*ExtendResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ExtendResponse) GetLeaseForMs() uint64 {
@@ -4307,7 +4380,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4319,7 +4392,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4332,7 +4405,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReleaseRequest) GetName() string {
@@ -4378,7 +4451,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4390,7 +4463,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4403,7 +4476,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
 }
 
 type CancelRequest struct {
@@ -4417,7 +4490,7 @@ type CancelRequest struct {
 
 func (x *CancelRequest) Reset() {
 	*x = CancelRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4429,7 +4502,7 @@ func (x *CancelRequest) String() string {
 func (*CancelRequest) ProtoMessage() {}
 
 func (x *CancelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4442,7 +4515,7 @@ func (x *CancelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRequest.ProtoReflect.Descriptor instead.
 func (*CancelRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CancelRequest) GetSessionId() string {
@@ -4474,7 +4547,7 @@ type CancelResponse struct {
 
 func (x *CancelResponse) Reset() {
 	*x = CancelResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4486,7 +4559,7 @@ func (x *CancelResponse) String() string {
 func (*CancelResponse) ProtoMessage() {}
 
 func (x *CancelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4499,7 +4572,7 @@ func (x *CancelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelResponse.ProtoReflect.Descriptor instead.
 func (*CancelResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
 }
 
 type DescribeRequest struct {
@@ -4517,7 +4590,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4529,7 +4602,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4542,7 +4615,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -4598,7 +4671,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4610,7 +4683,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4623,7 +4696,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DescribeResponse) GetName() string {
@@ -4711,7 +4784,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4723,7 +4796,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4736,7 +4809,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Waiter) GetClient() string {
@@ -4789,7 +4862,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4801,7 +4874,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4814,7 +4887,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListRequest) GetWithWaiters() bool {
@@ -4861,7 +4934,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4873,7 +4946,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4886,7 +4959,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListResponse) GetLocks() []*DescribeResponse {
@@ -4921,7 +4994,7 @@ type CheckTokenRequest struct {
 
 func (x *CheckTokenRequest) Reset() {
 	*x = CheckTokenRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4933,7 +5006,7 @@ func (x *CheckTokenRequest) String() string {
 func (*CheckTokenRequest) ProtoMessage() {}
 
 func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4946,7 +5019,7 @@ func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenRequest.ProtoReflect.Descriptor instead.
 func (*CheckTokenRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CheckTokenRequest) GetName() string {
@@ -4979,7 +5052,7 @@ type CheckTokenResponse struct {
 
 func (x *CheckTokenResponse) Reset() {
 	*x = CheckTokenResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4991,7 +5064,7 @@ func (x *CheckTokenResponse) String() string {
 func (*CheckTokenResponse) ProtoMessage() {}
 
 func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5004,7 +5077,7 @@ func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenResponse.ProtoReflect.Descriptor instead.
 func (*CheckTokenResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CheckTokenResponse) GetCurrent() bool {
@@ -5022,7 +5095,7 @@ type ListStrictOnlyRequest struct {
 
 func (x *ListStrictOnlyRequest) Reset() {
 	*x = ListStrictOnlyRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5034,7 +5107,7 @@ func (x *ListStrictOnlyRequest) String() string {
 func (*ListStrictOnlyRequest) ProtoMessage() {}
 
 func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5047,7 +5120,7 @@ func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyRequest.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
 }
 
 type ListStrictOnlyResponse struct {
@@ -5065,7 +5138,7 @@ type ListStrictOnlyResponse struct {
 
 func (x *ListStrictOnlyResponse) Reset() {
 	*x = ListStrictOnlyResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5077,7 +5150,7 @@ func (x *ListStrictOnlyResponse) String() string {
 func (*ListStrictOnlyResponse) ProtoMessage() {}
 
 func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5090,7 +5163,7 @@ func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyResponse.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListStrictOnlyResponse) GetPatterns() []string {
@@ -5129,7 +5202,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5141,7 +5214,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5154,7 +5227,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{64}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ForceReleaseRequest) GetName() string {
@@ -5192,7 +5265,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5204,7 +5277,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5217,7 +5290,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{65}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ForceReleaseResponse) GetReleased() []*Holder {
@@ -5254,7 +5327,7 @@ type SetLimitRequest struct {
 
 func (x *SetLimitRequest) Reset() {
 	*x = SetLimitRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5266,7 +5339,7 @@ func (x *SetLimitRequest) String() string {
 func (*SetLimitRequest) ProtoMessage() {}
 
 func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5279,7 +5352,7 @@ func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitRequest.ProtoReflect.Descriptor instead.
 func (*SetLimitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{66}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *SetLimitRequest) GetName() string {
@@ -5315,7 +5388,7 @@ type SetLimitResponse struct {
 
 func (x *SetLimitResponse) Reset() {
 	*x = SetLimitResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5327,7 +5400,7 @@ func (x *SetLimitResponse) String() string {
 func (*SetLimitResponse) ProtoMessage() {}
 
 func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5340,7 +5413,7 @@ func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitResponse.ProtoReflect.Descriptor instead.
 func (*SetLimitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{67}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *SetLimitResponse) GetPreviousLimit() uint32 {
@@ -5369,7 +5442,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5381,7 +5454,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5394,7 +5467,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{68}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -5425,7 +5498,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5437,7 +5510,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5450,7 +5523,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{69}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -5490,7 +5563,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5502,7 +5575,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5515,7 +5588,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{70}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -5572,7 +5645,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5584,7 +5657,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5597,7 +5670,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{71}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -5632,7 +5705,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5644,7 +5717,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5657,7 +5730,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{72}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -5805,7 +5878,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05since\x18\x02 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05since\"n\n" +
 	"\x0fSessionResponse\x12$\n" +
 	"\x0eserver_time_ms\x18\x01 \x01(\x04R\fserverTimeMs\x125\n" +
-	"\x06events\x18\x02 \x03(\v2\x1d.mortise.lock.v1.SessionEventR\x06events\"\xe2\a\n" +
+	"\x06events\x18\x02 \x03(\v2\x1d.mortise.lock.v1.SessionEventR\x06events\"\xa9\b\n" +
 	"\fSessionEvent\x126\n" +
 	"\x06opened\x18\x01 \x01(\v2\x1c.mortise.lock.v1.OpenedEventH\x00R\x06opened\x129\n" +
 	"\aresumed\x18\x02 \x01(\v2\x1d.mortise.lock.v1.ResumedEventH\x00R\aresumed\x129\n" +
@@ -5823,7 +5896,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\ago_away\x18\r \x01(\v2\x1c.mortise.lock.v1.GoAwayEventH\x00R\x06goAway\x126\n" +
 	"\x06failed\x18\x0e \x01(\v2\x1c.mortise.lock.v1.FailedEventH\x00R\x06failed\x12I\n" +
 	"\rsession_token\x18\x1e \x01(\v2\".mortise.lock.v1.SessionTokenEventH\x00R\fsessionToken\x120\n" +
-	"\x04fast\x18\x0f \x01(\v2\x1a.mortise.lock.v1.FastEventH\x00R\x04fastB\a\n" +
+	"\x04fast\x18\x0f \x01(\v2\x1a.mortise.lock.v1.FastEventH\x00R\x04fast\x12E\n" +
+	"\vunreachable\x18\x10 \x01(\v2!.mortise.lock.v1.UnreachableEventH\x00R\vunreachableB\a\n" +
 	"\x05event\"\xac\x01\n" +
 	"\tFastEvent\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x0e\n" +
@@ -5925,7 +5999,10 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x11SessionTokenEvent\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\"\r\n" +
-	"\vGoAwayEvent\"A\n" +
+	"\vGoAwayEvent\"B\n" +
+	"\x10UnreachableEvent\x12\x16\n" +
+	"\x06shards\x18\x01 \x03(\rR\x06shards\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\"A\n" +
 	"\vFailedEvent\x122\n" +
 	"\afailure\x18\x01 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"S\n" +
 	"\x12OpenSessionRequest\x12\x16\n" +
@@ -6181,7 +6258,7 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
@@ -6227,41 +6304,42 @@ var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(*ClosedEvent)(nil),            // 41: mortise.lock.v1.ClosedEvent
 	(*SessionTokenEvent)(nil),      // 42: mortise.lock.v1.SessionTokenEvent
 	(*GoAwayEvent)(nil),            // 43: mortise.lock.v1.GoAwayEvent
-	(*FailedEvent)(nil),            // 44: mortise.lock.v1.FailedEvent
-	(*OpenSessionRequest)(nil),     // 45: mortise.lock.v1.OpenSessionRequest
-	(*OpenSessionResponse)(nil),    // 46: mortise.lock.v1.OpenSessionResponse
-	(*KeepAliveRequest)(nil),       // 47: mortise.lock.v1.KeepAliveRequest
-	(*HoldRef)(nil),                // 48: mortise.lock.v1.HoldRef
-	(*HoldStatus)(nil),             // 49: mortise.lock.v1.HoldStatus
-	(*KeepAliveResponse)(nil),      // 50: mortise.lock.v1.KeepAliveResponse
-	(*CloseSessionRequest)(nil),    // 51: mortise.lock.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil),   // 52: mortise.lock.v1.CloseSessionResponse
-	(*AcquireRequest)(nil),         // 53: mortise.lock.v1.AcquireRequest
-	(*AcquireResponse)(nil),        // 54: mortise.lock.v1.AcquireResponse
-	(*ExtendRequest)(nil),          // 55: mortise.lock.v1.ExtendRequest
-	(*ExtendResponse)(nil),         // 56: mortise.lock.v1.ExtendResponse
-	(*ReleaseRequest)(nil),         // 57: mortise.lock.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),        // 58: mortise.lock.v1.ReleaseResponse
-	(*CancelRequest)(nil),          // 59: mortise.lock.v1.CancelRequest
-	(*CancelResponse)(nil),         // 60: mortise.lock.v1.CancelResponse
-	(*DescribeRequest)(nil),        // 61: mortise.lock.v1.DescribeRequest
-	(*DescribeResponse)(nil),       // 62: mortise.lock.v1.DescribeResponse
-	(*Waiter)(nil),                 // 63: mortise.lock.v1.Waiter
-	(*ListRequest)(nil),            // 64: mortise.lock.v1.ListRequest
-	(*ListResponse)(nil),           // 65: mortise.lock.v1.ListResponse
-	(*CheckTokenRequest)(nil),      // 66: mortise.lock.v1.CheckTokenRequest
-	(*CheckTokenResponse)(nil),     // 67: mortise.lock.v1.CheckTokenResponse
-	(*ListStrictOnlyRequest)(nil),  // 68: mortise.lock.v1.ListStrictOnlyRequest
-	(*ListStrictOnlyResponse)(nil), // 69: mortise.lock.v1.ListStrictOnlyResponse
-	(*ForceReleaseRequest)(nil),    // 70: mortise.lock.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),   // 71: mortise.lock.v1.ForceReleaseResponse
-	(*SetLimitRequest)(nil),        // 72: mortise.lock.v1.SetLimitRequest
-	(*SetLimitResponse)(nil),       // 73: mortise.lock.v1.SetLimitResponse
-	(*ListSessionsRequest)(nil),    // 74: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 75: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 76: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 77: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 78: mortise.lock.v1.RevokeSessionResponse
+	(*UnreachableEvent)(nil),       // 44: mortise.lock.v1.UnreachableEvent
+	(*FailedEvent)(nil),            // 45: mortise.lock.v1.FailedEvent
+	(*OpenSessionRequest)(nil),     // 46: mortise.lock.v1.OpenSessionRequest
+	(*OpenSessionResponse)(nil),    // 47: mortise.lock.v1.OpenSessionResponse
+	(*KeepAliveRequest)(nil),       // 48: mortise.lock.v1.KeepAliveRequest
+	(*HoldRef)(nil),                // 49: mortise.lock.v1.HoldRef
+	(*HoldStatus)(nil),             // 50: mortise.lock.v1.HoldStatus
+	(*KeepAliveResponse)(nil),      // 51: mortise.lock.v1.KeepAliveResponse
+	(*CloseSessionRequest)(nil),    // 52: mortise.lock.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil),   // 53: mortise.lock.v1.CloseSessionResponse
+	(*AcquireRequest)(nil),         // 54: mortise.lock.v1.AcquireRequest
+	(*AcquireResponse)(nil),        // 55: mortise.lock.v1.AcquireResponse
+	(*ExtendRequest)(nil),          // 56: mortise.lock.v1.ExtendRequest
+	(*ExtendResponse)(nil),         // 57: mortise.lock.v1.ExtendResponse
+	(*ReleaseRequest)(nil),         // 58: mortise.lock.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),        // 59: mortise.lock.v1.ReleaseResponse
+	(*CancelRequest)(nil),          // 60: mortise.lock.v1.CancelRequest
+	(*CancelResponse)(nil),         // 61: mortise.lock.v1.CancelResponse
+	(*DescribeRequest)(nil),        // 62: mortise.lock.v1.DescribeRequest
+	(*DescribeResponse)(nil),       // 63: mortise.lock.v1.DescribeResponse
+	(*Waiter)(nil),                 // 64: mortise.lock.v1.Waiter
+	(*ListRequest)(nil),            // 65: mortise.lock.v1.ListRequest
+	(*ListResponse)(nil),           // 66: mortise.lock.v1.ListResponse
+	(*CheckTokenRequest)(nil),      // 67: mortise.lock.v1.CheckTokenRequest
+	(*CheckTokenResponse)(nil),     // 68: mortise.lock.v1.CheckTokenResponse
+	(*ListStrictOnlyRequest)(nil),  // 69: mortise.lock.v1.ListStrictOnlyRequest
+	(*ListStrictOnlyResponse)(nil), // 70: mortise.lock.v1.ListStrictOnlyResponse
+	(*ForceReleaseRequest)(nil),    // 71: mortise.lock.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),   // 72: mortise.lock.v1.ForceReleaseResponse
+	(*SetLimitRequest)(nil),        // 73: mortise.lock.v1.SetLimitRequest
+	(*SetLimitResponse)(nil),       // 74: mortise.lock.v1.SetLimitResponse
+	(*ListSessionsRequest)(nil),    // 75: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 76: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 77: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 78: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 79: mortise.lock.v1.RevokeSessionResponse
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	7,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
@@ -6295,84 +6373,85 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	37, // 28: mortise.lock.v1.SessionEvent.inventory:type_name -> mortise.lock.v1.InventoryEvent
 	41, // 29: mortise.lock.v1.SessionEvent.closed:type_name -> mortise.lock.v1.ClosedEvent
 	43, // 30: mortise.lock.v1.SessionEvent.go_away:type_name -> mortise.lock.v1.GoAwayEvent
-	44, // 31: mortise.lock.v1.SessionEvent.failed:type_name -> mortise.lock.v1.FailedEvent
+	45, // 31: mortise.lock.v1.SessionEvent.failed:type_name -> mortise.lock.v1.FailedEvent
 	42, // 32: mortise.lock.v1.SessionEvent.session_token:type_name -> mortise.lock.v1.SessionTokenEvent
 	23, // 33: mortise.lock.v1.SessionEvent.fast:type_name -> mortise.lock.v1.FastEvent
-	8,  // 34: mortise.lock.v1.FastEvent.holder:type_name -> mortise.lock.v1.Holder
-	6,  // 35: mortise.lock.v1.FastEvent.failure:type_name -> mortise.lock.v1.Failure
-	27, // 36: mortise.lock.v1.RenewedEvent.acks:type_name -> mortise.lock.v1.RenewAck
-	28, // 37: mortise.lock.v1.RenewAck.events:type_name -> mortise.lock.v1.EpochEvent
-	37, // 38: mortise.lock.v1.RenewAck.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	29, // 39: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
-	3,  // 40: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
-	8,  // 41: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder
-	4,  // 42: mortise.lock.v1.EndedEvent.reason:type_name -> mortise.lock.v1.EndReason
-	8,  // 43: mortise.lock.v1.EndedEvent.holders:type_name -> mortise.lock.v1.Holder
-	6,  // 44: mortise.lock.v1.EndedEvent.failure:type_name -> mortise.lock.v1.Failure
-	6,  // 45: mortise.lock.v1.CancelledEvent.failure:type_name -> mortise.lock.v1.Failure
-	6,  // 46: mortise.lock.v1.ReleasedEvent.failure:type_name -> mortise.lock.v1.Failure
-	29, // 47: mortise.lock.v1.LostEvent.hold:type_name -> mortise.lock.v1.LostHold
-	3,  // 48: mortise.lock.v1.RegistrationEndedEvent.reason:type_name -> mortise.lock.v1.LostReason
-	39, // 49: mortise.lock.v1.InventoryEvent.holds:type_name -> mortise.lock.v1.InventoryHold
-	40, // 50: mortise.lock.v1.InventoryEvent.waits:type_name -> mortise.lock.v1.InventoryWait
-	38, // 51: mortise.lock.v1.InventoryEvent.delta:type_name -> mortise.lock.v1.InventoryDelta
-	6,  // 52: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
-	6,  // 53: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
-	48, // 54: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
-	5,  // 55: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
-	29, // 56: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
-	49, // 57: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
-	0,  // 58: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
-	1,  // 59: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 60: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
-	1,  // 61: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
-	1,  // 62: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 63: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
-	0,  // 64: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	63, // 65: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	0,  // 66: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	62, // 67: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	1,  // 68: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 69: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	76, // 70: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	29, // 71: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	9,  // 72: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
-	45, // 73: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	47, // 74: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	51, // 75: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	53, // 76: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	55, // 77: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
-	57, // 78: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	59, // 79: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	61, // 80: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	64, // 81: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	66, // 82: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	68, // 83: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	70, // 84: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	72, // 85: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
-	74, // 86: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	77, // 87: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	21, // 88: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	46, // 89: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	50, // 90: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	52, // 91: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	54, // 92: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	56, // 93: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	58, // 94: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	60, // 95: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	62, // 96: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	65, // 97: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	67, // 98: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	69, // 99: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	71, // 100: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	73, // 101: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
-	75, // 102: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	78, // 103: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	88, // [88:104] is the sub-list for method output_type
-	72, // [72:88] is the sub-list for method input_type
-	72, // [72:72] is the sub-list for extension type_name
-	72, // [72:72] is the sub-list for extension extendee
-	0,  // [0:72] is the sub-list for field type_name
+	44, // 34: mortise.lock.v1.SessionEvent.unreachable:type_name -> mortise.lock.v1.UnreachableEvent
+	8,  // 35: mortise.lock.v1.FastEvent.holder:type_name -> mortise.lock.v1.Holder
+	6,  // 36: mortise.lock.v1.FastEvent.failure:type_name -> mortise.lock.v1.Failure
+	27, // 37: mortise.lock.v1.RenewedEvent.acks:type_name -> mortise.lock.v1.RenewAck
+	28, // 38: mortise.lock.v1.RenewAck.events:type_name -> mortise.lock.v1.EpochEvent
+	37, // 39: mortise.lock.v1.RenewAck.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	29, // 40: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
+	3,  // 41: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
+	8,  // 42: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder
+	4,  // 43: mortise.lock.v1.EndedEvent.reason:type_name -> mortise.lock.v1.EndReason
+	8,  // 44: mortise.lock.v1.EndedEvent.holders:type_name -> mortise.lock.v1.Holder
+	6,  // 45: mortise.lock.v1.EndedEvent.failure:type_name -> mortise.lock.v1.Failure
+	6,  // 46: mortise.lock.v1.CancelledEvent.failure:type_name -> mortise.lock.v1.Failure
+	6,  // 47: mortise.lock.v1.ReleasedEvent.failure:type_name -> mortise.lock.v1.Failure
+	29, // 48: mortise.lock.v1.LostEvent.hold:type_name -> mortise.lock.v1.LostHold
+	3,  // 49: mortise.lock.v1.RegistrationEndedEvent.reason:type_name -> mortise.lock.v1.LostReason
+	39, // 50: mortise.lock.v1.InventoryEvent.holds:type_name -> mortise.lock.v1.InventoryHold
+	40, // 51: mortise.lock.v1.InventoryEvent.waits:type_name -> mortise.lock.v1.InventoryWait
+	38, // 52: mortise.lock.v1.InventoryEvent.delta:type_name -> mortise.lock.v1.InventoryDelta
+	6,  // 53: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
+	6,  // 54: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
+	49, // 55: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
+	5,  // 56: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
+	29, // 57: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
+	50, // 58: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
+	0,  // 59: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
+	1,  // 60: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 61: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
+	1,  // 62: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
+	1,  // 63: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 64: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
+	0,  // 65: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
+	64, // 66: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	0,  // 67: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	63, // 68: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	1,  // 69: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 70: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	77, // 71: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	29, // 72: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	9,  // 73: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
+	46, // 74: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	48, // 75: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	52, // 76: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	54, // 77: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	56, // 78: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
+	58, // 79: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	60, // 80: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	62, // 81: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	65, // 82: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	67, // 83: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	69, // 84: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	71, // 85: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	73, // 86: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
+	75, // 87: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	78, // 88: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	21, // 89: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	47, // 90: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	51, // 91: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	53, // 92: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	55, // 93: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	57, // 94: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	59, // 95: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	61, // 96: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	63, // 97: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	66, // 98: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	68, // 99: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	70, // 100: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	72, // 101: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	74, // 102: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
+	76, // 103: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	79, // 104: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	89, // [89:105] is the sub-list for method output_type
+	73, // [73:89] is the sub-list for method input_type
+	73, // [73:73] is the sub-list for extension type_name
+	73, // [73:73] is the sub-list for extension extendee
+	0,  // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
@@ -6410,24 +6489,25 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*SessionEvent_Failed)(nil),
 		(*SessionEvent_SessionToken)(nil),
 		(*SessionEvent_Fast)(nil),
+		(*SessionEvent_Unreachable)(nil),
 	}
 	file_mortise_lock_v1_lock_proto_msgTypes[22].OneofWrappers = []any{
 		(*EpochEvent_Lost)(nil),
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[39].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[47].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[49].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[55].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[58].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[64].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[68].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[40].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[48].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[50].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[56].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[59].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[65].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[69].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   73,
+			NumMessages:   74,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,0 +1,48 @@
+package core
+
+import (
+	"slices"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// reportUnreachable tells the client, once per heartbeat, which of the shards that it waits for are cut off from this
+// gateway. The client cannot tell that from overload or an election, in which a failover would only do harm.
+func (st *stream) reportUnreachable() {
+	h := &st.heartbeat
+	if !st.routes.Impaired() || h.reported == h.number {
+		return
+	}
+	var shards []uint32
+	for _, t := range h.pending {
+		if sh := st.routes.Shard(shard.ID(t.Shard)); sh == nil || sh.CutOff() { // a partition also withholds maps
+			shards = append(shards, t.Shard)
+		}
+	}
+	for _, r := range st.sess.requests.Requests {
+		if r.Shard.CutOff() && clientAwaits(r) {
+			shards = append(shards, uint32(r.Shard.ID))
+		}
+	}
+	if len(shards) > 0 {
+		slices.Sort(shards)
+		h.reported = h.number
+		st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Unreachable{
+			Unreachable: &lockv1.UnreachableEvent{Shards: slices.Compact(shards), Number: h.number}}})
+	}
+}
+
+// clientAwaits reports whether r is, or delays, an acquire or a release. A cancel is not worth a failover: what it
+// would end expires without renewals.
+func clientAwaits(r *route.Request) bool {
+	awaited := func(o operation) bool { return !o.base().done && o.base().kind != opCancel }
+	switch owner := r.Owner.(type) {
+	case operation:
+		return awaited(owner)
+	case *regRequest:
+		return slices.ContainsFunc(owner.reg.queue, awaited)
+	}
+	return false
+}

@@ -1,0 +1,326 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// linkFault impairs the link between two hosts until heal is called.
+type linkFault struct {
+	name   string
+	inject func(w *World, a, b int) (heal func())
+}
+
+var linkFaults = []linkFault{
+	{"cut", (*World).CutLink},
+	{"cut forward", (*World).CutOneWay},
+	{"cut backward", func(w *World, a, b int) func() { return w.CutOneWay(b, a) }},
+	{"slow", func(w *World, a, b int) func() { return w.Slow(a, b, 8*second) }},
+}
+
+// leaderPerNode starts a cluster in which node i leads shard i.
+func leaderPerNode(t *testing.T, c Config) *World {
+	t.Helper()
+	c.Shards, c.Replicas = c.Nodes, c.Nodes
+	w := scenario(t, c)
+	w.Run(second)
+	for i, id := range w.lockShards() {
+		if !w.Transfer(id, i+1) {
+			t.Fatalf("shard %d did not move to node %d", id, i+1)
+		}
+	}
+	return w
+}
+
+// clientOf adds a client that knows only the given gateways.
+func (w *World) clientOf(gws ...*gateway) *Client {
+	c := w.AddClient()
+	c.gws = gws
+	return c
+}
+
+func (w *World) nodesOf(id shard.ID) (nodes []int) {
+	for _, r := range placement.ShardByID(w.maps.newest, uint32(id)).Replicas {
+		nodes = append(nodes, int(r.Node))
+	}
+	return nodes
+}
+
+// expectLinksMasked gives every gateway a stream client and a unary client that know no other endpoint. Each has a hold
+// in every shard. It then injects the fault, and requires that no client notices it.
+func expectLinksMasked(t *testing.T, w *World, inject func() (heal func())) {
+	t.Helper()
+	const ttl = 10 * second
+	var sessions []*Session
+	var unary []*unarySession
+	for _, g := range w.gws {
+		sessions, unary = append(sessions, w.clientOf(g).Open(ttl)), append(unary, w.clientOf(g).openUnary(ttl))
+	}
+	w.Run(second)
+	held := map[string]func() bool{}
+	lockInAllShards := func() {
+		for _, id := range w.lockShards() {
+			for i, s := range sessions {
+				g := s.Acquire(exclusive(w.NameIn(id, len(held)), Wait))
+				held[fmt.Sprintf("%s of %s in shard %d", g.Req.Name, s.Name, id)] = g.Protected
+				h := unary[i].acquire(exclusive(w.NameIn(id, len(held)), 5*second), true)
+				h.onGranted = func(*unaryHold) {}
+				held[fmt.Sprintf("%s of %s in shard %d", h.req.Name, h.u.Name, id)] = func() bool { return h.actsAsHolder }
+			}
+		}
+	}
+	expectHeld := func(when string, after Time) {
+		t.Helper()
+		w.Run(after)
+		for name, ok := range held {
+			if !ok() {
+				t.Fatalf("%s: %s is not held; %v", when, name, w.problems)
+			}
+		}
+	}
+	lockInAllShards()
+	expectHeld("before the fault", second+w.upTo(ttl/3))
+	heal := inject()
+	lockInAllShards()
+	expectHeld("early in the fault", 3*second)
+	expectHeld("late in the fault", 2*ttl)
+	for i, id := range w.lockShards() {
+		if w.Leader(id) != i+1 {
+			t.Errorf("the leader of shard %d moved to node %d", id, w.Leader(id))
+		}
+	}
+	heal()
+	expectHeld("after the fault", 2*ttl)
+	for _, s := range sessions {
+		if s.cur.id != 1 {
+			t.Errorf("%s dialed %d times", s.Name, s.cur.id)
+		}
+	}
+	for _, g := range w.gws {
+		for _, nc := range g.nodes {
+			if nc.c.b != nc.n.p {
+				t.Errorf("%s still reaches %s through %s", g.p, nc.n.p, nc.c.b)
+			}
+		}
+	}
+	end(t, w)
+}
+
+// TestOneFailedLink impairs each link between two nodes with embedded gateways, and each link of a standalone gateway.
+func TestOneFailedLink(t *testing.T) {
+	seed := uint64(0)
+	run := func(nodes int, embedded bool, link string, hosts func(w *World) (a, b int)) {
+		faults := linkFaults
+		if nodes > 3 {
+			faults = faults[seed%uint64(len(faults)):][:1]
+		}
+		for _, f := range faults {
+			seed++
+			t.Run(fmt.Sprintf("%d nodes/%s/%s", nodes, link, f.name), func(t *testing.T) {
+				c := Config{Seed: seed, Nodes: nodes, Embedded: embedded}
+				if !embedded {
+					c.Gateways = 1
+				}
+				w := leaderPerNode(t, c)
+				a, b := hosts(w)
+				expectLinksMasked(t, w, func() func() { return f.inject(w, a, b) })
+			})
+		}
+	}
+	for _, nodes := range []int{3, 5} {
+		for i := 1; i <= nodes; i++ {
+			run(nodes, false, fmt.Sprint("gateway-n", i), func(w *World) (int, int) { return w.Gateway(1), w.Node(i) })
+			for j := i + 1; j <= nodes; j++ {
+				run(nodes, true, fmt.Sprintf("n%d-n%d", i, j), func(w *World) (int, int) { return w.Node(i), w.Node(j) })
+			}
+		}
+	}
+}
+
+func TestNoGatewayReachesEveryLeader(t *testing.T) {
+	w := leaderPerNode(t, Config{Seed: 1, Nodes: 3})
+	expectLinksMasked(t, w, func() func() {
+		a, b, c := w.CutLink(w.Gateway(1), w.Node(1)), w.CutLink(w.Gateway(2), w.Node(2)), w.CutLink(w.Gateway(3), w.Node(3))
+		return func() { a(); b(); c() }
+	})
+}
+
+// TestRelayFails cuts a gateway off from one node, and then from the node through which it relays.
+func TestRelayFails(t *testing.T) {
+	w := leaderPerNode(t, Config{Seed: 1, Nodes: 5, Gateways: 1})
+	expectLinksMasked(t, w, func() func() {
+		first, next := w.CutLink(w.Gateway(1), w.Node(1)), func() {}
+		w.after(6*second, func() { next = w.CutLink(w.Gateway(1), w.gws[0].nodes[1].c.b.id) })
+		return func() { first(); next() }
+	})
+}
+
+// TestPausedNodeIsNotRelayed checks that a node that is slow on all paths keeps its streams.
+func TestPausedNodeIsNotRelayed(t *testing.T) {
+	w := scenario(t, Config{Seed: 1})
+	w.Run(second)
+	stream := w.gws[0].nodes[1].c
+	for range 50 {
+		w.Pause(1)
+		w.Run(w.upTo(4 * second))
+		w.Resume(1)
+		w.Run(w.upTo(second))
+	}
+	if w.gws[0].nodes[1].c != stream {
+		t.Error("the gateway replaced its stream")
+	}
+}
+
+// TestMigrationOverFailedLink cuts the source's leader off from the destination's leader and the placement driver.
+func TestMigrationOverFailedLink(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true})
+	w.Run(second)
+	if !w.Transfer(0, 2) || !w.Transfer(1, 1) || !w.Transfer(2, 2) {
+		t.Fatal("a transfer failed")
+	}
+	g := w.Lock(w.AddClient().Open(10*second), exclusive(w.NameIn(1, 0), 0), 5*second)
+	heal := w.CutLink(w.Node(1), w.Node(2))
+	w.merge(1, 2)
+	if !w.Until(20*second, func() bool { return w.shardOf(g.Req.Name) == 2 }) {
+		t.Fatalf("the migration did not complete; %v", w.problems)
+	}
+	if w.Run(20 * second); !g.Protected() {
+		t.Error("the hold was lost")
+	}
+	heal()
+	end(t, w)
+}
+
+// TestPlacementIgnoresFailedLink cuts the placement driver off from one live node for longer than ReplaceAfter.
+func TestPlacementIgnoresFailedLink(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Nodes: 5, Replicas: 3, Shards: 15, Driver: true, ReplaceAfter: 20 * second})
+	w.Run(120 * second)
+	state := func() string {
+		var leaders []int
+		for _, id := range w.allShards() {
+			leaders = append(leaders, w.Leader(id))
+		}
+		return fmt.Sprintf("map generation %d, leaders %v", w.maps.newest.Generation, leaders)
+	}
+	before, driver, shards := state(), w.Leader(0), w.lockShards()
+	// The node is a follower of a shard that the driver's node leads, so that no report vouches for it.
+	led := shards[slices.IndexFunc(shards, func(id shard.ID) bool { return w.Leader(id) == driver })]
+	followers := slices.DeleteFunc(w.nodesOf(led), func(n int) bool { return n == driver })
+	heal := w.CutLink(w.Node(driver), w.Node(followers[0]))
+	if w.Until(120*second, func() bool { return state() != before }) {
+		t.Errorf("%s changed to %s", before, state())
+	}
+	heal()
+	end(t, w)
+}
+
+// TestFailoverToGatewayWithQuorum separates two regions, except that one gateway reaches both. No relay helps the
+// others, although each of them gets acks from its own region.
+func TestFailoverToGatewayWithQuorum(t *testing.T) {
+	for _, work := range []string{"hold", "acquire", "release"} {
+		for seed := range uint64(3) {
+			t.Run(fmt.Sprint(work, "/", seed), func(t *testing.T) {
+				w := scenario(t, Config{Seed: seed, Regions: 2, Gateways: 5, Driver: true})
+				w.pin(t, "us/", 1)
+				w.awaitRehomed(t, 20*second)
+				s := w.clientOf(w.gws...).Open(10 * second)
+				w.Run(second)
+				first := slices.IndexFunc(w.gws, func(g *gateway) bool { return g.p == s.cur.c.b })
+				bridge := w.gws[(first+len(w.gws)-1)%len(w.gws)] // the last one that the client tries
+				near := s.cur.c.b.region
+				local := w.Lock(s, exclusive(regionNames[near]+"/x", 0), 5*second)
+				request := exclusive(regionNames[1-near]+"/x", Wait)
+				var remote *Grant
+				if work != "acquire" {
+					remote = w.Lock(s, request, 5*second)
+				}
+				w.Run(w.upTo(10 * second))
+				for _, n := range w.nodes {
+					for _, o := range w.nodes {
+						if n.p.region == near && o.p.region != near {
+							w.CutLink(n.p.id, o.p.id)
+						}
+					}
+					for _, g := range w.gws {
+						if g != bridge && n.p.region != near {
+							w.CutLink(g.p.id, n.p.id)
+						}
+					}
+				}
+				want := Held
+				switch work {
+				case "acquire":
+					remote = s.Acquire(request)
+				case "release":
+					remote.Release()
+					want = Done
+				}
+				w.Run(10 * second)
+				if remote.State != want {
+					t.Errorf("the remote lock is in state %d, want %d", remote.State, want)
+				}
+				if w.Run(30 * second); !local.Protected() || remote.State != want || remote.Lost != 0 {
+					t.Errorf("local hold protected: %v; remote hold lost: %v; %v", local.Protected(), remote.Lost, w.problems)
+				}
+				if s.cur.c.b != bridge.p || int(s.cur.id) != len(w.gws) {
+					t.Errorf("the session is at %s after %d dials", s.cur.c.b, s.cur.id)
+				}
+			})
+		}
+	}
+}
+
+// TestLeaderlessShardCausesFewReconnects counts the dials of sessions that wait for a shard without a leader.
+func TestLeaderlessShardCausesFewReconnects(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Nodes: 7, Replicas: 3, Shards: 7, Gateways: 3})
+	const victim = 1
+	shards := w.lockShards()
+	healthy := shards[slices.IndexFunc(shards, func(id shard.ID) bool {
+		return !slices.ContainsFunc(w.nodesOf(id), func(n int) bool { return slices.Contains(w.nodesOf(victim), n) })
+	})]
+	holder, waiter, only := w.AddClient().Open(10*second), w.AddClient().Open(10*second), w.AddClient().Open(10*second)
+	var kept []*Grant
+	for i, s := range []*Session{holder, waiter} {
+		kept = append(kept, w.Lock(s, exclusive(w.NameIn(healthy, i), 0), 5*second))
+	}
+	w.Lock(holder, exclusive(w.NameIn(victim, 0), 0), 5*second)
+	w.Lock(only, exclusive(w.NameIn(victim, 1), 0), 5*second)
+	expectReconnects := func(when string, s *Session, limit int) {
+		t.Helper()
+		if got := int(s.cur.id) - 1; got > limit {
+			t.Errorf("%s: %s reconnected %d times, want at most %d", when, s.Name, got, limit)
+		}
+	}
+	for range 2 {
+		w.nodes[w.Leader(victim)-1].crash(true)
+		if w.Until(5*second, func() bool { return w.Leader(victim) != 0 }) {
+			w.Run(20 * second)
+			expectReconnects("after an election", holder, 0)
+		}
+	}
+	pending := waiter.Acquire(exclusive(w.NameIn(victim, 2), Wait))
+	w.Run(300 * second)
+	// One pass over the three endpoints, and another after a rebalancing move. A session that still needs the shard
+	// backs off to two moves a minute.
+	expectReconnects("without a quorum", holder, 8)
+	expectReconnects("without a quorum", waiter, 16)
+	expectReconnects("without a quorum", only, 16)
+	for _, g := range kept {
+		if !g.Protected() {
+			t.Errorf("%s of the healthy shard was lost", g.Req.Name)
+		}
+	}
+	for _, n := range w.nodes {
+		if !n.p.up {
+			n.restart()
+		}
+	}
+	if !w.Until(10*second, pending.Protected) {
+		t.Error("the acquire did not complete after the quorum returned")
+	}
+	end(t, w)
+}

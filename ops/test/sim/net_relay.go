@@ -1,0 +1,114 @@
+package sim
+
+import (
+	"github.com/mortise-lock/mortise/node/worker"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/relay/paths"
+)
+
+// router is the simulated counterpart of relay.Pool. It probes the nodes for one gateway or node.
+type router struct {
+	p     *proc
+	table *paths.Table
+}
+
+// newRouter returns a router that runs until the process exits.
+func newRouter(p *proc, onChange func(node uint64, from, to paths.Path)) *router {
+	r := &router{p: p, table: paths.New(onChange)}
+	p.later(p.w.upTo(paths.ProbeInterval), r.tick)
+	return r
+}
+
+func (r *router) setMap(m *placementv1.Map) {
+	var nodes []paths.Node
+	for _, n := range m.Nodes {
+		if !r.isLocal(n.Id) {
+			nodes = append(nodes, paths.Node{ID: n.Id, Region: n.Region})
+		}
+	}
+	r.table.SetNodes(nodes)
+}
+
+func (r *router) node(id uint64) *node { return r.p.w.byID[worker.NodeID(id)] }
+
+func (r *router) isLocal(id uint64) bool { return r.node(id) != nil && r.node(id).p == r.p }
+
+// relayTo returns the node through which calls to n are sent, or nil.
+func (r *router) relayTo(n *node) *node { return r.node(r.table.Path(uint64(n.id)).Via) }
+
+func (r *router) tick() {
+	for _, probe := range r.table.Tick() {
+		r.send(probe)
+	}
+	r.p.later(paths.ProbeInterval, r.tick)
+}
+
+// send models a probe. To save events, the state of the network at the time of sending decides its fate.
+func (r *router) send(probe paths.Probe) {
+	w, at, rtt := r.p.w, r.p, Time(0)
+	var paused *proc
+	for _, id := range [...]uint64{probe.Via, probe.Node} {
+		if id == 0 {
+			continue
+		}
+		n := r.node(id)
+		if n == nil || !n.running() || w.net.isCut(at.id, n.p.id) || w.net.isCut(n.p.id, at.id) {
+			return
+		}
+		if n.p.paused {
+			paused = n.p
+		}
+		at, rtt = n.p, rtt+w.net.delay(at, n.p)+w.net.delay(n.p, at)
+	}
+	if paused == nil && probe.Via == 0 && rtt < paths.ProbeInterval/10 {
+		r.table.Answered(probe)
+		return
+	}
+	inc, deadline := r.p.inc, w.now+paths.ProbeTimeout
+	answer := func() {
+		if r.p.inc == inc && w.now+rtt < deadline {
+			r.p.later(rtt, func() { r.table.Answered(probe) })
+		}
+	}
+	if paused != nil {
+		paused.whenAwake(false, answer)
+	} else {
+		answer()
+	}
+}
+
+// transmitVia is like transmit, through a relay unless via is nil.
+func (w *World) transmitVia(from *proc, via *node, to *proc, extraDelay Time, f func()) {
+	if via == nil {
+		w.transmit(from, to, extraDelay, f)
+		return
+	}
+	w.transmit(from, via.p, extraDelay, func() {
+		if via.running() {
+			w.transmit(via.p, to, 0, f)
+		}
+	})
+}
+
+// relayedStream joins a gateway's stream to a relay with the relay's stream to the target.
+type relayedStream struct{ in, out *conn }
+
+func (n *node) acceptRelay(c *conn) (endpoint, *rejection) {
+	s := &relayedStream{in: c}
+	s.out = n.w.dial(exchangeConn, n.p, c.endA.(*nodeConn).n.p, s)
+	return s, nil
+}
+
+func (s *relayedStream) other(c *conn) *conn {
+	if c == s.in {
+		return s.out
+	}
+	return s.in
+}
+
+func (s *relayedStream) connected(*conn) {}
+
+func (s *relayedStream) received(c *conn, body any) { s.other(c).send(s, body) }
+
+func (s *relayedStream) ended(c *conn, f *lockv1.Failure) { s.other(c).close(s, f) }
