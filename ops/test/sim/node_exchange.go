@@ -121,7 +121,6 @@ func (s *nodeStream) received(_ *conn, body any) {
 
 // reply sends replies on their streams.
 func (n *node) reply(rs []worker.Reply) {
-	n.w.stats.Replies += uint64(len(rs))
 	for _, s := range slices.Backward(n.streams) { // backwards, because s.fail removes s from n.streams
 		for i := range rs {
 			if rs[i].Stream != s.id {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/node/worker"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -105,13 +106,17 @@ func TestReleaseWakesOne(t *testing.T) {
 		if st, _ := w.leader(1).loopOf(1).w.Status(1); st.Waits != waiters {
 			t.Fatalf("got %d waits, want %d", st.Waits, waiters)
 		}
-		before := w.stats.Replies
+		replies := uint64(0)
+		w.onFrame = func(frame any) { // renewal acks do not count: they depend on the number of sessions
+			f, _ := frame.(*nodev1.ExchangeResponse)
+			replies += uint64(len(f.GetResponses()) + len(f.GetPushes()))
+		}
 		holder.Release()
 		if !w.Until(2*second, func() bool { return first.State == Held }) {
 			t.Fatalf("with %d waiters the first was not granted", waiters)
 		}
 		w.Run(200 * ms)
-		return w.stats.Replies - before
+		return replies
 	}
 	few, many := messages(2), messages(4000)
 	t.Logf("%d and %d messages", few, many)
