@@ -4,8 +4,8 @@ info:
   version: v1
   description: |
     The unary calls of LockService. docs/http-api.md has examples, and docs/client-protocol.md the rules that a client
-    must follow. Durations are whole milliseconds. Integers fit in 53 bits. A request body has at most 64 KiB;
-    unknown fields are rejected, and null counts as unset. Responses may gain fields.
+    must follow. Durations are whole milliseconds. Integers fit in 53 bits. A request body has at most 64 KiB,
+    or 1 MiB for KeepAlive; unknown fields are rejected, and null counts as unset. Responses may gain fields.
 
     A response of a call has the header Mortise-Cluster-Id. A request with that header fails with the reason
     WRONG_CLUSTER at a gateway of another cluster. A TLS client certificate is an alternative to the bearer token.
@@ -259,8 +259,9 @@ components:
         holds:
           type: array
           items: {$ref: "#/components/schemas/HoldRef"}
-          maxItems: 256
+          maxItems: 32768
           description: Holds to report on individually. The others are renewed too.
+        find_orphans: {type: boolean, description: Return the session's other holds in orphans.}
     HoldRef:
       type: object
       required: [name, token]
@@ -269,15 +270,28 @@ components:
         token: {$ref: "#/components/schemas/Token"}
     KeepAliveResponse:
       type: object
-      required: [renewed, lease_for_ms, lost, lost_unnamed]
+      required: [renewed, lease_for_ms, lost, lost_unnamed, hold_count, checksum]
       properties:
-        renewed: {type: boolean, description: "Every hold was renewed, and no loss is new."}
+        renewed: {type: boolean, description: "Every hold was renewed, and there is no loss to report."}
         lease_for_ms: {$ref: "#/components/schemas/Lease"}
         lost:
           type: array
           items: {$ref: "#/components/schemas/LostHold"}
           description: Each loss is repeated for at least one TTL.
         lost_unnamed: {type: integer, description: The number of losses missing from lost.}
+        hold_count: {type: integer, description: The number of holds that were renewed.}
+        checksum:
+          type: integer
+          description: |
+            The sum of those holds' digests, modulo 2^48. A digest is the first six bytes, big-endian, of the SHA-256 of
+            the token in decimal, a space, and the lock name in UTF-8.
+        orphans:
+          type: array
+          items: {$ref: "#/components/schemas/Orphan"}
+          description: "With find_orphans: holds that the request did not name, about 64 per shard at most."
+        home_unavailable:
+          type: boolean
+          description: "The session's home shard did not respond. Until it does, acquires fail and only named holds are renewed."
         holds:
           type: array
           items: {$ref: "#/components/schemas/HoldStatus"}
@@ -285,6 +299,13 @@ components:
         session_id:
           type: string
           description: "The session token to use from now on, during a rotation of the cluster key."
+    Orphan:
+      type: object
+      required: [name, token, request_id]
+      properties:
+        name: {$ref: "#/components/schemas/Name"}
+        token: {$ref: "#/components/schemas/Token"}
+        request_id: {type: string, description: Cancel this acquire to end the hold.}
     HoldStatus:
       type: object
       required: [name, token, state]

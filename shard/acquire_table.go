@@ -121,6 +121,7 @@ func (m *Machine) linkToRegistration(h uint32) {
 		m.armCollection(h)
 	}
 	r.checksum += a.checksum()
+	r.unaryHolds = r.unaryHolds.Plus(m.sumOf(a))
 	m.countAcquire(a, 1)
 	m.countOptions(r, h, 1)
 	a.prev, a.next = l.tail, none
@@ -146,6 +147,7 @@ func (m *Machine) unlinkFromRegistration(h uint32) {
 		m.uncollected.drop(h)
 	}
 	r.checksum -= a.checksum()
+	r.unaryHolds = r.unaryHolds.minus(m.sumOf(a))
 	m.countAcquire(a, -1)
 	m.countOptions(r, h, -1)
 	if prev != none {

@@ -91,12 +91,14 @@ func (k *checker) registrations() {
 			k.fail(6, "registration %d: counts differ from its lists", r.number)
 		}
 		var checksum uint64
+		var unaryHolds HoldSum
 		for _, l := range []list{r.uncontended, r.contended, r.waits} {
 			for h := l.head; h != none; h = m.acqs.At(h).next {
 				checksum += m.acquireID(m.acqs.At(h)).Seq
+				unaryHolds = unaryHolds.Plus(m.sumOf(m.acqs.At(h)))
 			}
 		}
-		if checksum != r.checksum {
+		if checksum != r.checksum || unaryHolds != r.unaryHolds {
 			k.fail(6, "registration %d: the checksum differs from its lists", r.number)
 		}
 		for i := range r.results {

@@ -94,14 +94,10 @@ func (m *Machine) Inventory(r Registration) (epoch uint64, holds []InventoryHold
 		return 0, nil, nil, false
 	}
 	g := m.regs.At(slot)
-	for _, l := range []list{g.uncontended, g.contended} {
-		for h := l.head; h != none; {
-			a := m.acqs.At(h)
-			name := string(m.nameOf(m.locks.At(a.lock)))
-			holds = append(holds, InventoryHold{m.acquireID(a), name, Token(a.token), m.isIncoming(name)})
-			h = a.next
-		}
-	}
+	m.EachHold(r, func(h InventoryHold) bool {
+		holds = append(holds, h)
+		return true
+	})
 	slices.SortFunc(holds, func(a, b InventoryHold) int {
 		return cmp.Or(cmp.Compare(a.Token, b.Token), cmp.Compare(a.Name, b.Name))
 	})
@@ -220,7 +216,7 @@ func (m *Machine) Stats() Stats {
 	return Stats{Holds: m.numHolds, Waits: m.numWaits, Registrations: m.numRegs, Bytes: uint64(b)}
 }
 
-// UnlistedLossEpoch returns the latest epoch at which a live registration may have lost a hold involuntarily
+// UnlistedLossEpoch returns the latest epoch at which a live registration may have lost a hold
 // without Events listing it, because the event was evicted or the shard was recovered. It returns 0 if there
 // is none.
 func (m *Machine) UnlistedLossEpoch(r Registration) uint64 {

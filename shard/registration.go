@@ -129,13 +129,13 @@ func (m *Machine) addEpochEvent(slot uint32, seqs []uint64, e EpochEvent, leaseR
 	r.events = append(r.events, e)
 	if n := len(r.events) - int(m.limits.EventsPerRegistration); n > 0 {
 		for _, evicted := range r.events[:n] {
-			if evicted.forced() {
+			if evicted.Change == ChangeLost {
 				r.lossEpoch = evicted.Epoch
 			}
 		}
 		r.events = r.events[n:]
 	}
-	if e.forced() && r.streamGen == 0 {
+	if e.Change == ChangeLost && r.streamGen == 0 {
 		r.lastUsed = m.time // postpone the idle timeout, so that the next KeepAlive can still report the loss
 	}
 	m.emit(Event{
@@ -288,6 +288,3 @@ func (m *Machine) unlinkRegistration(slot uint32) {
 	delete(m.regByNumber, r.number)
 	m.idleTimers.drop(slot)
 }
-
-// forced reports whether the event is a loss that the holder cannot have caused.
-func (e *EpochEvent) forced() bool { return e.Change == ChangeLost && e.Reason == ReasonForced }

@@ -136,9 +136,10 @@ type regRec struct {
 	epoch              uint64
 	streamGen          uint64
 	firstIncompleteSeq uint64
-	lossEpoch          uint64 // see Machine.UnlistedLossEpoch
-	checksum           uint64 // see RegistrationView.Checksum; derived, not in snapshots
-	valueBytes         int    // of the linked holds and waits; derived, not in snapshots
+	lossEpoch          uint64  // see Machine.UnlistedLossEpoch
+	checksum           uint64  // see RegistrationView.Checksum; derived, not in snapshots
+	unaryHolds         HoldSum // derived, not in snapshots
+	valueBytes         int     // of the linked holds and waits; derived, not in snapshots
 	lastUsed           int64
 	endedAt            int64
 	events             []EpochEvent // oldest first; append-only, because snapshots share the array

@@ -80,8 +80,8 @@ func TestEvictedLoss(t *testing.T) {
 		for i := range byte(200) {
 			r.apply(Command{Kind: KindRelease, Name: "x", Token: r.holdUnary(reg, i+1)})
 		}
-		if r.reload(t); (r.m.UnlistedLossEpoch(reg) != 0) != (first == KindForceRelease) {
-			t.Errorf("kind %d: unlisted loss at epoch %d", first, r.m.UnlistedLossEpoch(reg))
+		if r.reload(t); r.m.UnlistedLossEpoch(reg) == 0 {
+			t.Errorf("kind %d: no unlisted loss", first)
 		}
 	}
 }
@@ -102,7 +102,7 @@ func TestUnaryLossIsKept(t *testing.T) {
 			t.Fatal(err)
 		}
 		r.reload(t)
-		if _, events, _, _ := r.m.Events(reg, 0); len(events) == 0 || !events[0].forced() || events[0].Token != token {
+		if _, events, _, _ := r.m.Events(reg, 0); len(events) == 0 || events[0].Token != token {
 			t.Errorf("kind %d: events %v", c.Kind, events)
 		}
 	}

@@ -36,6 +36,7 @@ type call struct {
 	caller    string
 	owner     shard.Owner
 	arrived   Time
+	waited    Time            // how long before arrived the request may have reached the process; see pauseDetector
 	overQuota *lockv1.Failure // see Input.OverQuota
 	// deadline is the latest time for the response. softDeadline is up to a second earlier, which leaves time to cancel
 	// an acquire or to return a partial result.
@@ -76,7 +77,7 @@ func (t *callTable) add(in *Input) *call {
 	now := t.now()
 	cl := &call{env: t.env, table: t, id: in.Call, caller: in.Caller, owner: in.Owner, arrived: now,
 		deadline: now + callTimeout}
-	cl.overQuota = in.OverQuota
+	cl.overQuota, cl.waited = in.OverQuota, t.pauses.maxWait(now)
 	if a, ok := in.Request.(interface{ GetWaitMs() uint64 }); ok && a.GetWaitMs() <= MaxWaitMS {
 		cl.deadline += fromMillis(a.GetWaitMs())
 	}

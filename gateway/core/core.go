@@ -25,6 +25,7 @@ type Core struct {
 type env struct {
 	cfg      Config
 	timers   timer.Queue
+	pauses   pauseDetector
 	routes   *route.Dispatcher
 	out      *Output
 	stopping bool
@@ -62,6 +63,7 @@ func New(cfg Config) *Core {
 // Step handles one input and appends its effects to out. now must never decrease. Due timers fire both before and after
 // the input is handled.
 func (c *Core) Step(in *Input, now Time, out *Output) {
+	c.pauses.observe(&c.timers, now)
 	c.timers.Now, c.out, c.routes.Out = now, out, &out.Output
 	c.timers.FireDue()
 	switch in.Kind {

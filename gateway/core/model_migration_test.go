@@ -107,10 +107,6 @@ func (m *migrator) checkOwnership(s *modelShard, req *nodev1.Request) *nodev1.Re
 		name = q.ForceRelease.Name
 	case *nodev1.Request_Describe:
 		name = q.Describe.Name
-	case *nodev1.Request_Probe:
-		if name = q.Probe.Name; name == "" || m.isFrozen(s, name) {
-			return nil
-		}
 	case *nodev1.Request_List:
 		if slices.ContainsFunc(m.spans, func(x *span) bool { return x.from == s }) {
 			return reject(codes.Unavailable, "FROZEN")

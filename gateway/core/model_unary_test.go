@@ -12,6 +12,14 @@ import (
 
 func (s *modelShard) probe(q *nodev1.Probe) *nodev1.Response {
 	p := &nodev1.ProbeResult{}
+	for _, h := range q.Holds {
+		state := &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_LOST}
+		read := &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: h.Name}}}
+		if r := s.migrator.checkOwnership(s, read); r != nil && !s.migrator.isFrozen(s, h.Name) {
+			state = &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_UNKNOWN, MovedTo: r.MovedTo}
+		}
+		p.Named = append(p.Named, state)
+	}
 	for _, r := range sortedRegs(s) {
 		if r.sess != shard.SessionID(q.SessionId) {
 			continue
@@ -41,7 +49,11 @@ func (s *modelShard) probe(q *nodev1.Probe) *nodev1.Response {
 			switch o.state {
 			case stateGranted:
 				p.Holds++
-				p.Held = p.Held || o.name == q.Name && o.token == q.Token
+				for i, h := range q.Holds {
+					if h.Name == o.name && h.Token == o.token {
+						p.Named[i] = &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_HELD}
+					}
+				}
 			case stateWaiting:
 				p.Waits++
 			}

@@ -41,7 +41,8 @@ type stream struct {
 	dropped bool
 
 	openedAt, lastReceived, lastSent Time
-	frameIndex                       int // index in Output.Streams; stale after the Output is reset
+	waited                           Time // how long the latest frame may have waited in a paused gateway
+	frameIndex                       int  // index in Output.Streams; stale after the Output is reset
 	pingTimer                        timer.Timer
 
 	halfClosed bool
@@ -192,6 +193,7 @@ func (st *stream) owns(w route.Rerouter) bool {
 func (st *stream) handleFrame(frame *lockv1.SessionRequest, rejections []*lockv1.Failure) {
 	f := st.checkFrame(frame)
 	st.lastReceived = st.now()
+	st.waited = min(st.pauses.maxWait(st.now()), st.now()-fromMillis(frame.EchoMs))
 	for i := 0; i < len(frame.Ops) && f == nil && !st.dropped; i++ {
 		var rejection *lockv1.Failure
 		if rejections != nil {

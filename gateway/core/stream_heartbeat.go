@@ -206,6 +206,12 @@ func (b *heartbeats) receive(st *stream, r *lockv1.RenewOp, overQuota bool) {
 		}
 	}
 	h.number, h.arrived, h.pending, h.needsTargets = r.Number, b.now(), h.pending[:0], true
+	if st.waited > st.sess.ttl/3 { // G6. A running client sends another, whose echo shows that it is recent.
+		h.stop()
+		st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{
+			Renewed: &lockv1.RenewedEvent{Number: r.Number, Stale: true}}})
+		return
+	}
 	if !overQuota {
 		h.deferredUntil = 0
 	} else if h.deferredUntil == 0 {

@@ -194,15 +194,19 @@ func (a *acquireCall) confirmLease() {
 	w := s.newSweep(renewAlways, &lockv1.HoldRef{Name: a.op.Name, Token: a.grant.Token})
 	if a.queued {
 		w.mode = renewUnlessHolding
+	} else {
+		w.waited = a.waited
 	}
 	w.done = func() {
 		switch hold, home := w.holds[0], w.shards[s.home.Shard]; {
 		case s.ended != nil:
 			a.abort(s.ended)
-		case hold != nil && !hold.Held:
+		case hold.state == lockv1.HoldState_HOLD_STATE_LOST:
 			a.onEnded(&lockv1.EndedEvent{Reason: lockv1.EndReason_END_REASON_HOLD_ENDED})
 		default:
-			a.leaseEnd = max(a.leaseEnd, w.started+fromMillis(min(hold.GetLeaseMs(), home.GetLeaseMs())))
+			if hold.state == lockv1.HoldState_HOLD_STATE_HELD {
+				a.leaseEnd = max(a.leaseEnd, w.started+fromMillis(min(hold.leaseMS, home.GetLeaseMs())))
+			}
 			a.respondWithGrant()
 		}
 	}

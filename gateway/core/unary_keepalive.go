@@ -8,11 +8,15 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 const (
 	// maxNamedHolds bounds the holds that one KeepAlive names.
-	maxNamedHolds = 256
+	maxNamedHolds = 32_768
+	// maxKeepAliveBytes bounds the total size of the KeepAlive requests in progress. It does not apply to those of up
+	// to smallKeepAliveBytes, so that large ones cannot starve the normal renewals.
+	maxKeepAliveBytes, smallKeepAliveBytes = 256 << 20, 16 << 10
 	// maxLosses bounds the losses remembered per session.
 	maxLosses = 1024
 )
@@ -29,7 +33,13 @@ func (t *unaryTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.Fai
 	if f != nil {
 		return f
 	}
+	size := proto.Size(r)
+	if size > smallKeepAliveBytes && t.keepAliveBytes+size > maxKeepAliveBytes {
+		return LimitReached("keepalive_bytes", maxKeepAliveBytes)
+	}
+	t.keepAliveBytes += size
 	w := s.newSweep(renewAlways, r.Holds...)
+	w.findOrphans, w.waited = r.FindOrphans, cl.waited
 	w.done = func() {
 		resp, f := keepAliveResponse(w)
 		if f == nil {
@@ -37,7 +47,11 @@ func (t *unaryTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.Fai
 		}
 		cl.respond(resp, f)
 	}
-	cl.cleanup, cl.timer.Fire = w.detach, w.done // at the call's deadline, respond with the partial result
+	cl.cleanup = func() {
+		t.keepAliveBytes -= size
+		w.detach()
+	}
+	cl.timer.Fire = w.done // at the call's deadline, respond with the partial result
 	w.start()
 	return nil
 }
@@ -47,6 +61,9 @@ func checkHolds(holds []*lockv1.HoldRef) *lockv1.Failure {
 		return invalid("holds", fmt.Sprintf("must have at most %d entries (has %d)", maxNamedHolds, len(holds)))
 	}
 	for i, h := range holds {
+		if h != nil {
+			h.ProtoReflect().SetUnknown(nil) // it is forwarded on node streams that all clients share
+		}
 		for _, f := range []*lockv1.Failure{checkName(h.GetName()), checkToken(h.GetToken())} {
 			if f != nil {
 				return invalid(fmt.Sprintf("holds[%d].%s", i, f.Detail.Field), f.Detail.Rule)
@@ -58,30 +75,30 @@ func checkHolds(holds []*lockv1.HoldRef) *lockv1.Failure {
 
 func keepAliveResponse(w *sweep) (*lockv1.KeepAliveResponse, *lockv1.Failure) {
 	s := w.sess
-	responded := len(w.shards) > 0 || slices.ContainsFunc(w.holds, func(p *nodev1.ProbeResult) bool { return p != nil })
-	if !responded && s.ended == nil {
+	if len(w.shards) == 0 && s.ended == nil {
 		return nil, w.routes.Unreachable(s.home.Shard)
 	}
-	resp := &lockv1.KeepAliveResponse{}
-	fresh := s.losses.report(resp, w.now(), s.ttl)
-	resp.Renewed = s.ended == nil && !fresh && w.complete()
+	resp := &lockv1.KeepAliveResponse{HomeUnavailable: s.ended == nil && w.shards[s.home.Shard] == nil}
+	s.losses.report(resp, w.now(), s.ttl)
+	// The client may have missed every earlier report of a loss.
+	noLoss := len(resp.Lost) == 0 && resp.LostUnnamed == 0
+	resp.Renewed = s.ended == nil && noLoss && w.complete() && w.waited < s.ttl
 	for i, h := range w.named {
-		state := lockv1.HoldState_HOLD_STATE_LOST
-		switch p := w.holds[i]; {
-		case s.ended != nil:
-		case p == nil:
-			state = lockv1.HoldState_HOLD_STATE_UNKNOWN
-		case p.Held:
-			state = lockv1.HoldState_HOLD_STATE_HELD
+		state := w.holds[i].state
+		if s.ended != nil {
+			state = lockv1.HoldState_HOLD_STATE_LOST
 		}
 		resp.Renewed = resp.Renewed && state == lockv1.HoldState_HOLD_STATE_HELD
 		resp.Holds = append(resp.Holds, &lockv1.HoldStatus{Name: h.Name, Token: h.Token, State: state})
 	}
 	if s.ended == nil {
-		registered := func(p *nodev1.ProbeResult) bool { return p.GetRegistration() != 0 }
-		if registered(w.shards[s.home.Shard]) || slices.ContainsFunc(w.holds, registered) {
-			resp.LeaseForMs = millis(s.ttl)
+		for _, p := range w.shards {
+			if p.GetRegistration() != 0 {
+				resp.LeaseForMs = millis(max(s.ttl-w.waited, 0))
+			}
 		}
+		sum := sumHolds(w.shards)
+		resp.HoldCount, resp.Checksum, resp.Orphans = sum.Count, sum.Checksum, unnamedOrphans(w)
 		return resp, nil
 	}
 	if addFinalLosses(resp, w.shards); len(resp.Lost) == 0 && resp.LostUnnamed == 0 {
@@ -90,23 +107,54 @@ func keepAliveResponse(w *sweep) (*lockv1.KeepAliveResponse, *lockv1.Failure) {
 	return resp, nil
 }
 
+// sumHolds adds up the holds in all shards. A span that is in both shards of its migration counts once.
+func sumHolds(shards map[shard.ID]*nodev1.ProbeResult) (total shard.HoldSum) {
+	counted := map[shard.HoldSum]bool{}
+	for _, p := range shards {
+		for _, part := range p.GetSums() {
+			if sum := (shard.HoldSum{Count: part.Count, Checksum: part.Checksum}); !counted[sum] {
+				counted[sum], total = true, total.Plus(sum)
+			}
+		}
+	}
+	return total
+}
+
+type holdID struct {
+	name  string
+	token uint64
+}
+
+// unnamedOrphans returns the distinct orphans that a sweep has found, without the holds that it names.
+func unnamedOrphans(w *sweep) (orphans []*lockv1.Orphan) {
+	if len(w.orphans) == 0 {
+		return nil
+	}
+	known := make(map[holdID]bool, len(w.named))
+	for _, h := range w.named {
+		known[holdID{h.Name, h.Token}] = true
+	}
+	for _, o := range w.orphans {
+		if id := (holdID{o.Name, o.Token}); !known[id] {
+			known[id], orphans = true, append(orphans, o)
+		}
+	}
+	return orphans
+}
+
 // addFinalLosses adds the lost holds of an ended session to resp, as far as the shards remember them. Holds
 // that still exist after the home registration has ended are about to expire, and are counted as lost.
 func addFinalLosses(resp *lockv1.KeepAliveResponse, shards map[shard.ID]*nodev1.ProbeResult) {
-	type key struct {
-		name  string
-		token uint64
-	}
-	reported := map[key]bool{}
+	reported := map[holdID]bool{}
 	for _, h := range resp.Lost {
-		reported[key{h.Name, h.Token}] = true
+		reported[holdID{h.Name, h.Token}] = true
 	}
 	unnamed := uint64(0)
 	for _, id := range slices.Sorted(maps.Keys(shards)) {
 		e := shards[id].GetEnded()
 		unnamed += shards[id].GetHolds() + unnamedLosses(e)
 		for _, h := range e.GetLost() {
-			if !reported[key{h.Name, h.Token}] {
+			if !reported[holdID{h.Name, h.Token}] {
 				resp.Lost = append(resp.Lost, h)
 			}
 		}
@@ -135,12 +183,6 @@ type loss struct {
 	unnamed    uint64
 	reported   bool
 	reportedAt Time // time of the first report
-}
-
-// involuntary reports whether the holder may be unaware of the loss. A Release by fencing token alone counts
-// as voluntary, because holders use that form themselves.
-func (l *loss) involuntary() bool {
-	return l.hold.GetReason() != lockv1.LostReason_LOST_REASON_RELEASED_BY_TOKEN
 }
 
 func (g *lossLog) cursor(id shard.ID) *lockv1.KnownEpoch {
@@ -177,15 +219,11 @@ func (g *lossLog) add(id shard.ID, p *nodev1.ProbeResult) {
 	g.trim()
 }
 
-// trim evicts all but the newest maxLosses entries. Evicted involuntary losses are merged into one count per
-// shard.
+// trim evicts all but the newest maxLosses entries. Evicted losses are merged into one count per shard.
 func (g *lossLog) trim() {
 	excess := max(len(g.losses)-maxLosses, 0)
 	var counts []loss
 	for _, l := range g.losses[:excess] {
-		if !l.involuntary() {
-			continue
-		}
 		i := slices.IndexFunc(counts, func(c loss) bool { return c.shard == l.shard })
 		if i < 0 {
 			i, counts = len(counts), append(counts, loss{shard: l.shard, reported: true})
@@ -197,26 +235,25 @@ func (g *lossLog) trim() {
 	g.losses = slices.Replace(g.losses, 0, excess, counts...)
 }
 
-// due reports whether the shard has an involuntary loss that was not reported before cutoff. The home shard's
+// due reports whether the shard has a loss that was not reported before cutoff. The home shard's
 // link to that shard must then stay active, so that other gateways find the loss too.
 func (g *lossLog) due(id shard.ID, cutoff Time) bool {
 	return slices.ContainsFunc(g.losses, func(l loss) bool {
-		return l.shard == id && l.involuntary() && (!l.reported || l.reportedAt >= cutoff)
+		return l.shard == id && (!l.reported || l.reportedAt >= cutoff)
 	})
 }
 
-// report adds the losses to resp. It returns true if an involuntary one is reported for the first time.
-func (g *lossLog) report(resp *lockv1.KeepAliveResponse, now, ttl Time) (fresh bool) {
+// report adds the losses to resp.
+func (g *lossLog) report(resp *lockv1.KeepAliveResponse, now, ttl Time) {
 	g.losses = slices.DeleteFunc(g.losses, func(l loss) bool { return l.reported && now-l.reportedAt > ttl })
 	for i := range g.losses {
 		l := &g.losses[i]
 		if !l.reported {
-			l.reported, l.reportedAt, fresh = true, now, fresh || l.involuntary()
+			l.reported, l.reportedAt = true, now
 		}
 		if l.hold != nil {
 			resp.Lost = append(resp.Lost, l.hold)
 		}
 		resp.LostUnnamed += l.unnamed
 	}
-	return fresh
 }

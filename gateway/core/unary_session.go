@@ -23,6 +23,7 @@ type unaryTable struct {
 	byUse             list.List                   // of the *unarySession in sessions, least recently used first
 	acquires          map[acquireKey]*acquireCall // in progress
 	backgroundCancels int                         // cancels that outlive their calls (G8)
+	keepAliveBytes    int                         // of the KeepAlive requests in progress
 }
 
 // unarySession caches the state of a session for unary calls. Any gateway can rebuild it from the shards.

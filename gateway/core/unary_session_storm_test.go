@@ -12,16 +12,15 @@ import (
 
 // stormSession is the test's oracle for one session, built from responses and injected faults.
 type stormSession struct {
-	id            string
-	ended         bool
-	requested     map[uint64]string // names by request id
-	granted       map[uint64]string // holds by request id
-	held          map[string]bool
-	lost          map[string]bool   // holds that expired
-	reported      []map[string]bool // by gateway: losses reported
-	order         []uint64          // request IDs in order of first use
-	lastKeepAlive []Time            // by gateway: time of the last KeepAlive
-	expired       map[uint32]bool   // shards where a registration expired
+	id        string
+	ended     bool
+	requested map[uint64]string // names by request id
+	granted   map[uint64]string // holds by request id
+	held      map[string]bool
+	lost      map[string]bool // holds that expired
+	reported  map[string]bool // losses
+	order     []uint64        // request IDs in order of first use
+	expired   map[uint32]bool // shards where a registration expired
 }
 
 // TestHomeStorm uses sessions through three gateways while registrations expire or go idle, sessions are
@@ -51,6 +50,8 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 		for _, x := range gs {
 			x.now = max(x.now, w.now)
 		}
+		g.step(Input{Kind: Tick}) // the gateway takes the jump of its clock for a pause
+		g.now += maxCatchUp
 		next++
 		a := g.call(t, next, req)
 		w.now = max(w.now, g.now)
@@ -62,8 +63,8 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 		a := call(rng.IntN(3), &lockv1.OpenSessionRequest{Client: fmt.Sprint("c", next)})
 		ss = append(ss, &stormSession{id: a.Response.(*lockv1.OpenSessionResponse).SessionId,
 			requested: map[uint64]string{}, granted: map[uint64]string{},
-			held: map[string]bool{}, lost: map[string]bool{}, reported: []map[string]bool{{}, {}, {}},
-			lastKeepAlive: make([]Time, 3), expired: map[uint32]bool{}})
+			held: map[string]bool{}, lost: map[string]bool{}, reported: map[string]bool{},
+			expired: map[uint32]bool{}})
 	}
 	shardOf := func(name string) *modelShard { return w.shards[mv.ownerOf(name)-1] }
 	rid := uint64(0)
@@ -115,20 +116,15 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 			}
 			return
 		}
-		newLosses := false
 		for _, l := range resp.Lost {
 			hold := holdKey(l.Name, l.Token)
 			if s.held[hold] || !s.lost[hold] {
 				t.Fatalf("%v was reported as lost, but has not expired", l)
 			}
-			newLosses = newLosses || !s.reported[k][hold]
-			s.reported[k][hold] = true
+			s.reported[hold] = true
 		}
-		// A gateway evicts a session after an idle minute, and then reports its losses again.
-		forgot := w.now-s.lastKeepAlive[k] > time.Minute
-		s.lastKeepAlive[k] = w.now
-		if newLosses == resp.Renewed && !forgot {
-			t.Fatalf("gateway %d: new losses=%v, but got %v", k, newLosses, resp)
+		if resp.Renewed != (len(resp.Lost) == 0) {
+			t.Fatalf("gateway %d: got %v", k, resp)
 		}
 		if resp.LeaseForMs == 0 {
 			t.Fatalf("live session got no lease: %v", resp)
@@ -240,7 +236,7 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 			for hold := range s.lost {
 				// With migrations a loss may go unreported, because an import can replace the record of the
 				// expiry.
-				if !s.reported[0][hold] && !s.reported[1][hold] && !s.reported[2][hold] && !moving {
+				if !s.reported[hold] && !moving {
 					t.Errorf("no gateway reported the loss of %s", hold)
 				}
 			}

@@ -205,15 +205,15 @@ func TestKeepAliveReportsLosses(t *testing.T) {
 			r.Lost[len(r.Lost)-1].Name != nameIn(w, sh.id) {
 			t.Errorf("first report: got %v, want the loss and renewed=false", r)
 		}
-		if r := keepAlive(w); !r.Renewed || r.LeaseForMs < 9000 || len(r.Lost) == 0 {
-			t.Errorf("second report: got %v, want the loss and renewed=true", r)
+		if r := keepAlive(w); r.Renewed || r.LeaseForMs < 9000 || len(r.Lost) == 0 {
+			t.Errorf("second report: got %v, want the loss and renewed=false", r)
 		}
 		// Another gateway reports it too, since the first responses may have been lost.
 		g := w.newGateway()
 		g.boot()
-		for _, renewed := range []bool{false, true} {
-			if r := keepAlive(g); r.Renewed != renewed || r.LeaseForMs < 9000 || len(r.Lost) != 1 {
-				t.Errorf("another gateway: %v, want renewed %v", r, renewed)
+		for range 2 {
+			if r := keepAlive(g); r.Renewed || r.LeaseForMs < 9000 || len(r.Lost) != 1 {
+				t.Errorf("another gateway: got %v, want the loss and renewed=false", r)
 			}
 		}
 		w.settleFor(11 * time.Second)
@@ -430,11 +430,11 @@ func TestEvictedLossesAreCounted(t *testing.T) {
 			})
 		}
 		var g lossLog
-		for _, want := range []bool{unnamed > 0, false} {
+		for range 2 {
 			g.add(1, p)
 			resp := &lockv1.KeepAliveResponse{}
-			if fresh := g.report(resp, 0, DefaultTTL); fresh != want || resp.LostUnnamed != unnamed {
-				t.Errorf("fresh %v with %d unnamed, want %v with %d", fresh, resp.LostUnnamed, want, unnamed)
+			if g.report(resp, 0, DefaultTTL); len(resp.Lost) != maxLosses || resp.LostUnnamed != maxLosses+unnamed {
+				t.Errorf("%d named and %d unnamed, want %d", len(resp.Lost), resp.LostUnnamed, 2*maxLosses+unnamed)
 			}
 		}
 	}

@@ -2,6 +2,7 @@ package core
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -34,6 +35,10 @@ type sweep struct {
 	sess  *unarySession
 	mode  sweepMode
 	named []*lockv1.HoldRef
+	// findOrphans makes the probes list the holds that are not named.
+	findOrphans bool
+	// waited is subtracted from the renewed leases; see call.waited.
+	waited Time
 	// done, if set, is called once, when all required responses have arrived or the sweep has timed out.
 	done    func()
 	timeout timer.Timer
@@ -49,9 +54,17 @@ type sweepPass struct {
 	finished bool
 
 	shards     map[shard.ID]*nodev1.ProbeResult // results of the probes that the sweep waits for
-	holds      []*nodev1.ProbeResult            // parallel to sweep.named; nil without a response
+	holds      []namedHold                      // parallel to sweep.named
+	orphans    []*lockv1.Orphan                 // may include duplicates, and holds that were named in another shard
+	linked     map[shard.ID]bool                // active links, also pending ones; nil until the home has responded
 	migrations []migration                      // already followed
 	updates    []*nodev1.LinkUpdate             // not sent yet
+}
+
+// namedHold is the result for a hold that a sweep names.
+type namedHold struct {
+	state   lockv1.HoldState
+	leaseMS uint64 // of the session in the lock's shard
 }
 
 type migration struct {
@@ -67,7 +80,7 @@ func (s *unarySession) newSweep(mode sweepMode, named ...*lockv1.HoldRef) *sweep
 func (w *sweep) start() {
 	s := w.sess
 	w.sweepPass = sweepPass{started: w.now(), shards: map[shard.ID]*nodev1.ProbeResult{},
-		holds: make([]*nodev1.ProbeResult, len(w.named))}
+		holds: make([]namedHold, len(w.named))}
 	// The timeout also bounds how long a retried probe can extend the lease of a dead client (G6).
 	deadline := w.now() + min(max(s.ttl/3, time.Second), callTimeout-time.Second)
 	w.timers.After(&w.timeout, min(s.ttl/4, reconnectGrace))
@@ -81,11 +94,20 @@ func (w *sweep) start() {
 		w.stop()
 		w.finish()
 	}
-	w.probe(s.home.Shard, w.homeProbed)
+	// Named holds do not depend on the home, so their shards are probed at once.
+	batches := map[shard.ID][]int{s.home.Shard: nil}
 	for i, h := range w.named {
-		q := probeRequest(&nodev1.Probe{SessionId: s.id[:], Renew: w.renews(), Name: h.Name, Token: h.Token})
-		done := w.require(func(resp *nodev1.Response) { w.holds[i] = resp.GetProbe() })
-		w.rpcs = append(w.rpcs, w.routes.CallByName(h.Name, q, done))
+		w.holds[i].state = lockv1.HoldState_HOLD_STATE_UNKNOWN
+		if id, ok := w.routes.Owner(h.Name); ok {
+			batches[id] = append(batches[id], i)
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(batches)) {
+		w.probeNamed(id, batches[id], 0, func(p *nodev1.ProbeResult) {
+			if id == s.home.Shard {
+				w.homeProbed(p, batches)
+			}
+		})
 	}
 }
 
@@ -121,11 +143,20 @@ func (w *sweep) require(onSuccess route.OwnerFunc) route.OwnerFunc {
 
 // probe reads the session's state in a shard, and makes the sweep wait for the result. It extends the sweep
 // to the migration destinations that the shard reports.
-func (w *sweep) probe(id shard.ID, then func(*nodev1.ProbeResult)) {
-	s := w.sess
-	q := probeRequest(&nodev1.Probe{SessionId: s.id[:], Renew: w.renews(), LossesAfter: s.losses.cursor(id)})
-	w.send(id, q, w.require(func(resp *nodev1.Response) {
+func (w *sweep) probe(id shard.ID, then func(*nodev1.ProbeResult)) { w.probeNamed(id, nil, 0, then) }
+
+// probeNamed is like probe, and also checks a batch of holds, given by their indexes in w.named. The batch has followed
+// the given number of redirects.
+func (w *sweep) probeNamed(id shard.ID, batch []int, redirects int, then func(*nodev1.ProbeResult)) {
+	s, q := w.sess, w.newProbe()
+	q.LossesAfter, q.FindOrphans = s.losses.cursor(id), w.findOrphans
+	for _, i := range batch {
+		q.Holds = append(q.Holds, w.named[i])
+	}
+	w.send(id, probeRequest(q), w.require(func(resp *nodev1.Response) {
 		p := resp.GetProbe()
+		w.orphans = append(w.orphans, p.GetOrphans()...)
+		w.recordNamed(batch, p, redirects)
 		w.shards[id] = p
 		s.losses.add(id, p)
 		if e := p.GetEnded(); endsSession(e.GetReason()) {
@@ -139,14 +170,38 @@ func (w *sweep) probe(id shard.ID, then func(*nodev1.ProbeResult)) {
 	}))
 }
 
-func (w *sweep) homeProbed(p *nodev1.ProbeResult) {
+func (w *sweep) newProbe() *nodev1.Probe {
+	return &nodev1.Probe{SessionId: w.sess.id[:], Renew: w.renews(), AgeMs: millis(w.now() - w.started + w.waited)}
+}
+
+// recordNamed stores the results for a batch of holds, and asks again for those whose locks have migrated.
+func (w *sweep) recordNamed(batch []int, p *nodev1.ProbeResult, redirects int) {
+	moved := map[shard.ID][]int{}
+	for k, h := range p.GetNamed()[:min(len(p.GetNamed()), len(batch))] {
+		w.holds[batch[k]] = namedHold{h.State, p.LeaseMs}
+		w.out.WantMap = w.out.WantMap || h.State == lockv1.HoldState_HOLD_STATE_UNKNOWN
+		if to := shard.ID(h.MovedTo); to != 0 && redirects < route.MaxRedirects {
+			moved[to] = append(moved[to], batch[k])
+		}
+	}
+	for _, to := range slices.Sorted(maps.Keys(moved)) {
+		w.probeNamed(to, moved[to], redirects+1, func(*nodev1.ProbeResult) {})
+	}
+}
+
+// homeProbed probes the linked shards, except those in probed. Those probes preceded the reading of the links, so they
+// cannot justify a deactivation.
+func (w *sweep) homeProbed(p *nodev1.ProbeResult, probed map[shard.ID][]int) {
 	s := w.sess
+	w.linked = map[shard.ID]bool{s.home.Shard: true}
 	if e := p.GetEnded(); p.GetRegistration() != s.home.Registration {
 		s.ended = sessionEndedBy(e.GetReason(), e.GetActor(), e.GetComment())
 	}
 	for _, l := range p.GetLinks() {
-		switch id := shard.ID(l.Shard); {
-		case id == s.home.Shard:
+		id := shard.ID(l.Shard)
+		w.linked[id] = w.linked[id] || l.Active
+		switch _, ok := probed[id]; {
+		case ok:
 		case l.Active:
 			w.probe(id, func(p *nodev1.ProbeResult) {
 				if p.GetHolds()+p.GetWaits() == 0 && !s.losses.due(id, w.now()-s.ttl) {
@@ -164,13 +219,15 @@ func changeLink(l *nodev1.Link, op nodev1.LinkOp) *nodev1.LinkUpdate {
 }
 
 // renewIdle renews the session in a linked shard in which the client has no holds or waits. The sweep does
-// not wait for the response. An old link to a shard without a registration is removed.
+// not wait for the response. An old link to a shard without a registration is removed. If the shard has a hold, which
+// may be an orphan, the link is activated so that later sweeps count it.
 func (w *sweep) renewIdle(l *nodev1.Link) {
 	s := w.sess
-	q := probeRequest(&nodev1.Probe{SessionId: s.id[:], Renew: true})
-	w.send(shard.ID(l.Shard), q, func(resp *nodev1.Response) {
+	w.send(shard.ID(l.Shard), probeRequest(w.newProbe()), func(resp *nodev1.Response) {
 		if p := resp.GetProbe(); p != nil && p.Registration == 0 && l.Old {
 			w.send(s.home.Shard, s.linkRequest(changeLink(l, nodev1.LinkOp_LINK_OP_REMOVE)), ignoreResponse)
+		} else if p.GetHolds() > 0 {
+			w.send(s.home.Shard, s.linkRequest(changeLink(l, nodev1.LinkOp_LINK_OP_ACTIVATE)), ignoreResponse)
 		}
 	})
 }
@@ -189,6 +246,13 @@ func (w *sweep) follow(m migration) {
 // flush sends all link updates in one command, so that the link to a migration's source is never deactivated
 // before the links to its destinations are active.
 func (w *sweep) flush() {
+	// A named hold can lead to a shard that no link or record of a migration leads to any more.
+	for _, id := range slices.Sorted(maps.Keys(w.shards)) {
+		if w.linked != nil && !w.linked[id] && w.shards[id].GetHolds() > 0 {
+			w.linked[id] = true
+			w.updates = append(w.updates, &nodev1.LinkUpdate{Shard: uint32(id), Op: nodev1.LinkOp_LINK_OP_ACTIVATE})
+		}
+	}
 	if s := w.sess; len(w.updates) > 0 && s.ended == nil {
 		w.send(s.home.Shard, s.linkRequest(w.updates...), w.require(ignoreResponse))
 	}

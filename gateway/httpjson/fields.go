@@ -239,11 +239,11 @@ func modeName(m lockv1.Mode) string {
 }
 
 // readBody decodes a body that consists of one JSON object with known fields. A null value counts as unset.
-func readBody(w http.ResponseWriter, r *http.Request, fs fields) error {
-	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBody))
+func readBody(w http.ResponseWriter, r *http.Request, fs fields, limit int64) error {
+	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
 	var tooBig *http.MaxBytesError
 	if errors.As(err, &tooBig) {
-		return &fieldErr{"", fmt.Sprintf("the body must be at most %d bytes", maxBody)}
+		return &fieldErr{"", fmt.Sprintf("the body must be at most %d bytes", limit)}
 	}
 	if err != nil {
 		return &fieldErr{"", "the body could not be read: " + err.Error()}

@@ -37,6 +37,8 @@ import (
 const (
 	// maxBody bounds a request's body in bytes.
 	maxBody = 64 << 10
+	// maxKeepAliveBody replaces maxBody for KeepAlive, which may name all holds of a session. It is gRPC's limit.
+	maxKeepAliveBody = 1 << 20
 	// maxWaitMS bounds a wait over HTTP.
 	maxWaitMS     = 30_000
 	prefix        = "/v1/LockService/"
@@ -211,10 +213,13 @@ func (h *handler) call(w http.ResponseWriter, r *http.Request) {
 // invoke decodes the request, calls the service and writes a successful response.
 func (h *handler) invoke(w http.ResponseWriter, r *http.Request, e endpoint) (err error) {
 	req, fs := e.newRequest()
-	if r.Method == http.MethodGet {
+	switch _, isKeepAlive := req.(*lockv1.KeepAliveRequest); {
+	case r.Method == http.MethodGet:
 		err = readQuery(r, fs)
-	} else {
-		err = readBody(w, r, fs)
+	case isKeepAlive:
+		err = readBody(w, r, fs, maxKeepAliveBody)
+	default:
+		err = readBody(w, r, fs, maxBody)
 	}
 	if err != nil {
 		return err

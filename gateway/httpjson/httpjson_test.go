@@ -85,7 +85,7 @@ func TestShapes(t *testing.T) {
 		},
 		{
 			name: "keep alive", method: "POST", path: p + "KeepAlive", body: `{"session_id":"s_"}`, code: 200,
-			want: `{"renewed":true,"lease_for_ms":10000,"lost":[],"lost_unnamed":0}`,
+			want: `{"renewed":true,"lease_for_ms":10000,"lost":[],"lost_unnamed":0,"hold_count":0,"checksum":0}`,
 		},
 		{name: "granted", method: "POST", path: p + "Acquire",
 			body: `{"session_id":"s_","name":"invoice/INV-55102","mode":"exclusive","tier":"strict","wait_ms":2000}`,

@@ -24,7 +24,9 @@ func openSessionOut(_ *lockv1.OpenSessionRequest, a *lockv1.OpenSessionResponse)
 }
 
 func keepAliveIn(q *lockv1.KeepAliveRequest) fields {
-	return fields{"session_id": text(&q.SessionId), "holds": holdRefs(&q.Holds)}
+	return fields{
+		"session_id": text(&q.SessionId), "holds": holdRefs(&q.Holds), "find_orphans": boolean(&q.FindOrphans),
+	}
 }
 
 type lostJSON struct {
@@ -50,20 +52,40 @@ type holdJSON struct {
 	State string `json:"state"`
 }
 
-func keepAliveOut(_ *lockv1.KeepAliveRequest, a *lockv1.KeepAliveResponse) any {
+type orphanJSON struct {
+	Name      string `json:"name"`
+	Token     uint64 `json:"token"`
+	RequestID string `json:"request_id"`
+}
+
+func keepAliveOut(q *lockv1.KeepAliveRequest, a *lockv1.KeepAliveResponse) any {
+	var orphans []orphanJSON
+	if q.FindOrphans {
+		orphans = []orphanJSON{}
+	}
+	for _, o := range a.Orphans {
+		orphans = append(orphans, orphanJSON{o.Name, o.Token, o.RequestId})
+	}
 	var holds []holdJSON
 	for _, h := range a.Holds {
 		state := strings.ToLower(strings.TrimPrefix(h.State.String(), "HOLD_STATE_"))
 		holds = append(holds, holdJSON{h.Name, h.Token, state})
 	}
 	return struct {
-		Renewed     bool       `json:"renewed"`
-		LeaseForMS  uint64     `json:"lease_for_ms"`
-		Lost        []lostJSON `json:"lost"`
-		LostUnnamed uint64     `json:"lost_unnamed"`
-		Holds       []holdJSON `json:"holds,omitempty"`
-		SessionID   string     `json:"session_id,omitempty"`
-	}{a.Renewed, a.LeaseForMs, lostOut(a.Lost), a.LostUnnamed, holds, a.SessionId}
+		Renewed         bool         `json:"renewed"`
+		LeaseForMS      uint64       `json:"lease_for_ms"`
+		Lost            []lostJSON   `json:"lost"`
+		LostUnnamed     uint64       `json:"lost_unnamed"`
+		HoldCount       uint64       `json:"hold_count"`
+		Checksum        uint64       `json:"checksum"`
+		Holds           []holdJSON   `json:"holds,omitempty"`
+		Orphans         []orphanJSON `json:"orphans,omitzero"`
+		HomeUnavailable bool         `json:"home_unavailable,omitempty"`
+		SessionID       string       `json:"session_id,omitempty"`
+	}{
+		a.Renewed, a.LeaseForMs, lostOut(a.Lost), a.LostUnnamed, a.HoldCount, a.Checksum, holds, orphans,
+		a.HomeUnavailable, a.SessionId,
+	}
 }
 
 func closeSessionIn(q *lockv1.CloseSessionRequest) fields {

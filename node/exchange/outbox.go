@@ -137,7 +137,7 @@ func replySize(r *worker.Reply) (size int, bulk bool) {
 	case *nodev1.Response_Describe:
 		size = overhead + proto.Size(r.Response)
 		return size, size > maxSmallDescribeBytes
-	case *nodev1.Response_ForceRelease, *nodev1.Response_Close:
+	case *nodev1.Response_ForceRelease, *nodev1.Response_Close, *nodev1.Response_Probe:
 		return overhead + proto.Size(r.Response), false
 	}
 	if a := r.Response.GetAcquire(); a != nil && a.GetGranted() == nil || r.Response.GetFailure() != nil {

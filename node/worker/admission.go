@@ -131,7 +131,7 @@ func (w *Worker) admit(requests []Request) {
 		return
 	}
 	for _, q := range requests {
-		if p := q.Req.GetProbe(); p.GetRenew() && p.Name == "" {
+		if q.Req.GetProbe().GetRenew() {
 			w.request(&arrival{q, w.now}) // a renewal skips the queue, or its lease could expire there
 		} else if w.fastBacklogFull(q.Req) {
 			w.shedFast(q.Stream, q.Req)

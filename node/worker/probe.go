@@ -1,6 +1,8 @@
 package worker
 
 import (
+	"encoding/hex"
+
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -8,14 +10,16 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
+// maxOrphans bounds the orphans in a ProbeResult, and thereby the holds that a probe visits beyond those that it names.
+const maxOrphans = 64
+
 // admitProbe handles a Probe, which reads a unary session's state in one shard. It renews the lease, if requested, and
 // queues the probe for the next ReadIndex round.
 func (r *replica) admitProbe(s StreamID, req *nodev1.Request) {
 	q := req.GetProbe()
-	// A probe without a lock name may renew the lease, so it gets a higher limit. Plain reads and probes of single
-	// holds, of which one KeepAlive sends many, then cannot crowd out renewals.
+	// Plain reads, and the more expensive probes that name holds, must not crowd out the normal renewals.
 	limit := r.w.cfg.Limits.Reads
-	if q.Name == "" {
+	if len(q.Holds) == 0 {
 		limit *= 2
 	}
 	switch {
@@ -30,11 +34,13 @@ func (r *replica) admitProbe(s StreamID, req *nodev1.Request) {
 	default:
 		v, live := r.m.Lookup(shard.SessionID(q.SessionId))
 		if live && q.Renew {
-			r.leader.leases.table.Renew(v.Registration, int64(r.w.now))
+			r.leader.leases.table.Renew(v.Registration, int64(r.w.now)-probeAge(q, v.TTL))
 		}
 		r.leader.reads.enqueue(readItem{stream: s, req: req, reg: v.Registration})
 	}
 }
+
+func probeAge(q *nodev1.Probe, ttl int64) int64 { return int64(min(q.AgeMs, uint64(ttl/ms))) * ms }
 
 // retryProbe makes the gateway resend one probe shortly, without backing off the whole shard.
 func retryProbe() *lockv1.Failure {
@@ -44,10 +50,6 @@ func retryProbe() *lockv1.Failure {
 // serveProbe responds to a probe after its ReadIndex round. regAtArrival is the registration that was live when the
 // probe arrived, or 0.
 func (ls *lessor) serveProbe(q *nodev1.Probe, regAtArrival shard.Registration, resp *nodev1.Response) {
-	// Both shards of a migration protect a frozen hold (W15).
-	if q.Name != "" && !ls.r.m.Owns(q.Name) && ls.r.failUnlessServed(q.Name, resp) {
-		return
-	}
 	session := shard.SessionID(q.SessionId)
 	v, live := ls.r.m.Lookup(session)
 	if live && (v.Registration != regAtArrival || ls.table.Expiring(regAtArrival)) {
@@ -56,15 +58,21 @@ func (ls *lessor) serveProbe(q *nodev1.Probe, regAtArrival shard.Registration, r
 	}
 	left, _ := ls.table.Remaining(v.Registration, int64(ls.w.now))
 	if live && q.Renew {
-		left = v.TTL
+		left = v.TTL - probeAge(q, v.TTL)
 		ls.w.counters.Renewals++
 	}
 	res := &nodev1.ProbeResult{Registration: uint64(v.Registration), Epoch: v.Epoch, LeaseMs: uint64(left / ms),
 		Holds: uint64(v.Holds), Waits: uint64(v.Waits)}
 	resp.Result = &nodev1.Response_Probe{Probe: res}
-	if q.Name != "" {
-		res.Held = ls.r.m.Holds(v.Registration, q.Name, shard.Token(q.Token))
-		return
+	ls.w.budget -= len(q.Holds)
+	for _, h := range q.Holds {
+		res.Named = append(res.Named, probeHold(ls.r.m, v.Registration, h))
+	}
+	for _, s := range ls.r.m.HoldSums(v.Registration) {
+		res.Sums = append(res.Sums, &nodev1.HoldSum{Count: s.Count, Checksum: s.Checksum})
+	}
+	if q.FindOrphans {
+		res.Orphans = findOrphans(ls.r.m, v.Registration, q.Holds)
 	}
 	e, ended := ls.r.m.Ended(session)
 	if ended {
@@ -86,6 +94,36 @@ func (ls *lessor) serveProbe(q *nodev1.Probe, regAtArrival shard.Registration, r
 		res.Losses = lossesAfter(ls.r.m, v.Registration, q.LossesAfter)
 		res.UnnamedLossEpoch = ls.r.m.UnlistedLossEpoch(v.Registration)
 	}
+}
+
+// probeHold treats a frozen hold like any other, because both shards of its migration protect it (W15).
+func probeHold(m *shard.Machine, reg shard.Registration, h *lockv1.HoldRef) *nodev1.ProbedHold {
+	switch place, to := m.Locate(h.Name); {
+	case m.Holds(reg, h.Name, shard.Token(h.Token)):
+		return &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_HELD}
+	case m.Owns(h.Name):
+		return &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_LOST}
+	case place == shard.LocationMoved:
+		return &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_UNKNOWN, MovedTo: uint32(to)}
+	}
+	return &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_UNKNOWN}
+}
+
+// findOrphans returns up to maxOrphans holds of a registration that are not named.
+func findOrphans(m *shard.Machine, reg shard.Registration, named []*lockv1.HoldRef) (orphans []*lockv1.Orphan) {
+	known := make(map[shard.InventoryHold]bool, len(named))
+	for _, h := range named {
+		known[shard.InventoryHold{Name: h.Name, Token: shard.Token(h.Token)}] = true
+	}
+	m.EachHold(reg, func(h shard.InventoryHold) bool {
+		if !known[shard.InventoryHold{Name: h.Name, Token: h.Token}] {
+			orphans = append(orphans, &lockv1.Orphan{
+				Name: h.Name, Token: uint64(h.Token), RequestId: hex.EncodeToString(h.Acquire.RequestID[:]),
+			})
+		}
+		return len(orphans) < maxOrphans
+	})
+	return orphans
 }
 
 func lossesAfter(m *shard.Machine, reg shard.Registration, known *lockv1.KnownEpoch) (losses []*lockv1.EpochEvent) {

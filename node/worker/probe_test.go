@@ -9,7 +9,10 @@ import (
 
 // probe sends a renewing probe and returns its request ID.
 func (c *client) probe(n *simNode, name string) uint64 {
-	q := &nodev1.Probe{SessionId: c.session[:], Renew: true, Name: name, LossesAfter: &lockv1.KnownEpoch{}}
+	q := &nodev1.Probe{SessionId: c.session[:], Renew: true, LossesAfter: &lockv1.KnownEpoch{}}
+	if name != "" {
+		q.Holds = []*lockv1.HoldRef{{Name: name, Token: 1}}
+	}
 	return c.s.send(n, c.stream, c.shard, &nodev1.Request{Op: &nodev1.Request_Probe{Probe: q}})
 }
 

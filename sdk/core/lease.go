@@ -124,6 +124,10 @@ func (s *Session) checkLateRenewals(now Time, out *Output) {
 // handleRenewed extends the leases of the acknowledged registrations, and no others, to one TTL after the
 // renewal's send time.
 func (s *Session) handleRenewed(e *lockv1.RenewedEvent, now Time, out *Output) {
+	if e.Stale {
+		s.renewAt = min(s.renewAt, now)
+		return
+	}
 	if !e.Unchanged {
 		s.conn.cur.acks = e.Acks
 	}

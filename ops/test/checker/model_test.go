@@ -50,6 +50,7 @@ type modelAcquire struct {
 	cancelled bool // at the service
 	done      bool // at the client
 	silent    bool // the response is lost
+	outcome   history.Outcome
 	belief    bool
 }
 
@@ -242,7 +243,9 @@ func (s *service) acquire(u *user, l *modelLock) {
 	if w.silent && s.r.IntN(2) == 0 {
 		s.after(s.latency()*3, func() {
 			w.silent = false
-			s.respond(w, history.OutcomeUnknown)
+			if s.respond(w, history.OutcomeUnknown); w.outcome == history.OutcomeUnknown {
+				s.after(200*ms, func() { s.drop(w) }) // the client cancels the orphan
+			}
 		})
 	}
 }
@@ -281,7 +284,7 @@ func (s *service) respond(w *modelAcquire, o history.Outcome) {
 	if w.done || w.u.dead || w.silent {
 		return
 	}
-	w.done = true
+	w.done, w.outcome = true, o
 	e := w.event(history.Return, history.Acquire)
 	e.Outcome, e.Seq = o, 1
 	if o == history.OK {

@@ -76,11 +76,11 @@ func (x *index) checkDeadSession(l *lock, d describe, h history.Holder, name str
 	return true
 }
 
-// checkAbandoned reports a hold that persists too long after its client stopped acting as holder. The SDK
-// must release such holds; unary clients (seq 0) need not. It returns true on a violation.
+// checkAbandoned reports a hold that persists too long after its client stopped acting as holder. It returns
+// true on a violation.
 func (x *index) checkAbandoned(l *lock, d describe, a *acquire) bool {
 	since, ok := x.healthySince(d.invoke)
-	if !ok || x.opts.FreeWithin <= 0 || a.seq == 0 {
+	if !ok || x.opts.FreeWithin <= 0 {
 		return false
 	}
 	end := a.ret // applies if the client never acted as holder, because the grant arrived already lost
@@ -120,10 +120,14 @@ func (x *index) checkOrphan(l *lock, d describe, h history.Holder, acqs []*acqui
 			return false // never returned, so the outcome is unknown
 		case end > d.invoke:
 			open = a
-		case a.outcome == history.OutcomeUnknown && a.cancelled == none:
-			return false // after an ambiguous acquire, the hold may last as long as the session
-		case last == nil || x.ev[end].At > ends:
-			last, ends = a, x.ev[end].At
+		default:
+			at := x.ev[end].At
+			if a.outcome == history.OutcomeUnknown && a.cancelled == none {
+				at = max(at, x.ev[first].At) // it may have been granted at any time until the hold was first seen
+			}
+			if last == nil || at > ends {
+				last, ends = a, at
+			}
 		}
 	}
 	if last == nil && open == nil {
@@ -139,7 +143,7 @@ func (x *index) checkOrphan(l *lock, d describe, h history.Holder, acqs []*acqui
 	if !ok || x.opts.FreeWithin <= 0 {
 		return false
 	}
-	bound := max(since, ends) + x.ttl(last.session) + x.opts.FreeWithin
+	bound := max(since, ends, x.runningSince(last.client, d.invoke)) + x.ttl(last.session) + x.opts.FreeWithin
 	if x.ev[d.invoke].At <= bound {
 		return false
 	}

@@ -154,9 +154,8 @@ func (x *index) idleIntervals(l *lock, bound history.Time) []interval {
 	return free
 }
 
-// inUseUntil returns the time until which a hold may legitimately exist. The SDK releases a hold when the
-// application stops acting as holder. A unary client's hold (seq 0) lasts until it is released or cancelled
-// or its session ends.
+// inUseUntil returns the time until which a hold may legitimately exist. A client releases a hold when the
+// application stops acting as holder.
 func (x *index) inUseUntil(a *acquire) history.Time {
 	end := x.ev[a.ret].At
 	if b := a.belief; b != nil {
@@ -165,16 +164,5 @@ func (x *index) inUseUntil(a *acquire) history.Time {
 		}
 		end = max(end, x.ev[b.end].At)
 	}
-	if a.seq != 0 {
-		return end
-	}
-	switch s := x.sessions[a.session]; {
-	case a.released != none:
-		return max(end, x.ev[a.released].At)
-	case a.cancelled != none:
-		return max(end, x.ev[a.cancelled].At)
-	case s != nil && s.ended != none:
-		return max(end, x.ev[s.ended].At)
-	}
-	return forever
+	return end
 }

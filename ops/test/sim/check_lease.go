@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -21,6 +22,55 @@ func (w *World) checkLease(session shard.SessionID, name string, token uint64, p
 		if ok && location == shard.LocationLocal && Time(left) < promised {
 			w.violate("P7", fmt.Sprintf("the holder of %s (token %d) relies on a lease of %v, but shard %d has %v left",
 				name, token, promised, s, Time(left)))
+		}
+	}
+}
+
+// observeEnd records whether the shard that serves the lock no longer has the hold.
+func (h *unaryHold) observeEnd() {
+	if m := h.u.w.currentState(h.u.w.shardOf(h.req.Name)); m != nil && h.endedBy == 0 {
+		place, _ := m.Locate(h.req.Name)
+		if place == shard.LocationLocal && !m.CheckToken(h.req.Name, shard.Token(h.token)) {
+			h.endedBy = h.u.c.p.local()
+		}
+	}
+}
+
+// checkExtension verifies the extension of a unary hold by a KeepAlive. Both times are on the client's clock.
+func (h *unaryHold) checkExtension(sent, until Time) {
+	u := h.u
+	if h.endedBy != 0 && h.endedBy <= sent {
+		u.w.violate("P7", fmt.Sprintf("a KeepAlive of %s renewed %s (token %d), which had ended before it was sent",
+			u.Name, h.req.Name, h.token))
+	}
+	id, _ := u.w.codec.Verify(u.id)
+	u.w.checkLease(id.Session, h.req.Name, h.token, until-u.c.p.local())
+}
+
+// takenHold is a hold that was force-released or released by token, and the time at which its client learned that.
+type takenHold struct {
+	*unaryHold
+	learned Time
+}
+
+// checkRenewed verifies a KeepAlive for a simpler client, which reads only `renewed` and may have missed any earlier
+// response. It would extend all holds, including a lost one whose lease has not run out.
+func (u *unarySession) checkRenewed(r *lockv1.KeepAliveResponse, holds []*unaryHold, sent, until Time) {
+	now := u.c.p.local()
+	u.taken = slices.DeleteFunc(u.taken, func(h takenHold) bool { return h.until <= now })
+	if !r.Renewed {
+		return
+	}
+	for _, h := range u.taken {
+		if h.learned < sent {
+			u.w.violate("P7", fmt.Sprintf("a KeepAlive of %s says renewed, although %s (token %d) was lost with %v of "+
+				"its lease left", u.Name, h.req.Name, h.token, h.until-now))
+		}
+	}
+	id, _ := u.w.codec.Verify(u.id)
+	for _, h := range holds {
+		if h.actsAsHolder && now < h.until {
+			u.w.checkLease(id.Session, h.req.Name, h.token, until-now)
 		}
 	}
 }

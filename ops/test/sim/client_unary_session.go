@@ -15,28 +15,26 @@ import (
 // unarySession models a client without the SDK, which makes unary calls and tracks its lease deadlines
 // itself.
 type unarySession struct {
-	c     *Client
-	w     *World
-	Name  string
-	id    string // session token; "" until opened
-	ttl   Time
-	inc   uint64
-	holds []*unaryHold
-	ended bool
-	gw    int
-	// keepAliveGateway is like gw, but for renewals, so that the failovers of other calls do not make them skip one.
-	keepAliveGateway int
-	renewal          int  // counts the renewals, without their retries
-	roams            bool // sends each KeepAlive to the next gateway
+	c       *Client
+	w       *World
+	Name    string
+	id      string // session token; "" until opened
+	ttl     Time
+	inc     uint64
+	holds   []*unaryHold
+	ended   bool
+	gw      int
+	renewal unaryRenewal
+	// releasing has the holds whose Release is being retried, and taken those that another party has ended.
+	releasing []*unaryHold
+	taken     []takenHold
+	roams     bool // sends each KeepAlive to the next gateway
 	// lastReleased is the lock that the workload released last, or "". If it is set, the next KeepAlive is
 	// raced against a new acquire in that lock's shard; see reacquire.
 	lastReleased string
 	// timeoutSlack is added to an acquire's wait to form the call's timeout. If 0, it is random for each
 	// call.
 	timeoutSlack Time
-	// orphans counts the acquires that may hold a lock but that the client cannot clean up, because it has no
-	// request ID for them or has run out of retries.
-	orphans int
 }
 
 // unaryHold tracks one unary acquire and the resulting hold.
@@ -51,8 +49,7 @@ type unaryHold struct {
 	tries        int
 	token        uint64
 	until        Time // lease deadline, on the client's clock
-	grantedAt    Time // time of the grant, on the client's clock
-	named        bool // listed explicitly in KeepAlive requests
+	endedBy      Time // when the hold was first seen to have ended in its shard, on the client's clock; or 0
 	polls        int  // polls remaining until the client abandons the wait without a Cancel
 	actsAsHolder bool
 	done         bool // released or cancelled; later responses are ignored
@@ -82,14 +79,14 @@ func (u *unarySession) open() {
 	u.w.record(history.Event{
 		Kind: history.SessionOpened, Client: u.c.Index, Node: -1, Session: u.Name, TTL: history.Time(u.ttl),
 	})
-	q := &lockv1.OpenSessionRequest{Client: u.Name, TtlMs: new(uint64(u.ttl / ms))}
+	q, sent := &lockv1.OpenSessionRequest{Client: u.Name, TtlMs: new(uint64(u.ttl / ms))}, u.c.p.local()
 	u.c.unary(u.gateway(), q, 2*second, func(resp any, f *lockv1.Failure) {
 		if !u.live() {
 			return
 		}
 		if r, ok := resp.(*lockv1.OpenSessionResponse); ok && f == nil {
-			u.id, u.keepAliveGateway = r.SessionId, u.gw
-			u.c.p.later(u.ttl/3, u.keepAlive)
+			u.id, u.renewal = r.SessionId, unaryRenewal{gateway: u.gw, attempted: sent}
+			u.tick()
 			return
 		}
 		u.gw++
@@ -104,82 +101,6 @@ func (u *unarySession) open() {
 // margin is the time that the client subtracts from a lease, because its clock and the leader's may each
 // drift by 1%.
 func (u *unarySession) margin() Time { return u.ttl*21/1000 + 20*ms }
-
-// keepAlive renews the session every third of the TTL.
-func (u *unarySession) keepAlive() {
-	if !u.live() {
-		return
-	}
-	u.renewal++
-	u.sendKeepAlive(u.renewal, false)
-	u.c.p.later(u.ttl/3, u.keepAlive)
-}
-
-// sendKeepAlive makes one attempt at a renewal. Until an attempt has covered all holds, another follows every ninth of
-// the TTL, at the next gateway and with every hold named (H5 in docs/client-protocol.md).
-func (u *unarySession) sendKeepAlive(renewal int, retry bool) {
-	sent := u.c.p.local()
-	u.w.stats.KeepAlives++
-	q := &lockv1.KeepAliveRequest{SessionId: u.id}
-	var named []*unaryHold
-	for _, h := range u.holds {
-		if h.token != 0 && (h.named || retry) {
-			named, q.Holds = append(named, h), append(q.Holds, &lockv1.HoldRef{Name: h.req.Name, Token: h.token})
-		}
-	}
-	if u.lastReleased != "" {
-		u.c.p.later(u.w.upTo(10*ms), u.reacquire)
-	}
-	if u.roams || retry {
-		u.keepAliveGateway++
-	}
-	index := u.keepAliveGateway
-	u.c.unary(u.c.gws[index%len(u.c.gws)], q, u.ttl/2, func(resp any, f *lockv1.Failure) {
-		r, _ := resp.(*lockv1.KeepAliveResponse)
-		if u.w.tracing() {
-			u.w.note(u.c.p, fmt.Sprintf("keepalive of %s sent %v ago: %v %v", u.Name, u.c.p.local()-sent, r, f))
-		}
-		if r == nil || f != nil {
-			return
-		}
-		if r.Renewed {
-			u.keepAliveGateway = index
-		}
-		for _, l := range r.Lost {
-			for _, h := range slices.Clone(u.holds) {
-				if h.token == l.Token && h.req.Name == l.Name {
-					if l.Reason == lockv1.LostReason_LOST_REASON_EXPIRED {
-						h.lapse()
-					}
-					h.endBelief()
-					u.drop(h)
-				}
-			}
-		}
-		for i, h := range named {
-			switch r.Holds[i].State {
-			case lockv1.HoldState_HOLD_STATE_HELD:
-				h.extend(sent + Time(r.LeaseForMs)*ms - u.margin())
-			case lockv1.HoldState_HOLD_STATE_LOST:
-				h.lapse()
-			}
-		}
-		if !r.Renewed {
-			return
-		}
-		for _, h := range u.holds {
-			if h.token != 0 && h.grantedAt < sent {
-				h.extend(sent + Time(r.LeaseForMs)*ms - u.margin())
-			}
-		}
-	})
-	u.c.p.later(u.ttl/9, func() {
-		uncovered := func(h *unaryHold) bool { return h.actsAsHolder && h.until < sent+u.ttl*3/4 }
-		if u.live() && u.renewal == renewal && slices.ContainsFunc(u.holds, uncovered) {
-			u.sendKeepAlive(renewal, true)
-		}
-	})
-}
 
 func (u *unarySession) drop(h *unaryHold) {
 	if i := slices.Index(u.holds, h); i >= 0 {
@@ -259,7 +180,7 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 			u.drop(h)
 			return
 		}
-		h.token, h.grantedAt = r.Token, u.c.p.local()
+		h.token = r.Token
 		h.until = sent + Time(r.LeaseForMs)*ms - u.margin()
 		h.finish(history.OK)
 		u.w.stats.Grants++
@@ -277,7 +198,9 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 			u.w.q.push(u.c.p.at(h.until), unaryDeadline{h}, u.inc)
 		}
 		h.checkLink()
-		h.onGranted(h)
+		if h.onGranted(h); !h.actsAsHolder {
+			h.release()
+		}
 		return
 	}
 	if u.w.tracing() {
@@ -299,8 +222,6 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 		u.drop(h)
 		if o == history.OutcomeUnknown && h.req.RequestId != "" {
 			h.cancel(0)
-		} else if o == history.OutcomeUnknown {
-			u.orphans++
 		}
 	case h.req.RequestId != "" && h.tries < 3 && u.w.rng.IntN(4) > 0:
 		u.gw++
@@ -315,17 +236,7 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 		u.drop(h)
 		if h.req.RequestId != "" {
 			h.cancel(0)
-		} else {
-			u.orphans++
 		}
-	}
-}
-
-// extend moves the hold's deadline forward after a renewal and checks it against the shard's lease.
-func (h *unaryHold) extend(until Time) {
-	if h.until = max(h.until, until); h.actsAsHolder {
-		id, _ := h.u.w.codec.Verify(h.u.id)
-		h.u.w.checkLease(id.Session, h.req.Name, h.token, until-h.u.c.p.local())
 	}
 }
 
@@ -432,8 +343,7 @@ func (h *unaryHold) cancel(tries int) {
 			return
 		}
 		if tries > 50 {
-			u.orphans++ // out of retries; a hold may remain
-			return
+			return // a hold that remains is cancelled as an orphan
 		}
 		if f.GetDetail().GetReason() == reason.SessionEnded {
 			u.end() // renewals stop, so a late grant will expire
@@ -469,6 +379,7 @@ func (b unaryDeadline) fire(inc uint64) {
 		return
 	}
 	h.lapse()
+	p.whenAwake(true, h.release)
 }
 
 // lapse ends a hold that the application still wants, and judges the loss.
@@ -489,6 +400,7 @@ func (h *unaryHold) release() {
 	h.done = true
 	h.endBelief()
 	u.drop(h)
+	u.releasing = append(u.releasing, h)
 	call := u.w.newCall()
 	u.w.stats.Ops++
 	u.w.record(history.Event{
@@ -535,8 +447,9 @@ func (h *unaryHold) sendRelease(call uint64, tries int) {
 			h.cleaningUp = true
 			u.gw++
 			u.c.p.later(u.w.upTo(500*ms), func() { h.sendRelease(call, tries+1) })
-		default:
-			u.orphans++
+		}
+		if !h.cleaningUp {
+			u.releasing = slices.DeleteFunc(u.releasing, func(other *unaryHold) bool { return other == h })
 		}
 	})
 }
@@ -599,23 +512,21 @@ func (u *unarySession) sendClose(id string, call uint64, tries int) {
 	})
 }
 
-// releaseAll releases or cancels all of the session's acquires. It closes the session if orphaned holds may
-// remain.
+// releaseAll releases or cancels all of the session's acquires.
 func (u *unarySession) releaseAll() {
 	for _, h := range slices.Clone(u.holds) {
 		switch {
 		case h.token != 0:
 			h.release()
 		case h.req.RequestId == "":
-			u.orphans++
+			h.done = true // its grant becomes an orphan
+			h.finish(history.OutcomeUnknown)
+			u.drop(h)
 		default:
 			h.done = true
 			h.finish(history.Cancelled)
 			u.drop(h)
 			h.cancel(0)
 		}
-	}
-	if u.orphans > 0 {
-		u.close()
 	}
 }

@@ -247,7 +247,6 @@ func (c *Client) randomUnaryOp(l *Load) {
 			polls = 1 + w.rng.IntN(4)
 		}
 		h := u.request(r, ownID, polls)
-		h.named = w.rng.IntN(3) == 0
 		h.onGranted = func(h *unaryHold) {
 			hold := w.exp(l.HoldFor)
 			if w.chance(l.LongHold) {

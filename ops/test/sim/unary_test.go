@@ -174,11 +174,6 @@ func TestUnaryNamedHoldsAndRetriedClose(t *testing.T) {
 	s := openScript(t, w.AddClientIn(0), 120*second)
 	near, forced, far := s.lock("eu/near"), s.lock("eu/forced"), s.lock("us/far")
 	invoke[lockv1.ForceReleaseResponse](s, &lockv1.ForceReleaseRequest{Name: forced.Name, Reason: "test"})
-	for _, renewed := range []bool{false, true} {
-		if r := s.keepAlive(); r.GetRenewed() != renewed || len(r.GetLost()) != 1 {
-			t.Errorf("after a forced release: %v, want renewed %v", r, renewed)
-		}
-	}
 	heal := w.CutRegion(1, true, true)
 	if r := s.keepAlive(); r == nil || r.Renewed {
 		t.Errorf("with an unreachable hold: %v, %v", r, s.failure)

@@ -28,6 +28,14 @@ type Rerouter interface {
 	Reroute()
 }
 
+// Owner returns the shard that owns a lock name according to the map. ok is false if there is none, or no map.
+func (d *Dispatcher) Owner(name string) (id shard.ID, ok bool) {
+	if !d.HasMap() {
+		return 0, false
+	}
+	return d.router.Route(name)
+}
+
 // Resolve returns the shard for r.Name: the target of the last redirect, or else the owner according to the map. If
 // that shard is unknown, it returns nil and passes r.Owner, which must be a Rerouter, to AwaitMap.
 func (d *Dispatcher) Resolve(r *Request) *Shard {
@@ -35,8 +43,8 @@ func (d *Dispatcher) Resolve(r *Request) *Shard {
 	id := r.Redirect.To
 	if id != 0 {
 		d.Out.WantMap = d.Out.WantMap || d.shards[id] == nil
-	} else if d.HasMap() {
-		id, _ = d.router.Route(r.Name)
+	} else {
+		id, _ = d.Owner(r.Name)
 	}
 	s := d.shards[id]
 	if s == nil {

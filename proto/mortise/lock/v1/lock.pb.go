@@ -342,7 +342,7 @@ const (
 	HoldState_HOLD_STATE_HELD HoldState = 1
 	// The session does not have this hold, or has ended.
 	HoldState_HOLD_STATE_LOST HoldState = 2
-	// The lock's shard did not respond in time. The previous lease still applies.
+	// The lock's shard did not respond in time, or is not known yet. The previous lease still applies.
 	HoldState_HOLD_STATE_UNKNOWN HoldState = 3
 )
 
@@ -2184,7 +2184,10 @@ type RenewedEvent struct {
 	Number uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	Acks   []*RenewAck            `protobuf:"bytes,2,rep,name=acks,proto3" json:"acks,omitempty"`
 	// If set, the `acks` field is omitted because it equals that of the previous RenewedEvent on this stream.
-	Unchanged     bool `protobuf:"varint,3,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	Unchanged bool `protobuf:"varint,3,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	// The RenewOp was discarded, because it may have waited in a paused gateway for more than a third of the TTL. The
+	// client should send another. This event does not count as the previous one for `unchanged`.
+	Stale         bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2236,6 +2239,13 @@ func (x *RenewedEvent) GetAcks() []*RenewAck {
 func (x *RenewedEvent) GetUnchanged() bool {
 	if x != nil {
 		return x.Unchanged
+	}
+	return false
+}
+
+func (x *RenewedEvent) GetStale() bool {
+	if x != nil {
+		return x.Stale
 	}
 	return false
 }
@@ -3659,8 +3669,10 @@ func (x *OpenSessionResponse) GetTtlMs() uint64 {
 type KeepAliveRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// Optional: at most 256 holds to report on individually. Holds that are not named are renewed too.
-	Holds         []*HoldRef `protobuf:"bytes,2,rep,name=holds,proto3" json:"holds,omitempty"`
+	// Optional: at most 32,768 holds to report on individually. Holds that are not named are renewed too.
+	Holds []*HoldRef `protobuf:"bytes,2,rep,name=holds,proto3" json:"holds,omitempty"`
+	// Return the holds of the session that `holds` does not name, in KeepAliveResponse.orphans.
+	FindOrphans   bool `protobuf:"varint,3,opt,name=find_orphans,json=findOrphans,proto3" json:"find_orphans,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3707,6 +3719,13 @@ func (x *KeepAliveRequest) GetHolds() []*HoldRef {
 		return x.Holds
 	}
 	return nil
+}
+
+func (x *KeepAliveRequest) GetFindOrphans() bool {
+	if x != nil {
+		return x.FindOrphans
+	}
+	return false
 }
 
 // HoldRef identifies a hold by its lock name and fencing token.
@@ -3825,10 +3844,8 @@ func (x *HoldStatus) GetState() HoldState {
 
 type KeepAliveResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// True only if every hold granted before the request was sent is renewed or listed in `lost`, every hold in
-	// the request is HELD, and no loss is reported for the first time. A hold ended by a Release without
-	// session_id is listed in `lost` but does not clear this field, because holders use that form themselves.
-	// To make such a release clear it, list the hold in KeepAliveRequest.holds.
+	// True only if every shard with holds of the session has renewed them, every hold in the request is HELD, and there
+	// is no loss to report. Shards keep records of losses for a limited time only, so also compare `checksum`.
 	Renewed bool `protobuf:"varint,1,opt,name=renewed,proto3" json:"renewed,omitempty"`
 	// The shortest lease among the shards that renewed, measured from the time the request was sent; 0 if no
 	// shard renewed.
@@ -3847,6 +3864,18 @@ type KeepAliveResponse struct {
 	LostUnnamed uint64 `protobuf:"varint,4,opt,name=lost_unnamed,json=lostUnnamed,proto3" json:"lost_unnamed,omitempty"`
 	// One entry for each hold of the request, in the same order.
 	Holds []*HoldStatus `protobuf:"bytes,5,rep,name=holds,proto3" json:"holds,omitempty"`
+	// The number of holds in the shards that responded, and the sum of their digests modulo 2^48. The digest of a hold
+	// is the first six bytes, big-endian, of the SHA-256 of its token in decimal, a space, and its lock name.
+	//
+	// If `renewed` is set and the checksum equals that of the holds that the client relies on, all of them were renewed.
+	// A difference indicates a loss, an orphan, or a concurrent acquire, release or migration.
+	HoldCount uint64 `protobuf:"varint,6,opt,name=hold_count,json=holdCount,proto3" json:"hold_count,omitempty"`
+	Checksum  uint64 `protobuf:"varint,7,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	// With find_orphans: holds that the request did not name, about 64 per shard at most. They include those of acquires
+	// in progress. The client should cancel the others, or they are renewed for as long as the session lives.
+	Orphans []*Orphan `protobuf:"bytes,8,rep,name=orphans,proto3" json:"orphans,omitempty"`
+	// The session's home shard did not respond. Until it does, acquires fail and only named holds are renewed.
+	HomeUnavailable bool `protobuf:"varint,9,opt,name=home_unavailable,json=homeUnavailable,proto3" json:"home_unavailable,omitempty"`
 	// If set, the token to use for this session from now on. The cluster key is being rotated, and the token in the
 	// request stops working when its key is removed.
 	SessionId     string `protobuf:"bytes,30,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
@@ -3919,9 +3948,98 @@ func (x *KeepAliveResponse) GetHolds() []*HoldStatus {
 	return nil
 }
 
+func (x *KeepAliveResponse) GetHoldCount() uint64 {
+	if x != nil {
+		return x.HoldCount
+	}
+	return 0
+}
+
+func (x *KeepAliveResponse) GetChecksum() uint64 {
+	if x != nil {
+		return x.Checksum
+	}
+	return 0
+}
+
+func (x *KeepAliveResponse) GetOrphans() []*Orphan {
+	if x != nil {
+		return x.Orphans
+	}
+	return nil
+}
+
+func (x *KeepAliveResponse) GetHomeUnavailable() bool {
+	if x != nil {
+		return x.HomeUnavailable
+	}
+	return false
+}
+
 func (x *KeepAliveResponse) GetSessionId() string {
 	if x != nil {
 		return x.SessionId
+	}
+	return ""
+}
+
+// Orphan identifies a hold, and the acquire to cancel in order to end it.
+type Orphan struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Token         uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	RequestId     string                 `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Orphan) Reset() {
+	*x = Orphan{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Orphan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Orphan) ProtoMessage() {}
+
+func (x *Orphan) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
+func (*Orphan) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *Orphan) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Orphan) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *Orphan) GetRequestId() string {
+	if x != nil {
+		return x.RequestId
 	}
 	return ""
 }
@@ -3935,7 +4053,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3947,7 +4065,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3960,7 +4078,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *CloseSessionRequest) GetSessionId() string {
@@ -3978,7 +4096,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3990,7 +4108,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4003,7 +4121,7 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
 }
 
 // AcquireRequest requests a lock for a unary session. Fields without a comment are as in AcquireOp.
@@ -4023,7 +4141,8 @@ type AcquireRequest struct {
 	Tier Tier `protobuf:"varint,8,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
 	// An optional idempotency key: 32 hexadecimal digits, not all zero, unique within the session. A retry
 	// returns the original result while the hold or wait lasts and for four minutes afterwards. It must have
-	// the same name, mode, permits, limit, wait_ms, lock_delay_ms, value and min_hold_ms.
+	// the same name, mode, permits, limit, wait_ms, lock_delay_ms, value and min_hold_ms. A later copy counts as a new
+	// acquire; KeepAliveResponse.checksum reveals its hold.
 	//
 	// With a request_id, the acquire may still hold or wait after a disconnect or timeout, so the client must
 	// retry or cancel it. Without one, a disconnect cancels the acquire.
@@ -4042,7 +4161,7 @@ type AcquireRequest struct {
 
 func (x *AcquireRequest) Reset() {
 	*x = AcquireRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4054,7 +4173,7 @@ func (x *AcquireRequest) String() string {
 func (*AcquireRequest) ProtoMessage() {}
 
 func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4067,7 +4186,7 @@ func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireRequest.ProtoReflect.Descriptor instead.
 func (*AcquireRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *AcquireRequest) GetSessionId() string {
@@ -4181,7 +4300,7 @@ type AcquireResponse struct {
 
 func (x *AcquireResponse) Reset() {
 	*x = AcquireResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4193,7 +4312,7 @@ func (x *AcquireResponse) String() string {
 func (*AcquireResponse) ProtoMessage() {}
 
 func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4206,7 +4325,7 @@ func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResponse.ProtoReflect.Descriptor instead.
 func (*AcquireResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AcquireResponse) GetGranted() bool {
@@ -4270,7 +4389,7 @@ type ExtendRequest struct {
 
 func (x *ExtendRequest) Reset() {
 	*x = ExtendRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4282,7 +4401,7 @@ func (x *ExtendRequest) String() string {
 func (*ExtendRequest) ProtoMessage() {}
 
 func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4295,7 +4414,7 @@ func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendRequest.ProtoReflect.Descriptor instead.
 func (*ExtendRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ExtendRequest) GetName() string {
@@ -4329,7 +4448,7 @@ type ExtendResponse struct {
 
 func (x *ExtendResponse) Reset() {
 	*x = ExtendResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4341,7 +4460,7 @@ func (x *ExtendResponse) String() string {
 func (*ExtendResponse) ProtoMessage() {}
 
 func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4354,7 +4473,7 @@ func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendResponse.ProtoReflect.Descriptor instead.
 func (*ExtendResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ExtendResponse) GetLeaseForMs() uint64 {
@@ -4380,7 +4499,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4392,7 +4511,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4405,7 +4524,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReleaseRequest) GetName() string {
@@ -4451,7 +4570,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4463,7 +4582,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4476,7 +4595,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
 }
 
 type CancelRequest struct {
@@ -4490,7 +4609,7 @@ type CancelRequest struct {
 
 func (x *CancelRequest) Reset() {
 	*x = CancelRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4502,7 +4621,7 @@ func (x *CancelRequest) String() string {
 func (*CancelRequest) ProtoMessage() {}
 
 func (x *CancelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4515,7 +4634,7 @@ func (x *CancelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRequest.ProtoReflect.Descriptor instead.
 func (*CancelRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CancelRequest) GetSessionId() string {
@@ -4547,7 +4666,7 @@ type CancelResponse struct {
 
 func (x *CancelResponse) Reset() {
 	*x = CancelResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4559,7 +4678,7 @@ func (x *CancelResponse) String() string {
 func (*CancelResponse) ProtoMessage() {}
 
 func (x *CancelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4572,7 +4691,7 @@ func (x *CancelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelResponse.ProtoReflect.Descriptor instead.
 func (*CancelResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
 }
 
 type DescribeRequest struct {
@@ -4590,7 +4709,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4602,7 +4721,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4615,7 +4734,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -4671,7 +4790,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4683,7 +4802,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4696,7 +4815,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DescribeResponse) GetName() string {
@@ -4784,7 +4903,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4796,7 +4915,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4809,7 +4928,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Waiter) GetClient() string {
@@ -4862,7 +4981,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4874,7 +4993,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4887,7 +5006,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListRequest) GetWithWaiters() bool {
@@ -4934,7 +5053,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4946,7 +5065,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4959,7 +5078,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListResponse) GetLocks() []*DescribeResponse {
@@ -4994,7 +5113,7 @@ type CheckTokenRequest struct {
 
 func (x *CheckTokenRequest) Reset() {
 	*x = CheckTokenRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5006,7 +5125,7 @@ func (x *CheckTokenRequest) String() string {
 func (*CheckTokenRequest) ProtoMessage() {}
 
 func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5019,7 +5138,7 @@ func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenRequest.ProtoReflect.Descriptor instead.
 func (*CheckTokenRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CheckTokenRequest) GetName() string {
@@ -5052,7 +5171,7 @@ type CheckTokenResponse struct {
 
 func (x *CheckTokenResponse) Reset() {
 	*x = CheckTokenResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5064,7 +5183,7 @@ func (x *CheckTokenResponse) String() string {
 func (*CheckTokenResponse) ProtoMessage() {}
 
 func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5077,7 +5196,7 @@ func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenResponse.ProtoReflect.Descriptor instead.
 func (*CheckTokenResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *CheckTokenResponse) GetCurrent() bool {
@@ -5095,7 +5214,7 @@ type ListStrictOnlyRequest struct {
 
 func (x *ListStrictOnlyRequest) Reset() {
 	*x = ListStrictOnlyRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5107,7 +5226,7 @@ func (x *ListStrictOnlyRequest) String() string {
 func (*ListStrictOnlyRequest) ProtoMessage() {}
 
 func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5120,7 +5239,7 @@ func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyRequest.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{64}
 }
 
 type ListStrictOnlyResponse struct {
@@ -5138,7 +5257,7 @@ type ListStrictOnlyResponse struct {
 
 func (x *ListStrictOnlyResponse) Reset() {
 	*x = ListStrictOnlyResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5150,7 +5269,7 @@ func (x *ListStrictOnlyResponse) String() string {
 func (*ListStrictOnlyResponse) ProtoMessage() {}
 
 func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5163,7 +5282,7 @@ func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyResponse.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{64}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListStrictOnlyResponse) GetPatterns() []string {
@@ -5202,7 +5321,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5214,7 +5333,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5227,7 +5346,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{65}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ForceReleaseRequest) GetName() string {
@@ -5265,7 +5384,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5277,7 +5396,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5290,7 +5409,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{66}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ForceReleaseResponse) GetReleased() []*Holder {
@@ -5327,7 +5446,7 @@ type SetLimitRequest struct {
 
 func (x *SetLimitRequest) Reset() {
 	*x = SetLimitRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5339,7 +5458,7 @@ func (x *SetLimitRequest) String() string {
 func (*SetLimitRequest) ProtoMessage() {}
 
 func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5352,7 +5471,7 @@ func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitRequest.ProtoReflect.Descriptor instead.
 func (*SetLimitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{67}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *SetLimitRequest) GetName() string {
@@ -5388,7 +5507,7 @@ type SetLimitResponse struct {
 
 func (x *SetLimitResponse) Reset() {
 	*x = SetLimitResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5400,7 +5519,7 @@ func (x *SetLimitResponse) String() string {
 func (*SetLimitResponse) ProtoMessage() {}
 
 func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5413,7 +5532,7 @@ func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitResponse.ProtoReflect.Descriptor instead.
 func (*SetLimitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{68}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SetLimitResponse) GetPreviousLimit() uint32 {
@@ -5442,7 +5561,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5454,7 +5573,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5467,7 +5586,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{69}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -5498,7 +5617,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5510,7 +5629,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5523,7 +5642,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{70}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -5563,7 +5682,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5575,7 +5694,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5588,7 +5707,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{71}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -5645,7 +5764,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5657,7 +5776,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5670,7 +5789,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{72}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -5705,7 +5824,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[73]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5717,7 +5836,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[73]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5730,7 +5849,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{73}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -5910,11 +6029,12 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"%\n" +
 	"\fResumedEvent\x12\x15\n" +
-	"\x06ttl_ms\x18\x01 \x01(\x04R\x05ttlMs\"s\n" +
+	"\x06ttl_ms\x18\x01 \x01(\x04R\x05ttlMs\"\x89\x01\n" +
 	"\fRenewedEvent\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12-\n" +
 	"\x04acks\x18\x02 \x03(\v2\x19.mortise.lock.v1.RenewAckR\x04acks\x12\x1c\n" +
-	"\tunchanged\x18\x03 \x01(\bR\tunchanged\"\x9a\x02\n" +
+	"\tunchanged\x18\x03 \x01(\bR\tunchanged\x12\x14\n" +
+	"\x05stale\x18\x04 \x01(\bR\x05stale\"\x9a\x02\n" +
 	"\bRenewAck\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
@@ -6012,11 +6132,12 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x13OpenSessionResponse\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x15\n" +
-	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"a\n" +
+	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"\x84\x01\n" +
 	"\x10KeepAliveRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12.\n" +
-	"\x05holds\x18\x02 \x03(\v2\x18.mortise.lock.v1.HoldRefR\x05holds\"3\n" +
+	"\x05holds\x18\x02 \x03(\v2\x18.mortise.lock.v1.HoldRefR\x05holds\x12!\n" +
+	"\ffind_orphans\x18\x03 \x01(\bR\vfindOrphans\"3\n" +
 	"\aHoldRef\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\"h\n" +
@@ -6024,7 +6145,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"HoldStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x120\n" +
-	"\x05state\x18\x03 \x01(\x0e2\x1a.mortise.lock.v1.HoldStateR\x05state\"\xf3\x01\n" +
+	"\x05state\x18\x03 \x01(\x0e2\x1a.mortise.lock.v1.HoldStateR\x05state\"\x8c\x03\n" +
 	"\x11KeepAliveResponse\x12\x18\n" +
 	"\arenewed\x18\x01 \x01(\bR\arenewed\x12 \n" +
 	"\flease_for_ms\x18\x02 \x01(\x04R\n" +
@@ -6033,7 +6154,17 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\flost_unnamed\x18\x04 \x01(\x04R\vlostUnnamed\x121\n" +
 	"\x05holds\x18\x05 \x03(\v2\x1b.mortise.lock.v1.HoldStatusR\x05holds\x12\x1d\n" +
 	"\n" +
-	"session_id\x18\x1e \x01(\tR\tsessionId\"4\n" +
+	"hold_count\x18\x06 \x01(\x04R\tholdCount\x12\x1a\n" +
+	"\bchecksum\x18\a \x01(\x04R\bchecksum\x121\n" +
+	"\aorphans\x18\b \x03(\v2\x17.mortise.lock.v1.OrphanR\aorphans\x12)\n" +
+	"\x10home_unavailable\x18\t \x01(\bR\x0fhomeUnavailable\x12\x1d\n" +
+	"\n" +
+	"session_id\x18\x1e \x01(\tR\tsessionId\"Q\n" +
+	"\x06Orphan\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x03 \x01(\tR\trequestId\"4\n" +
 	"\x13CloseSessionRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\"\x16\n" +
@@ -6258,7 +6389,7 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 74)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
@@ -6312,34 +6443,35 @@ var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(*HoldRef)(nil),                // 49: mortise.lock.v1.HoldRef
 	(*HoldStatus)(nil),             // 50: mortise.lock.v1.HoldStatus
 	(*KeepAliveResponse)(nil),      // 51: mortise.lock.v1.KeepAliveResponse
-	(*CloseSessionRequest)(nil),    // 52: mortise.lock.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil),   // 53: mortise.lock.v1.CloseSessionResponse
-	(*AcquireRequest)(nil),         // 54: mortise.lock.v1.AcquireRequest
-	(*AcquireResponse)(nil),        // 55: mortise.lock.v1.AcquireResponse
-	(*ExtendRequest)(nil),          // 56: mortise.lock.v1.ExtendRequest
-	(*ExtendResponse)(nil),         // 57: mortise.lock.v1.ExtendResponse
-	(*ReleaseRequest)(nil),         // 58: mortise.lock.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),        // 59: mortise.lock.v1.ReleaseResponse
-	(*CancelRequest)(nil),          // 60: mortise.lock.v1.CancelRequest
-	(*CancelResponse)(nil),         // 61: mortise.lock.v1.CancelResponse
-	(*DescribeRequest)(nil),        // 62: mortise.lock.v1.DescribeRequest
-	(*DescribeResponse)(nil),       // 63: mortise.lock.v1.DescribeResponse
-	(*Waiter)(nil),                 // 64: mortise.lock.v1.Waiter
-	(*ListRequest)(nil),            // 65: mortise.lock.v1.ListRequest
-	(*ListResponse)(nil),           // 66: mortise.lock.v1.ListResponse
-	(*CheckTokenRequest)(nil),      // 67: mortise.lock.v1.CheckTokenRequest
-	(*CheckTokenResponse)(nil),     // 68: mortise.lock.v1.CheckTokenResponse
-	(*ListStrictOnlyRequest)(nil),  // 69: mortise.lock.v1.ListStrictOnlyRequest
-	(*ListStrictOnlyResponse)(nil), // 70: mortise.lock.v1.ListStrictOnlyResponse
-	(*ForceReleaseRequest)(nil),    // 71: mortise.lock.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),   // 72: mortise.lock.v1.ForceReleaseResponse
-	(*SetLimitRequest)(nil),        // 73: mortise.lock.v1.SetLimitRequest
-	(*SetLimitResponse)(nil),       // 74: mortise.lock.v1.SetLimitResponse
-	(*ListSessionsRequest)(nil),    // 75: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 76: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 77: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 78: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 79: mortise.lock.v1.RevokeSessionResponse
+	(*Orphan)(nil),                 // 52: mortise.lock.v1.Orphan
+	(*CloseSessionRequest)(nil),    // 53: mortise.lock.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil),   // 54: mortise.lock.v1.CloseSessionResponse
+	(*AcquireRequest)(nil),         // 55: mortise.lock.v1.AcquireRequest
+	(*AcquireResponse)(nil),        // 56: mortise.lock.v1.AcquireResponse
+	(*ExtendRequest)(nil),          // 57: mortise.lock.v1.ExtendRequest
+	(*ExtendResponse)(nil),         // 58: mortise.lock.v1.ExtendResponse
+	(*ReleaseRequest)(nil),         // 59: mortise.lock.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),        // 60: mortise.lock.v1.ReleaseResponse
+	(*CancelRequest)(nil),          // 61: mortise.lock.v1.CancelRequest
+	(*CancelResponse)(nil),         // 62: mortise.lock.v1.CancelResponse
+	(*DescribeRequest)(nil),        // 63: mortise.lock.v1.DescribeRequest
+	(*DescribeResponse)(nil),       // 64: mortise.lock.v1.DescribeResponse
+	(*Waiter)(nil),                 // 65: mortise.lock.v1.Waiter
+	(*ListRequest)(nil),            // 66: mortise.lock.v1.ListRequest
+	(*ListResponse)(nil),           // 67: mortise.lock.v1.ListResponse
+	(*CheckTokenRequest)(nil),      // 68: mortise.lock.v1.CheckTokenRequest
+	(*CheckTokenResponse)(nil),     // 69: mortise.lock.v1.CheckTokenResponse
+	(*ListStrictOnlyRequest)(nil),  // 70: mortise.lock.v1.ListStrictOnlyRequest
+	(*ListStrictOnlyResponse)(nil), // 71: mortise.lock.v1.ListStrictOnlyResponse
+	(*ForceReleaseRequest)(nil),    // 72: mortise.lock.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),   // 73: mortise.lock.v1.ForceReleaseResponse
+	(*SetLimitRequest)(nil),        // 74: mortise.lock.v1.SetLimitRequest
+	(*SetLimitResponse)(nil),       // 75: mortise.lock.v1.SetLimitResponse
+	(*ListSessionsRequest)(nil),    // 76: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 77: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 78: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 79: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 80: mortise.lock.v1.RevokeSessionResponse
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	7,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
@@ -6401,57 +6533,58 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	5,  // 56: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
 	29, // 57: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
 	50, // 58: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
-	0,  // 59: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
-	1,  // 60: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 61: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
-	1,  // 62: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
-	1,  // 63: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 64: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
-	0,  // 65: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	64, // 66: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	0,  // 67: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	63, // 68: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	1,  // 69: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 70: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	77, // 71: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	29, // 72: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	9,  // 73: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
-	46, // 74: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	48, // 75: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	52, // 76: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	54, // 77: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	56, // 78: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
-	58, // 79: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	60, // 80: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	62, // 81: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	65, // 82: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	67, // 83: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	69, // 84: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	71, // 85: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	73, // 86: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
-	75, // 87: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	78, // 88: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	21, // 89: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	47, // 90: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	51, // 91: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	53, // 92: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	55, // 93: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	57, // 94: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	59, // 95: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	61, // 96: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	63, // 97: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	66, // 98: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	68, // 99: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	70, // 100: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	72, // 101: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	74, // 102: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
-	76, // 103: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	79, // 104: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	89, // [89:105] is the sub-list for method output_type
-	73, // [73:89] is the sub-list for method input_type
-	73, // [73:73] is the sub-list for extension type_name
-	73, // [73:73] is the sub-list for extension extendee
-	0,  // [0:73] is the sub-list for field type_name
+	52, // 59: mortise.lock.v1.KeepAliveResponse.orphans:type_name -> mortise.lock.v1.Orphan
+	0,  // 60: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
+	1,  // 61: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 62: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
+	1,  // 63: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
+	1,  // 64: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 65: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
+	0,  // 66: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
+	65, // 67: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	0,  // 68: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	64, // 69: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	1,  // 70: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 71: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	78, // 72: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	29, // 73: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	9,  // 74: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
+	46, // 75: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	48, // 76: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	53, // 77: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	55, // 78: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	57, // 79: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
+	59, // 80: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	61, // 81: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	63, // 82: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	66, // 83: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	68, // 84: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	70, // 85: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	72, // 86: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	74, // 87: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
+	76, // 88: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	79, // 89: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	21, // 90: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	47, // 91: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	51, // 92: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	54, // 93: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	56, // 94: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	58, // 95: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	60, // 96: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	62, // 97: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	64, // 98: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	67, // 99: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	69, // 100: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	71, // 101: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	73, // 102: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	75, // 103: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
+	77, // 104: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	80, // 105: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	90, // [90:106] is the sub-list for method output_type
+	74, // [74:90] is the sub-list for method input_type
+	74, // [74:74] is the sub-list for extension type_name
+	74, // [74:74] is the sub-list for extension extendee
+	0,  // [0:74] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
@@ -6495,19 +6628,19 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*EpochEvent_Lost)(nil),
 	}
 	file_mortise_lock_v1_lock_proto_msgTypes[40].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[48].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[50].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[56].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[59].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[65].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[69].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[49].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[51].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[57].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[60].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[66].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[70].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   74,
+			NumMessages:   75,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

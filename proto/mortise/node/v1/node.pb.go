@@ -2731,10 +2731,12 @@ type Probe struct {
 	Renew bool `protobuf:"varint,2,opt,name=renew,proto3" json:"renew,omitempty"`
 	// Report lost holds, except those of this registration up to this epoch. Unset: report none.
 	LossesAfter *v11.KnownEpoch `protobuf:"bytes,3,opt,name=losses_after,json=lossesAfter,proto3" json:"losses_after,omitempty"`
-	// If set, the probe checks the hold with this lock name and fencing token. The result then omits `ended`,
-	// `losses`, `moved_to`, `frozen_to` and `links`. It can fail with MOVED, but not with FROZEN.
-	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
-	Token         uint64 `protobuf:"varint,5,opt,name=token,proto3" json:"token,omitempty"`
+	// Holds to report on individually.
+	Holds []*v11.HoldRef `protobuf:"bytes,4,rep,name=holds,proto3" json:"holds,omitempty"`
+	// List some of the registration's holds that `holds` does not name.
+	FindOrphans bool `protobuf:"varint,5,opt,name=find_orphans,json=findOrphans,proto3" json:"find_orphans,omitempty"`
+	// The renewal counts from this long before its arrival.
+	AgeMs         uint64 `protobuf:"varint,6,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2790,16 +2792,131 @@ func (x *Probe) GetLossesAfter() *v11.KnownEpoch {
 	return nil
 }
 
-func (x *Probe) GetName() string {
+func (x *Probe) GetHolds() []*v11.HoldRef {
 	if x != nil {
-		return x.Name
+		return x.Holds
 	}
-	return ""
+	return nil
 }
 
-func (x *Probe) GetToken() uint64 {
+func (x *Probe) GetFindOrphans() bool {
 	if x != nil {
-		return x.Token
+		return x.FindOrphans
+	}
+	return false
+}
+
+func (x *Probe) GetAgeMs() uint64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+// HoldSum is a number of holds and their checksum, as in mortise.lock.v1.KeepAliveResponse.
+type HoldSum struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Count         uint64                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	Checksum      uint64                 `protobuf:"varint,2,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HoldSum) Reset() {
+	*x = HoldSum{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HoldSum) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HoldSum) ProtoMessage() {}
+
+func (x *HoldSum) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HoldSum.ProtoReflect.Descriptor instead.
+func (*HoldSum) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *HoldSum) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *HoldSum) GetChecksum() uint64 {
+	if x != nil {
+		return x.Checksum
+	}
+	return 0
+}
+
+// ProbedHold is the result for one entry of Probe.holds.
+type ProbedHold struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// UNKNOWN if the shard cannot tell, because it does not serve the name.
+	State v11.HoldState `protobuf:"varint,1,opt,name=state,proto3,enum=mortise.lock.v1.HoldState" json:"state,omitempty"`
+	// With UNKNOWN: the shard to which the name has migrated, or 0.
+	MovedTo       uint32 `protobuf:"varint,2,opt,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProbedHold) Reset() {
+	*x = ProbedHold{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProbedHold) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProbedHold) ProtoMessage() {}
+
+func (x *ProbedHold) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProbedHold.ProtoReflect.Descriptor instead.
+func (*ProbedHold) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *ProbedHold) GetState() v11.HoldState {
+	if x != nil {
+		return x.State
+	}
+	return v11.HoldState(0)
+}
+
+func (x *ProbedHold) GetMovedTo() uint32 {
+	if x != nil {
+		return x.MovedTo
 	}
 	return 0
 }
@@ -2813,8 +2930,8 @@ type ProbeResult struct {
 	LeaseMs uint64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	Holds   uint64 `protobuf:"varint,4,opt,name=holds,proto3" json:"holds,omitempty"`
 	Waits   uint64 `protobuf:"varint,5,opt,name=waits,proto3" json:"waits,omitempty"`
-	// The registration has the hold that the probe named.
-	Held bool `protobuf:"varint,6,opt,name=held,proto3" json:"held,omitempty"`
+	// One entry for each of Probe.holds.
+	Named []*ProbedHold `protobuf:"bytes,6,rep,name=named,proto3" json:"named,omitempty"`
 	// The session's last ended registration, if the shard remembers it.
 	Ended  *EndedRegistration `protobuf:"bytes,7,opt,name=ended,proto3" json:"ended,omitempty"`
 	Losses []*v11.EpochEvent  `protobuf:"bytes,8,rep,name=losses,proto3" json:"losses,omitempty"`
@@ -2826,13 +2943,17 @@ type ProbeResult struct {
 	Links []*Link `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`
 	// The latest epoch with a possible involuntary loss that the shard cannot list, or 0.
 	UnnamedLossEpoch uint64 `protobuf:"varint,12,opt,name=unnamed_loss_epoch,json=unnamedLossEpoch,proto3" json:"unnamed_loss_epoch,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The registration's holds: one entry for each frozen span with some of them, and one for the rest. Both shards of a
+	// migration report the same entry for a span.
+	Sums          []*HoldSum    `protobuf:"bytes,13,rep,name=sums,proto3" json:"sums,omitempty"`
+	Orphans       []*v11.Orphan `protobuf:"bytes,14,rep,name=orphans,proto3" json:"orphans,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ProbeResult) Reset() {
 	*x = ProbeResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2844,7 +2965,7 @@ func (x *ProbeResult) String() string {
 func (*ProbeResult) ProtoMessage() {}
 
 func (x *ProbeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2857,7 +2978,7 @@ func (x *ProbeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResult.ProtoReflect.Descriptor instead.
 func (*ProbeResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ProbeResult) GetRegistration() uint64 {
@@ -2895,11 +3016,11 @@ func (x *ProbeResult) GetWaits() uint64 {
 	return 0
 }
 
-func (x *ProbeResult) GetHeld() bool {
+func (x *ProbeResult) GetNamed() []*ProbedHold {
 	if x != nil {
-		return x.Held
+		return x.Named
 	}
-	return false
+	return nil
 }
 
 func (x *ProbeResult) GetEnded() *EndedRegistration {
@@ -2944,6 +3065,20 @@ func (x *ProbeResult) GetUnnamedLossEpoch() uint64 {
 	return 0
 }
 
+func (x *ProbeResult) GetSums() []*HoldSum {
+	if x != nil {
+		return x.Sums
+	}
+	return nil
+}
+
+func (x *ProbeResult) GetOrphans() []*v11.Orphan {
+	if x != nil {
+		return x.Orphans
+	}
+	return nil
+}
+
 // Link is the home shard's record of another shard that a unary session uses.
 type Link struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -2959,7 +3094,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2971,7 +3106,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2984,7 +3119,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Link) GetShard() uint32 {
@@ -3028,7 +3163,7 @@ type UpdateLinks struct {
 
 func (x *UpdateLinks) Reset() {
 	*x = UpdateLinks{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3040,7 +3175,7 @@ func (x *UpdateLinks) String() string {
 func (*UpdateLinks) ProtoMessage() {}
 
 func (x *UpdateLinks) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3053,7 +3188,7 @@ func (x *UpdateLinks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateLinks.ProtoReflect.Descriptor instead.
 func (*UpdateLinks) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *UpdateLinks) GetSessionId() []byte {
@@ -3089,7 +3224,7 @@ type LinkUpdate struct {
 
 func (x *LinkUpdate) Reset() {
 	*x = LinkUpdate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3101,7 +3236,7 @@ func (x *LinkUpdate) String() string {
 func (*LinkUpdate) ProtoMessage() {}
 
 func (x *LinkUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3114,7 +3249,7 @@ func (x *LinkUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkUpdate.ProtoReflect.Descriptor instead.
 func (*LinkUpdate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *LinkUpdate) GetShard() uint32 {
@@ -3148,7 +3283,7 @@ type UpdateLinksResult struct {
 
 func (x *UpdateLinksResult) Reset() {
 	*x = UpdateLinksResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3160,7 +3295,7 @@ func (x *UpdateLinksResult) String() string {
 func (*UpdateLinksResult) ProtoMessage() {}
 
 func (x *UpdateLinksResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3173,7 +3308,7 @@ func (x *UpdateLinksResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateLinksResult.ProtoReflect.Descriptor instead.
 func (*UpdateLinksResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *UpdateLinksResult) GetLeaseMs() uint64 {
@@ -3196,7 +3331,7 @@ type Located struct {
 
 func (x *Located) Reset() {
 	*x = Located{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3208,7 +3343,7 @@ func (x *Located) String() string {
 func (*Located) ProtoMessage() {}
 
 func (x *Located) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3221,7 +3356,7 @@ func (x *Located) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Located.ProtoReflect.Descriptor instead.
 func (*Located) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Located) GetShard() uint32 {
@@ -3264,7 +3399,7 @@ type ListRegistrationsResult struct {
 
 func (x *ListRegistrationsResult) Reset() {
 	*x = ListRegistrationsResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3276,7 +3411,7 @@ func (x *ListRegistrationsResult) String() string {
 func (*ListRegistrationsResult) ProtoMessage() {}
 
 func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3289,7 +3424,7 @@ func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrationsResult.ProtoReflect.Descriptor instead.
 func (*ListRegistrationsResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListRegistrationsResult) GetRegistrations() []*RegistrationInfo {
@@ -3320,7 +3455,7 @@ type RegistrationInfo struct {
 
 func (x *RegistrationInfo) Reset() {
 	*x = RegistrationInfo{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +3467,7 @@ func (x *RegistrationInfo) String() string {
 func (*RegistrationInfo) ProtoMessage() {}
 
 func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3480,7 @@ func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistrationInfo.ProtoReflect.Descriptor instead.
 func (*RegistrationInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RegistrationInfo) GetSessionId() []byte {
@@ -3400,7 +3535,7 @@ type RenewBatch struct {
 
 func (x *RenewBatch) Reset() {
 	*x = RenewBatch{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3412,7 +3547,7 @@ func (x *RenewBatch) String() string {
 func (*RenewBatch) ProtoMessage() {}
 
 func (x *RenewBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3425,7 +3560,7 @@ func (x *RenewBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewBatch.ProtoReflect.Descriptor instead.
 func (*RenewBatch) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RenewBatch) GetRenewals() []*Renew {
@@ -3452,7 +3587,7 @@ type Renew struct {
 
 func (x *Renew) Reset() {
 	*x = Renew{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3464,7 +3599,7 @@ func (x *Renew) String() string {
 func (*Renew) ProtoMessage() {}
 
 func (x *Renew) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3477,7 +3612,7 @@ func (x *Renew) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renew.ProtoReflect.Descriptor instead.
 func (*Renew) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Renew) GetSessionId() []byte {
@@ -3534,7 +3669,7 @@ type Renewed struct {
 
 func (x *Renewed) Reset() {
 	*x = Renewed{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3546,7 +3681,7 @@ func (x *Renewed) String() string {
 func (*Renewed) ProtoMessage() {}
 
 func (x *Renewed) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3559,7 +3694,7 @@ func (x *Renewed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renewed.ProtoReflect.Descriptor instead.
 func (*Renewed) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Renewed) GetSessionId() []byte {
@@ -3627,7 +3762,7 @@ type Push struct {
 
 func (x *Push) Reset() {
 	*x = Push{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3639,7 +3774,7 @@ func (x *Push) String() string {
 func (*Push) ProtoMessage() {}
 
 func (x *Push) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3652,7 +3787,7 @@ func (x *Push) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Push.ProtoReflect.Descriptor instead.
 func (*Push) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Push) GetSessionId() []byte {
@@ -3732,7 +3867,7 @@ type Moved struct {
 
 func (x *Moved) Reset() {
 	*x = Moved{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3744,7 +3879,7 @@ func (x *Moved) String() string {
 func (*Moved) ProtoMessage() {}
 
 func (x *Moved) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3757,7 +3892,7 @@ func (x *Moved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moved.ProtoReflect.Descriptor instead.
 func (*Moved) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Moved) GetShard() uint32 {
@@ -3792,7 +3927,7 @@ type QuotaSubject struct {
 
 func (x *QuotaSubject) Reset() {
 	*x = QuotaSubject{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3804,7 +3939,7 @@ func (x *QuotaSubject) String() string {
 func (*QuotaSubject) ProtoMessage() {}
 
 func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3817,7 +3952,7 @@ func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaSubject.ProtoReflect.Descriptor instead.
 func (*QuotaSubject) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *QuotaSubject) GetScope() v1.QuotaScope {
@@ -3853,7 +3988,7 @@ type SyncUsageRequest struct {
 
 func (x *SyncUsageRequest) Reset() {
 	*x = SyncUsageRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3865,7 +4000,7 @@ func (x *SyncUsageRequest) String() string {
 func (*SyncUsageRequest) ProtoMessage() {}
 
 func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3878,7 +4013,7 @@ func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageRequest.ProtoReflect.Descriptor instead.
 func (*SyncUsageRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SyncUsageRequest) GetClusterId() string {
@@ -3944,7 +4079,7 @@ type AccountReport struct {
 
 func (x *AccountReport) Reset() {
 	*x = AccountReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3956,7 +4091,7 @@ func (x *AccountReport) String() string {
 func (*AccountReport) ProtoMessage() {}
 
 func (x *AccountReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3969,7 +4104,7 @@ func (x *AccountReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountReport.ProtoReflect.Descriptor instead.
 func (*AccountReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *AccountReport) GetSubject() *QuotaSubject {
@@ -4033,7 +4168,7 @@ type Traffic struct {
 
 func (x *Traffic) Reset() {
 	*x = Traffic{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4045,7 +4180,7 @@ func (x *Traffic) String() string {
 func (*Traffic) ProtoMessage() {}
 
 func (x *Traffic) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4058,7 +4193,7 @@ func (x *Traffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Traffic.ProtoReflect.Descriptor instead.
 func (*Traffic) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Traffic) GetSubject() *QuotaSubject {
@@ -4097,7 +4232,7 @@ type SyncUsageResponse struct {
 
 func (x *SyncUsageResponse) Reset() {
 	*x = SyncUsageResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4109,7 +4244,7 @@ func (x *SyncUsageResponse) String() string {
 func (*SyncUsageResponse) ProtoMessage() {}
 
 func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4122,7 +4257,7 @@ func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageResponse.ProtoReflect.Descriptor instead.
 func (*SyncUsageResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SyncUsageResponse) GetAccounts() []*AccountTotal {
@@ -4172,7 +4307,7 @@ type AccountTotal struct {
 
 func (x *AccountTotal) Reset() {
 	*x = AccountTotal{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4184,7 +4319,7 @@ func (x *AccountTotal) String() string {
 func (*AccountTotal) ProtoMessage() {}
 
 func (x *AccountTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4197,7 +4332,7 @@ func (x *AccountTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountTotal.ProtoReflect.Descriptor instead.
 func (*AccountTotal) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AccountTotal) GetBacklogUs() uint64 {
@@ -4261,7 +4396,7 @@ type RaftRequest struct {
 
 func (x *RaftRequest) Reset() {
 	*x = RaftRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4273,7 +4408,7 @@ func (x *RaftRequest) String() string {
 func (*RaftRequest) ProtoMessage() {}
 
 func (x *RaftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4286,7 +4421,7 @@ func (x *RaftRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftRequest.ProtoReflect.Descriptor instead.
 func (*RaftRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RaftRequest) GetHello() *RaftHello {
@@ -4316,7 +4451,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4463,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4476,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -4381,7 +4516,7 @@ type RaftResponse struct {
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4393,7 +4528,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4406,7 +4541,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -4428,7 +4563,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4440,7 +4575,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4453,7 +4588,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -4492,7 +4627,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4504,7 +4639,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4517,7 +4652,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -4570,7 +4705,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4582,7 +4717,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4595,7 +4730,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 type BootstrapRequest struct {
@@ -4610,7 +4745,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4622,7 +4757,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4635,7 +4770,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *BootstrapRequest) GetMap() *v1.Map {
@@ -4667,7 +4802,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4679,7 +4814,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4692,7 +4827,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 type StatusRequest struct {
@@ -4703,7 +4838,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4715,7 +4850,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4728,7 +4863,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 type HashReplicaRequest struct {
@@ -4744,7 +4879,7 @@ type HashReplicaRequest struct {
 
 func (x *HashReplicaRequest) Reset() {
 	*x = HashReplicaRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4756,7 +4891,7 @@ func (x *HashReplicaRequest) String() string {
 func (*HashReplicaRequest) ProtoMessage() {}
 
 func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4769,7 +4904,7 @@ func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaRequest.ProtoReflect.Descriptor instead.
 func (*HashReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *HashReplicaRequest) GetClusterId() string {
@@ -4812,7 +4947,7 @@ type HashReplicaResponse struct {
 
 func (x *HashReplicaResponse) Reset() {
 	*x = HashReplicaResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4824,7 +4959,7 @@ func (x *HashReplicaResponse) String() string {
 func (*HashReplicaResponse) ProtoMessage() {}
 
 func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4837,7 +4972,7 @@ func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaResponse.ProtoReflect.Descriptor instead.
 func (*HashReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *HashReplicaResponse) GetHash() uint64 {
@@ -4865,7 +5000,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4877,7 +5012,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4890,7 +5025,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *StatusResponse) GetStatus() *v1.NodeStatus {
@@ -4915,7 +5050,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4927,7 +5062,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4940,7 +5075,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 type IdentifyResponse struct {
@@ -4957,7 +5092,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4969,7 +5104,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4982,7 +5117,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -5027,7 +5162,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5039,7 +5174,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5052,7 +5187,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ReportRequest) GetClusterId() string {
@@ -5100,7 +5235,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5112,7 +5247,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5125,7 +5260,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReportResponse) GetGeneration() uint64 {
@@ -5154,7 +5289,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5166,7 +5301,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5179,7 +5314,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -5230,7 +5365,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5242,7 +5377,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5255,7 +5390,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -5330,7 +5465,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5342,7 +5477,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5355,7 +5490,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -5432,7 +5567,7 @@ type DriveMigrationRequest struct {
 
 func (x *DriveMigrationRequest) Reset() {
 	*x = DriveMigrationRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5444,7 +5579,7 @@ func (x *DriveMigrationRequest) String() string {
 func (*DriveMigrationRequest) ProtoMessage() {}
 
 func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5457,7 +5592,7 @@ func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
 func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DriveMigrationRequest) GetClusterId() string {
@@ -5496,7 +5631,7 @@ type DriveMigrationResponse struct {
 
 func (x *DriveMigrationResponse) Reset() {
 	*x = DriveMigrationResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5508,7 +5643,7 @@ func (x *DriveMigrationResponse) String() string {
 func (*DriveMigrationResponse) ProtoMessage() {}
 
 func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5521,7 +5656,7 @@ func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
 func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
@@ -5591,7 +5726,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5603,7 +5738,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5616,7 +5751,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -5651,7 +5786,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5663,7 +5798,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5676,7 +5811,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -5713,7 +5848,7 @@ type MigrationStepRequest struct {
 
 func (x *MigrationStepRequest) Reset() {
 	*x = MigrationStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5725,7 +5860,7 @@ func (x *MigrationStepRequest) String() string {
 func (*MigrationStepRequest) ProtoMessage() {}
 
 func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5738,7 +5873,7 @@ func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
 func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *MigrationStepRequest) GetClusterId() string {
@@ -5779,7 +5914,7 @@ type MigrationStepResponse struct {
 
 func (x *MigrationStepResponse) Reset() {
 	*x = MigrationStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5791,7 +5926,7 @@ func (x *MigrationStepResponse) String() string {
 func (*MigrationStepResponse) ProtoMessage() {}
 
 func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5804,7 +5939,7 @@ func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
 func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *MigrationStepResponse) GetStatus() uint32 {
@@ -5865,7 +6000,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5877,7 +6012,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5890,7 +6025,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -5931,7 +6066,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5943,7 +6078,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5956,7 +6091,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -6053,7 +6188,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6065,7 +6200,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6078,7 +6213,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -6110,7 +6245,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6122,7 +6257,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6135,7 +6270,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -6194,7 +6329,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6206,7 +6341,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6219,7 +6354,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -6316,7 +6451,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6328,7 +6463,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6341,7 +6476,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -6402,7 +6537,7 @@ type HotName struct {
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6414,7 +6549,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6427,7 +6562,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *HotName) GetName() string {
@@ -6488,7 +6623,7 @@ type ReportFastNamesRequest struct {
 
 func (x *ReportFastNamesRequest) Reset() {
 	*x = ReportFastNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6500,7 +6635,7 @@ func (x *ReportFastNamesRequest) String() string {
 func (*ReportFastNamesRequest) ProtoMessage() {}
 
 func (x *ReportFastNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6513,7 +6648,7 @@ func (x *ReportFastNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportFastNamesRequest.ProtoReflect.Descriptor instead.
 func (*ReportFastNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ReportFastNamesRequest) GetClusterId() string {
@@ -6559,7 +6694,7 @@ type ReportFastNamesResponse struct {
 
 func (x *ReportFastNamesResponse) Reset() {
 	*x = ReportFastNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6571,7 +6706,7 @@ func (x *ReportFastNamesResponse) String() string {
 func (*ReportFastNamesResponse) ProtoMessage() {}
 
 func (x *ReportFastNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6584,7 +6719,7 @@ func (x *ReportFastNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportFastNamesResponse.ProtoReflect.Descriptor instead.
 func (*ReportFastNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
 }
 
 type JoinRequest struct {
@@ -6607,7 +6742,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6619,7 +6754,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6632,7 +6767,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -6709,7 +6844,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6721,7 +6856,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6734,7 +6869,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -6765,7 +6900,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6777,7 +6912,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6790,7 +6925,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *InitPlan) GetMap() *v1.Map {
@@ -7018,28 +7153,38 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x18\n" +
 	"\acomment\x18\x05 \x01(\tR\acomment\x12\x14\n" +
 	"\x05holds\x18\a \x01(\x04R\x05holds\x12-\n" +
-	"\x04lost\x18\b \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lost\"\xa6\x01\n" +
+	"\x04lost\x18\b \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lost\"\xe6\x01\n" +
 	"\x05Probe\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x14\n" +
 	"\x05renew\x18\x02 \x01(\bR\x05renew\x12>\n" +
-	"\flosses_after\x18\x03 \x01(\v2\x1b.mortise.lock.v1.KnownEpochR\vlossesAfter\x12\x12\n" +
-	"\x04name\x18\x04 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x05 \x01(\x04R\x05token\"\xa4\x03\n" +
+	"\flosses_after\x18\x03 \x01(\v2\x1b.mortise.lock.v1.KnownEpochR\vlossesAfter\x12.\n" +
+	"\x05holds\x18\x04 \x03(\v2\x18.mortise.lock.v1.HoldRefR\x05holds\x12!\n" +
+	"\ffind_orphans\x18\x05 \x01(\bR\vfindOrphans\x12\x15\n" +
+	"\x06age_ms\x18\x06 \x01(\x04R\x05ageMs\";\n" +
+	"\aHoldSum\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1a\n" +
+	"\bchecksum\x18\x02 \x01(\x04R\bchecksum\"Y\n" +
+	"\n" +
+	"ProbedHold\x120\n" +
+	"\x05state\x18\x01 \x01(\x0e2\x1a.mortise.lock.v1.HoldStateR\x05state\x12\x19\n" +
+	"\bmoved_to\x18\x02 \x01(\rR\amovedTo\"\xa4\x04\n" +
 	"\vProbeResult\x12\"\n" +
 	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x19\n" +
 	"\blease_ms\x18\x03 \x01(\x04R\aleaseMs\x12\x14\n" +
 	"\x05holds\x18\x04 \x01(\x04R\x05holds\x12\x14\n" +
-	"\x05waits\x18\x05 \x01(\x04R\x05waits\x12\x12\n" +
-	"\x04held\x18\x06 \x01(\bR\x04held\x128\n" +
+	"\x05waits\x18\x05 \x01(\x04R\x05waits\x121\n" +
+	"\x05named\x18\x06 \x03(\v2\x1b.mortise.node.v1.ProbedHoldR\x05named\x128\n" +
 	"\x05ended\x18\a \x01(\v2\".mortise.node.v1.EndedRegistrationR\x05ended\x123\n" +
 	"\x06losses\x18\b \x03(\v2\x1b.mortise.lock.v1.EpochEventR\x06losses\x12\x19\n" +
 	"\bmoved_to\x18\t \x03(\rR\amovedTo\x12\x1b\n" +
 	"\tfrozen_to\x18\n" +
 	" \x03(\rR\bfrozenTo\x12+\n" +
 	"\x05links\x18\v \x03(\v2\x15.mortise.node.v1.LinkR\x05links\x12,\n" +
-	"\x12unnamed_loss_epoch\x18\f \x01(\x04R\x10unnamedLossEpoch\"`\n" +
+	"\x12unnamed_loss_epoch\x18\f \x01(\x04R\x10unnamedLossEpoch\x12,\n" +
+	"\x04sums\x18\r \x03(\v2\x18.mortise.node.v1.HoldSumR\x04sums\x121\n" +
+	"\aorphans\x18\x0e \x03(\v2\x17.mortise.lock.v1.OrphanR\aorphans\"`\n" +
 	"\x04Link\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x03R\aversion\x12\x16\n" +
@@ -7401,7 +7546,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(LinkOp)(0),                        // 0: mortise.node.v1.LinkOp
 	(*ExchangeRequest)(nil),            // 1: mortise.node.v1.ExchangeRequest
@@ -7434,99 +7579,104 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*LocateResult)(nil),               // 28: mortise.node.v1.LocateResult
 	(*EndedRegistration)(nil),          // 29: mortise.node.v1.EndedRegistration
 	(*Probe)(nil),                      // 30: mortise.node.v1.Probe
-	(*ProbeResult)(nil),                // 31: mortise.node.v1.ProbeResult
-	(*Link)(nil),                       // 32: mortise.node.v1.Link
-	(*UpdateLinks)(nil),                // 33: mortise.node.v1.UpdateLinks
-	(*LinkUpdate)(nil),                 // 34: mortise.node.v1.LinkUpdate
-	(*UpdateLinksResult)(nil),          // 35: mortise.node.v1.UpdateLinksResult
-	(*Located)(nil),                    // 36: mortise.node.v1.Located
-	(*ListRegistrationsResult)(nil),    // 37: mortise.node.v1.ListRegistrationsResult
-	(*RegistrationInfo)(nil),           // 38: mortise.node.v1.RegistrationInfo
-	(*RenewBatch)(nil),                 // 39: mortise.node.v1.RenewBatch
-	(*Renew)(nil),                      // 40: mortise.node.v1.Renew
-	(*Renewed)(nil),                    // 41: mortise.node.v1.Renewed
-	(*Push)(nil),                       // 42: mortise.node.v1.Push
-	(*Moved)(nil),                      // 43: mortise.node.v1.Moved
-	(*QuotaSubject)(nil),               // 44: mortise.node.v1.QuotaSubject
-	(*SyncUsageRequest)(nil),           // 45: mortise.node.v1.SyncUsageRequest
-	(*AccountReport)(nil),              // 46: mortise.node.v1.AccountReport
-	(*Traffic)(nil),                    // 47: mortise.node.v1.Traffic
-	(*SyncUsageResponse)(nil),          // 48: mortise.node.v1.SyncUsageResponse
-	(*AccountTotal)(nil),               // 49: mortise.node.v1.AccountTotal
-	(*RaftRequest)(nil),                // 50: mortise.node.v1.RaftRequest
-	(*RaftHello)(nil),                  // 51: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),               // 52: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),            // 53: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),             // 54: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),           // 55: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),           // 56: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),          // 57: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),              // 58: mortise.node.v1.StatusRequest
-	(*HashReplicaRequest)(nil),         // 59: mortise.node.v1.HashReplicaRequest
-	(*HashReplicaResponse)(nil),        // 60: mortise.node.v1.HashReplicaResponse
-	(*StatusResponse)(nil),             // 61: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),            // 62: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),           // 63: mortise.node.v1.IdentifyResponse
-	(*ReportRequest)(nil),              // 64: mortise.node.v1.ReportRequest
-	(*ReportResponse)(nil),             // 65: mortise.node.v1.ReportResponse
-	(*SetMembersRequest)(nil),          // 66: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),         // 67: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),               // 68: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),      // 69: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),     // 70: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),          // 71: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),         // 72: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),       // 73: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),      // 74: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),                // 75: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),               // 76: mortise.node.v1.LoadResponse
-	(*RegionRTT)(nil),                  // 77: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),               // 78: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),            // 79: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),                // 80: mortise.node.v1.CallerCount
-	(*HotName)(nil),                    // 81: mortise.node.v1.HotName
-	(*ReportFastNamesRequest)(nil),     // 82: mortise.node.v1.ReportFastNamesRequest
-	(*ReportFastNamesResponse)(nil),    // 83: mortise.node.v1.ReportFastNamesResponse
-	(*JoinRequest)(nil),                // 84: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),               // 85: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                   // 86: mortise.node.v1.InitPlan
-	(*v1.GatewayVersion)(nil),          // 87: mortise.placement.v1.GatewayVersion
-	(*v11.Failure)(nil),                // 88: mortise.lock.v1.Failure
-	(v11.FastVerb)(0),                  // 89: mortise.lock.v1.FastVerb
-	(v11.Mode)(0),                      // 90: mortise.lock.v1.Mode
-	(v11.LostReason)(0),                // 91: mortise.lock.v1.LostReason
-	(*v11.DescribeResponse)(nil),       // 92: mortise.lock.v1.DescribeResponse
-	(*v11.InventoryEvent)(nil),         // 93: mortise.lock.v1.InventoryEvent
-	(*v11.CheckTokenResponse)(nil),     // 94: mortise.lock.v1.CheckTokenResponse
-	(*v11.ForceReleaseResponse)(nil),   // 95: mortise.lock.v1.ForceReleaseResponse
-	(*v11.FastEvent)(nil),              // 96: mortise.lock.v1.FastEvent
-	(*v11.SetLimitResponse)(nil),       // 97: mortise.lock.v1.SetLimitResponse
-	(*v11.LostHold)(nil),               // 98: mortise.lock.v1.LostHold
-	(*v11.GrantedEvent)(nil),           // 99: mortise.lock.v1.GrantedEvent
-	(*v11.WaitingEvent)(nil),           // 100: mortise.lock.v1.WaitingEvent
-	(*v11.EndedEvent)(nil),             // 101: mortise.lock.v1.EndedEvent
-	(*v1.Selector)(nil),                // 102: mortise.placement.v1.Selector
-	(*v11.KnownEpoch)(nil),             // 103: mortise.lock.v1.KnownEpoch
-	(*v11.EpochEvent)(nil),             // 104: mortise.lock.v1.EpochEvent
-	(*v11.RenewAck)(nil),               // 105: mortise.lock.v1.RenewAck
-	(*v11.LostEvent)(nil),              // 106: mortise.lock.v1.LostEvent
-	(*v11.RegistrationEndedEvent)(nil), // 107: mortise.lock.v1.RegistrationEndedEvent
-	(v1.QuotaScope)(0),                 // 108: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                     // 109: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),              // 110: mortise.placement.v1.NodeStatus
-	(*v1.Replica)(nil),                 // 111: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),               // 112: mortise.placement.v1.Migration
+	(*HoldSum)(nil),                    // 31: mortise.node.v1.HoldSum
+	(*ProbedHold)(nil),                 // 32: mortise.node.v1.ProbedHold
+	(*ProbeResult)(nil),                // 33: mortise.node.v1.ProbeResult
+	(*Link)(nil),                       // 34: mortise.node.v1.Link
+	(*UpdateLinks)(nil),                // 35: mortise.node.v1.UpdateLinks
+	(*LinkUpdate)(nil),                 // 36: mortise.node.v1.LinkUpdate
+	(*UpdateLinksResult)(nil),          // 37: mortise.node.v1.UpdateLinksResult
+	(*Located)(nil),                    // 38: mortise.node.v1.Located
+	(*ListRegistrationsResult)(nil),    // 39: mortise.node.v1.ListRegistrationsResult
+	(*RegistrationInfo)(nil),           // 40: mortise.node.v1.RegistrationInfo
+	(*RenewBatch)(nil),                 // 41: mortise.node.v1.RenewBatch
+	(*Renew)(nil),                      // 42: mortise.node.v1.Renew
+	(*Renewed)(nil),                    // 43: mortise.node.v1.Renewed
+	(*Push)(nil),                       // 44: mortise.node.v1.Push
+	(*Moved)(nil),                      // 45: mortise.node.v1.Moved
+	(*QuotaSubject)(nil),               // 46: mortise.node.v1.QuotaSubject
+	(*SyncUsageRequest)(nil),           // 47: mortise.node.v1.SyncUsageRequest
+	(*AccountReport)(nil),              // 48: mortise.node.v1.AccountReport
+	(*Traffic)(nil),                    // 49: mortise.node.v1.Traffic
+	(*SyncUsageResponse)(nil),          // 50: mortise.node.v1.SyncUsageResponse
+	(*AccountTotal)(nil),               // 51: mortise.node.v1.AccountTotal
+	(*RaftRequest)(nil),                // 52: mortise.node.v1.RaftRequest
+	(*RaftHello)(nil),                  // 53: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),               // 54: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),            // 55: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),             // 56: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),           // 57: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),           // 58: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),          // 59: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),              // 60: mortise.node.v1.StatusRequest
+	(*HashReplicaRequest)(nil),         // 61: mortise.node.v1.HashReplicaRequest
+	(*HashReplicaResponse)(nil),        // 62: mortise.node.v1.HashReplicaResponse
+	(*StatusResponse)(nil),             // 63: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),            // 64: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),           // 65: mortise.node.v1.IdentifyResponse
+	(*ReportRequest)(nil),              // 66: mortise.node.v1.ReportRequest
+	(*ReportResponse)(nil),             // 67: mortise.node.v1.ReportResponse
+	(*SetMembersRequest)(nil),          // 68: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),         // 69: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),               // 70: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),      // 71: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),     // 72: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),          // 73: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),         // 74: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),       // 75: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),      // 76: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),                // 77: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),               // 78: mortise.node.v1.LoadResponse
+	(*RegionRTT)(nil),                  // 79: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),               // 80: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),            // 81: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),                // 82: mortise.node.v1.CallerCount
+	(*HotName)(nil),                    // 83: mortise.node.v1.HotName
+	(*ReportFastNamesRequest)(nil),     // 84: mortise.node.v1.ReportFastNamesRequest
+	(*ReportFastNamesResponse)(nil),    // 85: mortise.node.v1.ReportFastNamesResponse
+	(*JoinRequest)(nil),                // 86: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),               // 87: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                   // 88: mortise.node.v1.InitPlan
+	(*v1.GatewayVersion)(nil),          // 89: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),                // 90: mortise.lock.v1.Failure
+	(v11.FastVerb)(0),                  // 91: mortise.lock.v1.FastVerb
+	(v11.Mode)(0),                      // 92: mortise.lock.v1.Mode
+	(v11.LostReason)(0),                // 93: mortise.lock.v1.LostReason
+	(*v11.DescribeResponse)(nil),       // 94: mortise.lock.v1.DescribeResponse
+	(*v11.InventoryEvent)(nil),         // 95: mortise.lock.v1.InventoryEvent
+	(*v11.CheckTokenResponse)(nil),     // 96: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil),   // 97: mortise.lock.v1.ForceReleaseResponse
+	(*v11.FastEvent)(nil),              // 98: mortise.lock.v1.FastEvent
+	(*v11.SetLimitResponse)(nil),       // 99: mortise.lock.v1.SetLimitResponse
+	(*v11.LostHold)(nil),               // 100: mortise.lock.v1.LostHold
+	(*v11.GrantedEvent)(nil),           // 101: mortise.lock.v1.GrantedEvent
+	(*v11.WaitingEvent)(nil),           // 102: mortise.lock.v1.WaitingEvent
+	(*v11.EndedEvent)(nil),             // 103: mortise.lock.v1.EndedEvent
+	(*v1.Selector)(nil),                // 104: mortise.placement.v1.Selector
+	(*v11.KnownEpoch)(nil),             // 105: mortise.lock.v1.KnownEpoch
+	(*v11.HoldRef)(nil),                // 106: mortise.lock.v1.HoldRef
+	(v11.HoldState)(0),                 // 107: mortise.lock.v1.HoldState
+	(*v11.EpochEvent)(nil),             // 108: mortise.lock.v1.EpochEvent
+	(*v11.Orphan)(nil),                 // 109: mortise.lock.v1.Orphan
+	(*v11.RenewAck)(nil),               // 110: mortise.lock.v1.RenewAck
+	(*v11.LostEvent)(nil),              // 111: mortise.lock.v1.LostEvent
+	(*v11.RegistrationEndedEvent)(nil), // 112: mortise.lock.v1.RegistrationEndedEvent
+	(v1.QuotaScope)(0),                 // 113: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                     // 114: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),              // 115: mortise.placement.v1.NodeStatus
+	(*v1.Replica)(nil),                 // 116: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),               // 117: mortise.placement.v1.Migration
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	6,   // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
-	39,  // 1: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	87,  // 2: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	41,  // 1: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
+	89,  // 2: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
 	2,   // 3: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
 	22,  // 4: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
-	41,  // 5: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
-	42,  // 6: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
+	43,  // 5: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
+	44,  // 6: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
 	4,   // 7: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	88,  // 8: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	90,  // 8: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
 	9,   // 9: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
 	10,  // 10: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
 	11,  // 11: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
@@ -7540,123 +7690,128 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	20,  // 19: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
 	21,  // 20: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
 	30,  // 21: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
-	33,  // 22: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
+	35,  // 22: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
 	7,   // 23: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
 	15,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
-	89,  // 25: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	91,  // 25: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
 	8,   // 26: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
 	5,   // 27: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	90,  // 28: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	92,  // 28: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
 	8,   // 29: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
 	5,   // 30: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
 	8,   // 31: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
 	5,   // 32: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	91,  // 33: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	93,  // 33: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
 	9,   // 34: mortise.node.v1.CloseRegistration.register:type_name -> mortise.node.v1.Register
-	88,  // 35: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	90,  // 35: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
 	4,   // 36: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
 	25,  // 37: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
 	26,  // 38: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
 	23,  // 39: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	92,  // 40: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	94,  // 40: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
 	27,  // 41: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	93,  // 42: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	95,  // 42: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
 	28,  // 43: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	94,  // 44: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	95,  // 45: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	37,  // 46: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	96,  // 44: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	97,  // 45: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	39,  // 46: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
 	24,  // 47: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	31,  // 48: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
-	35,  // 49: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
-	96,  // 50: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
-	97,  // 51: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	98,  // 52: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	99,  // 53: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	100, // 54: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	101, // 55: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	92,  // 56: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	102, // 57: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	36,  // 58: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	33,  // 48: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
+	37,  // 49: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
+	98,  // 50: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
+	99,  // 51: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	100, // 52: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	101, // 53: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	102, // 54: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	103, // 55: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	94,  // 56: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	104, // 57: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	38,  // 58: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
 	4,   // 59: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	91,  // 60: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	98,  // 61: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
-	103, // 62: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
-	29,  // 63: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	104, // 64: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
-	32,  // 65: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
-	34,  // 66: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
-	0,   // 67: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
-	38,  // 68: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	40,  // 69: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	103, // 70: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	105, // 71: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
-	4,   // 72: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	106, // 73: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	107, // 74: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	43,  // 75: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	108, // 76: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
-	46,  // 77: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	47,  // 78: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
-	44,  // 79: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	44,  // 80: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	49,  // 81: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	44,  // 82: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	47,  // 83: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	51,  // 84: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	54,  // 85: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	109, // 86: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	110, // 87: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	111, // 88: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	68,  // 89: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	112, // 90: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	102, // 91: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	102, // 92: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	78,  // 93: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	79,  // 94: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	77,  // 95: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	80,  // 96: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	78,  // 97: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	81,  // 98: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	81,  // 99: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
-	109, // 100: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	109, // 101: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	1,   // 102: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	45,  // 103: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	50,  // 104: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	53,  // 105: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	56,  // 106: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	58,  // 107: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	59,  // 108: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	62,  // 109: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	64,  // 110: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	66,  // 111: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	69,  // 112: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	71,  // 113: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	73,  // 114: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	75,  // 115: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	84,  // 116: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	82,  // 117: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
-	3,   // 118: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	48,  // 119: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	52,  // 120: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	55,  // 121: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	57,  // 122: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	61,  // 123: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	60,  // 124: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	63,  // 125: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	65,  // 126: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	67,  // 127: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	70,  // 128: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	72,  // 129: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	74,  // 130: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	76,  // 131: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	85,  // 132: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	83,  // 133: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
-	118, // [118:134] is the sub-list for method output_type
-	102, // [102:118] is the sub-list for method input_type
-	102, // [102:102] is the sub-list for extension type_name
-	102, // [102:102] is the sub-list for extension extendee
-	0,   // [0:102] is the sub-list for field type_name
+	93,  // 60: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	100, // 61: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
+	105, // 62: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
+	106, // 63: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
+	107, // 64: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
+	32,  // 65: mortise.node.v1.ProbeResult.named:type_name -> mortise.node.v1.ProbedHold
+	29,  // 66: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
+	108, // 67: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
+	34,  // 68: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
+	31,  // 69: mortise.node.v1.ProbeResult.sums:type_name -> mortise.node.v1.HoldSum
+	109, // 70: mortise.node.v1.ProbeResult.orphans:type_name -> mortise.lock.v1.Orphan
+	36,  // 71: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
+	0,   // 72: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
+	40,  // 73: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	42,  // 74: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	105, // 75: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	110, // 76: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
+	4,   // 77: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	111, // 78: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	112, // 79: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	45,  // 80: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
+	113, // 81: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	48,  // 82: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	49,  // 83: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	46,  // 84: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	46,  // 85: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	51,  // 86: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	46,  // 87: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	49,  // 88: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	53,  // 89: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	56,  // 90: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	114, // 91: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	115, // 92: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	116, // 93: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	70,  // 94: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	117, // 95: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	104, // 96: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	104, // 97: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	80,  // 98: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	81,  // 99: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	79,  // 100: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	82,  // 101: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	80,  // 102: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	83,  // 103: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	83,  // 104: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
+	114, // 105: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	114, // 106: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	1,   // 107: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	47,  // 108: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	52,  // 109: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	55,  // 110: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	58,  // 111: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	60,  // 112: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	61,  // 113: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	64,  // 114: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	66,  // 115: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
+	68,  // 116: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	71,  // 117: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	73,  // 118: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	75,  // 119: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	77,  // 120: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	86,  // 121: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	84,  // 122: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
+	3,   // 123: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	50,  // 124: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	54,  // 125: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	57,  // 126: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	59,  // 127: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	63,  // 128: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	62,  // 129: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	65,  // 130: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	67,  // 131: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
+	69,  // 132: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	72,  // 133: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	74,  // 134: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	76,  // 135: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	78,  // 136: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	87,  // 137: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	85,  // 138: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
+	123, // [123:139] is the sub-list for method output_type
+	107, // [107:123] is the sub-list for method input_type
+	107, // [107:107] is the sub-list for extension type_name
+	107, // [107:107] is the sub-list for extension extendee
+	0,   // [0:107] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -7704,19 +7859,19 @@ func file_mortise_node_v1_node_proto_init() {
 		(*AcquireResult_Waiting)(nil),
 		(*AcquireResult_Ended)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[41].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[43].OneofWrappers = []any{
 		(*Push_Lost)(nil),
 		(*Push_RegistrationEnded)(nil),
 		(*Push_Moved)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[59].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[61].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   86,
+			NumMessages:   88,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
