@@ -24,6 +24,9 @@ mtype = { EXCLUSION, RENEWAL, SINGLE_OWNER, MAP_OWNER };
 #include "unary.pml"
 #endif
 #ifdef RECOVERY
+#if defined(STREAM) || defined(SWEEP)
+#error "recovery is modelled only with a client that names its hold"
+#endif
 #include "recovery.pml"
 #endif
 

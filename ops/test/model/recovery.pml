@@ -3,7 +3,7 @@
 typedef Survivor {
     bit owned;  /* it owns the name */
     bit held;   /* it has the hold */
-    byte reg
+    bit reg     /* it has a registration */
 }
 
 Survivor survivor[2];
@@ -11,8 +11,6 @@ bit lost[2];     /* the shard has lost its quorum before */
 bit waiting[2];  /* it restarts once its peer in the migration has reported */
 bit sealed;      /* the peer has applied the seal */
 bit claimed;     /* the peer reports that it owns the name */
-
-#define JUMP 16  /* exceeds every epoch that the lost entries can have issued */
 
 /* The survivor decides only while the map has not recorded a move in progress. */
 #define owns(s) (migrating && owner == from -> survivor[s].owned : owner == s)
@@ -24,11 +22,11 @@ inline replicate(id) {
 }
 
 inline restart(id) {
-    shard[id].down = 0; shard[id].lossKept = 0; shard[id].moveKept = 0;
+    shard[id].down = 0;
     shard[id].name = (owns(id) -> SERVED : ABSENT);
     unregister(id);
     if
-    :: survivor[id].reg -> shard[id].reg = survivor[id].reg; shard[id].epoch = JUMP; renew(id)
+    :: survivor[id].reg -> register(id); renew(id)
     :: else
     fi;
     if

@@ -102,7 +102,6 @@ end:
     /* The session learns that its registration has ended. */
     :: d_step { at == s && shard[s].reg != view[s].reg -> at = DETACHED }
 
-#ifndef RECOVERY
     /* P12: once the session has learned of a move, a renewal needs only the shard concerned. */
     :: d_step { sent && s == concerned && at != other(s) && canRenew(s) && shard[s].hold == LIVE ->
         sendAck(prompt); receive(prompt);
@@ -112,6 +111,5 @@ end:
         fi;
         check(RENEWAL, promised);
         reach("a healthy renewal") }
-#endif
     od
 }
