@@ -44,6 +44,14 @@ func (s *state) numIncoming(r Registration) (n int) {
 	return n
 }
 
+// IncomingChecksum returns the part of a registration's checksum that is due to its incoming holds and waits.
+func (m *Machine) IncomingChecksum(r Registration) (sum uint64) {
+	for _, x := range m.incoming(r) {
+		sum += x.seq
+	}
+	return sum
+}
+
 // isIncoming reports whether a name is in an incoming span.
 func (m *Machine) isIncoming(name string) bool {
 	return slices.ContainsFunc(m.frozen, func(f frozenSpan) bool { return f.incoming && f.sel.Contains(name) })

@@ -170,7 +170,7 @@ func (m *Machine) frozenTo(r Registration) (out []ID) {
 }
 
 // Destinations returns the shards to which holds or waits of a registration, live or ended, have migrated recently, and
-// those to which a migration is in flight. Both may contain duplicates.
+// those to which a migration is in flight.
 func (m *Machine) Destinations(r Registration) (moved, frozen []ID) {
 	moved = m.MovedTo(r)
 	slot, live := m.regByNumber[r]
@@ -182,5 +182,6 @@ func (m *Machine) Destinations(r Registration) (moved, frozen []ID) {
 			}
 		}
 	}
-	return moved, m.frozenTo(r)
+	slices.Sort(moved)
+	return slices.Compact(moved), m.frozenTo(r)
 }

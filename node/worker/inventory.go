@@ -71,7 +71,8 @@ func (r *replica) inventoryParts(
 	reg shard.Registration, delta *shard.Delta, isDelta bool,
 ) (parts []*lockv1.InventoryEvent) {
 	r.w.budget -= len(delta.Holds) + len(delta.Waits) + len(delta.Scope)
-	movedTo := shardIDs(r.m.MovedTo(reg))
+	moved, _ := r.m.Destinations(reg)
+	movedTo := shardIDs(moved)
 	var inv *lockv1.InventoryEvent
 	size := 0
 	startPart := func() {

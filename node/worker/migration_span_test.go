@@ -378,6 +378,42 @@ func TestIncomingHoldsOutliveTheirLease(t *testing.T) {
 	}
 }
 
+// An expiry at the destination ends a session's own hold there, and tells the client where its incoming holds are. Until
+// then, acks report no orphans for them.
+func TestExpiryBesideIncomingHolds(t *testing.T) {
+	h := newMigrationFixture(t, 57, 60_000)
+	h.stepNet.lose = func(st *MigrationStep, resp *MigrationStepDone) bool {
+		return resp != nil && st.Kind != shard.KindBeginMigration
+	}
+	there := h.client(2, 2_000)
+	there.session, there.seq, there.streamGen = h.c.session, 100, h.c.streamGen
+	there.register()
+	there.mustAcquire(h.nameIn(2, 0))
+	h.until(second, "the import", func() bool { h.act(); return len(h.incoming()) > 0 })
+	var ack *lockv1.RenewAck
+	var ended *lockv1.RegistrationEndedEvent
+	h.onReply = func(_ *simNode, r Reply) {
+		if e := r.Push.GetRegistrationEnded(); e.GetRegistration() == there.reg {
+			ended = e
+		}
+		if acks := r.Renewed.GetAcks(); len(acks) > 0 {
+			ack = acks[0]
+		}
+	}
+	n := h.leader(2)
+	n.in.Renewals = append(n.in.Renewals, Renewals{Stream: there.stream, Batch: &nodev1.RenewBatch{
+		Renewals: []*nodev1.Renew{{SessionId: there.session[:], Number: 1, StreamGen: there.streamGen,
+			Known: []*lockv1.KnownEpoch{{Shard: 2, Registration: there.reg, Epoch: there.epoch, Checksum: there.seq}}}},
+	}})
+	h.until(3*second, "the expiry", func() bool { return ended != nil })
+	if ack == nil || ack.ChecksumDiff != 0 || !slices.Equal(ended.MovedToShards, []uint32{2}) {
+		t.Errorf("ack %v, end of the registration %v", ack, ended)
+	}
+	if got := n.w.byShard[2].m.Stats().Holds; got != uint64(len(h.names)) {
+		t.Errorf("%d holds are left, want the %d incoming ones", got, len(h.names))
+	}
+}
+
 // After a purge, but not after a freeze or an unfreeze, renewal acks demand a resync until the client has read its
 // inventory (W18).
 func TestMigrationEventsRequireResync(t *testing.T) {

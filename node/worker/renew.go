@@ -37,13 +37,23 @@ func (ls *lessor) notifyIfEnded(x *renewal, k *lockv1.KnownEpoch) {
 		return
 	}
 	e := &lockv1.RegistrationEndedEvent{
-		Shard: k.Shard, Registration: k.Registration, MovedToShards: shardIDs(m.MigrationTargets(reg)),
+		Shard: k.Shard, Registration: k.Registration, MovedToShards: ls.r.successors(x.session, reg),
 	}
 	if v, ok := m.Ended(x.session); ok && v.Registration == reg {
 		e.Reason, e.Actor, e.Comment = lostReason(v.Reason), v.Actor, v.Comment
 	}
 	ls.w.out.Replies = append(ls.w.out.Replies, Reply{Stream: x.stream, Push: &nodev1.Push{SessionId: x.req.SessionId,
 		Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: e}}})
+}
+
+// successors returns the shards in which holds or waits of a session's ended registration may live on. That includes
+// this shard if the expiry spared incoming ones.
+func (r *replica) successors(session shard.SessionID, ended shard.Registration) []uint32 {
+	ids := r.m.MigrationTargets(ended)
+	if v, _ := r.m.Lookup(session); v.Incoming > 0 {
+		ids = append(ids, r.shard)
+	}
+	return shardIDs(ids)
 }
 
 // renew renews the session's registration in this shard. entry is the shard's index in x.known.
@@ -92,6 +102,9 @@ func (ls *lessor) acknowledge(it *readItem) {
 	since, diff := uint64(0), v.Checksum
 	if x.known[it.entry].Registration == uint64(it.reg) {
 		since, diff = x.known[it.entry].Epoch, v.Checksum-x.known[it.entry].Checksum
+		if v.Incoming > 0 && diff == ls.r.m.IncomingChecksum(it.reg) {
+			diff = 0 // the client still renews these at the source
+		}
 		if x.abbreviated() && since == v.Epoch && diff == 0 {
 			x.markUnchanged(it.entry)
 			return

@@ -161,7 +161,7 @@ func (rs *responder) notify(ev *shard.Event, proposedAt Time) {
 		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_RegistrationEnded{
 			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: uint32(r.shard),
 				Registration: uint64(ev.Registration), Reason: lostReason(ev.Reason),
-				Actor: ev.Actor, Comment: ev.Comment, MovedToShards: shardIDs(r.m.MigrationTargets(ev.Registration))}}})
+				Actor: ev.Actor, Comment: ev.Comment, MovedToShards: r.successors(ev.Session, ev.Registration)}}})
 		delete(rs.streams, ev.Registration)
 	case shard.EventMoved:
 		if rs.redirected != ev.Selector { // all events of a Purge share one selector
