@@ -89,13 +89,9 @@ func (st *stream) ping() {
 		return
 	}
 	st.replaceToken()
-	// A frame that follows an unanswered heartbeat postpones the client's failover, and this gateway may be cut off.
-	// The ping is then withheld for as long as the client's timestamp stays fresh.
-	interval := route.PingInterval
-	if len(st.heartbeat.pending) > 0 && st.lastSent < st.heartbeat.arrived {
-		interval = route.IdleTimeout - 2*route.PingInterval
-	}
-	if st.now()-st.lastSent >= interval {
+	// A frame that follows an unanswered heartbeat postpones the client's failover, and this gateway may not even have
+	// received the heartbeat. Pings are therefore withheld for as long as the client's timestamp stays fresh.
+	if st.now()-st.lastSent >= maxFrameAge-2*route.PingInterval {
 		st.frame()
 	}
 	st.checkDrained()

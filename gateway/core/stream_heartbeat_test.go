@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
@@ -139,8 +138,8 @@ func TestUnchangedBitsRequireTheirList(t *testing.T) {
 	}
 }
 
-// The SDK takes any frame after a heartbeat as a reason to stay with the gateway.
-func TestCutOffGatewaySendsNoPing(t *testing.T) {
+// The SDK takes an empty frame after a heartbeat as a reason to stay with the gateway.
+func TestPingsOnlyKeepTheTimestampFresh(t *testing.T) {
 	w := newSim(5, 3, 3)
 	w.boot()
 	a := w.open(1)
@@ -155,12 +154,11 @@ func TestCutOffGatewaySendsNoPing(t *testing.T) {
 		}
 		return n
 	}
-	if framesWithin(2*route.PingInterval+time.Second) == 0 {
-		t.Fatal("an idle stream got no ping")
+	if n := framesWithin(15 * time.Second); n != 0 {
+		t.Errorf("got %d early pings", n)
 	}
-	a.send(a.renewOp())
-	if n := framesWithin(2*route.PingInterval + time.Second); n != 0 {
-		t.Errorf("got %d frames while the heartbeat was unanswered", n)
+	if framesWithin(11*time.Second) == 0 {
+		t.Error("an idle stream got no ping")
 	}
 }
 

@@ -45,7 +45,7 @@ type stream struct {
 	awaitHeader  bool // Dial.AwaitHeader: the dial completes only when the gateway responds
 	rebalance    bool // requested with Dial.Rebalance
 	startedAt    Time // when the open or resume was sent
-	receivedAt   Time // when the last header or frame arrived
+	receivedAt   Time // when the last header or response arrived
 	received     bool
 	established  bool   // an OpenedEvent or ResumedEvent arrived
 	leaveAt      Time   // if not 0, when to fail over although the gateway responds
@@ -84,9 +84,13 @@ func (m *connManager) ackDeadline() Time {
 		timeout += timeout * time.Duration(min(m.failedDials+m.flaps, 6)) / 2
 	}
 	if c.established && c.received && c.receivedAt > since {
-		// The gateway is responding, so the ack is probably late because a shard has no leader. A failover
-		// would not help with that, so wait longer.
-		timeout = max(timeout, 2*m.cfg.baseInterval())
+		// The gateway is responding, so the ack is probably late because of load or an election. A failover would not
+		// help with that, so wait while the responses continue. A resume may have no others, and gets the whole time.
+		extended := 2 * m.cfg.baseInterval()
+		if c.renewed {
+			extended = min(extended, c.receivedAt-since+timeout)
+		}
+		timeout = max(timeout, extended)
 	}
 	return m.withGrace(since + timeout)
 }

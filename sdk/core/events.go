@@ -13,15 +13,16 @@ import (
 // Frame handles a response frame. Frames of any stream but the current one are ignored.
 func (s *Session) Frame(now Time, id StreamID, f *lockv1.SessionResponse, out *Output) {
 	s.tick(now, out)
-	if s.closed || s.conn.cur == nil || s.conn.cur.id != id ||
-		len(f.Events) > 0 && !slices.ContainsFunc(f.Events, showsProgress) {
+	if s.closed || s.conn.cur == nil || s.conn.cur.id != id {
 		s.finish(out)
 		return
 	}
-	if s.conn.cur.ready && s.conn.needsFailover(now) { // the stream recovered; renew before leases run out
-		s.renewBy(now)
+	if len(f.Events) == 0 || slices.ContainsFunc(f.Events, s.showsProgress) {
+		if s.conn.cur.ready && s.conn.needsFailover(now) { // the stream recovered; renew before leases run out
+			s.renewBy(now)
+		}
+		s.conn.recordReceive(now)
 	}
-	s.conn.recordReceive(now)
 	for _, e := range f.Events {
 		if s.closed || s.conn.cur == nil || s.conn.cur.id != id {
 			break
@@ -32,12 +33,24 @@ func (s *Session) Frame(now Time, id StreamID, f *lockv1.SessionResponse, out *O
 	s.finish(out)
 }
 
-// showsProgress reports whether e is a reason to wait longer for an ack before a failover. A gateway that is cut off
-// from the nodes still responds to fast operations, with failures or with results from Redis. Shedding does count,
-// because the ack of an overloaded gateway arrives sooner than that of a resumed stream.
-func showsProgress(e *lockv1.SessionEvent) bool {
-	f := e.GetFast()
-	return f == nil || f.Failure == nil && !f.External || codes.Code(f.Failure.GetCode()) == codes.ResourceExhausted
+// showsProgress reports whether e is a reason to wait longer for an ack before a failover. That takes a response: other
+// events also arrive if only the direction towards the gateway has failed.
+func (s *Session) showsProgress(e *lockv1.SessionEvent) bool {
+	awaitsResponse := func(seq uint64) bool { return s.bySeq[seq] != nil && s.bySeq[seq].phase == phaseSent }
+	switch e := e.GetEvent().(type) {
+	case *lockv1.SessionEvent_Granted:
+		return awaitsResponse(e.Granted.Seq)
+	case *lockv1.SessionEvent_Ended:
+		return awaitsResponse(e.Ended.Seq)
+	case *lockv1.SessionEvent_Lost, *lockv1.SessionEvent_RegistrationEnded, *lockv1.SessionEvent_SessionToken:
+		return false
+	case *lockv1.SessionEvent_Fast:
+		// A gateway that is cut off from the nodes still responds, with failures or with results from Redis. Shedding
+		// does count, because the ack of an overloaded gateway arrives sooner than that of a resumed stream.
+		f := e.Fast
+		return f.Failure == nil && !f.External || codes.Code(f.Failure.GetCode()) == codes.ResourceExhausted
+	}
+	return true
 }
 
 func (s *Session) handleEvent(e *lockv1.SessionEvent, now Time, out *Output) {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/placement"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -323,4 +324,40 @@ func TestLeaderlessShardCausesFewReconnects(t *testing.T) {
 		t.Error("the acquire did not complete after the quorum returned")
 	}
 	end(t, w)
+}
+
+// TestClientLinkFails impairs the link between a client and its gateway, which still sends it some frames: responses
+// that were in flight, the ends of waits, and pings.
+func TestClientLinkFails(t *testing.T) {
+	for _, f := range linkFaults {
+		for _, busy := range []bool{true, false} {
+			t.Run(fmt.Sprint(f.name, "/busy=", busy), func(t *testing.T) {
+				for seed := range uint64(8) {
+					w := scenario(t, Config{Seed: seed})
+					s := w.AddClient().Open(10 * second)
+					g := w.Lock(s, exclusive("x", 0), 5*second)
+					w.Run(4*second + w.upTo(10*second))
+					sent := false
+					w.onFrame = func(frame any) {
+						q, _ := frame.(*lockv1.SessionRequest)
+						sent = sent || len(q.GetOps()) > 0 && q.Ops[0].GetRenew() != nil
+					}
+					if busy {
+						for i := range Time(30) {
+							s.Acquire(exclusive("x", (i+1)*500*ms))
+						}
+						if seed%2 == 0 { // the fault begins between a renewal and its ack
+							w.Until(5*second, func() bool { return sent })
+							s.Acquire(exclusive("x", 0))
+						}
+						w.Run(10 * ms)
+					}
+					f.inject(w, s.c.Host(), s.cur.c.b.id)
+					if w.Run(20 * second); !g.Protected() {
+						t.Errorf("seed %d: the hold was lost", seed)
+					}
+				}
+			})
+		}
+	}
 }

@@ -14,7 +14,7 @@ import (
 const (
 	// IdleTimeout is how long a node or client stream may go without an incoming frame before it is dropped.
 	IdleTimeout = 30 * time.Second
-	// PingInterval is the period of the empty frames that keep node and client streams from timing out.
+	// PingInterval is how often node and client streams get an empty frame if they need one.
 	PingInterval = 5 * time.Second
 	// responseTimeout replaces IdleTimeout for a node from which a response is overdue.
 	responseTimeout     = 5 * time.Second
