@@ -17,43 +17,52 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// world is a cluster in the regions "eu" and "us". Names with the prefix "us/" are in "us", and all others start in
-// "eu". The test process reaches both regions directly, so a client is in the region whose gateways it uses.
+// world is a cluster on an emulated network. The test process reaches all nodes directly, so a client is in the region
+// whose gateways it uses.
 type world struct {
 	*cluster.Cluster
 	net     *wan.Network
-	eu, us  []*cluster.Server
-	gateway *cluster.Server // standalone, to be killed
+	healthy wan.Link          // the state of a link that is not cut
+	eu, us  []*cluster.Server // set by startRegions
+	gateway *cluster.Server   // standalone, to be killed
 	locks   lockv1.LockServiceClient
 	log     *history.Log // of the correct SDKs
 }
 
 var healthyLink = wan.Link{Delay: 5 * time.Millisecond}
 
-func startWorld(t *testing.T) *world {
-	net, err := wan.New(3, 3)
+// newWorld returns a world without nodes, whose network has the given numbers of hosts per namespace.
+func newWorld(t *testing.T, hosts ...int) *world {
+	net, err := wan.New(hosts...)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { net.Close() })
-	w := &world{Cluster: cluster.New(t), net: net, log: &history.Log{}}
-	w.setLink(healthyLink)
+	return &world{Cluster: cluster.New(t), net: net, log: &history.Log{}}
+}
+
+func (w *world) start(specs []cluster.NodeSpec, initFlags ...string) {
+	w.Launch(w.AddNodes(specs...)...)
+	w.Init(initFlags...)
+	w.WaitReady(w.Servers...)
+	w.locks = lockv1.NewLockServiceClient(w.Dial(w.GRPC))
+}
+
+// startRegions starts three nodes in each of the regions "eu" and "us". All names start in "eu".
+func startRegions(t *testing.T, shardsPerRegion int) *world {
+	w := newWorld(t, 3, 3)
+	w.healthy = healthyLink
+	w.setLink(w.healthy)
 	var specs []cluster.NodeSpec
 	for i, region := range []string{"eu", "us"} {
-		for k, ip := range net.Regions[i].Addrs {
+		for k, ip := range w.net.Regions[i].Addrs {
 			specs = append(specs, cluster.NodeSpec{
-				Name: fmt.Sprint(region, k+1), Region: region, IP: ip, Namespace: net.Regions[i].Namespace,
+				Name: fmt.Sprint(region, k+1), Region: region, IP: ip, Namespace: w.net.Regions[i].Namespace,
 			})
 		}
 	}
-	nodes := w.AddNodes(specs...)
-	w.eu, w.us = nodes[:3], nodes[3:]
-	w.Launch(nodes...)
-	w.Init("--shards", "2")
-	w.WaitReady(nodes...)
-	w.pin("us/")
-	w.gateway = w.StartGateway("gateway", cluster.FreeAddr(t))
-	w.locks = lockv1.NewLockServiceClient(w.Dial(w.GRPC))
+	w.start(specs, "--shards", fmt.Sprint(shardsPerRegion))
+	w.eu, w.us = w.Servers[:3], w.Servers[3:]
 	return w
 }
 
@@ -105,13 +114,13 @@ type subject struct {
 func (w *world) startSubject(l language, log *history.Log, onlyFault string) *subject {
 	s := &subject{language: l, w: w, log: log, onlyFault: onlyFault}
 	s.proxy = startProxy(w.T, s.addresses(w.gateway, w.eu[0], w.eu[1]))
-	s.holder = startProcess(w.T, l, l.name+"-holder", log, s.proxy.endpoints)
-	s.rival = startProcess(w.T, l, l.name+"-rival", log, s.addresses(w.us...))
+	s.holder = startProcess(w.T, l, l.name+"-holder", ttl, log, s.proxy.endpoints)
+	s.rival = startProcess(w.T, l, l.name+"-rival", ttl, log, s.addresses(w.us...))
 	return s
 }
 
-func (s *subject) addresses(servers ...*cluster.Server) (out []string) {
-	if s.grpc {
+func (l language) addresses(servers ...*cluster.Server) (out []string) {
+	if l.grpc {
 		return cluster.Endpoints(servers)
 	}
 	for _, server := range servers {
@@ -132,7 +141,7 @@ func (s *subject) contend(rng *rand.Rand, stop <-chan struct{}) {
 		a := s.holder.start(c)
 		s.w.describe(s.log, c.Name)
 		if isClosed(a.returned, stepTimeout) && !isClosed(a.done, time.Duration(rng.IntN(150))*time.Millisecond) {
-			s.holder.send(command{ID: a.base.Call, Op: "release"})
+			a.startRelease()
 		}
 		if !isClosed(a.done, stepTimeout) {
 			s.w.T.Errorf("%s: the acquire or release of %s did not return", s.holder.Name, c.Name)
@@ -189,9 +198,11 @@ func TestConformance(t *testing.T) {
 	netns.SkipUnlessRoot(t)
 	install(t)
 	t.Parallel()
-	w := startWorld(t)
+	w := startRegions(t, 2)
+	w.pin("us/")
+	w.gateway = w.StartGateway("gateway", cluster.FreeAddr(t))
 	var correct, broken []*subject
-	for _, l := range []language{golang, python, typescript} {
+	for _, l := range languages {
 		correct = append(correct, w.startSubject(l, w.log, ""))
 	}
 	for _, m := range mutants {

@@ -1,5 +1,6 @@
 // Package conformance tests the Go, Python and TypeScript SDKs as real processes. TestConformance injects faults and
-// passes the history to package checker. TestSDKs runs each SDK's own tests and the program of its guide.
+// passes the history to package checker. TestLinks requires that the SDKs keep their locks while one network link
+// drops all packets. TestSDKs runs each SDK's own tests and the program of its guide.
 //
 // # Drivers
 //

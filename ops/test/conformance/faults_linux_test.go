@@ -132,7 +132,7 @@ func frozenClient(t *testing.T, s *subject, _ func()) {
 		a.unlock(t)
 	}
 	// If the grant arrived just before the freeze took effect, it has been lost.
-	s.holder.send(command{ID: waiting.granted(t).base.Call, Op: "release"})
+	waiting.granted(t).startRelease()
 	waiting.await(t, waiting.done, "the release")
 }
 

@@ -112,6 +112,7 @@ var (
 	golang     = language{name: "go", driver: []string{"/proc/self/exe"}, grpc: true}
 	python     = language{name: "python", dir: "python", driver: []string{"python3", "driver.py"}}
 	typescript = language{name: "typescript", dir: "node", driver: []string{"node", "driver.js"}}
+	languages  = []language{golang, python, typescript}
 )
 
 // mutant is a deliberately broken SDK, whose history under one fault the checker must reject.

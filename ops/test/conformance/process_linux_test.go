@@ -80,7 +80,9 @@ type acquire struct {
 	lost           bool   // valid once done is closed
 }
 
-func startProcess(t *testing.T, l language, name string, log *history.Log, endpoints []string) *process {
+func startProcess(
+	t *testing.T, l language, name string, ttl time.Duration, log *history.Log, endpoints []string,
+) *process {
 	t.Helper()
 	cmd := exec.Command(l.driver[0], slices.Concat(l.driver[1:], []string{name, fmt.Sprint(ttl.Milliseconds())},
 		endpoints)...)
@@ -232,10 +234,13 @@ func (a *acquire) granted(t *testing.T) *acquire {
 	return a
 }
 
+// startRelease sends the release command. It may be sent once, also after a loss.
+func (a *acquire) startRelease() { a.p.send(command{ID: a.base.Call, Op: "release"}) }
+
 // unlock releases the grant, which must not have been lost.
 func (a *acquire) unlock(t *testing.T) {
 	t.Helper()
-	a.p.send(command{ID: a.base.Call, Op: "release"})
+	a.startRelease()
 	if a.await(t, a.done, "the release"); a.lost {
 		t.Errorf("%s lost %s", a.p.Name, a.base.Name)
 	}

@@ -79,6 +79,13 @@ func New(hosts ...int) (*Network, error) {
 // Set configures the link from one region to another. Packets in flight are unaffected.
 func (n *Network) Set(from, to *Region, l Link) { n.relay.set(from.index, to.index, l) }
 
+// OnMarker calls f once, when the first packet that contains marker is about to enter the link from one region to
+// another. A call of Set in f applies to that packet, so a test can start a fault at an exact message. A marker that
+// spans two packets is missed. OnMarker replaces the link's previous marker.
+func (n *Network) OnMarker(from, to *Region, marker string, f func()) {
+	n.relay.triggers[from.index][to.index].Store(&trigger{[]byte(marker), f})
+}
+
 // Stats returns the counters of the link from one region to another.
 func (n *Network) Stats(from, to *Region) Stats { return n.relay.stats(from.index, to.index) }
 

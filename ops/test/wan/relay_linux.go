@@ -1,11 +1,13 @@
 package wan
 
 import (
+	"bytes"
 	"container/heap"
 	"fmt"
 	"math/rand/v2"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -40,6 +42,12 @@ func (s *packetHeap) Pop() any {
 	return p
 }
 
+// trigger holds the arguments of Network.OnMarker.
+type trigger struct {
+	marker []byte
+	f      func()
+}
+
 // relay forwards packets between the TUN devices, with one reader goroutine per device and a single writer.
 // The writer waits on a timerfd, because Go's timers fire up to a millisecond late.
 type relay struct {
@@ -48,6 +56,8 @@ type relay struct {
 	timerFD int // descriptor of timer; calling File.Fd would make it blocking
 	running sync.WaitGroup
 	pool    sync.Pool
+	// triggers is indexed like links.
+	triggers [maxRegions][maxRegions]atomic.Pointer[trigger]
 
 	mu       sync.Mutex
 	closed   bool
@@ -115,6 +125,10 @@ func (r *relay) accept(p *packet, at int64) bool {
 	// The third octet of the destination address identifies the region; see Region.addr.
 	if p.to = int(p.data[18]) % maxRegions; p.to >= len(r.regions) || p.to == p.from {
 		return false
+	}
+	armed := &r.triggers[p.from][p.to]
+	if t := armed.Load(); t != nil && bytes.Contains(p.data[:p.size], t.marker) && armed.CompareAndSwap(t, nil) {
+		t.f()
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -222,6 +222,18 @@ func TestCut(t *testing.T) {
 	}
 }
 
+// TestOnMarker checks that a fault can start exactly at the packet with a marker.
+func TestOnMarker(t *testing.T) {
+	n := network(t, Link{}, 1, 1)
+	a, b := n.Regions[0], n.Regions[1]
+	c := dial(t, a, "udp", echo(t, b))
+	const marked = 5
+	n.OnMarker(a, b, string(binary.BigEndian.AppendUint64(nil, marked)), func() { n.Set(a, b, Link{Cut: true}) })
+	if _, order := ping(t, c, 10, time.Millisecond, time.Second); len(order) != marked {
+		t.Errorf("got the replies %v, want those before %d", order, marked)
+	}
+}
+
 // TestNamespacesAreDeleted checks that Close deletes the namespaces, and that New deletes those of a killed
 // process.
 func TestNamespacesAreDeleted(t *testing.T) {
