@@ -26,12 +26,16 @@ func (m *Machine) gc() {
 		if m.resultLive(m.acqs.At(m.results.head)) {
 			break
 		}
+		if m.regs.At(m.acqs.At(m.results.head).reg).state == regLive {
+			m.discards[DiscardExpiredResult]++
+		}
 		m.dropResult(m.results.head)
 	}
 	for i := 0; i < m.gcBudget.tombstones && m.tombstoneList.head != none; i++ {
 		if m.tombstoneLive(m.tombstones.At(m.tombstoneList.head)) {
 			break
 		}
+		m.discards[DiscardExpiredTombstone]++
 		m.dropTombstone(m.tombstoneList.head)
 	}
 	m.gcMovedSpan()
@@ -128,4 +132,5 @@ func (m *Machine) gcMovedSpan() {
 	m.moved = slices.Clone(m.moved)
 	m.moved[m.movedTrimmed].regs = nil
 	m.movedTrimmed++
+	m.discards[DiscardExpiredRedirect]++
 }

@@ -1,6 +1,7 @@
 package shard
 
 import (
+	"errors"
 	"math"
 	"time"
 
@@ -108,6 +109,27 @@ func (l *Limits) setDefaults() {
 		}
 	}
 	l.Retention = l.Retention.WithDefaults()
+}
+
+// Validate checks the relations between limits on which the protocol depends. Zero fields count as their defaults.
+func (l Limits) Validate() error {
+	l.setDefaults()
+	switch r := l.Retention; {
+	case r.Results < 0 || r.maxTTL() < MinTTL:
+		return errors.New("Retention.Idle and Retention.Redirects must be at least MinTTL, and no period negative")
+	case r.Results > r.Idle:
+		return errors.New("Retention.Results must not exceed Retention.Idle: results are dropped with their registration")
+	case r.Tombstones <= max(r.Idle, r.Redirects):
+		return errors.New("Retention.Tombstones must exceed Retention.Idle and Retention.Redirects: a client learns " +
+			"from the tombstone that its registration has ended, and where its holds have migrated")
+	case l.LostHolds < min(MaxLostListed, l.HoldsPerRegistration):
+		return errors.New("LostHolds must allow for the holds of one registration, or a new tombstone evicts itself")
+	case l.ChunkBytes > MaxImport*3/4:
+		return errors.New("ChunkBytes must leave a quarter of MaxImport for the last record of a chunk")
+	case l.StagedBytes < 2*max(l.ChunkBytes, l.ValueBytes):
+		return errors.New("StagedBytes must be at least twice ChunkBytes and ValueBytes, or a span may never migrate")
+	}
+	return nil
 }
 
 // limitCode identifies a limit in a cached rejection. The values are persisted and must not change.

@@ -42,6 +42,7 @@ type Machine struct {
 	changes          changeLog
 	restoredGen      uint64 // generation of the snapshot that this machine was restored from
 	gcBudget         gcBudget
+	discards         [NumDiscards]uint64
 
 	// Scratch state of the current Apply call.
 	batch   Batch

@@ -255,6 +255,7 @@ func (m *Machine) disownSpan(f *frozenSpan) {
 	m.removeAll(f)
 	m.moved = append(slices.Clone(m.moved), v)
 	if n := len(m.moved) - int(m.limits.MovedSpans); n > 0 {
+		m.discards[DiscardEvictedRedirect]++
 		m.moved = m.moved[n:]
 		m.movedTrimmed = max(m.movedTrimmed-n, 0)
 	}

@@ -40,7 +40,8 @@ func (m *Machine) fromHolder(slot uint32, c *Command) bool {
 }
 
 func (m *Machine) register(c *Command, res *Result) {
-	if ValidateClient(c.Client) != nil || c.TTL < MinTTL || c.TTL > MaxTTL || c.Session == (SessionID{}) {
+	if ValidateClient(c.Client) != nil || c.TTL < MinTTL || c.TTL > m.limits.Retention.maxTTL() ||
+		c.Session == (SessionID{}) {
 		res.Status = StatusInvalid
 		return
 	}
@@ -133,6 +134,7 @@ func (m *Machine) addEpochEvent(slot uint32, seqs []uint64, e EpochEvent, leaseR
 				r.lossEpoch = evicted.Epoch
 			}
 		}
+		m.discards[DiscardEvictedEvent]++
 		r.events = r.events[n:]
 	}
 	if e.Change == ChangeLost && r.streamGen == 0 {
@@ -191,6 +193,7 @@ func (m *Machine) dropIdle(c *Command, res *Result) {
 		res.Status = StatusNoEffect
 		return
 	}
+	m.discards[DiscardIdleRegistration]++
 	m.endRegistration(slot, ReasonIdle)
 }
 

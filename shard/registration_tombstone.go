@@ -124,6 +124,7 @@ func (m *Machine) putTombstone(e tombstone) {
 	m.appendTombstone(e)
 	for m.tombstoneList.head != none &&
 		(m.numTombstones > m.limits.Tombstones || m.numLostHolds > uint64(m.limits.LostHolds)) {
+		m.discards[DiscardEvictedTombstone]++
 		m.dropTombstone(m.tombstoneList.head)
 	}
 }

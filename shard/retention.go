@@ -32,3 +32,25 @@ func (r Retention) WithDefaults() Retention {
 func (r *Retention) fields() []*time.Duration {
 	return []*time.Duration{&r.Results, &r.Idle, &r.Redirects, &r.Tombstones}
 }
+
+// maxTTL returns the longest TTL that the periods allow. A client may let a TTL pass between two renewals. The second
+// must still find its registration, and the shards to which its holds have migrated.
+func (r *Retention) maxTTL() int64 { return min(MaxTTL, int64(r.Idle), int64(r.Redirects)) }
+
+// Discard is a reason for which a shard deletes a record that a client may still ask about.
+type Discard uint8
+
+// Reasons for discarding a record.
+const (
+	DiscardIdleRegistration Discard = iota
+	DiscardExpiredResult
+	DiscardExpiredRedirect
+	DiscardExpiredTombstone
+	DiscardEvictedRedirect
+	DiscardEvictedTombstone
+	DiscardEvictedEvent
+	NumDiscards
+)
+
+// Discards counts the records that this replica has discarded since it was created or restored.
+func (m *Machine) Discards() [NumDiscards]uint64 { return m.discards }

@@ -66,6 +66,9 @@ func (mg *Manager) initialReplica(m *placementv1.Map, s *placementv1.Shard, id, 
 	}
 	replica := newReplica(s, id, InitialIndex, InitialTerm, conf)
 	if s.Id != 0 {
+		if err := mg.Limits.Validate(); err != nil {
+			return nil, fmt.Errorf("limits of shard %d: %w", s.Id, err)
+		}
 		replica.Machine = shard.New(shard.Config{
 			ID: replica.Shard, Owns: placement.Selectors(s), Floor: floor, Index: InitialIndex, Term: InitialTerm,
 			Limits: mg.Limits,

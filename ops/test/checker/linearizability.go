@@ -89,11 +89,12 @@ func (w *window) cut(from int, holds []hold) {
 	}
 }
 
-// state is the state of the sequential lock model: a bit set of the current holds, and the number of grants
-// so far. Both consider only the holds in the [window] being searched.
+// state is the state of the sequential lock model: a bit set of the current holds, the number of grants
+// so far, and a bit set of the Describe calls so far. All consider only the [window] being searched.
 type state struct {
-	held    uint64
-	granted int
+	held      uint64
+	granted   int
+	described uint64
 }
 
 // step is an operation of the search.
@@ -101,6 +102,9 @@ type step struct {
 	kind  stepKind
 	hold  int    // position among the searched holds, in fencing token order
 	shows uint64 // for a Describe call: bit set of the holds it returned
+	// describes is a bit set of Describe calls: the step itself or, for the end of a hold, those that show the hold.
+	// Requiring them before the end spares the search many orders that would fail much later.
+	describes uint64
 }
 
 type stepKind uint8
@@ -129,7 +133,7 @@ func (x *index) searchWindow(l *lock, holds []hold, seen []observation, w *windo
 	for r, i := range ranked {
 		h := &holds[i]
 		ops = append(ops, porcupine.Operation{
-			Input: step{stepGrant, r, 0}, Call: int64(h.grantLo), Return: int64(h.grantHi),
+			Input: step{kind: stepGrant, hold: r}, Call: int64(h.grantLo), Return: int64(h.grantHi),
 		})
 		source = append(source, i)
 		if h.endLo < len(x.ev) {
@@ -137,12 +141,18 @@ func (x *index) searchWindow(l *lock, holds []hold, seen []observation, w *windo
 			if h.endHi >= len(x.ev) {
 				ret = end
 			}
-			ops = append(ops, porcupine.Operation{Input: step{stepEnd, r, 0}, Call: int64(h.endLo), Return: ret})
+			st := step{kind: stepEnd, hold: r}
+			for n, s := range w.seen {
+				if slices.Contains(seen[s].shows, i) {
+					st.describes |= 1 << n
+				}
+			}
+			ops = append(ops, porcupine.Operation{Input: st, Call: int64(h.endLo), Return: ret})
 			source = append(source, i)
 		}
 	}
-	for _, s := range w.seen {
-		st := step{kind: stepDescribe}
+	for n, s := range w.seen {
+		st := step{kind: stepDescribe, describes: 1 << n}
 		for _, i := range seen[s].shows {
 			if r, ok := rank[i]; ok {
 				st.shows |= 1 << r
@@ -183,11 +193,12 @@ func (x *index) model(holds []hold, ranked []int, steps *int) porcupine.Model {
 				if st.granted != op.hold || !compatible(holds, ranked, st.held, op.hold) {
 					return false, st
 				}
-				return true, state{st.held | bit, st.granted + 1}
+				return true, state{st.held | bit, st.granted + 1, st.described}
 			case stepEnd:
-				return st.held&bit != 0, state{st.held &^ bit, st.granted}
+				return st.held&bit != 0 && op.describes&^st.described == 0,
+					state{st.held &^ bit, st.granted, st.described}
 			}
-			return st.held == op.shows, st
+			return st.held == op.shows, state{st.held, st.granted, st.described | op.describes}
 		},
 		Hash: func(s any) uint64 {
 			st := s.(state)
@@ -216,6 +227,10 @@ func (x *index) reportNotLinearizable(
 	l *lock, holds []hold, seen []observation, ops []porcupine.Operation, source []int, m porcupine.Model, steps *int,
 ) {
 	*steps = 0
+	for i := range ops { // let the partial linearizations extend as far as possible
+		st := ops[i].Input.(step)
+		ops[i].Input = step{kind: st.kind, hold: st.hold, shows: st.shows}
+	}
 	_, info := porcupine.CheckOperationsVerbose(m, ops, 0)
 	in := make([]bool, len(ops))
 	best := 0

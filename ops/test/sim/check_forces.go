@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"encoding/hex"
 	"fmt"
 	"slices"
 
@@ -26,6 +27,8 @@ type forceTracker struct {
 	names map[string][]string
 	// revoked is the set of sessions that an admin has tried to revoke.
 	revoked map[string]bool
+	// incomplete counts the shards that a gateway has reported as unreachable in a revocation and must still reach.
+	incomplete int
 }
 
 // forceEntry is a command of an open call in a shard's log.
@@ -118,4 +121,39 @@ func (ft *forceTracker) applied(m *shard.Machine) {
 		}
 		return true
 	})
+}
+
+// watchRevocation counts each unreachable shard of a revocation as incomplete while it has a registration of the stream
+// session, unless the gateway exits or may give up.
+func (ft *forceTracker) watchRevocation(g *gateway, id string, unreachable []uint32) {
+	w, inc, giveUp := ft.w, g.p.inc, ft.w.now+ft.w.cfg.ShardLimits.Retention.Tombstones*99/100
+	session, _ := hex.DecodeString(id)
+	w.cover(pathPartialRevocation)
+	for _, s := range unreachable {
+		var poll func()
+		poll = func() {
+			done := g.p.inc != inc || w.now >= giveUp
+			if !slices.Contains(w.final.establishedShards(), shard.ID(s)) {
+				done = true
+			} else if m := w.currentState(shard.ID(s)); m != nil {
+				v, _ := m.Lookup(shard.SessionID(session))
+				done = done || v.StreamGen == 0
+			}
+			if done {
+				ft.incomplete--
+				return
+			}
+			w.after(second, poll)
+		}
+		ft.incomplete++
+		poll()
+	}
+}
+
+// checkRevocations checks that the gateways of a healed cluster complete their revocations.
+func (ft *forceTracker) checkRevocations() {
+	if !ft.w.Until(serveTimeout, func() bool { return ft.incomplete == 0 }) {
+		ft.w.violateIfFirst("liveness", fmt.Sprintf("revocations have not reached %d shards within %v in the healed "+
+			"cluster", ft.incomplete, serveTimeout))
+	}
 }

@@ -17,8 +17,12 @@ type ledgerKey struct{ session, name string }
 
 // ledgerEntry tracks the acquires of one session for one lock.
 type ledgerEntry struct {
-	open map[uint64]bool // acquires that may hold or wait
-	last Time            // time of the latest completion
+	open  map[uint64]bool // acquires that may hold or wait
+	last  Time            // time of the latest completion
+	first Time            // time of the first acquire
+	// forgottenAt, if set, is when the shard may drop the result of a unary acquire of which a copy is in flight. That
+	// copy is then granted, and the client cancels it after its next KeepAlive.
+	forgottenAt Time
 }
 
 // trackAcquire adds an acquire to the ledger. id must be unique within the session.
@@ -26,7 +30,7 @@ func (w *World) trackAcquire(session, name string, id uint64) *ledgerEntry {
 	k := ledgerKey{session, name}
 	entry := w.ledger[k]
 	if entry == nil {
-		entry = &ledgerEntry{open: map[uint64]bool{}}
+		entry = &ledgerEntry{open: map[uint64]bool{}, first: w.now}
 		w.ledger[k] = entry
 	}
 	entry.open[id] = true
@@ -114,16 +118,25 @@ func (s *Session) trackGrant(e *lockv1.GrantedEvent) {
 // checker treats it as a new wait.
 const requeuedSeqBit = 1 << 62
 
+// maxMessageAge bounds the time for which faults delay a request.
+const maxMessageAge = 120 * second
+
 // markCompleted records in the ledger that the service reported the unary acquire as completed.
 func (h *unaryHold) markCompleted() {
-	h.ledgerEntry.close(h.call, h.u.w.now)
+	w, entry := h.u.w, h.ledgerEntry
+	entry.close(h.call, w.now)
+	if results := w.cfg.ShardLimits.Retention.Results; results < maxMessageAge && entry.forgottenAt == 0 {
+		entry.forgottenAt = entry.first + results*99/100
+	}
 }
 
 // checkHolders reports a violation if a Describe shows a holder whose acquires had all completed before the
 // Describe was sent.
 func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder) {
 	for _, h := range holders {
-		if entry := w.ledger[ledgerKey{h.Client, name}]; entry != nil && len(entry.open) == 0 && entry.last < sentAt {
+		entry := w.ledger[ledgerKey{h.Client, name}]
+		if entry != nil && len(entry.open) == 0 && entry.last < sentAt &&
+			(entry.forgottenAt == 0 || w.now < entry.forgottenAt) {
 			w.violate("P6", fmt.Sprintf("Describe of %s sent at %v shows holder %s with token %d, but all its "+
 				"acquires had completed by %v",
 				name, sentAt, h.Client, h.Token, entry.last))

@@ -112,7 +112,9 @@ func (oc *ownershipChecker) observeSpans(o *shardOwnership, m *shard.Machine) {
 			if state == before {
 				continue
 			}
-			oc.w.stats.Spans[state]++
+			if oc.w.stats.Spans[state]++; state == shard.SpanUnfrozen {
+				oc.w.cover(pathAbortedSpan)
+			}
 			if f := oc.w.faults.onSpanChange; f != nil {
 				f(o.id, h.Peer)
 			}

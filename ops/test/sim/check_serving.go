@@ -71,6 +71,11 @@ func (fc *finalChecker) probe(s *Session, id shard.ID, onServed func()) bool {
 		onServed()
 		g.Release()
 	}
+	s.c.p.later(serveTimeout/2, func() {
+		if g.State == Pending && g.overLimit {
+			onServed() // a full shard decides the rejection in its log
+		}
+	})
 	g.onEnded = func(g *Grant) {
 		if g.Outcome != history.OK {
 			fc.w.violateIfFirst("liveness", fmt.Sprintf("the probe of shard %d ended with %s",

@@ -239,6 +239,7 @@ func (st *clientStream) received(_ *conn, body any) {
 	st.echo = max(st.echo, f.ServerTimeMs)
 	for _, e := range f.Events {
 		s.trackEvent(e)
+		s.w.coverEvent(e)
 		if e := e.GetFast(); e != nil {
 			s.handleFastEvent(e)
 		}

@@ -176,7 +176,9 @@ func (c *Client) setRandomLimit() {
 }
 
 // Revoke revokes a session, given the ID and client name that ListSessions reports.
-func (c *Client) Revoke(id, client string) {
+func (c *Client) Revoke(id, client string) { c.revokeAt(c.randomGateway(), id, client) }
+
+func (c *Client) revokeAt(g *gateway, id, client string) {
 	w := c.w
 	w.stats.Ops++
 	w.stats.Forced++
@@ -184,7 +186,7 @@ func (c *Client) Revoke(id, client string) {
 	w.record(history.Event{
 		Kind: history.Invoke, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client,
 	})
-	c.unary(c.randomGateway(), &lockv1.RevokeSessionRequest{Id: id, Reason: forceReason(call)}, 3*second,
+	c.unary(g, &lockv1.RevokeSessionRequest{Id: id, Reason: forceReason(call)}, 3*second,
 		func(resp any, f *lockv1.Failure) {
 			e := history.Event{
 				Kind: history.Return, Client: c.Index, Node: -1, Op: history.Revoke, Call: call, Session: client,

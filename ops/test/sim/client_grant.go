@@ -6,6 +6,7 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/history"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 )
 
@@ -40,6 +41,8 @@ type Grant struct {
 	lease        *renewedLease
 	// actsAsHolder is set while the application considers itself the lock's holder.
 	actsAsHolder bool
+	// overLimit is set once a limit of the shard has rejected the acquire, which the SDK then retries.
+	overLimit bool
 	// onGranted, if set, is called when the application receives the grant.
 	onGranted func(*Grant)
 	// onEnded, if set, is called when the state becomes Done.
@@ -70,7 +73,7 @@ func (s *Session) Acquire(req core.Request) *Grant {
 		g.id = s.core.Acquire(now, req, &s.out)
 		s.grants[g.id] = g
 	})
-	pending := func() bool { return g.State == Pending && !s.closed }
+	pending := func() bool { return g.State == Pending && !s.closed && !g.overLimit }
 	w.progress.watchCall(s.subject(req.Name), "acquire", 0, func() bool { return pending() && !g.Queued })
 	if req.Wait > 0 && req.Wait < Wait {
 		w.progress.watchCall(s.subject(req.Name), "wait", req.Wait, pending)
@@ -116,6 +119,8 @@ func (s *Session) handleResult(r *core.Result) {
 		s.w.stats.Failed[o]++
 		g.finish(o)
 		g.markDone()
+	case core.ResultRetrying:
+		g.overLimit = g.overLimit || reason.Of(r.Failure) == reason.LimitReached
 	case core.ResultQueued:
 		if !g.Queued {
 			g.watchWait()

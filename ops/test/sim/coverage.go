@@ -1,16 +1,71 @@
 package sim
 
+import (
+	"github.com/mortise-lock/mortise/node/worker"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
+)
+
 // path is a part of the protocol that runs only under particular limits, timers or calls. TestSeeds fails if its seeds
-// never take one of them.
+// never take one of them. The first values are those of shard.Discard.
 type path uint8
 
 const (
-	pathReleaseByToken path = iota
+	pathReleaseByToken path = path(shard.NumDiscards) + iota
+	pathMultiPartInventory
+	pathMultiChunkImport
+	pathImportOverLimit
+	pathAbortedSpan
+	pathAcquireOverLimit
+	pathPartialRevocation
 	numPaths
 )
 
 var pathNames = [numPaths]string{
-	pathReleaseByToken: "release by token",
+	shard.DiscardIdleRegistration: "idle registration dropped",
+	shard.DiscardExpiredResult:    "cached result expired",
+	shard.DiscardExpiredRedirect:  "redirect expired",
+	shard.DiscardExpiredTombstone: "tombstone expired",
+	shard.DiscardEvictedRedirect:  "redirect evicted",
+	shard.DiscardEvictedTombstone: "tombstone evicted",
+	shard.DiscardEvictedEvent:     "epoch event evicted",
+
+	pathReleaseByToken:     "release by token",
+	pathMultiPartInventory: "inventory in several parts",
+	pathMultiChunkImport:   "import in several chunks",
+	pathImportOverLimit:    "import refused by a limit",
+	pathAbortedSpan:        "span aborted",
+	pathAcquireOverLimit:   "acquire refused by a limit",
+	pathPartialRevocation:  "partial revocation",
 }
 
 func (w *World) cover(p path) { w.stats.Paths[p]++ }
+
+// coverDiscards counts, for each reason, the discards of the replica that has had the most.
+func (w *World) coverDiscards(m *shard.Machine) {
+	for d, n := range m.Discards() {
+		w.stats.Paths[d] = max(w.stats.Paths[d], n)
+	}
+}
+
+// coverImport counts the result of a migration step at its destination.
+func (w *World) coverImport(s *worker.MigrationStep, d *worker.MigrationStepDone) {
+	switch {
+	case s.Kind != shard.KindImport || d.Err != nil:
+	case d.Result.Status == shard.StatusLimitExceeded:
+		w.cover(pathImportOverLimit)
+	case d.Result.Status == shard.StatusOK && s.Migration.Chunk > 1:
+		w.cover(pathMultiChunkImport)
+	}
+}
+
+// coverEvent counts an event that a stream session receives.
+func (w *World) coverEvent(e *lockv1.SessionEvent) {
+	switch {
+	case e.GetInventory().GetMore():
+		w.cover(pathMultiPartInventory)
+	case reason.Of(e.GetEnded().GetFailure()) == reason.LimitReached:
+		w.cover(pathAcquireOverLimit)
+	}
+}

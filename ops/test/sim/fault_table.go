@@ -72,6 +72,7 @@ const (
 	FaultLinkSlow
 	FaultLinkInMigration
 	FaultWorkerStall
+	FaultPartialRevocation
 	numFaults
 
 	// numBasicFaults is the number of kinds from which Swarm draws at random. It enables the others explicitly.
@@ -174,4 +175,5 @@ var faultTable = [numFaults]struct {
 	FaultLinkSlow:             {"lasting link delay", needsNothing, (*injector).failLink},
 	FaultLinkInMigration:      {"lasting link fault at a migration step", needsDriver, (*injector).failLinkInMigration},
 	FaultWorkerStall:          {"worker stall", needsNothing, (*injector).stallWorker},
+	FaultPartialRevocation:    {"migration after a partial revocation", needsDriver, (*injector).revokePartially},
 }

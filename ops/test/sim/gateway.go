@@ -319,6 +319,9 @@ func (g *gateway) respond(a *gwcore.CallResult) {
 		return
 	}
 	delete(g.calls, a.Call)
+	if r, ok := a.Response.(*lockv1.RevokeSessionResponse); ok && len(r.UnreachableShards) > 0 {
+		g.w.forces.watchRevocation(g, c.req.(*lockv1.RevokeSessionRequest).Id, r.UnreachableShards)
+	}
 	c.call.response, c.call.generatedID = a.Response, c.generatedID
 	if c.disconnected {
 		g.callerDisconnected(c.call)

@@ -341,7 +341,7 @@ func (n *node) crashOnVote(msgs []worker.RaftMessage) bool {
 }
 
 // sample passes changed state machines to the invariant checks. At every 32nd index it also records the state
-// hash, for comparison across replicas.
+// hash, for comparison across replicas, and at every 128th it checks the state machine's own invariants.
 func (l *loop) sample() {
 	c := l.w.Counters()
 	if c.AppliedEntries == l.applied {
@@ -355,8 +355,14 @@ func (l *loop) sample() {
 		}
 		l.seen[id] = at
 		if id != 0 {
+			l.n.w.coverDiscards(l.w.Machine(id))
 			l.n.w.forces.applied(l.w.Machine(id))
 			l.n.w.ownership.observe(id, l.w.Machine(id))
+		}
+		if id != 0 && at%128 == 0 && !l.n.w.cfg.NoHistory {
+			if err := l.w.Machine(id).Check(); err != nil {
+				l.n.w.violate("invariant", fmt.Sprintf("shard %d at index %d: %v", id, at, err))
+			}
 		}
 		if at%32 == 0 && at > 0 && !l.n.w.cfg.NoHistory {
 			_, hash, _ := l.w.Hash(id)

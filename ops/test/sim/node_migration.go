@@ -23,6 +23,7 @@ func (l *loop) attemptStep(s worker.MigrationStep, d *peerrpc.Delivery) {
 	finish := func(result worker.MigrationStepDone) {
 		if !finished && n.p.inc == l.inc {
 			finished = true
+			n.w.coverImport(&s, &result)
 			d.Record(n.p.local(), result)
 			l.attemptStep(s, d)
 		}

@@ -50,6 +50,7 @@ func (w *World) runPhases() {
 	w.Run(w.cfg.Faults.Length)
 	w.faults.heal()
 	w.final.checkServing()
+	w.forces.checkRevocations()
 	w.Run(2 * second)
 	if w.cfg.Tail > 0 {
 		w.faults.keepMigrating(w.now + w.cfg.Tail)

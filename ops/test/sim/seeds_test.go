@@ -3,6 +3,7 @@ package sim
 import (
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/cryptotest"
@@ -18,7 +19,7 @@ var (
 	traceFlag  = flag.Bool("trace", false, "print the full trace")
 	allFlag    = flag.Bool("all", false, "continue after a failed seed and print one line per failure")
 	onlyFlag   = flag.String("only", "", "in every seed, inject only the faults whose names contain this string")
-	withFlag   = flag.String("with", "", "run only the seeds that enable a fault whose name contains this string")
+	withFlag   = flag.String("with", "", "run only the seeds that have all of these faults or reduced limits")
 	tailFlag   = flag.Int("tail", 80, "lines of the trace that a failure prints")
 )
 
@@ -43,12 +44,30 @@ func runSeed(t *testing.T, seed uint64, trace func(string)) Result {
 // wanted reports whether the seed passes the -with filter.
 func wanted(seed uint64) bool {
 	c := Swarm(seed)
+	enabled := reducedLimits(&c)
 	for f, weight := range c.Faults.Weights {
-		if weight > 0 && strings.Contains(faultTable[f].name, *withFlag) && (c.Driver || f < int(FaultMoveReplica)) {
-			return true
+		if weight > 0 && (c.Driver || f < int(FaultMoveReplica)) {
+			enabled = append(enabled, faultTable[f].name)
 		}
 	}
-	return *withFlag == ""
+	all := strings.Join(enabled, ",")
+	return !slices.ContainsFunc(strings.Split(*withFlag, ","), func(s string) bool { return !strings.Contains(all, s) })
+}
+
+// reducedLimits names the groups of limits that swarmLimits has reduced.
+func reducedLimits(c *Config) (groups []string) {
+	l := &c.ShardLimits
+	for name, reduced := range map[string]bool{
+		"short retention": l.Retention.Idle > 0,
+		"few records":     l.EventsPerRegistration+l.Tombstones+l.MovedSpans > 0,
+		"small messages":  l.ChunkBytes > 0,
+		"small tables":    l.HoldsPerRegistration+l.ResultsPerRegistration+l.Holds+l.Registrations > 0,
+	} {
+		if reduced {
+			groups = append(groups, name)
+		}
+	}
+	return groups
 }
 
 // traceTail is a ring buffer of the last trace lines.

@@ -1,0 +1,67 @@
+package sim
+
+import (
+	"encoding/hex"
+	"slices"
+
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// revokePartially revokes a holder's session in a shard that it no longer renews, but not in the shard of its hold. The
+// holder misses the notification. In most cases the lock then migrates to the shard that has recorded the revocation,
+// which must not grant it to the waiter while the holder's lease lasts.
+func (in *injector) revokePartially(faultArgs) bool {
+	w := in.w
+	return in.withContendedLock(func(g *Grant) {
+		s, ttl, from := g.s, g.s.core.TTL(), w.shardOf(g.Req.Name)
+		others := slices.DeleteFunc(w.lockShards(), func(id shard.ID) bool {
+			x := placement.ShardByID(w.maps.newest, uint32(id))
+			return id == from || len(x.Owns) == 0 || x.Region != placement.ShardByID(w.maps.newest, uint32(from)).Region
+		})
+		if len(others) == 0 {
+			return
+		}
+		to := pick(w, others)
+		if name := w.nameIn(g.Req.Name+"/there", to, 0); name != "" {
+			in.acquireAs(s.c, name, ms, nil)
+		}
+		w.after(ttl, func() {
+			if s.cur != nil {
+				s.cur.c.abort() // the next stream does not learn of the registration that is no longer renewed
+			}
+		})
+		w.after(2*ttl, func() { in.revokeExceptIn(g, from, to) })
+	})
+}
+
+func (in *injector) revokeExceptIn(g *Grant, from, to shard.ID) {
+	w, s := in.w, g.s
+	l, admins := w.leader(from), in.pickActors(1)
+	if in.phase == nil || l == nil || l == w.leader(to) || s.cur == nil || len(admins) == 0 {
+		return
+	}
+	gateways := slices.DeleteFunc(slices.Clone(admins[0].gws), func(x *gateway) bool {
+		return x.p == l.p || x.p == s.cur.c.b
+	})
+	if len(gateways) == 0 {
+		return
+	}
+	via, outage := pick(w, gateways), 5*second+w.upTo(5*second)
+	in.undoAfter(outage, w.CutLink(via.p.id, l.p.id))
+	admins[0].revokeAt(via, hex.EncodeToString(s.id[:]), s.Name)
+	w.after(300*ms, func() {
+		if in.phase == nil {
+			return
+		}
+		in.undoAfter(outage, w.Cut(via.p.id))
+		if w.rng.IntN(4) > 0 {
+			w.propose(placement.BeginMigration{
+				From: uint32(from), To: uint32(to), Names: selectName(g.Req.Name),
+				Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "injected by simulator",
+				Actor: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS()),
+			}, nil)
+		}
+	})
+}

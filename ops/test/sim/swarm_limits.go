@@ -1,0 +1,49 @@
+package sim
+
+import (
+	"math/rand/v2"
+	"slices"
+
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// swarmLimits shrinks retention periods, records, messages and tables, each in a third of the seeds. The workload is
+// too small and too short to reach their defaults. [shard.Limits.Validate] states the relations that must remain.
+func swarmLimits(c *Config) {
+	r := rand.New(rand.NewPCG(c.Seed, 0x6c696d697473))
+	between := func(a, b Time) Time { return a + Time(r.Int64N(int64(b-a)+1)) }
+	// maybe returns a value from a to b, or 0 for the default.
+	maybe := func(a, b int) uint32 { return uint32(r.IntN(2) * (a + r.IntN(b-a+1))) }
+	l := &c.ShardLimits
+	if r.IntN(3) == 0 {
+		ttl := max(slices.Max(c.Load.TTLs), maxScriptedTTL)
+		idle, redirects := between(ttl, 2*ttl), between(ttl, 2*ttl)
+		l.Retention = shard.Retention{
+			Results: between(ttl/2, idle), Idle: idle, Redirects: redirects,
+			Tombstones: max(idle, redirects) + between(second, ttl),
+		}
+	}
+	if r.IntN(3) == 0 {
+		l.EventsPerRegistration, l.Tombstones, l.MovedSpans = maybe(1, 3), maybe(1, 16), maybe(1, 4)
+	}
+	if r.IntN(3) == 0 {
+		c.Limits.InventoryBytes, c.Limits.AckInventory = 40+r.IntN(100), int(maybe(1, 3))
+		// Each chunk takes a round trip, and a span of one lock must still be imported before the source gives up.
+		l.ChunkBytes = uint32(128 + r.IntN(512) + 64*int((c.Latency+c.Jitter+c.Sync)/ms))
+	}
+	if r.IntN(3) == 0 {
+		l.HoldsPerRegistration, l.WaitsPerRegistration = maybe(6, 12), maybe(4, 10)
+		l.ContendedPerRegistration, l.WaitersPerName = maybe(6, 12), maybe(c.Clients, 4*c.Clients)
+		l.ValueBytesPerRegistration = maybe(shard.MaxValue, 2*shard.MaxValue)
+		if c.Regions == 0 { // the region checks need room for their locks
+			l.Holds, l.Waits = maybe(2*c.Clients, 8*c.Clients), maybe(c.Clients, 6*c.Clients)
+			l.ResultsPerRegistration, l.ValueBytes = maybe(8, 64), maybe(2*shard.MaxValue, 8*shard.MaxValue)
+			if l.Retention.Idle > 0 { // otherwise idle registrations keep the table full for the rest of the run
+				l.Registrations = maybe(3*c.Clients/2, 3*c.Clients)
+			}
+		}
+	}
+}
+
+// maxScriptedTTL is the longest TTL of the sessions that faults and checks open.
+const maxScriptedTTL = 20 * second
