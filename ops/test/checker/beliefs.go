@@ -18,11 +18,15 @@ func conflict(a, b history.Mode) bool {
 // beliefEnd returns the event up to which the client was entitled to act as holder: the event at which it
 // stopped doing so, or an earlier forced release or revocation.
 func (x *index) beliefEnd(l *lock, b *belief) int {
-	end := b.end
-	if end == none {
-		end = len(x.ev)
+	if b.end == none {
+		return x.forcedAt(l, b)
 	}
-	end = forcedFrom(l.forced, l.name, b.token, b.invoked, end)
+	return min(b.end, x.forcedAt(l, b))
+}
+
+// forcedAt returns the earliest event at which a force may have ended the hold of a belief, or len(events).
+func (x *index) forcedAt(l *lock, b *belief) int {
+	end := forcedFrom(l.forced, l.name, b.token, b.invoked, len(x.ev))
 	if s := x.sessions[b.session]; s != nil {
 		end = forcedFrom(s.forced, l.name, b.token, b.invoked, end)
 	}

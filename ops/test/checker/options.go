@@ -23,7 +23,8 @@ func (x *index) checkMinHolds(l *lock, holds []hold) {
 			continue
 		}
 		start, minHold := max(a.invoke, believedUntil), x.ev[a.invoke].MinHold
-		if a.belief != nil {
+		// A Forced event may follow the proposal of its entry, and thus of the next grant.
+		if a.belief != nil && !(x.opts.ForcesMarked && x.forcedAt(l, a.belief) < len(x.ev)) {
 			believedUntil = max(believedUntil, x.guaranteedUntil(l, a.belief))
 		}
 		ended := func(f force) bool {

@@ -10,8 +10,8 @@ import (
 )
 
 // revokePartially revokes a holder's session in a shard that it no longer renews, but not in the shard of its hold. The
-// holder misses the notification. In most cases the lock then migrates to the shard that has recorded the revocation,
-// which must not grant it to the waiter while the holder's lease lasts.
+// holder misses the notification. In half of the cases the lock then migrates to the shard that has recorded the
+// revocation, which must not grant it to the waiter while the holder's lease lasts.
 func (in *injector) revokePartially(faultArgs) bool {
 	w := in.w
 	return in.withContendedLock(func(g *Grant) {
@@ -56,7 +56,7 @@ func (in *injector) revokeExceptIn(g *Grant, from, to shard.ID) {
 			return
 		}
 		in.undoAfter(outage, w.Cut(via.p.id))
-		if w.rng.IntN(4) > 0 {
+		if w.rng.IntN(2) == 0 {
 			w.propose(placement.BeginMigration{
 				From: uint32(from), To: uint32(to), Names: selectName(g.Req.Name),
 				Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "injected by simulator",
