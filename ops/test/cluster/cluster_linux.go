@@ -22,6 +22,8 @@ type Server struct {
 	GRPC, HTTP    string // addresses of the server's gateway
 	// Binary, if set, replaces the binary under test from the next Launch on.
 	Binary string
+	// Descriptors, if set, is the server's `ulimit -n` from the next Launch on.
+	Descriptors int
 	// Proc is the latest process. It is nil before the first Launch, even if `mortise dev` started the server.
 	Proc *Process
 
@@ -108,10 +110,14 @@ func (c *Cluster) Launch(servers ...*Server) {
 		if s.Proc != nil && s.Proc.Running() {
 			continue
 		}
+		args := []string{cmp.Or(s.Binary, Binary), "server", "run", "--config", s.ConfigFile}
+		if s.Descriptors > 0 {
+			args = append([]string{"sh", "-ec", `ulimit -n "$0"; exec "$@"`, fmt.Sprint(s.Descriptors)}, args...)
+		}
 		// Use Spawn, which registers no test cleanup. Cleanups run in reverse order, so that of StartProcess
 		// would kill a restarted server before the test's clients have closed.
 		p, err := Spawn(s.Name, filepath.Join(filepath.Dir(s.ConfigFile), "log"),
-			s.namespace.Command(cmp.Or(s.Binary, Binary), "server", "run", "--config", s.ConfigFile))
+			s.namespace.Command(args[0], args[1:]...))
 		if err != nil {
 			c.T.Fatal(err)
 		}

@@ -1,0 +1,198 @@
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	mortise "github.com/mortise-lock/mortise/sdk"
+)
+
+// isolationCase tests one row of the table of shared resources in docs/security.md.
+type isolationCase struct {
+	name string
+	// long restricts the case to runs with -long.
+	long bool
+	// config is YAML for the node, usually limits that are scaled down.
+	config string
+	// descriptors, if set, is the node's `ulimit -n`.
+	descriptors int
+	// maxGrowthMiB bounds the node's peak resident memory, over that before the attack.
+	maxGrowthMiB int
+	// attack fills the resource as the identity "hostile" or without a credential, and checks that it did. What it
+	// leaves running until t.Context() is done continues while the victim's locks are renewed for another TTL.
+	attack func(*isolationCluster, *testing.T)
+}
+
+const (
+	victimTTL   = 4 * time.Second
+	victimHolds = 16
+)
+
+// isolationCluster is a secure node with the identities of hostilePolicy, and no quotas.
+type isolationCluster struct {
+	hostileCluster
+	node *cluster.Server
+}
+
+// TestIsolation lets one caller fill a shared resource while another identity holds locks and acquires new ones.
+func TestIsolation(t *testing.T) {
+	for _, tc := range slices.Concat(listenerCases) {
+		if tc.long && !*long {
+			continue
+		}
+		t.Run(tc.name, func(t *testing.T) {
+			parallelUnlessLong(t)
+			c := startIsolationCluster(t, tc)
+			finish := c.startVictim(t)
+			before := c.memoryMiB(t, "VmRSS")
+			tc.attack(c, t)
+			finish()
+			peak := c.memoryMiB(t, "VmHWM")
+			figure(t, "resident memory %d MiB, at the peak %d MiB", before, peak)
+			if peak-before > tc.maxGrowthMiB {
+				t.Errorf("the node grew by %d MiB, want at most %d", peak-before, tc.maxGrowthMiB)
+			}
+		})
+	}
+}
+
+func startIsolationCluster(t *testing.T, tc isolationCase) *isolationCluster {
+	c := new(isolationCluster)
+	c.Cluster = cluster.NewSecure(t)
+	c.node = c.AddNodes(cluster.NodeSpec{Name: "n1", ExtraConfig: fmt.Sprintf(
+		"auth: {superusers: [%s]}\nmetrics_listen: %s\n%s\n", cluster.Admin, cluster.FreeAddr(t), tc.config)})[0]
+	c.node.Descriptors = tc.descriptors
+	c.Launch(c.node)
+	c.Init()
+	c.WaitReady(c.node)
+	c.apply(t, cluster.Admin, hostilePolicy)
+	c.hostile, c.victim = c.locks("hostile"), c.locks("victim")
+	return c
+}
+
+// memoryMiB returns a field of the node's /proc/PID/status.
+func (c *isolationCluster) memoryMiB(t *testing.T, field string) (kib int) {
+	status := must(os.ReadFile(fmt.Sprintf("/proc/%d/status", c.node.PID())))(t)
+	_, value, _ := strings.Cut(string(status), field+":")
+	must(fmt.Sscan(value, &kib))(t)
+	return kib >> 10
+}
+
+// startVictim takes locks with the Go SDK and over HTTP. It keeps renewing them, and acquires others on the same
+// connections and on new ones. A failed call is not retried. The returned function waits for one TTL and stops it.
+func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
+	sdk := c.sdk(t, "victim", nil, victimTTL)
+	var dials atomic.Int64
+	holder, newcomer := c.HTTPClient("victim"), c.HTTPClient("victim")
+	transport := holder.Transport.(*http.Transport)
+	transport.DisableKeepAlives, transport.MaxConnsPerHost = false, 1
+	transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+		dials.Add(1)
+		return new(net.Dialer).DialContext(ctx, network, address)
+	}
+	t.Cleanup(transport.CloseIdleConnections)
+	session := must(c.post(holder, "OpenSession", object{"client": "victim", "ttl_ms": victimTTL.Milliseconds()}))(t)
+	id := session["session_id"]
+	acquire := func(client *http.Client, name string) (hold object, err error) {
+		r, err := c.post(client, "Acquire", object{"session_id": id, "name": name})
+		if err == nil && r["granted"] != true {
+			err = fmt.Errorf("%s was not granted: %v", name, r)
+		}
+		return object{"name": name, "token": r["token"]}, err
+	}
+	var grants []*mortise.Grant
+	var holds []object
+	for i := range victimHolds {
+		grants = append(grants, lock(t, sdk, fmt.Sprint("victim/go/", i), time.Minute))
+		holds = append(holds, must(acquire(holder, fmt.Sprint("victim/http/", i)))(t))
+	}
+
+	stopped := make(chan struct{})
+	var wg sync.WaitGroup
+	stop := sync.OnceFunc(func() { close(stopped); wg.Wait() })
+	t.Cleanup(stop)
+	repeat := func(desc string, f func(name string) error) {
+		wg.Go(func() {
+			for i, last := 0, false; !last; i++ {
+				select {
+				case <-stopped:
+					last = true
+				case <-time.After(victimTTL / 8):
+				}
+				if err := f(fmt.Sprintf("victim/%s/%d", desc, i)); err != nil {
+					t.Errorf("the victim's %s failed: %v", desc, err)
+					return
+				}
+			}
+		})
+	}
+	repeat("http-renewal", func(string) error {
+		r, err := c.post(holder, "KeepAlive", object{"session_id": id, "holds": holds})
+		if err == nil && (r["renewed"] != true || strings.Count(fmt.Sprint(r["holds"]), "held") != victimHolds) {
+			err = fmt.Errorf("got %v", r)
+		}
+		return err
+	})
+	repeat("http-acquire", func(name string) error {
+		hold, err := acquire(newcomer, name)
+		if err == nil {
+			_, err = c.post(holder, "Release", hold)
+		}
+		return err
+	})
+	repeat("go-acquire", func(name string) error {
+		ctx, cancel := context.WithTimeout(context.Background(), victimTTL)
+		defer cancel()
+		g, err := sdk.TryLock(ctx, name)
+		if err != nil {
+			return err
+		}
+		return g.Release(ctx)
+	})
+	return func() {
+		time.Sleep(victimTTL)
+		stop()
+		for _, g := range grants {
+			if err := g.Err(); err != nil {
+				t.Errorf("the victim lost %s: %v", g.Name(), err)
+			}
+		}
+		if dials.Load() > 1 {
+			t.Error("the node closed the connection of the victim's HTTP holder")
+		}
+		lock(t, c.sdk(t, "victim", nil, victimTTL), "victim/late", victimTTL)
+	}
+}
+
+// post makes a LockService call over HTTP, and returns an error unless it succeeds within victimTTL.
+func (c *isolationCluster) post(client *http.Client, method string, request object) (response object, err error) {
+	body, _ := json.Marshal(request) // it has only strings and numbers
+	timed := http.Client{Transport: client.Transport, Timeout: victimTTL}
+	r, err := timed.Post(c.URL(c.HTTP, "/v1/LockService/"+method), "application/json", bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	defer r.Body.Close()
+	if body, err = io.ReadAll(r.Body); err != nil {
+		return nil, err
+	} else if r.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("%s: status %d: %s", method, r.StatusCode, body)
+	}
+	decoder := json.NewDecoder(bytes.NewReader(body))
+	decoder.UseNumber() // a token does not fit in a float64
+	err = decoder.Decode(&response)
+	return response, err
+}
