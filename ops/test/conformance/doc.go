@@ -1,6 +1,7 @@
 // Package conformance tests the Go, Python and TypeScript SDKs as real processes. TestConformance injects faults and
 // passes the history to package checker. TestLinks requires that the SDKs keep their locks while one network link
 // drops all packets. TestSDKs runs each SDK's own tests and the program of its guide.
+// TestRenewals checks that the cost of renewals does not depend on the number of locks.
 //
 // # Drivers
 //

@@ -30,6 +30,10 @@ var faults = []fault{
 		func(w *world) { w.setLink(wan.Link{Cut: true}) },
 		func(w *world) { w.setLink(healthyLink) },
 	}},
+	{"cut home", cutHome, []func(*world){
+		func(w *world) { w.setLink(wan.Link{Cut: true}) },
+		func(w *world) { w.setLink(healthyLink) },
+	}},
 }
 
 // await reads a lock until it has the given numbers of holders and waiters.
@@ -153,4 +157,20 @@ func cutRegion(t *testing.T, s *subject, step func()) {
 	// The session has expired in "us" only. The client must acquire there again, and keep its local lock.
 	s.holder.lock(t, polled.base.Name).unlock(t)
 	local.unlock(t)
+}
+
+// cutHome separates a client from the gateway and the region in which it opened its session. Its locks are in the other
+// region, where it must keep one and acquire another.
+func cutHome(t *testing.T, s *subject, step func()) {
+	gateways := s.addresses(s.w.us[0], s.w.eu[0])
+	proxy := startProxy(t, gateways)
+	p := startProcess(t, s.language, s.name+"-traveller", ttl, s.log, proxy.endpoints)
+	held := p.lock(t, "home/"+s.name+"/held")
+	step()
+	proxy.block(gateways[0])
+	isClosed(held.done, ttl)
+	p.lock(t, "home/"+s.name+"/next").unlock(t)
+	held.unlock(t)
+	step()
+	p.stop()
 }

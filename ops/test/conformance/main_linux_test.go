@@ -134,7 +134,7 @@ var mutants = []mutant{
 	},
 	{
 		"partial-renewal-extends-all", "cut region", python,
-		"mortise/_lease.py", `hold["state"] == "held"`, `hold["state"] != "lost"`,
+		"mortise/_lease.py", `state == "held"`, `state != "lost"`,
 	},
 }
 

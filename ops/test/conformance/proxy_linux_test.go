@@ -20,6 +20,7 @@ type proxy struct {
 	sent       map[string]int // request bytes by gateway
 	marker     []byte         // a request that contains it mutes its connection
 	muted      map[net.Conn]bool
+	blocked    string // a gateway that receives no more requests
 }
 
 func startProxy(t *testing.T, gateways []string) *proxy {
@@ -60,7 +61,7 @@ func (p *proxy) relay(client net.Conn, gateway string) {
 		if p.marker != nil && bytes.Contains(request, p.marker) {
 			p.muted[client] = true
 		}
-		return true
+		return gateway != p.blocked
 	})
 }
 
@@ -87,6 +88,13 @@ func (p *proxy) dropResponses(lock string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.marker = []byte(lock)
+}
+
+// block discards all further requests to a gateway.
+func (p *proxy) block(gateway string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.blocked = gateway
 }
 
 // restore ends dropResponses, and closes the affected connections.

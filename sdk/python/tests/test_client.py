@@ -66,7 +66,7 @@ class ClientTest(unittest.TestCase):
     def test_renewal_of_both_tiers_with_a_refreshed_token(self):
         token = TOKEN
         client = self.client(ttl=3, token=lambda: token, **NO_CERT)
-        # These names do not fit into one KeepAlive.
+        # The KeepAlive that names these exceeds the size limit of other calls.
         with ThreadPoolExecutor(8) as pool:
             grants = list(pool.map(client.lock, [f"{self.name}/{i}/" + '"' * 430 for i in range(80)]))
         grants.append(client.lock(self.name, tier="fast", ttl=3))

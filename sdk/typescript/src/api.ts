@@ -5,9 +5,13 @@ export type Tier = "strict" | "fast";
 
 export type Fields = Record<string, unknown> & { wait_ms?: number };
 
-export interface AcquireRequest extends Fields {
+/** The fields that identify an acquire within its session. */
+export interface AcquireRef {
   name: string;
   request_id: string;
+}
+
+export interface AcquireRequest extends AcquireRef, Fields {
   tier: Tier;
   poll: boolean;
   lock_delay_ms?: number;
@@ -21,8 +25,13 @@ export interface ErrorBody {
 export interface Responses {
   OpenSession: { session_id: string };
   KeepAlive: {
+    renewed: boolean;
     lease_for_ms: number;
     lost: { name: string; token: number; reason: string }[];
+    lost_unnamed: number;
+    checksum: number;
+    orphans?: AcquireRef[];
+    home_unavailable?: boolean;
     holds?: { state: "held" | "lost" | "unknown" }[];
     session_id?: string;
   };

@@ -75,6 +75,9 @@ interface Bounds {
   signal?: AbortSignal;
 }
 
+/** An acquire must start again in another session (H10). */
+class Stalled extends Error {}
+
 /** A client of one cluster. It connects on first use. */
 export class Client implements AsyncDisposable {
   readonly #context: Context;
@@ -138,6 +141,7 @@ export class Client implements AsyncDisposable {
       try {
         return await this.#acquire(lease, request, bounds);
       } catch (e) {
+        if (e instanceof Stalled) continue;
         if (lease instanceof Session && hasReason(e, "SESSION_ENDED")) lease.retired = true; // H10
         else if (e instanceof HeldError ? now() >= waitUntil : !hasReason(e, "HOLD_ENDED")) throw e;
       }
@@ -172,7 +176,9 @@ export class Client implements AsyncDisposable {
 
   /** Runs one request ID to its grant or its end. */
   async #acquire(lease: Lease, request: AcquireRequest, bounds: Bounds): Promise<Grant> {
+    let queued = false; // the acquire has a position to lose
     const body = () => {
+      if (lease instanceof Session && lease.stalled && !queued) throw new Stalled();
       const wait = Math.min(bounds.waitUntil - now(), this.#ttlMs / 2, 10_000);
       return this.#whileOpen(lease.sign({ ...request, wait_ms: Math.max(Math.ceil(wait), Number(request.poll)) }));
     };
@@ -183,6 +189,7 @@ export class Client implements AsyncDisposable {
         const [response, sent] = await this.#context.transport.call("Acquire", body, bounds);
         bounds.signal?.throwIfAborted();
         this.#checkOpen();
+        queued = !response.granted && !!response.queued;
         if (response.granted) {
           if (lease.stopped.aborted) throw new MortiseError("the session has ended", "SESSION_ENDED");
           const deadline = leaseEnd(sent, response.lease_for_ms);
@@ -193,12 +200,11 @@ export class Client implements AsyncDisposable {
           }
           const grant = new Grant(lease, request, response.token, deadline);
           pending = false;
-          lease.grants.add(grant);
-          lease.tick();
+          lease.add(grant);
           return grant;
         }
-        if (response.queued && now() < bounds.waitUntil) continue;
-        pending = response.queued ?? false;
+        if (queued && now() < bounds.waitUntil) continue;
+        pending = queued;
         if (!pending) lease.forget(request);
         throw new HeldError(request.name, response.holder, response.value ?? "");
       }

@@ -1,16 +1,22 @@
 // Renewal of leases, and cleanup of the acquires that have ended.
 
+import { createHash } from "node:crypto";
 import { setMaxListeners } from "node:events";
-import type { AcquireRequest, Fields } from "./api.js";
+import type { AcquireRef, AcquireRequest, Fields } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
 import { InvalidError, LostError, UnavailableError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { hasReason, sleep, type Transport } from "./transport.js";
 
 /** The limit per session, so that one KeepAlive can name all its holds (H5). */
-const maxRequests = 50;
+const maxNamedBytes = 1_000_000;
 /** Timers stop during suspend, so a lease reads the clock at least this often. */
 const maxSleepMs = 100;
+
+function checksum(grants: Grant[]): number {
+  const digest = (g: Grant) => createHash("sha256").update(`${g.token} ${g.name}`).digest().readUIntBE(0, 6);
+  return grants.reduce((sum, g) => (sum + digest(g)) % 2 ** 48, 0);
+}
 
 /** The state that the leases of one client share. */
 export interface Context {
@@ -25,6 +31,8 @@ export abstract class Lease {
   /** The error of the latest renewal attempt. */
   failure?: unknown;
   protected readonly transport: Transport;
+  protected readonly intervalMs: number;
+  private deadline = Infinity; // no grant has an earlier one
   protected attempted = now(); // start of the latest renewal
   private confirmed = true; // that renewal has succeeded for all grants
   private gateway: number;
@@ -37,35 +45,48 @@ export abstract class Lease {
     readonly ttlMs: number,
   ) {
     this.transport = context.transport;
+    this.intervalMs = Math.min(ttlMs / 3, 10_000);
     this.gateway = context.transport.preferred;
     setMaxListeners(0, this.stopped);
   }
 
+  /** Starts renewing a grant. */
+  add(grant: Grant): void {
+    this.grants.add(grant);
+    this.deadline = Math.min(this.deadline, grant.deadline);
+    this.tick();
+  }
+
+  private checkGrants(): void {
+    this.deadline = [...this.grants].reduce((first, g) => (g.valid ? Math.min(first, g.deadline) : first), Infinity);
+  }
+
   /** Ends expired grants, starts a renewal if one is due, and schedules the next such event (H3). */
   tick(): void {
-    const deadline = Math.min(...[...this.grants].filter((g) => g.valid).map((g) => g.deadline));
+    if (this.deadline <= now()) this.checkGrants();
     if (this.stopped.aborted) return;
     this.context.leases.add(this);
-    const interval = Math.min(this.ttlMs / 3, 10_000);
-    const regular = Math.min(this.attempted + interval, deadline - 0.6 * this.ttlMs);
-    const due = Math.max(this.confirmed ? regular : 0, this.attempted + interval / 3);
+    const regular = Math.min(this.attempted + this.intervalMs, this.deadline - 0.6 * this.ttlMs);
+    const due = Math.max(this.confirmed ? regular : 0, this.attempted + this.intervalMs / 3);
     clearTimeout(this.timer);
-    this.timer = setTimeout(() => this.tick(), Math.max(Math.min(Math.min(due, deadline) - now(), maxSleepMs), 1));
+    this.timer = setTimeout(() => this.tick(), Math.max(Math.min(Math.min(due, this.deadline) - now(), maxSleepMs), 1));
     if (this.grants.size === 0) this.timer.unref(); // only a held lock keeps the process alive
     if (due <= now()) void this.runRenewal();
   }
 
   private async runRenewal(): Promise<void> {
-    if (!this.confirmed) this.gateway++; // H5: earlier renewals stay in flight
+    const retry = !this.confirmed;
+    if (retry) this.gateway++; // H5: earlier renewals stay in flight
     const started = (this.attempted = now());
     this.confirmed = false;
     try {
-      await this.renew(this.gateway, [...this.grants], Math.min(this.ttlMs, 30_000));
+      await this.renew(this.gateway, Math.min(this.ttlMs, 30_000), retry);
       this.failure = undefined;
       this.confirmed ||= started === this.attempted;
     } catch (e) {
       this.failure = e;
     }
+    this.checkGrants();
   }
 
   /** Stops renewing, and loses the remaining grants. */
@@ -84,8 +105,8 @@ export abstract class Lease {
   /** Records that the service has no hold or wait for an acquire. */
   forget(_request: AcquireRequest): void {}
 
-  /** Sends one renewal. It rejects if it leaves the state of a grant unknown. */
-  protected abstract renew(gateway: number, grants: Grant[], timeoutMs: number): Promise<void>;
+  /** Renews at one gateway, and rejects if another should be tried. `retry` is set if one has been. */
+  protected abstract renew(gateway: number, timeoutMs: number, retry: boolean): Promise<void>;
 
   /** Implements Grant.release for a grant that has just ended. */
   abstract release(grant: Grant): Promise<boolean>;
@@ -101,8 +122,11 @@ export abstract class Lease {
 export class Session extends Lease {
   /** The session takes no new acquires (H10). */
   retired = false;
-  private readonly requests = new Map<string, boolean>(); // by request ID; false if only its cleanup remains
+  private readonly requests = new Map<string, number>(); // by request ID: the bytes that its hold takes in a KeepAlive
+  private namedBytes = 0; // their sum
+  private readonly discarded = new Set<string>(); // the requests of which only the cleanup remains
   private used = now();
+  private homeRenewed = now();
 
   constructor(
     context: Context,
@@ -114,10 +138,18 @@ export class Session extends Lease {
     this.attempted = opened;
   }
 
+  /** Whether the home shard, which every acquire needs, has missed a renewal (H10). */
+  get stalled(): boolean {
+    return now() - this.homeRenewed > 2 * this.intervalMs;
+  }
+
   /** Adds an acquire if the session can take it. */
   admit(request: AcquireRequest): boolean {
-    if (this.retired || this.requests.size >= maxRequests) return false;
-    this.requests.set(request.request_id, true);
+    // The gateway rejects a name that exceeds the limit by itself.
+    const size = Math.min(Buffer.byteLength(JSON.stringify(String(request.name))) + 40, maxNamedBytes);
+    if (this.retired || this.stalled || this.namedBytes + size > maxNamedBytes) return false;
+    this.requests.set(request.request_id, size);
+    this.namedBytes += size;
     this.used = now();
     return true;
   }
@@ -126,34 +158,47 @@ export class Session extends Lease {
     return { ...fields, session_id: this.id };
   }
 
-  override forget(request: AcquireRequest): void {
-    this.requests.delete(request.request_id);
+  override forget({ request_id }: AcquireRef): void {
+    this.namedBytes -= this.requests.get(request_id) ?? 0;
+    this.requests.delete(request_id);
+    this.discarded.delete(request_id);
   }
 
-  protected async renew(gateway: number, grants: Grant[], timeoutMs: number): Promise<void> {
-    if ([...this.requests.values()].includes(true)) this.used = now();
+  protected async renew(gateway: number, timeoutMs: number, retry: boolean): Promise<void> {
+    if (this.requests.size > this.discarded.size) this.used = now();
     else if (this.retired || now() - this.used > this.ttlMs) return this.close();
-    const body = this.sign({ holds: grants.map(({ name, token }) => ({ name, token })) });
     try {
-      const [response, sent] = await this.transport.attempt(gateway, "KeepAlive", body, timeoutMs, this.stopped);
-      this.id = response.session_id ?? this.id;
-      response.holds?.forEach(({ state }, i) => {
-        const grant = grants[i];
-        if (state === "held") grant.extend(leaseEnd(sent, response.lease_for_ms)); // H5
-        if (state === "lost") {
-          grant.lose(response.lost.find((l) => l.name === grant.name && l.token === grant.token)?.reason ?? "expired");
-        }
-      });
-      if (response.holds?.some(({ state }) => state === "unknown")) {
-        throw new UnavailableError("the gateway did not reach the shards of all locks");
-      }
+      if (retry || !(await this.keepAlive(gateway, timeoutMs, false))) await this.keepAlive(gateway, timeoutMs, true);
     } catch (e) {
       if (!hasReason(e, "SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN")) throw e;
       this.stop("expired");
     }
   }
 
-  private async end({ name, request_id }: AcquireRequest, token: number | undefined, until: number): Promise<void> {
+  /** Sends one KeepAlive (H5), and returns whether the session's holds are exactly the client's grants. */
+  private async keepAlive(gateway: number, timeoutMs: number, byName: boolean): Promise<boolean> {
+    const grants = [...this.grants];
+    const body = byName ? { holds: grants.map(({ name, token }) => ({ name, token })), find_orphans: true } : {};
+    const [r, sent] = await this.transport.attempt(gateway, "KeepAlive", this.sign(body), timeoutMs, this.stopped);
+    this.id = r.session_id ?? this.id;
+    const matches = r.checksum === checksum(grants);
+    const states = matches ? grants.map(() => "held") : (r.holds ?? []).map(({ state }) => state);
+    const reasons = new Map(r.lost.map(({ name, token, reason }) => [`${token} ${name}`, reason]));
+    states.forEach((state, i) => {
+      const grant = grants[i];
+      if (state === "held") grant.extend(leaseEnd(sent, r.lease_for_ms));
+      if (state === "lost") grant.lose(reasons.get(`${grant.token} ${grant.name}`) ?? "expired");
+    });
+    for (const orphan of r.orphans ?? []) if (!this.requests.has(orphan.request_id)) void this.discard(orphan); // H8
+    if (r.home_unavailable) throw new UnavailableError("the gateway did not reach the session's home shard");
+    this.homeRenewed = now();
+    if (states.includes("unknown") || !(r.renewed || reasons.size || r.lost_unnamed || states.includes("lost"))) {
+      throw new UnavailableError("the gateway did not reach all shards of the session");
+    }
+    return matches;
+  }
+
+  private async end({ name, request_id }: AcquireRef, token: number | undefined, until: number): Promise<void> {
     const body = () => this.sign({ name, request_id, token });
     await this.transport.call(token ? "Release" : "Cancel", body, { until, signal: this.stopped });
   }
@@ -172,9 +217,10 @@ export class Session extends Lease {
     }
   }
 
-  async discard(request: AcquireRequest, token?: number, delayMs = 0): Promise<void> {
+  async discard(request: AcquireRef, token?: number, delayMs = 0): Promise<void> {
     if (delayMs > 0) await sleep(delayMs, this.stopped);
-    this.requests.set(request.request_id, false);
+    if (!this.requests.has(request.request_id)) this.requests.set(request.request_id, 0);
+    this.discarded.add(request.request_id);
     while (!this.stopped.aborted) {
       try {
         await this.end(request, token, now() + this.ttlMs);
@@ -196,7 +242,8 @@ export class Session extends Lease {
 
 /** The lease of one acquire in the fast tier. Its cleanup is best effort, because nothing else renews the hold. */
 export class FastLease extends Lease {
-  protected async renew(gateway: number, [grant]: Grant[], timeoutMs: number): Promise<void> {
+  protected async renew(gateway: number, timeoutMs: number): Promise<void> {
+    const [grant] = this.grants;
     if (!grant) return;
     const body = { name: grant.name, token: grant.token, ttl_ms: this.ttlMs };
     try {

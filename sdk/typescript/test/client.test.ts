@@ -52,7 +52,7 @@ lockTest("renewal of both tiers with a refreshed token", async (_, b, name) => {
   let failures = 0;
   await using client = Client.fromEnv({ ...noCert, ttlMs: 3000, token: () => (failures-- > 0 ? "old" : validToken) });
   const grants = [];
-  // These names do not fit into one KeepAlive.
+  // The KeepAlive that names these exceeds the size limit of other calls.
   for (let i = 0; i < 80; i++) grants.push(await client.lock(`${name}/${i}/${'"'.repeat(430)}`));
   grants.push(await client.lock(name, { tier: "fast", ttlMs: 3000 }));
   failures = 2;

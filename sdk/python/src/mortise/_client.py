@@ -56,6 +56,10 @@ def _ms(seconds: float | None) -> int | None:
     return None if seconds is None else round(seconds * 1000)
 
 
+class _Stalled(Exception):
+    """An acquire must start again in another session (H10)."""
+
+
 class Client:
     """A client of one cluster. It is thread-safe, connects on first use, and cannot be used after a fork.
 
@@ -166,6 +170,8 @@ class Client:
                 lease = self._session_for(request, until)
             try:
                 return self._acquire(lease, request, wait_until, until, on_lost)
+            except _Stalled:
+                continue
             except HeldError:
                 if _clock.now() >= wait_until:
                     raise
@@ -210,14 +216,18 @@ class Client:
 
         def body() -> Json:
             self._check_open()
+            if isinstance(lease, Session) and lease.stalled and not queued:
+                raise _Stalled
             wait = min(wait_until - _clock.now(), self._ttl / 2, 10)
             return lease.sign({**request, "wait_ms": max(math.ceil(wait * 1000), int(request["poll"]))})
 
         pending = True  # the service may have a hold or wait that no Grant represents
+        queued = False  # the acquire has a position to lose
         stale_until = math.inf
         try:
             while True:
                 response, sent = self._transport.call("Acquire", body, until)
+                queued = response.get("queued", False)
                 if response["granted"]:
                     deadline = _clock.lease_end(sent, response["lease_for_ms"])
                     with self._scheduler.lock:
@@ -226,15 +236,14 @@ class Client:
                             raise MortiseError("the session has ended", "SESSION_ENDED")
                         if deadline - _clock.now() > lease.ttl / 3:  # H6
                             grant = Grant(lease, request, response["token"], deadline, on_lost)
-                            self._scheduler.add(lease)
-                            lease.grants.add(grant)
+                            lease.add(grant)
                             pending = False
                             return grant
                     stale_until = self._soon(stale_until)
                     if _clock.now() >= stale_until:
                         raise UnavailableError("every grant arrived with too little of its lease left; raise the ttl")
-                elif not response.get("queued") or _clock.now() >= wait_until:
-                    pending, holder = response.get("queued", False), response["holder"]
+                elif not queued or _clock.now() >= wait_until:
+                    pending, holder = queued, response["holder"]
                     if not pending:
                         lease.forget(request)
                     by = f" by {holder!r}" if holder else ""

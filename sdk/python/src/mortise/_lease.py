@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import json
 import math
 import threading
 from abc import ABC, abstractmethod
@@ -14,12 +16,17 @@ from ._errors import InvalidError, MortiseError, UnavailableError
 from ._grant import Grant
 from ._transport import Json, Transport
 
-MAX_REQUESTS = 50  # per session, so that one KeepAlive can name all its holds (H5)
+_MAX_NAMED_BYTES = 1_000_000  # per session, so that one KeepAlive can name all its holds (H5)
 _MAX_SLEEP = 0.1  # timers stop during suspend, so the scheduler reads the clock at least this often
 
 
 def _start_thread(target: Callable[..., object], *args: Any) -> None:
     threading.Thread(target=target, args=args, name="mortise", daemon=True).start()
+
+
+def _checksum(grants: list[Grant]) -> int:
+    digests = (hashlib.sha256(f"{g.token} {g.name}".encode()).digest() for g in grants)
+    return sum(int.from_bytes(digest[:6], "big") for digest in digests) % 2**48
 
 
 class Scheduler:
@@ -67,36 +74,53 @@ class Lease(ABC):
         self.grants: set[Grant] = set()
         self.stopped = threading.Event()
         self.failure: MortiseError | None = None  # of the latest renewal attempt
+        self._interval = min(ttl / 3, 10)
+        self._deadline = math.inf  # no grant has an earlier one
         self._attempted = _clock.now()  # start of the latest renewal
         self._confirmed = True  # that renewal has succeeded for all grants
         self._gateway = transport.preferred
 
+    def add(self, grant: Grant) -> None:
+        """Start renewing a grant. The caller holds the scheduler's lock."""
+        self.scheduler.add(self)
+        self.grants.add(grant)
+        self._deadline = min(self._deadline, grant._deadline)
+
+    def _check_grants(self) -> None:
+        self._deadline = min((g._deadline for g in list(self.grants) if g.valid), default=math.inf)
+
     def tick(self) -> float:
         """End expired grants, start a renewal if one is due, and return the time of the next such event."""
-        deadline = min((g._deadline for g in list(self.grants) if g.valid), default=math.inf)
-        interval = min(self.ttl / 3, 10)
-        due = min(self._attempted + interval, deadline - 0.6 * self.ttl) if self._confirmed else 0
-        due = max(due, self._attempted + interval / 3)
+        if self._deadline <= _clock.now():
+            self._check_grants()
+        retry = not self._confirmed
+        due = 0 if retry else min(self._attempted + self._interval, self._deadline - 0.6 * self.ttl)
+        due = max(due, self._attempted + self._interval / 3)
         if due > _clock.now():
-            return min(due, deadline)
-        if not self._confirmed:  # H5: earlier renewals stay in flight
+            return min(due, self._deadline)
+        if retry:  # H5: earlier renewals stay in flight
             self._gateway += 1
         self._attempted, self._confirmed = _clock.now(), False
         try:
-            _start_thread(self._run_renewal, self._attempted, self._gateway, list(self.grants))
+            _start_thread(self._run_renewal, self._attempted, self._gateway, retry)
         except RuntimeError as e:  # the thread limit; the next renewal replaces this one
             self.failure = UnavailableError(str(e))
-        return min(self._attempted + interval / 3, deadline)
+        return min(self._attempted + self._interval / 3, self._deadline)
 
-    def _run_renewal(self, started: float, gateway: int, grants: list[Grant]) -> None:
+    def _run_renewal(self, started: float, gateway: int, retry: bool) -> None:
+        failure = None
         try:
-            self._renew(gateway, grants)
+            self._renew(gateway, retry)
         except MortiseError as e:
-            self.failure = e
-            return
+            failure = e
         with self.scheduler.lock:
-            self.failure = None
-            self._confirmed |= started == self._attempted
+            self.failure = failure
+            self._confirmed |= started == self._attempted and not failure
+            self._check_grants()
+
+    def _snapshot(self) -> list[Grant]:
+        with self.scheduler.lock:
+            return list(self.grants)
 
     def stop(self, reason: str) -> None:
         """Stop renewing, and lose the remaining grants."""
@@ -114,8 +138,8 @@ class Lease(ABC):
         """Record that the service has no hold or wait for an acquire."""
 
     @abstractmethod
-    def _renew(self, gateway: int, grants: list[Grant]) -> None:
-        """Send one renewal. Raise MortiseError if it leaves the state of a grant unknown."""
+    def _renew(self, gateway: int, retry: bool) -> None:
+        """Renew at one gateway, and raise MortiseError if another should be tried. retry is set if one has been."""
 
     @abstractmethod
     def release(self, grant: Grant) -> bool:
@@ -138,14 +162,24 @@ class Session(Lease):
         super().__init__(scheduler, transport, ttl)
         self._id: str = response["session_id"]
         self._attempted = self._used = sent
-        self._requests: dict[str, bool] = {}  # by request ID; false if only its cleanup remains
+        self._home_renewed = _clock.now()
+        self._requests: dict[str, int] = {}  # by request ID: the bytes that its hold takes in a KeepAlive
+        self._named_bytes = 0  # their sum
+        self._discarded: set[str] = set()  # the requests of which only the cleanup remains
         self.retired = False  # it takes no new acquires (H10)
+
+    @property
+    def stalled(self) -> bool:
+        """Whether the home shard, which every acquire needs, has missed a renewal (H10)."""
+        return _clock.now() - self._home_renewed > 2 * self._interval
 
     def admit(self, request: Json) -> bool:
         """Add an acquire if the session can take it. The caller holds the scheduler's lock."""
-        if self.retired or len(self._requests) >= MAX_REQUESTS:
+        size = min(len(json.dumps(request["name"])) + 40, _MAX_NAMED_BYTES)  # the gateway rejects a longer name
+        if self.retired or self.stalled or self._named_bytes + size > _MAX_NAMED_BYTES:
             return False
-        self._requests[request["request_id"]], self._used = True, _clock.now()
+        self._requests[request["request_id"]], self._used = size, _clock.now()
+        self._named_bytes += size
         return True
 
     def sign(self, fields: Json) -> Json:
@@ -153,33 +187,50 @@ class Session(Lease):
 
     def forget(self, request: Json) -> None:
         with self.scheduler.lock:
-            self._requests.pop(request["request_id"], None)
+            self._named_bytes -= self._requests.pop(request["request_id"], 0)
+            self._discarded.discard(request["request_id"])
 
-    def _renew(self, gateway: int, grants: list[Grant]) -> None:
+    def _renew(self, gateway: int, retry: bool) -> None:
         with self.scheduler.lock:
-            if any(self._requests.values()):
+            if len(self._requests) > len(self._discarded):
                 self._used = _clock.now()
             elif self.retired or _clock.now() - self._used > self.ttl:
                 self.stop("closed")
         if self.stopped.is_set():
             return self.close([], _clock.now() + self.ttl)
-        body = self.sign({"holds": [{"name": g.name, "token": g.token} for g in grants]})
         try:
-            response, sent = self.transport.attempt(gateway, "KeepAlive", body, min(self.ttl, 30))
+            if retry or not self._keep_alive(gateway, by_name=False):
+                self._keep_alive(gateway, by_name=True)
         except MortiseError as e:
             if e.reason not in ("SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN"):
                 raise
-            return self.stop("expired")
-        self._id = response.get("session_id", self._id)
-        holds = response.get("holds", [])
+            self.stop("expired")
+
+    def _keep_alive(self, gateway: int, by_name: bool) -> bool:
+        """Send one KeepAlive (H5), and return whether the session's holds are exactly the client's grants."""
+        grants = self._snapshot()
+        body = {"holds": [{"name": g.name, "token": g.token} for g in grants], "find_orphans": True} if by_name else {}
+        response, sent = self.transport.attempt(gateway, "KeepAlive", self.sign(body), min(self.ttl, 30))
+        matches = response["checksum"] == _checksum(grants)
+        states = ["held"] * len(grants) if matches else [hold["state"] for hold in response.get("holds", [])]
         reasons = {(lost["name"], lost["token"]): lost["reason"] for lost in response["lost"]}
-        for grant, hold in zip(grants, holds):
-            if hold["state"] == "held":  # H5
-                grant._extend(_clock.lease_end(sent, response["lease_for_ms"]))
-            elif hold["state"] == "lost":
-                grant._lose(reasons.get((grant.name, grant.token), "expired"))
-        if any(hold["state"] == "unknown" for hold in holds):
-            raise UnavailableError("the gateway did not reach the shards of all locks")
+        with self.scheduler.lock:
+            self._id = response.get("session_id", self._id)
+            for grant, state in zip(grants, states):
+                if state == "held":
+                    grant._extend(_clock.lease_end(sent, response["lease_for_ms"]))
+                elif state == "lost":
+                    grant._lose(reasons.get((grant.name, grant.token), "expired"))
+            for orphan in response.get("orphans", []):
+                if orphan["request_id"] not in self._requests:  # H8
+                    self._requests[orphan["request_id"]] = 0
+                    self.scheduler.spawn(self.discard, orphan, None)
+            if response.get("home_unavailable"):
+                raise UnavailableError("the gateway did not reach the session's home shard")
+            self._home_renewed = _clock.now()
+        if "unknown" in states or not (response["renewed"] or reasons or response["lost_unnamed"] or "lost" in states):
+            raise UnavailableError("the gateway did not reach all shards of the session")
+        return bool(matches)
 
     def _end(self, request: Json, token: int | None, until: float) -> None:
         body = {"name": request["name"], "request_id": request["request_id"], "token": token}
@@ -204,7 +255,8 @@ class Session(Lease):
     def discard(self, request: Json, token: int | None, delay: float = 0) -> None:
         self.stopped.wait(delay)
         with self.scheduler.lock:
-            self._requests[request["request_id"]] = False
+            self._requests.setdefault(request["request_id"], 0)
+            self._discarded.add(request["request_id"])
         while not self.stopped.is_set():
             try:
                 self._end(request, token, _clock.now() + self.ttl)
@@ -224,8 +276,8 @@ class Session(Lease):
 class FastLease(Lease):
     """The lease of one acquire in the fast tier. Its cleanup is best effort, because nothing else renews the hold."""
 
-    def _renew(self, gateway: int, grants: list[Grant]) -> None:
-        for grant in grants:  # at most one
+    def _renew(self, gateway: int, retry: bool) -> None:
+        for grant in self._snapshot():  # at most one
             body = {"name": grant.name, "token": grant.token, "ttl_ms": round(self.ttl * 1000)}
             try:
                 response, sent = self.transport.attempt(gateway, "Extend", body, min(self.ttl, 30))
