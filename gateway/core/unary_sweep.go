@@ -85,7 +85,9 @@ func (w *sweep) start() {
 	deadline := w.now() + min(max(s.ttl/3, time.Second), callTimeout-time.Second)
 	w.timers.After(&w.timeout, min(s.ttl/4, reconnectGrace))
 	w.timeout.Fire = func() {
-		mayRespond := func(r *route.RPC) bool { return r.Pending() && (r.Shard == nil || r.Shard.Connected()) }
+		mayRespond := func(r *route.RPC) bool {
+			return r.Pending() && (r.Shard == nil || r.Shard.Connected() && !r.Shard.CutOff())
+		}
 		if w.now() < deadline && slices.ContainsFunc(w.rpcs, mayRespond) {
 			w.timers.Set(&w.timeout, deadline)
 			return
