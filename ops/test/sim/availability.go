@@ -3,6 +3,7 @@ package sim
 import (
 	"math/bits"
 	"slices"
+	"strings"
 
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
@@ -25,12 +26,14 @@ type servers uint64
 type availability struct {
 	w       *World
 	servers []*proc
-	log     []*environment // one entry per change
-	scratch environment
-	inc     []uint64 // by process, at the previous sample
+	log     []*environment // an empty entry, then one per change
+	// running and inc are indexed by process, as of the latest sample.
+	running []bool
+	inc     []uint64
 	// lateUntil has, by pair of processes, the arrival time of the last frame that took longer than maxDelay.
 	lateUntil map[[2]int]Time
-	changes   int // ownershipChecker.changes at the previous sample
+	// The values of network.changes and ownershipChecker.changes at the latest sample.
+	networkChanges, ownershipChanges int
 }
 
 // environment is the state of the world from one sample until the next entry of the log.
@@ -48,7 +51,7 @@ type environment struct {
 }
 
 func newAvailability(w *World) *availability {
-	return &availability{w: w, lateUntil: map[[2]int]Time{}}
+	return &availability{w: w, log: []*environment{{}}, lateUntil: map[[2]int]Time{}}
 }
 
 // addServer gives a node or a standalone gateway its element of the type servers.
@@ -65,36 +68,32 @@ func (a *availability) late(from, to *proc, d Time) {
 	}
 }
 
+// sample appends the current environment to the log, unless it equals the last entry.
 func (a *availability) sample() {
-	w, e := a.w, &a.scratch
-	*e = environment{at: w.now, reach: e.reach[:0], running: e.running[:0], placement: w.maps.newest}
+	w, last := a.w, a.log[len(a.log)-1]
+	e := *last
+	e.at, e.placement, e.voting, a.running = w.now, w.maps.newest, 0, a.running[:0]
 	for _, p := range w.procs {
 		if p.id == len(a.inc) {
 			a.inc = append(a.inc, p.inc)
 		}
 		// A process that has restarted since the previous sample counts as down in this one.
-		e.running = append(e.running, p.up && !p.paused && p.inc == a.inc[p.id])
+		a.running = append(a.running, p.up && !p.paused && p.inc == a.inc[p.id])
 		a.inc[p.id] = p.inc
 	}
-	for _, p := range w.procs {
-		var reach servers
-		for _, s := range a.servers {
-			if e.running[p.id] && e.running[s.id] && !w.net.isCut(p.id, s.id) && !w.net.isCut(s.id, p.id) {
-				reach |= s.server
-				if w.net.addedLatency(p, s)+w.net.addedLatency(s, p) > maxDelay {
-					reach &^= s.server
-				}
-			}
-		}
-		e.reach = append(e.reach, reach)
+	changed := !slices.Equal(a.running, last.running)
+	if changed {
+		e.running = slices.Clone(a.running)
 	}
-	for k, until := range a.lateUntil {
-		if until < w.now {
-			delete(a.lateUntil, k)
-			continue
+	if changed || a.networkChanges != w.net.changes || len(a.lateUntil) > 0 {
+		e.reach, a.networkChanges = a.currentReach(), w.net.changes
+		changed = changed || !slices.Equal(e.reach, last.reach)
+	}
+	if a.ownershipChanges != w.ownership.changes || e.owners == nil {
+		e.owners, a.ownershipChanges, changed = nil, w.ownership.changes, true
+		for _, o := range w.ownership.all {
+			e.owners = append(e.owners, shardOwnership{id: o.id, owns: slices.Clone(o.owns), serves: o.serves})
 		}
-		e.reach[k[0]] &^= w.procs[k[1]].server
-		e.reach[k[1]] &^= w.procs[k[0]].server
 	}
 	for _, n := range w.nodes {
 		stalled := slices.ContainsFunc(n.loops, func(l *loop) bool { return w.now < l.stalledUntil })
@@ -102,30 +101,58 @@ func (a *availability) sample() {
 			e.voting |= n.p.server
 		}
 	}
-	if len(a.log) > 0 {
-		last := a.log[len(a.log)-1]
-		if a.changes == w.ownership.changes {
-			e.owners = last.owners
-			if e.placement == last.placement && e.voting == last.voting &&
-				slices.Equal(e.reach, last.reach) && slices.Equal(e.running, last.running) {
-				return
+	if changed || e.placement != last.placement || e.voting != last.voting {
+		a.log = append(a.log, new(e))
+	}
+}
+
+// currentReach returns the value of environment.reach.
+func (a *availability) currentReach() []servers {
+	w := a.w
+	reach := make([]servers, len(w.procs))
+	for _, p := range w.procs {
+		for _, s := range a.servers {
+			if a.running[p.id] && a.running[s.id] && !w.net.isCut(p.id, s.id) && !w.net.isCut(s.id, p.id) &&
+				w.net.addedLatency(p, s)+w.net.addedLatency(s, p) <= maxDelay {
+				reach[p.id] |= s.server
 			}
 		}
 	}
-	if e.owners == nil {
-		for _, o := range w.ownership.all {
-			e.owners = append(e.owners, shardOwnership{id: o.id, owns: slices.Clone(o.owns), serves: o.serves})
+	for k, until := range a.lateUntil {
+		if until < w.now {
+			delete(a.lateUntil, k)
+			continue
+		}
+		reach[k[0]] &^= w.procs[k[1]].server
+		reach[k[1]] &^= w.procs[k[0]].server
+	}
+	return reach
+}
+
+// describe lists the servers that do not work, and the failed links among the others and to a client.
+func (a *availability) describe(e *environment, c *Client) string {
+	var failed []string
+	for _, p := range a.servers {
+		switch {
+		case a.reachOf(e, p) == 0:
+			failed = append(failed, p.name)
+			continue
+		case p.node >= 0 && e.voting&p.server == 0:
+			failed = append(failed, p.name+"'s disk or worker")
+		}
+		for _, o := range append([]*proc{c.p}, a.servers...) {
+			if (o == c.p || o.id > p.id) && a.reachOf(e, o) != 0 && a.reachOf(e, o)&p.server == 0 {
+				failed = append(failed, p.name+"-"+o.name)
+			}
 		}
 	}
-	a.changes = w.ownership.changes
-	saved := *e
-	a.log, a.scratch = append(a.log, &saved), environment{}
+	return strings.Join(failed, " ")
 }
 
 // since returns the entries of the log that describe the time from t on.
 func (a *availability) since(t Time) []*environment {
 	i, _ := slices.BinarySearchFunc(a.log, t, func(e *environment, t Time) int { return int(e.at - t) })
-	return a.log[max(i-1, 0):]
+	return a.log[max(i-1, 1):]
 }
 
 // reachOf returns the servers that p reaches. A process that started after the sample reaches all that run.

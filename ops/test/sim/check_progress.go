@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 
@@ -141,7 +142,7 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 			}
 		case i > 0 && pc.failed(log[i-1], e, s.c, r.shards):
 			cover(e.at-sampleInterval, e.at+recovery)
-			r.events = append(r.events, fmt.Sprintf("failure at %v with %d unusable endpoints", e.at, unusable))
+			r.events = append(r.events, fmt.Sprintf("failed at %v: %s", e.at, a.describe(e, s.c)))
 		}
 		r.degraded = r.degraded || until > from && pc.failed(nil, e, s.c, r.shards)
 	}
@@ -227,10 +228,13 @@ func (pc *progressChecker) judgeLoss(s subject) {
 	default:
 		w.stats.UnexcusedLosses++
 		pc.violate(fmt.Sprintf("session %s (TTL %v) lost %s, although it was interrupted for only %v of the "+
-			"last lease; %s", s.session, s.ttl, s.name, r.total, &r))
+			"last lease; %s", s.session, s.ttl, s.name, r.total, pc.explain(&s, &r)))
 		return
 	}
 	w.stats.ExcusedLosses[why]++
+	if os.Getenv("P12") != "" && why >= ShortTTL {
+		fmt.Println("DBG", w.cfg.Seed, w.now, why, s.session, s.name, s.ttl, r.total, r.degraded, w.maxWANRTT(), w.cfg.Spikes, w.cfg.OverQuota, pc.explain(&s, &r))
+	}
 }
 
 // countSurvivor counts a hold that is being released if it has outlasted a failure by a whole lease.
@@ -266,7 +270,7 @@ func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending 
 		}
 		w.stats.UnexcusedCalls++
 		pc.violate(fmt.Sprintf("the %s of %s by session %s (TTL %v) has not completed within %v without an "+
-			"interruption; %s", what, s.name, s.session, s.ttl, limit, &r))
+			"interruption; %s", what, s.name, s.session, s.ttl, limit, pc.explain(&s, &r)))
 	}
 	w.after(wait+limit, check)
 }
@@ -313,8 +317,17 @@ func (pc *progressChecker) violate(text string) {
 // enforceP12 is set by the test flag -p12.
 var enforceP12 bool
 
-func (r *interruptions) String() string {
-	return strings.Join(append([]string{fmt.Sprint("shards ", r.shards)}, r.events...), ", ")
+// explain describes the circumstances of a violation.
+func (pc *progressChecker) explain(s *subject, r *interruptions) string {
+	w, parts := pc.w, r.events
+	for _, id := range r.shards {
+		parts = append(parts, fmt.Sprintf("shard %d is led by node%d", id, w.Leader(id)))
+	}
+	if session := s.c.Session; session != nil && session.Name == s.session && session.cur != nil {
+		parts = append(parts, "the stream ends at "+session.cur.c.b.name)
+	}
+	log := w.availability.log
+	return strings.Join(append(parts, "failed now: "+w.availability.describe(log[len(log)-1], s.c)), ", ")
 }
 
 func (s *Session) subject(name string) subject {

@@ -195,7 +195,7 @@ func (c *Client) describeUntilAnswered(name string) {
 		}
 	}
 	attempt()
-	c.w.progress.watchCall(subject{c: c, ttl: minCallTime, name: name}, "Describe", 0, pending)
+	c.w.progress.watchCall(subject{c: c, session: c.p.name, ttl: minCallTime, name: name}, "Describe", 0, pending)
 }
 
 func (c *Client) describe(name string, onSuccess func([]*lockv1.Holder)) {

@@ -48,8 +48,12 @@ func (in *injector) degradeWAN(f faultArgs) bool {
 	w := in.w
 	link := &w.net.wan[f.region][(f.region+1+w.rng.IntN(w.cfg.Regions-1))%w.cfg.Regions]
 	extra, loss := w.upTo(w.upTo(second)), 0.2*w.rng.Float64()
-	link.extra, link.loss = link.extra+extra, link.loss+loss
-	in.undoAfter(f.duration, func() { link.extra, link.loss = link.extra-extra, max(0, link.loss-loss) })
+	add := func(extra Time, loss float64) {
+		w.net.changes++
+		link.extra, link.loss = link.extra+extra, max(0, link.loss+loss)
+	}
+	add(extra, loss)
+	in.undoAfter(f.duration, func() { add(-extra, -loss) })
 	return true
 }
 

@@ -11,6 +11,7 @@ type network struct {
 	blocked []*pipe   // pipes blocked by a partition
 	wan     [maxRegions][maxRegions]wanLink
 	wanCuts int // number of active partitions over all WAN links
+	changes int // counts the changes of partitions and added latencies
 }
 
 func (n *network) grow(size int) {
@@ -33,6 +34,7 @@ func (n *network) cutOneWay(from, to int, delta int16) {
 	if from == to {
 		return
 	}
+	n.changes++
 	n.cut[from][to] += delta
 	if delta < 0 && !n.isCut(from, to) {
 		n.release(func(p *pipe) bool { return p.from.id == from && p.to.id == to })

@@ -37,6 +37,7 @@ func (n *network) initWAN() {
 // cutWAN adds (delta = 1) or removes (delta = -1) a one-way partition between two regions.
 func (n *network) cutWAN(from, to, delta int) {
 	link := &n.wan[from][to]
+	n.changes++
 	link.cuts += delta
 	n.wanCuts += delta
 	if link.cuts == 0 {

@@ -85,8 +85,12 @@ func (w *World) CutLink(a, b int) (heal func()) {
 
 // Slow adds a latency of d to frames sent from one host to another until heal is called.
 func (w *World) Slow(from, to int, d Time) (heal func()) {
-	w.net.slow[from][to] += d
-	return func() { w.net.slow[from][to] -= d }
+	add := func(d Time) {
+		w.net.changes++
+		w.net.slow[from][to] += d
+	}
+	add(d)
+	return func() { add(-d) }
 }
 
 // Node, Gateway and Host return host addresses for Cut, CutLink, CutOneWay and Slow.
