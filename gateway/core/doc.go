@@ -58,7 +58,7 @@
 //	G11 Requests stay FIFO per (session, lock, shard) while one backs off after
 //	    FROZEN.
 //	G12 An operation changes shards only after a rejection without effect (MOVED,
-//	    NOT_OWNER), or when the map reassigns its name from a lost shard. It
+//	    NOT_OWNER), or when a new map gives its name to another shard. It
 //	    never changes its seq or request ID.
 //	G13 A request in flight at a node is not resent to that node before it
 //	    responds, unless the client repeats the request.

@@ -10,11 +10,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestRerouteAfterPromotion checks that an acquire that is blocked on a lost region is granted once
+// TestRerouteFromUnreachableShard checks that an acquire that is blocked on a lost region is granted once
 // the map assigns its name to another shard, even if the gateway's next map no longer has the lost shard.
-func TestRerouteAfterPromotion(t *testing.T) {
+func TestRerouteFromUnreachableShard(t *testing.T) {
 	t.Run("assigned", func(t *testing.T) {
 		checkReroute(t, func(m *placementv1.Map) { m.Shards[1].Assignment = &placementv1.Assignment{Id: 1, Peer: 3} })
+	})
+	t.Run("migrated", func(t *testing.T) {
+		checkReroute(t, func(m *placementv1.Map) { m.Shards[1].Owns = nil })
 	})
 	t.Run("removed", func(t *testing.T) {
 		checkReroute(t, func(m *placementv1.Map) { m.Shards = append(m.Shards[:1], m.Shards[2:]...) })
@@ -26,6 +29,7 @@ func checkReroute(t *testing.T, loseShard func(*placementv1.Map)) {
 	for i := range 3 { // each shard has its own node
 		w.m.Shards[i+1].Replicas = []*placementv1.Replica{{Id: uint64(i + 1), Node: uint64(i + 1)}}
 	}
+	w.m.Shards[1].Owns = []*placementv1.Selector{{HashLast: 1 << 62}}
 	w.boot()
 	name, other := "", ""
 	for _, n := range []string{"a", "b", "c", "d", "e", "f", "g"} {

@@ -45,9 +45,13 @@ type environment struct {
 	// running has the clients that are neither down nor paused, by process.
 	running []bool
 	// voting has the nodes whose disks and workers work.
-	voting    servers
-	placement *placementv1.Map
-	owners    []shardOwnership
+	voting servers
+	// full has the nodes that are low on disk space.
+	full servers
+	// generations has the generation of each gateway's map.
+	generations []uint64
+	placement   *placementv1.Map
+	owners      []shardOwnership
 }
 
 func newAvailability(w *World) *availability {
@@ -72,7 +76,7 @@ func (a *availability) late(from, to *proc, d Time) {
 func (a *availability) sample() {
 	w, last := a.w, a.log[len(a.log)-1]
 	e := *last
-	e.at, e.placement, e.voting, a.running = w.now, w.maps.newest, 0, a.running[:0]
+	e.at, e.placement, e.voting, e.full, a.running = w.now, w.maps.newest, 0, 0, a.running[:0]
 	for _, p := range w.procs {
 		if p.id == len(a.inc) {
 			a.inc = append(a.inc, p.inc)
@@ -92,7 +96,7 @@ func (a *availability) sample() {
 	if a.ownershipChanges != w.ownership.changes || e.owners == nil {
 		e.owners, a.ownershipChanges, changed = nil, w.ownership.changes, true
 		for _, o := range w.ownership.all {
-			e.owners = append(e.owners, shardOwnership{id: o.id, owns: slices.Clone(o.owns), serves: o.serves})
+			e.owners = append(e.owners, *o)
 		}
 	}
 	for _, n := range w.nodes {
@@ -100,8 +104,17 @@ func (a *availability) sample() {
 		if d := n.disk; !stalled && !d.stalled && !d.low && d.extra <= maxDelay && !n.draining {
 			e.voting |= n.p.server
 		}
+		if n.disk.low {
+			e.full |= n.p.server
+		}
 	}
-	if changed || e.placement != last.placement || e.voting != last.voting {
+	if !slices.EqualFunc(w.gws, last.generations, func(g *gateway, n uint64) bool { return g.generation == n }) {
+		e.generations, changed = nil, true
+		for _, g := range w.gws {
+			e.generations = append(e.generations, g.generation)
+		}
+	}
+	if changed || e.placement != last.placement || e.voting != last.voting || e.full != last.full {
 		a.log = append(a.log, new(e))
 	}
 }
@@ -146,6 +159,9 @@ func (a *availability) describe(e *environment, c *Client) string {
 			}
 		}
 	}
+	if len(failed) > 8 {
+		failed = append(failed[:8], "and more")
+	}
 	return strings.Join(failed, " ")
 }
 
@@ -183,6 +199,12 @@ func (a *availability) voters(e *environment, id shard.ID) (before, after server
 	return before, after
 }
 
+// replicas returns the nodes of all replicas of a shard.
+func (a *availability) replicas(e *environment, id shard.ID) servers {
+	before, after := a.voters(e, id)
+	return before | after
+}
+
 // reachesQuorum reports whether p reaches a majority of a shard's voters that have working disks and reach each other.
 func (a *availability) reachesQuorum(e *environment, p *proc, id shard.ID) bool {
 	before, after := a.voters(e, id)
@@ -204,18 +226,32 @@ func (a *availability) connected(e *environment, from, to servers) bool {
 
 func (s servers) len() int { return bits.OnesCount64(uint64(s)) }
 
-// owner returns the shard that is responsible for a name. Both shards of a migration own a name for a while, so the
-// previous owner is preferred.
-func (e *environment) owner(name string, previous shard.ID) (id shard.ID, frozen bool) {
+// owner returns the shard that renews the holds of a name: in a migration, the source until it has purged the span.
+func (e *environment) owner(name string) (id shard.ID, frozen bool) {
 	contains := func(s shard.Selector) bool { return s.Contains(name) }
 	frozen = true
 	for _, o := range e.owners {
 		if slices.ContainsFunc(o.owns, contains) {
-			if id == 0 || o.id == previous {
+			if id == 0 || !slices.ContainsFunc(o.incoming, contains) {
 				id = o.id
 			}
 			frozen = frozen && !slices.ContainsFunc(o.serves, contains)
 		}
 	}
 	return id, frozen
+}
+
+// route returns the shard to which a gateway must send a name first. A gateway that reaches the meta shard has no
+// excuse for an old map.
+func (a *availability) route(e *environment, g *gateway, name string) shard.ID {
+	m := e.placement
+	if old := a.w.maps.byGeneration[e.generations[g.idx]]; old != nil && old != m && !a.reachesQuorum(e, g.p, 0) {
+		m = old
+	}
+	for _, s := range m.Shards[1:] {
+		if slices.ContainsFunc(placement.Selectors(s), func(s shard.Selector) bool { return s.Contains(name) }) {
+			return shard.ID(s.Id)
+		}
+	}
+	return 0
 }

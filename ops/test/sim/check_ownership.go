@@ -29,6 +29,7 @@ type shardOwnership struct {
 	applied    uint64 // the highest index that any replica has applied
 	owns       []shard.Selector
 	serves     []shard.Selector // the owned names that are not in a frozen span
+	incoming   []shard.Selector // the names in imported spans that are not active yet
 	spans      map[uint64][]shard.SpanState
 }
 
@@ -76,9 +77,12 @@ func (oc *ownershipChecker) observe(id shard.ID, m *shard.Machine) {
 	oc.changes++
 	o.generation = m.Generation()
 	oc.observeSpans(o, m)
-	o.owns, o.serves = m.Selectors(), m.Selectors()
+	o.owns, o.serves, o.incoming = m.Selectors(), m.Selectors(), nil
 	for _, f := range m.FrozenSpans() {
 		o.serves = shard.Without(o.serves, f.Selector)
+		if f.Incoming {
+			o.incoming = append(o.incoming, f.Selector)
+		}
 	}
 	var owned []shard.Selector
 	for _, p := range oc.all {

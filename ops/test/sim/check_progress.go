@@ -52,6 +52,8 @@ type subject struct {
 	name    string   // "" for a call that concerns every shard
 	home    shard.ID // of a unary session; 0 otherwise
 	isCall  bool
+	// needsSpace is set for an acquire, which a leader rejects while its disk is nearly full.
+	needsSpace bool
 }
 
 // interruptions describes a period as one subject experienced it.
@@ -99,14 +101,12 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 	}
 	// An earlier failure matters if its recovery time extends into the period.
 	log := a.since(from - pc.recoveryTime(s.ttl, len(s.c.gws)))
-	var owner shard.ID
 	for i, e := range log {
 		until := pc.w.now
 		if i+1 < len(log) {
 			until = log[i+1].at
 		}
-		var frozen bool
-		owner, frozen = e.owner(s.name, owner)
+		owner, frozen := e.owner(s.name)
 		if e.at < from-s.ttl/3 {
 			r.shards = r.shards[:0] // a renewal has since reported any migration
 		}
@@ -126,13 +126,14 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 				r.shards = append(r.shards, id)
 			}
 		}
-		unusable := pc.unusableEndpoints(e, s.c, r.shards)
+		unusable := pc.unusableEndpoints(e, s, r.shards)
 		recovery := pc.recoveryTime(s.ttl, unusable%len(s.c.gws))
 		stopped := s.c.p.id < len(e.running) && !e.running[s.c.p.id]
 		switch {
-		case unusable == len(s.c.gws) || peer != 0 && !pc.shardsConnected(e, owner, peer):
+		case unusable == len(s.c.gws) || peer != 0 && !pc.shardsConnected(e, owner, peer) ||
+			s.needsSpace && slices.ContainsFunc(r.shards, func(id shard.ID) bool { return a.replicas(e, id)&e.full != 0 }):
 			if i+1 < len(log) {
-				recovery = pc.recoveryTime(s.ttl, pc.unusableEndpoints(log[i+1], s.c, r.shards)%len(s.c.gws))
+				recovery = pc.recoveryTime(s.ttl, pc.unusableEndpoints(log[i+1], s, r.shards)%len(s.c.gws))
 			}
 			cover(e.at-sampleInterval, until+recovery)
 			if until+recovery > from {
@@ -150,31 +151,27 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 }
 
 // unusableEndpoints counts the client's endpoints that it does not reach, or that lack a quorum of one of the shards.
-func (pc *progressChecker) unusableEndpoints(e *environment, c *Client, shards []shard.ID) (n int) {
+func (pc *progressChecker) unusableEndpoints(e *environment, s *subject, shards []shard.ID) (n int) {
 	a := pc.w.availability
-	for _, g := range c.gws {
-		if a.reachOf(e, c.p)&g.p.server == 0 ||
-			slices.ContainsFunc(shards, func(id shard.ID) bool { return !a.reachesQuorum(e, g.p, id) }) {
+	for _, g := range s.c.gws {
+		lacksQuorum := func(id shard.ID) bool { return !a.reachesQuorum(e, g.p, id) }
+		if a.reachOf(e, s.c.p)&g.p.server == 0 || slices.ContainsFunc(shards, lacksQuorum) ||
+			s.isCall && lacksQuorum(a.route(e, g, s.name)) {
 			n++
 		}
 	}
 	return n
 }
 
-// shardsConnected reports whether all running voters of two shards reach each other.
+// shardsConnected reports whether every node that could lead one of two shards reaches a quorum of the other.
 func (pc *progressChecker) shardsConnected(e *environment, x, y shard.ID) bool {
 	a := pc.w.availability
-	var both servers
-	for _, id := range []shard.ID{x, y} {
-		before, after := a.voters(e, id)
-		both |= before | after
+	cutOff := func(from, to shard.ID) bool {
+		return pc.w.faults.dropStepResults[from] || slices.ContainsFunc(a.servers, func(p *proc) bool {
+			return a.replicas(e, from)&p.server != 0 && a.reachesQuorum(e, p, from) && !a.reachesQuorum(e, p, to)
+		})
 	}
-	for _, p := range a.servers {
-		if a.reachOf(e, p) == 0 {
-			both &^= p.server
-		}
-	}
-	return a.connected(e, both, both) && !pc.w.faults.dropStepResults[x]
+	return !cutOff(x, y) && !cutOff(y, x)
 }
 
 // failed reports whether something that worked in the environment before does not work in e: one of the client's
@@ -186,8 +183,7 @@ func (pc *progressChecker) failed(before, e *environment, c *Client, shards []sh
 		endpoints |= g.p.server
 	}
 	for _, id := range shards {
-		x, y := a.voters(e, id)
-		replicas |= x | y
+		replicas |= a.replicas(e, id)
 	}
 	lost := func(p *proc, peers servers) bool {
 		if before != nil {
@@ -251,7 +247,7 @@ func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending 
 	if !pc.enabled() {
 		return
 	}
-	s.isCall = true
+	s.isCall, s.needsSpace = true, what == "acquire" || what == "wait"
 	w.stats.WatchedCalls++
 	limit, inc, counted := max(s.ttl, minCallTime), s.c.p.inc, false
 	var check func()

@@ -115,9 +115,14 @@ func (d *Dispatcher) UpdateMap(m *placementv1.Map, router Router) {
 	d.router, d.generation, d.ClusterID = router, m.Generation, m.ClusterId
 	maps.DeleteFunc(d.impaired, func(id uint64, _ paths.Path) bool { return placement.NodeByID(m, id) == nil })
 	previous := slices.Clone(d.Shards)
+	owned := make([][]shard.Selector, len(previous))
+	for i, s := range previous {
+		owned[i] = s.Owns
+	}
 	d.updateShards(m.Shards)
-	for _, s := range previous {
-		if d.shards[s.ID] == nil { // the gateway may have missed the map with the assignment
+	for i, s := range previous {
+		lost := func(names shard.Selector) bool { return !shard.Covers(s.Owns, names) }
+		if d.shards[s.ID] == nil || s.requests.len > 0 && slices.ContainsFunc(owned[i], lost) {
 			s.notifyAssignment()
 		}
 	}

@@ -159,8 +159,8 @@ func (s *Shard) retryDelayed() {
 	}
 }
 
-// AssignmentObserver is an Owner that reacts when the map takes names from its request's shard without a migration.
-// That shard may be permanently lost, in which case it will never respond with MOVED.
+// AssignmentObserver is an Owner that reacts when the map takes names from its request's shard. That shard may be
+// unreachable or permanently lost, in which case it does not respond with MOVED.
 type AssignmentObserver interface {
 	// OnAssignment calls s.Evict for the requests that may be affected.
 	OnAssignment(s *Shard)
@@ -181,6 +181,7 @@ func (s *Shard) Evict(r *Request) bool {
 	if id, ok := s.d.router.Route(r.Name); !ok || id == s.ID || r.Redirect.To != 0 && r.Redirect.To != s.ID {
 		return false
 	}
+	r.Ambiguous = r.Ambiguous || r.InFlight()
 	r.Stop()
 	r.Redirect.To = 0
 	s.d.Unrouted = append(s.d.Unrouted, r.Owner.(Rerouter))
