@@ -24,9 +24,9 @@ type wanModel struct {
 	down [2]Time
 	// drops selects the renewals to discard.
 	drops func(number uint64) bool
-	// The times of all dials and resumes.
-	dials, resumes    []Time
-	sendingDelayedAck bool
+	// The times of all dials, resumes and packet losses.
+	dials, resumes, lostPackets []Time
+	sendingDelayedAck           bool
 }
 
 // ackBatchDelay is the time for which a leader may batch renewals before acknowledging them.
@@ -36,6 +36,7 @@ func (f *wanModel) delay(s *sim) Time {
 	d := f.oneWay
 	if f.lossOneIn != 0 && s.rnd.IntN(f.lossOneIn) == 0 {
 		d += time.Duration(200+s.rnd.IntN(200))*time.Millisecond + 2*f.oneWay
+		f.lostPackets = append(f.lostPackets, s.now)
 	}
 	if at := s.now + d; at >= f.stall[0] && at < f.stall[1] {
 		d = f.stall[1] - s.now
@@ -137,57 +138,56 @@ func (c *simClient) hold(name string) {
 }
 
 // On a WAN, a session keeps its hold and its stream despite losing every second renewal, 700 ms stalls or 1%
-// packet loss. Only random loss with a 2 s TTL may fail. The bound is empirical: at 80 ms RTT, 7% of 400 runs
-// had a loss or a redial.
+// packet loss.
 func TestLeasesSurviveWANFaults(t *testing.T) {
-	const duration = 10 * time.Minute
 	for _, ttl := range []time.Duration{2 * time.Second, 10 * time.Second} {
 		for _, oneWay := range []time.Duration{40 * time.Millisecond, 150 * time.Millisecond} {
 			for _, localGateway := range []bool{true, false} {
-				for fault, f := range map[string]*wanModel{
+				for fault, f := range map[string]wanModel{
 					"none":          {},
 					"lost renewals": {drops: func(n uint64) bool { return n%2 == 0 }},
 					"stalls":        {},
 					"packet loss":   {lossOneIn: 100},
 				} {
+					f.oneWay, f.localGateway = oneWay, localGateway
 					t.Run(fmt.Sprint("ttl=", ttl, "/latency=", oneWay, "/localGateway=", localGateway, "/", fault),
 						func(t *testing.T) {
-							runs, lost, limit := uint64(20), 0, 0
-							if f.lossOneIn != 0 && ttl == 2*time.Second {
-								limit = 3
-							}
-							for seed := range runs {
-								f := &wanModel{
-									oneWay: oneWay, localGateway: localGateway, drops: f.drops, lossOneIn: f.lossOneIn,
-								}
-								s := newWANSim(t, f, seed+1)
-								c := s.client(1.01, 2, ttl)
-								s.runUntil(5 * time.Second)
-								c.hold("a")
-								s.runUntil(10 * time.Second)
-								dials := len(f.dials)
-								for s.now < duration {
-									if fault == "stalls" {
-										at := s.now + time.Duration(s.rnd.IntN(int(ttl)))
-										f.stall = [2]Time{at, at + 700*time.Millisecond}
-									}
-									s.runUntil(s.now + 2*ttl)
-								}
-								if s.stats["kind 1"] != 1 || s.stats["kind 6"] != 0 || len(f.dials) > dials {
-									lost++
-									t.Logf("seed %d: granted %d times, lost %d times, %d more streams were "+
-										"dialled, %d "+
-										"sessions resumed",
-										seed+1, s.stats["kind 1"], s.stats["kind 6"], len(f.dials)-dials,
-										len(f.resumes))
-								}
-							}
-							if lost > limit {
-								t.Errorf("got a loss or redial in %d of %d runs, want at most %d", lost, runs, limit)
+							for seed := range uint64(20) {
+								checkLeaseSurvives(t, new(f), seed+1, ttl, fault == "stalls")
 							}
 						})
 				}
 			}
+		}
+	}
+}
+
+// checkLeaseSurvives holds a lock for ten minutes. It accepts a loss or a redial only under P12's exception for short
+// TTLs, and even then only after two packet losses within one lease.
+func checkLeaseSurvives(t *testing.T, f *wanModel, seed uint64, ttl time.Duration, stalls bool) {
+	s := newWANSim(t, f, seed)
+	c := s.client(1.01, 2, ttl)
+	s.runUntil(5 * time.Second)
+	c.hold("a")
+	s.runUntil(10 * time.Second)
+	if granted := s.stats["kind 1"]; granted != 1 {
+		t.Fatalf("seed %d: granted %d times, want once", seed, granted)
+	}
+	shortTTL := ttl < 3*time.Second+10*f.oneWay
+	for dials, stallAt := len(f.dials), s.now; s.now < 10*time.Minute; dials = len(f.dials) {
+		if stalls && s.now >= stallAt {
+			at := s.now + time.Duration(s.rnd.IntN(int(ttl)))
+			f.stall, stallAt = [2]Time{at, at + 700*time.Millisecond}, s.now+2*ttl
+		}
+		s.runUntil(s.now + ttl/10)
+		lost := s.stats["kind 6"] > 0
+		first, _ := slices.BinarySearch(f.lostPackets, s.now-ttl)
+		if recent := len(f.lostPackets) - first; (lost || len(f.dials) > dials) && (!shortTTL || recent < 2) {
+			t.Fatalf("seed %d: at %v, after %d packet losses within the lease: hold lost %v, %d redials",
+				seed, s.now, recent, lost, len(f.dials)-dials)
+		}
+		if lost {
+			return
 		}
 	}
 }
