@@ -17,7 +17,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
-// lossyConn discards what is written to it while drop is set.
+// lossyConn discards all writes while drop is set.
 type lossyConn struct {
 	net.Conn
 	drop *atomic.Bool

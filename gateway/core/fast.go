@@ -12,6 +12,7 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/strictonly"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 const (
@@ -199,6 +200,11 @@ func (t *fastTable) serveStream(st *stream, op *lockv1.FastOp, rejection *lockv1
 			needsHold := op.GetVerb() == fast.Extend || op.GetVerb() == fast.Release
 			if needsHold && !result.Ok && result.Failure == nil {
 				st.frame().FastMisses++
+			}
+			if id := result.Failure.GetDetail().GetShard(); id != 0 {
+				if sh := t.routes.Shard(shard.ID(id)); sh != nil && sh.CutOff() {
+					st.reportUnreachable(id)
+				}
 			}
 			st.checkDrained()
 		}

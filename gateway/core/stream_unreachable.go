@@ -10,12 +10,12 @@ import (
 
 // reportUnreachable tells the client, once per heartbeat, which of the shards that it waits for are cut off from this
 // gateway. The client cannot tell that from overload or an election, in which a failover would only do harm.
-func (st *stream) reportUnreachable() {
+// shards are reported in addition to those of renewals and strict operations.
+func (st *stream) reportUnreachable(shards ...uint32) {
 	h := &st.heartbeat
 	if !st.routes.Impaired() || h.reported == h.number {
 		return
 	}
-	var shards []uint32
 	for _, t := range h.pending {
 		if sh := st.routes.Shard(shard.ID(t.Shard)); sh == nil || sh.CutOff() { // a partition also withholds maps
 			shards = append(shards, t.Shard)

@@ -335,3 +335,21 @@ func TestRollingRestart(t *testing.T) {
 		})
 	}
 }
+
+func TestOneFailedLinkKillsNoMember(t *testing.T) {
+	withCluster(t, func(t *testing.T, v *cluster) {
+		for i := 1; i <= 3; i++ {
+			v.start(i, at(i), at(1))
+		}
+		v.awaitConvergence("start", 10*time.Second)
+		v.setFaults(func(from, to string) bool { return from == at(1) && to == at(2) }, nil)
+		for range 300 {
+			v.advance(time.Second)
+			for name, g := range v.members {
+				if seen := v.seen(g); len(seen) != 3 {
+					t.Fatalf("%s sees only %v", name, seen)
+				}
+			}
+		}
+	})
+}

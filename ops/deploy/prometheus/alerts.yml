@@ -35,6 +35,13 @@ groups:
         annotations:
           summary: Gateway {{ $labels.instance }} cannot reach the leaders of some shards.
           runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#gateway-isolated
+      - alert: MortiseLinkDown
+        expr: mortise_gateway_nodes_relayed > 0 or mortise_node_peers_relayed > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Server {{ $labels.instance }} reaches some nodes only through a relay.
+          runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#link-down
       - alert: MortiseFrequentElections
         expr: |
           sum by (job) (increase(mortise_node_unplanned_elections_total[15m])) > sum by (job) (mortise_node_leaders)

@@ -30,6 +30,21 @@ tests:
               runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#node-down
   - interval: 1m
     input_series:
+      - series: 'mortise_gateway_nodes_relayed{job="mortise", instance="n1"}'
+        values: 0x60
+      - series: 'mortise_node_peers_relayed{job="mortise", instance="n1"}'
+        values: 0x19 1x40
+    alert_rule_test:
+      - {alertname: MortiseLinkDown, eval_time: 21m}
+      - alertname: MortiseLinkDown
+        eval_time: 22m
+        exp_alerts:
+          - exp_labels: {job: mortise, instance: n1, severity: warning}
+            exp_annotations:
+              summary: Server n1 reaches some nodes only through a relay.
+              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#link-down
+  - interval: 1m
+    input_series:
       - series: 'mortise_cluster_shards_under_replicated{job="mortise", instance="n1"}'
         values: 1x60
       - series: 'mortise_cluster_shards_lagging{job="mortise", instance="n1"}'

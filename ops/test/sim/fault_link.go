@@ -50,6 +50,33 @@ func (in *injector) breakLink(kind Fault, a, b *proc) bool {
 	return true
 }
 
+// bridgePartition cuts up to half of the nodes and some standalone gateways off from the other nodes. The remaining
+// gateways reach both sides, and clients reach all gateways. No relay helps, so clients must find such a gateway.
+func (in *injector) bridgePartition(faultArgs) bool {
+	w := in.w
+	if w.cfg.Embedded || len(w.gws) < 2 {
+		return false
+	}
+	var side []*proc
+	for _, i := range w.rng.Perm(len(w.nodes))[:1+w.rng.IntN(len(w.nodes)/2)] {
+		side = append(side, w.nodes[i].p)
+	}
+	for _, i := range w.rng.Perm(len(w.gws))[:1+w.rng.IntN(len(w.gws)-1)] {
+		side = append(side, w.gws[i].p)
+	}
+	ttl := slices.Max(w.cfg.Load.TTLs)
+	duration := w.between(ttl, 3*ttl)
+	for _, p := range side {
+		w.note(p, "cut off from the other side for "+duration.String())
+		for _, n := range w.nodes {
+			if !slices.Contains(side, n.p) {
+				in.undoAfter(duration, w.CutLink(p.id, n.p.id))
+			}
+		}
+	}
+	return true
+}
+
 // failLinkInMigration arms a link fault that fires at one of the next state changes of a migration span. The link joins
 // the leader of the source or the destination to the other leader, a gateway or one of its followers.
 func (in *injector) failLinkInMigration(faultArgs) bool {

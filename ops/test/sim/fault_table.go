@@ -70,6 +70,7 @@ const (
 	FaultLinkCut
 	FaultLinkOneWay
 	FaultLinkSlow
+	FaultBridgedPartition
 	FaultLinkInMigration
 	FaultWorkerStall
 	FaultPartialRevocation
@@ -173,6 +174,7 @@ var faultTable = [numFaults]struct {
 	FaultLinkCut:              {"lasting link cut", needsNothing, (*injector).failLink},
 	FaultLinkOneWay:           {"lasting one-way link cut", needsNothing, (*injector).failLink},
 	FaultLinkSlow:             {"lasting link delay", needsNothing, (*injector).failLink},
+	FaultBridgedPartition:     {"lasting partition with a bridging gateway", needsNothing, (*injector).bridgePartition},
 	FaultLinkInMigration:      {"lasting link fault at a migration step", needsDriver, (*injector).failLinkInMigration},
 	FaultWorkerStall:          {"worker stall", needsNothing, (*injector).stallWorker},
 	FaultPartialRevocation:    {"migration after a partial revocation", needsDriver, (*injector).revokePartially},

@@ -67,10 +67,10 @@ func expectLinksMasked(t *testing.T, w *World, inject func() (heal func())) {
 		for _, id := range w.lockShards() {
 			for i, s := range sessions {
 				g := s.Acquire(exclusive(w.NameIn(id, len(held)), Wait))
-				held[fmt.Sprintf("%s of %s in shard %d", g.Req.Name, s.Name, id)] = g.Protected
+				held[g.Req.Name+" of "+s.Name] = g.Protected
 				h := unary[i].acquire(exclusive(w.NameIn(id, len(held)), 5*second), true)
 				h.onGranted = func(*unaryHold) {}
-				held[fmt.Sprintf("%s of %s in shard %d", h.req.Name, h.u.Name, id)] = func() bool { return h.actsAsHolder }
+				held[h.req.Name+" of "+h.u.Name] = func() bool { return h.actsAsHolder }
 			}
 		}
 	}
@@ -136,7 +136,8 @@ func TestOneFailedLink(t *testing.T) {
 		for i := 1; i <= nodes; i++ {
 			run(nodes, false, fmt.Sprint("gateway-n", i), func(w *World) (int, int) { return w.Gateway(1), w.Node(i) })
 			for j := i + 1; j <= nodes; j++ {
-				run(nodes, true, fmt.Sprintf("n%d-n%d", i, j), func(w *World) (int, int) { return w.Node(i), w.Node(j) })
+				run(nodes, true, fmt.Sprintf("n%d-n%d", i, j),
+					func(w *World) (int, int) { return w.Node(i), w.Node(j) })
 			}
 		}
 	}
@@ -145,7 +146,8 @@ func TestOneFailedLink(t *testing.T) {
 func TestNoGatewayReachesEveryLeader(t *testing.T) {
 	w := leaderPerNode(t, Config{Seed: 1, Nodes: 3})
 	expectLinksMasked(t, w, func() func() {
-		a, b, c := w.CutLink(w.Gateway(1), w.Node(1)), w.CutLink(w.Gateway(2), w.Node(2)), w.CutLink(w.Gateway(3), w.Node(3))
+		cut := func(i int) func() { return w.CutLink(w.Gateway(i), w.Node(i)) }
+		a, b, c := cut(1), cut(2), cut(3)
 		return func() { a(); b(); c() }
 	})
 }
@@ -265,7 +267,7 @@ func TestFailoverToGatewayWithQuorum(t *testing.T) {
 					t.Errorf("the remote lock is in state %d, want %d", remote.State, want)
 				}
 				if w.Run(30 * second); !local.Protected() || remote.State != want || remote.Lost != 0 {
-					t.Errorf("local hold protected: %v; remote hold lost: %v; %v", local.Protected(), remote.Lost, w.problems)
+					t.Errorf("local hold kept: %v; remote loss: %v; %v", local.Protected(), remote.Lost, w.problems)
 				}
 				if s.cur.c.b != bridge.p || int(s.cur.id) != len(w.gws) {
 					t.Errorf("the session is at %s after %d dials", s.cur.c.b, s.cur.id)
@@ -359,5 +361,26 @@ func TestClientLinkFails(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// TestFastClientLeavesIsolatedGateway uses only the fast tier, so the gateway itself acknowledges its renewals.
+func TestFastClientLeavesIsolatedGateway(t *testing.T) {
+	w := scenario(t, Config{Seed: 1})
+	s := w.AddClient().Open(10 * second)
+	w.Run(second)
+	isolated := s.cur.c.b
+	for _, n := range w.nodes {
+		w.CutLink(isolated.id, n.p.id)
+	}
+	for id := range uint64(8) {
+		s.fastCalls[id+1] = func(bool) {}
+		s.cur.pending = append(s.cur.pending, &lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{
+			Fast: &lockv1.FastOp{Id: id + 1, Verb: lockv1.FastVerb_FAST_VERB_DESCRIBE, Name: "x"}}})
+		s.scheduleFlush()
+		w.Run(second)
+	}
+	if s.cur.c.b == isolated {
+		t.Error("the session stayed at the isolated gateway")
 	}
 }
