@@ -69,7 +69,7 @@ func TestHTTPPollAndNamedHolds(t *testing.T) {
 		t.Fatalf("poll: %d %v", code, o)
 	}
 	call(t, dev.http, "Release", first)
-	if _, o := call(t, dev.http, "KeepAlive", object{"session_id": holder}); o["renewed"] != true {
+	if _, o := call(t, dev.http, "KeepAlive", object{"session_id": holder}); o["renewed"] != false {
 		t.Errorf("KeepAlive after a release by token: %v", o)
 	}
 	second := object{"name": "poll/x", "token": grantHTTP(t, dev.http, poll)}
