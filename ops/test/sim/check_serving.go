@@ -77,7 +77,7 @@ func (fc *finalChecker) probe(s *Session, id shard.ID, onServed func()) bool {
 		}
 	})
 	g.onEnded = func(g *Grant) {
-		if g.Outcome != history.OK {
+		if g.Outcome != history.OK && !g.overLimit {
 			fc.w.violateIfFirst("liveness", fmt.Sprintf("the probe of shard %d ended with %s",
 				id, outcomeNames[g.Outcome]))
 		}

@@ -54,6 +54,7 @@ type unaryHold struct {
 	actsAsHolder bool
 	done         bool // released or cancelled; later responses are ignored
 	cleaningUp   bool // a Release or Cancel is being retried
+	overLimit    bool // a limit of the shard has rejected that call
 	onGranted    func(*unaryHold)
 	ledgerEntry  *ledgerEntry
 }
@@ -333,7 +334,7 @@ func (h *unaryHold) cancel(tries int) {
 	}
 	req := &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId}
 	u.c.unary(u.gateway(), req, 3*second, func(resp any, f *lockv1.Failure) {
-		h.cleaningUp = f != nil && tries <= 50
+		h.cleaningUp, h.overLimit = f != nil && tries <= 50, h.overLimit || reason.Of(f) == reason.LimitReached
 		if f == nil && !u.c.dead {
 			e.Kind, e.Call, e.Outcome = history.Return, h.cancelCall, history.OK
 			u.w.record(e)
@@ -414,7 +415,8 @@ func (h *unaryHold) release() {
 // watchCleanup checks that the hold's Release or Cancel gets a final response.
 func (h *unaryHold) watchCleanup(what string) {
 	h.cleaningUp = true
-	h.u.w.progress.watchCall(h.u.subject(h.req.Name), what, 0, func() bool { return h.cleaningUp && h.u.live() })
+	pending := func() bool { return h.cleaningUp && !h.overLimit && h.u.live() }
+	h.u.w.progress.watchCall(h.u.subject(h.req.Name), what, 0, pending)
 }
 
 func (h *unaryHold) sendRelease(call uint64, tries int) {
@@ -434,7 +436,7 @@ func (h *unaryHold) sendRelease(call uint64, tries int) {
 			Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name,
 			Name: h.req.Name, Token: h.token,
 		}
-		h.cleaningUp = false
+		h.cleaningUp, h.overLimit = false, h.overLimit || reason.Of(f) == reason.LimitReached
 		switch cause := f.GetDetail().GetReason(); {
 		case f == nil:
 			ret.Outcome = history.OK
