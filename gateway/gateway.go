@@ -26,6 +26,7 @@ import (
 	"github.com/mortise-lock/mortise/proto/clusterkey"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/relay"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
@@ -64,6 +65,8 @@ type Config struct {
 	Superusers []string
 	// NodeTLS secures the connections to nodes; nil means plaintext.
 	NodeTLS *tls.Config
+	// OnPolicy, if set, is called with the access policy, or nil, of each map that a node sends.
+	OnPolicy func(*placementv1.Policy)
 	// MapPath, if set, is the file in which the placement map is cached across restarts.
 	MapPath string
 	// Dial, if set, replaces TCP for connections to nodes.

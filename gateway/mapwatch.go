@@ -197,6 +197,9 @@ func (g *Gateway) watchMap(addr string) error {
 		// The policy in the map file may be arbitrarily old, so it applies only if a node has no newer one.
 		m, _ := g.maps.get()
 		g.guard.Update(m.Settings)
+		if g.cfg.OnPolicy != nil {
+			g.cfg.OnPolicy(m.Settings.GetPolicy())
+		}
 	}
 }
 

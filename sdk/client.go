@@ -208,7 +208,7 @@ func (c *clientState) unary(
 ) error {
 	var last error
 	foreign := map[int]bool{} // endpoints that serve another cluster
-	expired := map[int]bool{} // endpoints that reported an expired credential
+	expired := map[int]bool{} // endpoints that reported an expired or revoked credential
 	for try := 0; ; try++ {
 		if ctx.Err() != nil {
 			return unavailableError(ctx, last)
@@ -230,7 +230,7 @@ func (c *clientState) unary(
 		case reason.WrongCluster:
 			foreign[ep] = true
 			wait, retryable = c.cfg.Retry.Base, len(foreign) < len(c.cfg.Endpoints)
-		case reason.CredentialExpired:
+		case reason.CredentialExpired, reason.CredentialRevoked:
 			// Any pooled connection may predate a renewed certificate. The failure has replaced this one.
 			wait, retryable = 0, !expired[ep]
 			expired[ep] = true

@@ -3,6 +3,7 @@ package mortise
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -104,6 +105,9 @@ const (
 	LostSession = LostReason(core.LostSession)
 	// LostStrictOnly means that an admin barred the name of a [Fast] lock from that tier while it was held.
 	LostStrictOnly = LostReason(core.LostStrictOnly)
+	// LostDenied means that [Grant.Deadline] passed while the server denied renewals, typically because the credential
+	// was revoked or has expired. LostError.Cause has the details.
+	LostDenied = LostReason(core.LostDenied)
 )
 
 // String returns a human-readable description, whose wording may change between releases.
@@ -117,6 +121,8 @@ type LostError struct {
 	Reason LostReason
 	// The admin's identity and comment, for [LostForced] and [LostRevoked].
 	Actor, Comment string
+	// Cause is the server's error, for [LostDenied]. It matches [ErrDenied].
+	Cause error
 	// At is the time at which the client detected the loss.
 	At time.Time
 }
@@ -127,8 +133,14 @@ func (e *LostError) Error() string {
 	if e.Comment != "" {
 		s += fmt.Sprintf(" (%s: %s)", e.Actor, e.Comment)
 	}
+	if e.Cause != nil {
+		s += ": " + strings.TrimPrefix(e.Cause.Error(), "mortise: ")
+	}
 	return s
 }
+
+// Unwrap returns e.Cause.
+func (e *LostError) Unwrap() error { return e.Cause }
 
 // Is reports whether target is [ErrNotHeld].
 func (e *LostError) Is(target error) bool { return target == ErrNotHeld }

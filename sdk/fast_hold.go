@@ -2,8 +2,10 @@ package mortise
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/mortise-lock/mortise/proto/fast"
@@ -20,6 +22,8 @@ type fastHold struct {
 	tier  *fastTier
 	ttl   time.Duration
 	timer *time.Timer // starts the next renewal; guarded by fastTier.mu
+	// denial is the latest denial of a renewal since the last successful one.
+	denial atomic.Pointer[serviceError]
 }
 
 // hold returns the grant for a successful acquire that was sent at sentAt. It returns nil if the lease has already
@@ -84,6 +88,9 @@ func (h *fastHold) renew() {
 	for try := 0; ; try++ {
 		sentAt := s.clock()
 		result, err := t.do(ctx, h.op(fast.Extend))
+		if e, _ := errors.AsType[*serviceError](err); err == nil || errors.Is(err, ErrDenied) {
+			h.denial.Store(e)
+		}
 		switch {
 		case h.Err() != nil:
 		case err == nil && !result.OK:

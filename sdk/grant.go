@@ -191,6 +191,21 @@ func (g *Grant) Err() error {
 	return g.cause()
 }
 
+// Denial returns an error that matches [ErrDenied] while the server denies the grant's renewals, for example because
+// the credential was revoked, and otherwise nil. Unless a valid credential arrives first, the grant is lost at its
+// deadline with [LostDenied]. Denial makes no network call.
+func (g *Grant) Denial() error {
+	if h := g.fast; h != nil {
+		if e := h.denial.Load(); e != nil {
+			return e
+		}
+		if h.tier.external != nil { // its renewals do not use the session
+			return nil
+		}
+	}
+	return failureError(g.s.denial.Load())
+}
+
 // checkDeadline ends the grant if its deadline has passed.
 func (g *Grant) checkDeadline() {
 	if g.cause() != nil {
@@ -223,6 +238,11 @@ func (g *Grant) lose(loss core.Loss) *LostError {
 		Name: g.name, Token: g.token, Reason: LostReason(loss.Reason),
 		Actor: loss.Actor, Comment: loss.Comment, At: time.Now(),
 	}
+	if loss.Reason == core.LostDeadline || loss.Reason == core.LostSession {
+		if err.Cause = g.Denial(); err.Cause != nil {
+			err.Reason = LostDenied
+		}
+	}
 	g.endState().cancel(err)
 	if g.cause() != error(err) {
 		return nil
@@ -232,7 +252,7 @@ func (g *Grant) lose(loss core.Loss) *LostError {
 
 func (g *Grant) logLost(err *LostError) {
 	g.s.c.log.Warn("lock lost", "lock", g.name, "token", int64(g.token), "reason", err.Reason.String(),
-		"actor", err.Actor, "comment", err.Comment)
+		"actor", err.Actor, "comment", err.Comment, "cause", Reason(err))
 }
 
 // Check verifies with a linearizable read that the server still has the hold, and returns [ErrNotHeld] if

@@ -132,7 +132,8 @@ func (p *pool) put(c *conn, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch reason.Of(failureOf(err)) {
-	case reason.WrongCluster, reason.CredentialMissing, reason.CredentialInvalid, reason.CredentialExpired:
+	case reason.WrongCluster, reason.CredentialMissing, reason.CredentialInvalid, reason.CredentialExpired,
+		reason.CredentialRevoked:
 		if p.conns[c.endpoint] == c {
 			p.retire(&p.conns[c.endpoint]) // the address or the client certificate may be outdated
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -51,6 +52,8 @@ type Session struct {
 	clock func() time.Duration
 	ttl   time.Duration // as requested
 	fast  *fastTier
+	// denial is a copy of core.Session.Denial, which grants read with and without mu.
+	denial atomic.Pointer[lockv1.Failure]
 
 	mu        sync.Mutex
 	core      *core.Session
@@ -97,6 +100,7 @@ func (s *Session) step(fn func(c *core.Session, now core.Time, out *core.Output)
 // execute performs the actions that the state machine requested in s.out, and resets s.out. It requires mu.
 func (s *Session) execute(now core.Time) {
 	out := &s.out
+	s.denial.Store(s.core.Denial())
 	for _, m := range out.Moves {
 		if g, ok := m.Owner.(*Grant); ok && !g.settled {
 			g.setLease(m.Deadline, s.leaseOf(m.Registration))

@@ -32,6 +32,8 @@ type Config struct {
 	// optional, and must be safe for concurrent use.
 	Certificates func() []*placementv1.Certificate
 	DebugFiles   func() map[string][]byte
+	// OnPolicy, if set, is called with the access policy, or nil, of each new map. It must not block.
+	OnPolicy func(*placementv1.Policy)
 	// ClusterKeys are compared with those of gateways and joining nodes, to detect a mismatch.
 	ClusterKeys *clusterkey.Ring
 	// GatewayAddress and HTTPAddress are the advertised addresses of the embedded gateway, if there is one.
@@ -82,6 +84,9 @@ func (cfg *Config) setDefaults() {
 	}
 	if cfg.Certificates == nil {
 		cfg.Certificates = func() []*placementv1.Certificate { return nil }
+	}
+	if cfg.OnPolicy == nil {
+		cfg.OnPolicy = func(*placementv1.Policy) {}
 	}
 	if cfg.DebugFiles == nil {
 		cfg.DebugFiles = func() map[string][]byte { return nil }

@@ -31,6 +31,7 @@ func (s *mapStore) set(m *placementv1.Map) {
 		return
 	}
 	s.current.Store(m)
+	s.storage.proc.cfg.OnPolicy(m.Settings.GetPolicy())
 	close(s.changed)
 	s.changed = make(chan struct{})
 }

@@ -137,6 +137,9 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
+	if m, err := n.maps.load(); err == nil { // so that a restart does not admit a revoked peer
+		n.proc.cfg.OnPolicy(m.Settings.GetPolicy())
+	}
 	n.serve()
 	if known {
 		if err := n.catchUpMap(); err != nil {

@@ -3,7 +3,6 @@ package policy
 import (
 	"cmp"
 	"crypto/x509"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -14,6 +13,7 @@ import (
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 // Limits of a policy document, in addition to the size limit of all cluster-wide settings.
@@ -28,7 +28,7 @@ const (
 // Compile validates a policy document and prepares it for evaluation. The error starts with the path of the invalid
 // field, and never includes a token hash, since the field may contain a token by mistake.
 func Compile(doc *placementv1.Policy) (*Policy, error) {
-	if len(doc.GetIdentities()) == 0 {
+	if len(doc.GetIdentities()) == 0 && proto.Size(doc.GetRevoked()) == 0 {
 		return nil, errors.New("identities must have at least one entry")
 	}
 	if len(doc.Issuers) > MaxIssuers {
@@ -39,7 +39,11 @@ func Compile(doc *placementv1.Policy) (*Policy, error) {
 			return nil, fmt.Errorf("issuers[%d].%w", i, err)
 		}
 	}
-	p := &Policy{tokens: map[TokenHash]staticToken{}}
+	revoked, err := CompileRevocations(doc)
+	if err != nil {
+		return nil, err
+	}
+	p := &Policy{revoked: revoked, tokens: map[Hash]staticToken{}}
 	owners := map[shard.Owner]string{shard.OwnerOf(SuperuserName): SuperuserName}
 	for i, entry := range doc.Identities {
 		id := &Identity{Name: entry.Name, Owner: shard.OwnerOf(entry.Name)}
@@ -69,7 +73,7 @@ func Superusers(credentials []string) (*Policy, error) {
 			entry.Certificates = append(entry.Certificates, c)
 		}
 	}
-	p := &Policy{tokens: map[TokenHash]staticToken{}}
+	p := &Policy{tokens: map[Hash]staticToken{}}
 	return p, p.addCredentials(Unrestricted(SuperuserName), entry, nil)
 }
 
@@ -141,10 +145,9 @@ func (p *Policy) addCredentials(id *Identity, entry *placementv1.Identity, issue
 }
 
 func (p *Policy) addToken(id *Identity, t *placementv1.StaticToken) error {
-	var hash TokenHash
-	raw, _ := hex.DecodeString(strings.TrimPrefix(t.Hash, hashPrefix))
-	if copy(hash[:], raw); hash.String() != t.Hash {
-		return errors.New(`hash must be "sha256:" and 64 lower-case hexadecimal digits; see mortise policy token`)
+	hash, ok := ParseHash(t.Hash)
+	if !ok {
+		return errors.New("hash must be " + hashFormat + "; see mortise policy token")
 	}
 	if other := p.tokens[hash].identity; other != nil {
 		return fmt.Errorf("hash must be unique; %s has it too", other.Name)

@@ -15,8 +15,9 @@ import (
 
 // Policy is a validated policy document. It is immutable. The zero value has no identities.
 type Policy struct {
+	revoked      *Revocations // nil for none
 	identities   []*Identity
-	tokens       map[TokenHash]staticToken
+	tokens       map[Hash]staticToken
 	certificates []match // in document order
 	claims       []match // in document order
 	anonymous    *Identity
@@ -41,6 +42,17 @@ func (m *match) matches(value string) bool {
 	return value == m.pattern
 }
 
+func (m *match) matchesClaims(issuer string, claims map[string]any) bool {
+	values, isList := claims[m.claim].([]any)
+	if !isList {
+		values = []any{claims[m.claim]}
+	}
+	return m.issuer == issuer && slices.ContainsFunc(values, func(v any) bool {
+		s, ok := v.(string)
+		return ok && m.matches(s)
+	})
+}
+
 // Identities returns the identities in document order. The caller must not modify the slice.
 func (p *Policy) Identities() []*Identity { return p.identities }
 
@@ -56,7 +68,7 @@ func (p *Policy) ByName(name string) *Identity {
 func (p *Policy) Anonymous() *Identity { return p.anonymous }
 
 // ByToken returns the identity of a static token, or nil, and the token's expiry, which is zero if it has none.
-func (p *Policy) ByToken(hash TokenHash) (*Identity, time.Time) {
+func (p *Policy) ByToken(hash Hash) (*Identity, time.Time) {
 	t := p.tokens[hash]
 	return t.identity, t.expires
 }
@@ -77,35 +89,36 @@ func (p *Policy) ByCertificate(sans []string) (*Identity, string) {
 func (p *Policy) ByClaims(issuer string, claims map[string]any) *Identity {
 	for i := range p.claims {
 		m := &p.claims[i]
-		if m.issuer != issuer || m.claim == "email" && claims["email_verified"] != true {
-			continue
-		}
-		values, isList := claims[m.claim].([]any)
-		if !isList {
-			values = []any{claims[m.claim]}
-		}
-		for _, v := range values {
-			if s, ok := v.(string); ok && m.matches(s) {
-				return m.identity
-			}
+		if (m.claim != "email" || claims["email_verified"] == true) && m.matchesClaims(issuer, claims) {
+			return m.identity
 		}
 	}
 	return nil
 }
 
-// TokenHash is the SHA-256 hash of a bearer token. Tokens are random, so they need no salt or slow hash.
-type TokenHash [sha256.Size]byte
+// Hash is the SHA-256 hash of a bearer token or a public key. Tokens are random, so they need no salt or slow hash.
+type Hash [sha256.Size]byte
 
-const hashPrefix = "sha256:"
+const (
+	hashPrefix = "sha256:"
+	hashFormat = `"sha256:" and 64 lower-case hexadecimal digits`
+)
+
+// ParseHash is the inverse of Hash.String.
+func ParseHash(s string) (hash Hash, ok bool) {
+	raw, _ := hex.DecodeString(strings.TrimPrefix(s, hashPrefix))
+	copy(hash[:], raw)
+	return hash, hash.String() == s
+}
 
 // HashToken returns the hash of a bearer token.
-func HashToken(token string) TokenHash { return sha256.Sum256([]byte(token)) }
+func HashToken(token string) Hash { return sha256.Sum256([]byte(token)) }
 
 // String returns the hash in the format of StaticToken.hash.
-func (h TokenHash) String() string { return hashPrefix + hex.EncodeToString(h[:]) }
+func (h Hash) String() string { return hashPrefix + hex.EncodeToString(h[:]) }
 
 // Abbreviated returns the start of String, which identifies a token in logs.
-func (h TokenHash) Abbreviated() string { return hashPrefix + hex.EncodeToString(h[:4]) }
+func (h Hash) Abbreviated() string { return hashPrefix + hex.EncodeToString(h[:4]) }
 
 // maxWithdrawn bounds Identity.withdrawn, except that one change can withdraw more.
 const maxWithdrawn = 16

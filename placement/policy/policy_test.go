@@ -51,6 +51,10 @@ func TestCompileRejects(t *testing.T) {
 		{identity(`oidc {issuer: "corp" value: "x"}`), "oidc[0].issuer"},
 		{issuer + identity(`oidc {issuer: "corp"}`), "oidc[0].value"},
 		{identity("anonymous: true") + `identities {name: "b" anonymous: true}`, "at most one identity"},
+		{`revoked {}`, "identities must have at least one"},
+		{`revoked {keys: "secret"}`, "revoked.keys[0] must be"},
+		{`revoked {tokens: "secret"}`, "revoked.tokens[0].hash must be"},
+		{`revoked {oidc {issuer: "corp" value: "x"}}`, "revoked.oidc[0].issuer"},
 		{issuer + issuer + identity(""), "issuers[1].name and url must be unique"},
 		{strings.Replace(issuer, "https", "http", 1) + identity(""), "issuers[0].url"},
 		{strings.Replace(issuer, "mortise", "", 1) + identity(""), "issuers[0].audience"},
@@ -131,5 +135,49 @@ func TestRecordWithdrawals(t *testing.T) {
 			t.Errorf("after granting %q: withdrawn %q, want %q", step.prefix, got, step.want)
 		}
 		previous = next
+	}
+}
+
+func TestRevokedClaims(t *testing.T) {
+	r := compile(t, issuer+`revoked {oidc {issuer: "corp" value: "alice"} oidc {issuer: "corp" claim: "email" `+
+		`value: "bob@example.org"} oidc {issuer: "corp" claim: "groups" value: "former-*"}}`).Revoked()
+	for _, claims := range []map[string]any{
+		{"sub": "alice"}, {"email": "bob@example.org"}, {"groups": []any{"staff", "former-staff"}},
+	} {
+		if !r.Claims("corp", claims) || r.Claims("other", claims) {
+			t.Errorf("%v must be revoked, at its issuer only", claims)
+		}
+	}
+	if r.Claims("corp", map[string]any{"sub": "alice2", "name": "alice"}) {
+		t.Error("another subject is revoked")
+	}
+}
+
+func TestRemainingSuperusers(t *testing.T) {
+	hash := HashToken("t").String()
+	superusers, err := Superusers([]string{"admin", "spiffe://td/ops/*", hash})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const other, both = `identities {name: "other"} `, `verbs: ["read", "admin"]`
+	doc := func(credential, verbs string) string {
+		return other + `identities {name: "a" ` + credential + ` grants {prefix: "" ` + verbs + `}}`
+	}
+	admin, token := `certificates: "admin"`, `tokens {hash: "`+hash+`"}`
+	for _, c := range []struct{ previous, next, want string }{
+		{doc(admin, both), other, "admin"},
+		{doc(admin, both), doc(admin, `verbs: "read"`), "admin"},
+		{doc(admin, `verbs: "read"`), doc(admin, both), ""},
+		{doc(admin, both), other + `revoked {certificates: "admin"}`, ""},
+		{doc(`certificates: "tenant"`, both), other, ""},
+		{doc(`certificates: "spiffe://td/ops/a"`, both), other, "spiffe://td/ops/a"},
+		{doc(`certificates: "spiffe://td/*"`, both), other, "spiffe://td/ops/*"},
+		{doc(token, both), other, hash},
+		{doc(token, both), other + `revoked {tokens: "` + hash + `"}`, ""},
+	} {
+		got := RemainingSuperusers(superusers, compile(t, c.previous), compile(t, c.next))
+		if strings.Join(got, " ") != c.want {
+			t.Errorf("from %s to %s: got %q, want %q", c.previous, c.next, got, c.want)
+		}
 	}
 }

@@ -60,6 +60,8 @@ const (
 	CredentialInvalid = "CREDENTIAL_INVALID"
 	// CredentialExpired means that the token or certificate has expired. A session can resume with a new one.
 	CredentialExpired = "CREDENTIAL_EXPIRED"
+	// CredentialRevoked means that the credential is on the policy's deny list. A session can resume with another one.
+	CredentialRevoked = "CREDENTIAL_REVOKED"
 	// IssuerUnavailable means that the gateway could not fetch the keys to verify a JWT. It is transient.
 	IssuerUnavailable = "ISSUER_UNAVAILABLE"
 	// AccessDenied means that the identity lacks the required verb.

@@ -29,6 +29,7 @@ type connManager struct {
 	rebalancer   rebalancer
 	outages      map[uint32]outage // by shard
 	overQuota    *lockv1.Failure   // ended the previous stream; nil once a stream is established
+	denial       *lockv1.Failure   // the latest denial; valid while deniedAt is set
 
 	congestedUntil Time          // until then, the last renewal ack indicates queueing
 	graceUntil     Time          // timeouts are postponed until then; see stalled
@@ -271,7 +272,7 @@ func (m *connManager) recordFailure(endpoint int, f *lockv1.Failure, opened bool
 	}
 	switch codes.Code(f.GetCode()) {
 	case codes.Unauthenticated, codes.PermissionDenied:
-		if m.deniedAt == 0 {
+		if m.denial = f; m.deniedAt == 0 {
 			m.deniedAt = now
 		}
 		return !opened || now-m.deniedAt >= m.cfg.TTL

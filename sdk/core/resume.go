@@ -122,6 +122,14 @@ func (s *Session) handleStreamEnd(f *lockv1.Failure, now Time, out *Output) {
 // OverQuota returns the quota rejection that keeps the session from opening, or nil.
 func (s *Session) OverQuota() *lockv1.Failure { return s.conn.overQuota }
 
+// Denial returns the failure with which a gateway has denied the session since it last had a healthy stream, or nil.
+func (s *Session) Denial() *lockv1.Failure {
+	if s.conn.deniedAt == 0 {
+		return nil
+	}
+	return s.conn.denial
+}
+
 // idle reports whether the session only has holds, and the last renewal extended them all.
 func (s *Session) idle() bool {
 	for _, a := range s.bySeq {

@@ -146,6 +146,7 @@ const (
 	LostReleasedByToken
 	LostSession
 	LostStrictOnly
+	LostDenied
 )
 
 var lostReasonText = [...]string{
@@ -159,6 +160,7 @@ var lostReasonText = [...]string{
 	LostReleasedByToken: "released by another client using its fencing token",
 	LostSession:         "session rejected by the server",
 	LostStrictOnly:      "the name became strict-only",
+	LostDenied:          "renewal denied",
 }
 
 // String returns a description for error messages.

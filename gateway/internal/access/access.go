@@ -21,8 +21,8 @@ const settingsWait = 2 * time.Second
 
 // Config configures a Guard. All fields except Superusers are required.
 type Config struct {
-	// Superusers are certificate SANs and token hashes that have all verbs whatever the policy says. If there are any,
-	// access control is on even without a policy.
+	// Superusers are certificate SANs and token hashes that have all verbs unless the policy revokes them. If there
+	// are any, access control is on even without a policy.
 	Superusers []string
 	// WhyNoMap returns the error that keeps the gateway from fetching a placement map, or nil.
 	WhyNoMap func(context.Context) error

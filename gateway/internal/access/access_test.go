@@ -446,3 +446,41 @@ func BenchmarkAuthorize(b *testing.B) {
 		}
 	})
 }
+
+func TestRevocation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		withKey := func(san, key string) api.Caller {
+			c := certified(san)
+			c.Credential.Certificate.RawSubjectPublicKeyInfo = []byte(key)
+			return c
+		}
+		leaked, sibling, second := withKey("root", "leaked"), withKey("root", "safe"), certified("a")
+		second.Credential.Certificate.DNSNames = []string{"a", "departed"}
+		r := newRig(t, "root", secretHash)
+		identities := entry("a", "", "acquire", "read")
+		r.apply(identities)
+		key := policy.HashKey(leaked.Credential.Certificate)
+		doc := fmt.Sprintf(`revoked {keys: %q certificates: "departed" tokens: %q} `, key, secretHash) + identities
+		r.expect(codes.FailedPrecondition, leaked, &placementv1.UpdateSettingsRequest{Settings: r.settings(doc)})
+
+		callers := []api.Caller{leaked, second, bearer, sibling, certified("a")}
+		var streams []func() error
+		for _, c := range callers {
+			streams = append(streams, r.open(c, lockv1.LockService_Session_FullMethodName))
+		}
+		r.apply(doc)
+		const revoked = reason.CredentialRevoked
+		for i, want := range []string{revoked, revoked, revoked, "", ""} {
+			_, callErr := r.do(callers[i], &lockv1.DescribeRequest{Name: "x"})
+			_, consoleErr := r.Identify(t.Context(), callers[i])
+			for _, err := range []error{streams[i](), callErr, consoleErr} {
+				if reason.FromError(err) != want {
+					t.Errorf("caller %d: got %v, want the reason %q", i, err, want)
+				}
+			}
+		}
+		if !strings.Contains(r.log.String(), "key="+key.String()) {
+			t.Errorf("no audit record has the key:\n%s", &r.log)
+		}
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"hash/maphash"
@@ -65,11 +66,13 @@ func newAuditor(log *slog.Logger, registry prometheus.Registerer) *auditor {
 type record struct {
 	action, identity, credential, address string
 	actor, object, reason                 string
+	certificate                           *x509.Certificate // of the connection, or nil
 }
 
 // newRecord describes an audited request. None of these requests has a session token.
 func newRecord(caller api.Caller, p principal, action string, req proto.Message) record {
 	r := record{action: action, credential: p.credential, address: api.Caller{Addr: caller.Addr}.String()}
+	r.certificate = caller.Credential.Certificate
 	if p.identity != nil {
 		r.identity = p.identity.Name
 	}
@@ -159,6 +162,9 @@ func (a *auditor) write(r record, err error, details map[string]string) {
 	add("identity", r.identity)
 	add("credential", r.credential)
 	add("address", r.address)
+	if r.certificate != nil {
+		add("key", policy.HashKey(r.certificate).String())
+	}
 	if r.actor != "" && r.actor != r.identity {
 		add("claimed_actor", r.actor)
 	}

@@ -77,7 +77,9 @@ func (s *snapshot) authenticateCertificate(cert *x509.Certificate) (principal, e
 		san = superuserSAN
 	}
 	p := principal{credential: "certificate " + san, recheckAt: cert.NotAfter}
-	switch {
+	switch revoked := s.policy.Revoked(); {
+	case revoked.Key(cert) || revoked.Names(sans):
+		return p, errRevoked("client certificate")
 	case !time.Now().Before(cert.NotAfter): // a connection can outlive the certificate of its handshake
 		return p, unauthenticated(reason.CredentialExpired,
 			"the client certificate has expired; reconnect with a new one")
@@ -117,6 +119,9 @@ func (s *snapshot) authenticateBearer(ctx context.Context, header string) (princ
 			`the Authorization header must be "Bearer" and a token of %d to %d bytes`, minTokenBytes, maxTokenBytes))
 	}
 	hash := policy.HashToken(token)
+	if s.policy.Revoked().Token(hash) {
+		return principal{credential: "token " + hash.Abbreviated()}, errRevoked("bearer token")
+	}
 	id, expires := s.policy.ByToken(hash)
 	superuser, _ := s.superusers.ByToken(hash)
 	if superuser != nil {
@@ -137,7 +142,7 @@ func (s *snapshot) authenticateBearer(ctx context.Context, header string) (princ
 	return p, nil
 }
 
-func (s *snapshot) authenticateJWT(ctx context.Context, raw string, hash policy.TokenHash) (principal, error) {
+func (s *snapshot) authenticateJWT(ctx context.Context, raw string, hash policy.Hash) (principal, error) {
 	s.mu.Lock()
 	p := s.jwts[hash]
 	s.mu.Unlock()
@@ -160,6 +165,9 @@ func (s *snapshot) authenticateJWT(ctx context.Context, raw string, hash policy.
 		credential: fmt.Sprintf("oidc %s %.200s", token.Issuer, token.Subject),
 		recheckAt:  time.Now().Add(min(time.Until(token.Expires), recheckInterval)),
 	}
+	if s.policy.Revoked().Claims(token.Issuer, token.Claims) {
+		return principal{credential: p.credential}, errRevoked("JWT")
+	}
 	if p.identity == nil {
 		return p, unauthenticated(reason.CredentialInvalid,
 			fmt.Sprintf("no identity in the policy matches the JWT with subject %.200q", token.Subject))
@@ -167,7 +175,7 @@ func (s *snapshot) authenticateJWT(ctx context.Context, raw string, hash policy.
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.jwts == nil || len(s.jwts) >= maxCachedJWTs {
-		s.jwts = map[policy.TokenHash]principal{}
+		s.jwts = map[policy.Hash]principal{}
 	}
 	s.jwts[hash] = p
 	return p, nil
@@ -179,4 +187,8 @@ func failure(code codes.Code, reason, message string) *lockv1.Failure {
 
 func unauthenticated(reason, message string) error {
 	return failure(codes.Unauthenticated, reason, message).Err()
+}
+
+func errRevoked(kind string) error {
+	return unauthenticated(reason.CredentialRevoked, "the "+kind+" has been revoked")
 }

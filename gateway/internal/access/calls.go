@@ -181,6 +181,7 @@ func (c call) list(ctx context.Context) (api.Response, error) {
 // updateSettings checks a new policy, and returns once this gateway enforces the change.
 func (c call) updateSettings(ctx context.Context) (api.Response, error) {
 	req := c.req.(*placementv1.UpdateSettingsRequest)
+	var remaining []string
 	if doc := req.Settings.GetPolicy(); doc != nil {
 		current := c.snapshot.settings
 		if req.ExpectedVersion == nil {
@@ -192,36 +193,43 @@ func (c call) updateSettings(ctx context.Context) (api.Response, error) {
 				"expected_version is not the version of this gateway's settings; read them again and retry")
 		}
 		policy.RecordWithdrawals(current.GetPolicy(), doc)
-		if err := c.checkLockout(ctx, doc); err != nil {
+		next, err := c.checkLockout(ctx, doc)
+		if err != nil {
 			return api.Response{}, err
 		}
+		remaining = policy.RemainingSuperusers(c.snapshot.superusers, c.snapshot.policy, next)
 	}
 	dryRun := req.DryRun
 	resp, err := c.forward(ctx)
-	if err == nil && !dryRun {
-		c.guard.awaitSettings(ctx, resp.Message.(*placementv1.UpdateSettingsResponse).Settings.GetVersion())
+	if err != nil {
+		return resp, err
 	}
-	return resp, err
+	result := resp.Message.(*placementv1.UpdateSettingsResponse)
+	if result.RemainingSuperusers = remaining; !dryRun {
+		c.guard.awaitSettings(ctx, result.Settings.GetVersion())
+	}
+	return resp, nil
 }
 
-// checkLockout rejects a policy that its author could not replace with the same credential.
-func (c call) checkLockout(ctx context.Context, doc *placementv1.Policy) error {
+// checkLockout rejects a policy that its author could not replace with the same credential. It returns the compiled
+// policy.
+func (c call) checkLockout(ctx context.Context, doc *placementv1.Policy) (*policy.Policy, error) {
 	if proto.Size(doc) == 0 {
-		return status.Error(codes.InvalidArgument,
+		return nil, status.Error(codes.InvalidArgument,
 			"policy must not be empty; to open the cluster to all clients, grant verbs to an anonymous identity")
 	}
 	next, err := c.snapshot.successor(&placementv1.Settings{Policy: doc}, true)
 	defer next.replace()
 	if err != nil {
-		return status.Error(codes.InvalidArgument, "policy."+err.Error())
+		return nil, status.Error(codes.InvalidArgument, "policy."+err.Error())
 	}
 	p, err := next.authenticate(ctx, c.caller.Credential)
 	if err == nil {
 		err = adminCluster.check(p.identity, nil).Err()
 	}
 	if err != nil {
-		return failure(codes.FailedPrecondition, reason.PolicyLockout, "the policy would lock its author out: "+
+		return nil, failure(codes.FailedPrecondition, reason.PolicyLockout, "the policy would lock its author out: "+
 			status.Convert(err).Message()+"; apply it with the credential of an admin of the new policy").Err()
 	}
-	return nil
+	return next.policy, nil
 }

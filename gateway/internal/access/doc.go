@@ -17,4 +17,5 @@
 //	    tenants by default.
 //	A5  A stream has one identity. It ends when its credential no longer yields that identity.
 //	A6  A policy is replaced only by compare-and-set against the version that authorized the caller.
+//	A7  A revoked credential has no identity, even if it is a superuser's.
 package access

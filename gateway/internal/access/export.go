@@ -23,7 +23,7 @@ func (c call) exportCluster(ctx context.Context) (api.Response, error) {
 // initCluster checks an inherited policy as if the caller applied it.
 func (c call) initCluster(ctx context.Context) (api.Response, error) {
 	if doc := c.req.(*placementv1.InitRequest).From.GetSettings().GetPolicy(); doc != nil {
-		if err := c.checkLockout(ctx, doc); err != nil {
+		if _, err := c.checkLockout(ctx, doc); err != nil {
 			return api.Response{}, err
 		}
 	}

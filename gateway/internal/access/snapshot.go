@@ -24,7 +24,7 @@ type snapshot struct {
 	replace  context.CancelFunc
 
 	mu       sync.Mutex
-	jwts     map[policy.TokenHash]principal
+	jwts     map[policy.Hash]principal
 	limiters map[string]*rate.Limiter // by identity
 }
 

@@ -84,11 +84,23 @@ func sdkText(err error) string {
 	return strings.TrimPrefix(text, ": ")
 }
 
+// lostError reports a lost lock. event is what happened to it.
+func lostError(name, event string, cause error, tier tierFlag) *Error {
+	e := &Error{Kind: LockLost, Err: fmt.Errorf("lock %s %s: %s", name, event, lostText(cause))}
+	if e.Next = tier.showCommand(name); errors.Is(cause, mortise.ErrDenied) {
+		e.Next = credentialHint
+	}
+	return e
+}
+
 // lostText formats the reason and fencing token of a lost lock.
 func lostText(err error) string {
 	e, ok := errors.AsType[*mortise.LostError](err)
 	if !ok {
 		return sdkText(err)
+	}
+	if e.Cause != nil {
+		return fmt.Sprintf("%s, token %d", sdkText(e.Cause), e.Token)
 	}
 	if e.Comment != "" {
 		return fmt.Sprintf("%v (%s: %s), token %d", e.Reason, e.Actor, e.Comment, e.Token)

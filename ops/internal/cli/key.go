@@ -32,13 +32,9 @@ of a cluster need the same file. An existing file is never replaced.
 		Args: exactArgs(1, "a file"), ValidArgsFunction: completeKeyFile,
 		RunE: func(_ *cobra.Command, args []string) error {
 			keys := clusterkey.Keys{clusterkey.Generate(clusterkey.Primary)}
-			f, err := os.OpenFile(args[0], os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+			err := createSecret(args[0], keys.Encode())
 			if errors.Is(err, os.ErrExist) {
 				return &Error{Err: fmt.Errorf("%s already exists", args[0]), Next: "mortise key add " + args[0]}
-			}
-			if err == nil {
-				_, err = f.Write(keys.Encode())
-				err = errors.Join(err, f.Sync(), f.Close())
 			}
 			if err != nil {
 				return &Error{Err: err}
@@ -46,6 +42,16 @@ of a cluster need the same file. An existing file is never replaced.
 			return a.printKeys(keys)
 		},
 	}
+}
+
+// createSecret writes a new file that only its owner can read.
+func createSecret(path string, content []byte) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(content)
+	return errors.Join(err, f.Sync(), f.Close())
 }
 
 func newKeyAdd(a *app) *cobra.Command {

@@ -56,6 +56,7 @@ type heldLock interface {
 	Deadline() time.Time
 	Err() error
 	Lost() <-chan struct{}
+	Denial() error
 	Release(ctx context.Context) error
 }
 

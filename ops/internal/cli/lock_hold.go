@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"os"
 	"syscall"
@@ -85,10 +84,7 @@ func (a *app) lockHold(ctx context.Context, f *acquireFlags, r lockRequest) erro
 		case <-ticker.C:
 		}
 		if err := held.Err(); err != nil {
-			return &Error{
-				Kind: LockLost, Err: fmt.Errorf("lock %s was lost: %s", r.name, lostText(err)),
-				Next: f.tier.showCommand(r.name),
-			}
+			return lostError(r.name, "was lost", err, f.tier)
 		}
 		if done {
 			return nil

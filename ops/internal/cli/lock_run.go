@@ -167,10 +167,7 @@ func (a *app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv 
 		if cause == nil {
 			cause = errors.New(res.Stop.String())
 		}
-		return &Error{
-			Kind: LockLost, Err: fmt.Errorf("lock %s was lost and the command stopped: %s", r.name, lostText(cause)),
-			Next: f.tier.showCommand(r.name),
-		}
+		return lostError(r.name, "was lost and the command stopped", cause, f.tier)
 	}
 }
 

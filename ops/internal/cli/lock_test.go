@@ -37,6 +37,7 @@ func (g *unresponsiveCluster) Mode() mortise.Mode                               
 func (g *unresponsiveCluster) Sequencer() string                                      { return "7" }
 func (g *unresponsiveCluster) Deadline() time.Time                                    { return g.deadline }
 func (g *unresponsiveCluster) Lost() <-chan struct{}                                  { return g.lost }
+func (g *unresponsiveCluster) Denial() error                                          { return nil }
 func (g *unresponsiveCluster) close(ctx context.Context) error                        { return g.hang(ctx, "close") }
 func (g *unresponsiveCluster) Release(ctx context.Context) error                      { return g.hang(ctx, "release") }
 

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -18,7 +19,8 @@ func newPolicy(a *app) *cobra.Command {
 		mortise policy show
 		mortise policy test --file policy.yaml payouts acquire payouts/7
 		mortise policy apply policy.yaml --dry-run`,
-		newPolicyApply(a), newPolicyShow(a), newPolicyTest(a), newPolicyToken(a))
+		newPolicyApply(a), newPolicyRevoke(a), newPolicyShow(a), newPolicyTest(a), newPolicyToken(a),
+		newPolicyUnrevoke(a))
 	c.Long += `
 The policy maps credentials to identities, and grants them verbs on name prefixes.
 Once a cluster has a policy, everything else is denied.
@@ -40,12 +42,14 @@ See docs/access.md for bearer tokens, OIDC, and the way back from a lock-out.
 	return c
 }
 
-// policyChange is the JSON output of policy apply.
+// policyChange is the JSON output of the commands that change the policy.
 type policyChange struct {
 	Digest  string   `json:"digest"`
 	DryRun  bool     `json:"dry_run"`
 	Added   []string `json:"added"`
 	Removed []string `json:"removed"`
+	// RemainingSuperusers are the credentials whose access the change fails to reduce.
+	RemainingSuperusers []string `json:"remaining_superusers"`
 }
 
 func (c policyChange) String() string {
@@ -59,9 +63,22 @@ func (c policyChange) String() string {
 	return b.String()
 }
 
+// policyFlags holds the flags of the commands that change the policy.
+type policyFlags struct {
+	yes, dryRun bool
+	force       bool // revoke the keys of running nodes
+	reason      string
+}
+
+func addPolicyFlags(c *cobra.Command) *policyFlags {
+	f := new(policyFlags)
+	c.Flags().BoolVar(&f.dryRun, "dry-run", false, "check the policy and show the differences without applying it")
+	c.Flags().StringVar(&f.reason, "reason", "", "reason, recorded in the gateway's audit log")
+	c.Flags().BoolVar(&f.yes, "yes", false, yesUsage)
+	return f
+}
+
 func newPolicyApply(a *app) *cobra.Command {
-	var yes, dryRun bool
-	var reason string
 	c := a.outputFlags(&cobra.Command{
 		Use:   "apply FILE",
 		Short: "Replace the access policy",
@@ -70,66 +87,96 @@ func newPolicyApply(a *app) *cobra.Command {
 			mortise policy apply policy.yaml --yes --reason onboarding`) +
 			`Replaces the policy with a YAML or JSON file ("-" for standard input), after showing
 the credentials and grants that it adds and removes. A policy is rejected unless it
-keeps your own credential an admin of the cluster.
+keeps your own credential an admin of the cluster. Revocations stay in force even if
+the file omits them; see 'mortise policy unrevoke'.
 
 Streams with a removed credential end at once, and their locks expire within one
 session TTL. An identity that loses a grant keeps its holds until it releases them.
+A superuser keeps all access until it is revoked, which the command warns about.
 ` + exitCodesHelp(69, 77, 78),
 		Args: exactArgs(1, "one file"),
 	})
 	c.ValidArgsFunction = cobra.FixedCompletions([]string{"yaml", "yml", "json"}, cobra.ShellCompDirectiveFilterFileExt)
-	c.Flags().BoolVar(&dryRun, "dry-run", false, "check the policy and show the differences without applying it")
-	c.Flags().StringVar(&reason, "reason", "", "reason, recorded in the gateway's audit log")
-	c.Flags().BoolVar(&yes, "yes", false, yesUsage)
+	f := addPolicyFlags(c)
 	c.RunE = func(cmd *cobra.Command, args []string) error {
 		doc, err := a.readPolicy(args[0])
 		if err != nil {
 			return err
 		}
-		m, err := a.placementMap(cmd.Context(), "policy apply")
-		if err != nil {
-			return err
-		}
-		shown := m.Settings.GetPolicy()
-		if err := a.replacePolicy(cmd.Context(), shown, doc, reason, true); err != nil {
-			return err
-		}
-		change := policyChange{Digest: policy.Digest(doc), DryRun: dryRun}
-		change.Removed, change.Added = diffPolicies(shown, doc)
-		plan := "this will replace the policy"
-		switch {
-		case shown == nil:
-			plan = "this will install the first policy, which denies all clients that it does not list"
-		case proto.Equal(policy.AsWritten(shown), doc):
-			return a.printResult(change, "policy "+change.Digest+" is already in force")
-		}
-		if dryRun {
-			return a.printResult(change, change.String()+"dry run: nothing was changed")
-		}
-		if err := a.confirm(cmd, yes, strings.TrimSpace(plan+"\n"+change.String())); err != nil {
-			return err
-		}
-		if err := a.replacePolicy(cmd.Context(), shown, doc, reason, false); err != nil {
-			return err
-		}
-		return a.printResult(change, "policy "+change.Digest+" is in force")
+		return a.changePolicy(cmd, f, func(current *placementv1.Policy) (*placementv1.Policy, error) {
+			doc.Revoked = mergeRevoked(current.Revoked, doc.Revoked, nil)
+			return doc, nil
+		})
 	}
 	return c
 }
 
+// changePolicy shows and applies the result of edit, which receives a copy of the current policy, or an empty one.
+func (a *app) changePolicy(
+	cmd *cobra.Command, f *policyFlags, edit func(*placementv1.Policy) (*placementv1.Policy, error),
+) error {
+	ctx, op := cmd.Context(), "policy "+cmd.Name()
+	m, err := a.placementMap(ctx, op)
+	if err != nil {
+		return err
+	}
+	shown := m.Settings.GetPolicy()
+	doc, err := edit(policy.AsWritten(cmp.Or(shown, new(placementv1.Policy))))
+	if err != nil {
+		return err
+	}
+	checked, err := a.replacePolicy(ctx, op, shown, doc, f.reason, true)
+	if err != nil {
+		return err
+	}
+	if !f.force {
+		if err := a.checkNodeKeys(ctx, op, mergeRevoked(doc.Revoked, nil, shown.GetRevoked()).GetKeys()); err != nil {
+			return err
+		}
+	}
+	change := policyChange{Digest: policy.Digest(doc), DryRun: f.dryRun}
+	change.Removed, change.Added = diffPolicies(shown, doc)
+	change.RemainingSuperusers = append([]string{}, checked.RemainingSuperusers...)
+	for _, credential := range change.RemainingSuperusers {
+		flag := "--san"
+		if _, isToken := policy.ParseHash(credential); isToken {
+			flag = "--token-hash"
+		}
+		a.logf("warning: %s keeps all access, because auth.superusers lists it; to end that, run "+
+			"mortise policy revoke %s '%[1]s'", credential, flag)
+	}
+	plan := "this will replace the policy"
+	switch {
+	case shown == nil:
+		plan = "this will install the first policy, which denies all clients that it does not list"
+	case proto.Equal(policy.AsWritten(shown), doc):
+		return a.printResult(change, "policy "+change.Digest+" is already in force")
+	}
+	if f.dryRun {
+		return a.printResult(change, change.String()+"dry run: nothing was changed")
+	}
+	if err := a.confirm(cmd, f.yes, strings.TrimSpace(plan+"\n"+change.String())); err != nil {
+		return err
+	}
+	if _, err := a.replacePolicy(ctx, op, shown, doc, f.reason, false); err != nil {
+		return err
+	}
+	return a.printResult(change, "policy "+change.Digest+" is in force")
+}
+
 // replacePolicy installs doc, unless another admin has changed the policy since the user saw it.
-func (a *app) replacePolicy(ctx context.Context, shown, doc *placementv1.Policy, reason string, dryRun bool) error {
-	_, err := a.updateSettings(ctx, "policy apply", reason, dryRun,
-		func(s *placementv1.Settings) (*placementv1.Settings, error) {
-			if now := s.GetPolicy(); !proto.Equal(now, shown) && !proto.Equal(policy.AsWritten(now), doc) {
-				return nil, &Error{
-					Err:  errors.New("policy apply: another admin has just changed the policy"),
-					Next: "mortise policy show",
-				}
+func (a *app) replacePolicy(
+	ctx context.Context, op string, shown, doc *placementv1.Policy, reason string, dryRun bool,
+) (*placementv1.UpdateSettingsResponse, error) {
+	r, err := a.updateSettings(ctx, op, reason, dryRun, func(s *placementv1.Settings) (*placementv1.Settings, error) {
+		if now := s.GetPolicy(); !proto.Equal(now, shown) && !proto.Equal(policy.AsWritten(now), doc) {
+			return nil, &Error{
+				Err: errors.New(op + ": another admin has just changed the policy"), Next: "mortise policy show",
 			}
-			return &placementv1.Settings{Policy: doc}, nil
-		})
-	return withHint(err, "mortise help policy")
+		}
+		return &placementv1.Settings{Policy: doc}, nil
+	})
+	return r, withHint(err, "mortise help policy")
 }
 
 // clusterPolicy returns the policy in force.
@@ -227,6 +274,9 @@ code is 0 if the verb is allowed and 77 if it is denied. Superusers are not cons
 // decide returns the decision and its explanation.
 func decide(p *policy.Policy, subject string, verb policy.Verb, name string) (policyDecision, string) {
 	id := p.ByName(subject)
+	if id == nil && p.Revoked().Names([]string{subject}) {
+		return policyDecision{}, fmt.Sprintf("denied: the certificates of %q are revoked", subject)
+	}
 	if id == nil {
 		id, _ = p.ByCertificate([]string{subject})
 	}
@@ -245,19 +295,40 @@ func newToken() string { return "mortise_" + strings.ToLower(rand.Text()) }
 
 func newPolicyToken(a *app) *cobra.Command {
 	c := &cobra.Command{
-		Use:   "token",
+		Use:   "token [FILE]",
 		Short: "Generate a static bearer token and its hash",
-		Long: example("mortise policy token") +
+		Long: example(`
+			mortise policy token payouts.token
+			mortise policy token`) +
 			`Generates a random token without contacting a cluster. Give the token to the client,
 and list the hash in the policy: tokens: [{hash: "sha256:..."}]. The token cannot be
 recovered from the hash.
 
+With FILE, writes the token to a new file of mode 0600, for --auth-token-file, and
+prints only the hash. Otherwise prints both; if standard output is a file, its mode
+is first set to 0600.
+
 Exit codes are 0, 1 and 2 (see 'mortise help exit-codes').
 `,
-		Args: exactArgs(0, "no arguments"),
-		RunE: func(*cobra.Command, []string) error {
+		Args: func(cmd *cobra.Command, args []string) error {
+			return exactArgs(min(len(args), 1), "at most one file")(cmd, args)
+		},
+		RunE: func(_ *cobra.Command, args []string) error {
 			token := newToken()
 			hash := policy.HashToken(token).String()
+			if len(args) == 1 {
+				if err := createSecret(args[0], []byte(token+"\n")); err != nil {
+					return &Error{Err: err}
+				}
+				return a.printResult(map[string]string{"hash": hash}, hash)
+			}
+			if out := asFile(a.Out); out != nil {
+				if info, err := out.Stat(); err == nil && info.Mode().IsRegular() {
+					if err := out.Chmod(0o600); err != nil {
+						return &Error{Err: err, Next: "mortise policy token FILE"}
+					}
+				}
+			}
 			return a.printResult(map[string]string{"token": token, "hash": hash}, "token: "+token+"\nhash:  "+hash)
 		},
 	}

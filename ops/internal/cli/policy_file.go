@@ -112,6 +112,15 @@ func statements(doc *placementv1.Policy) (lines []string) {
 			lines = append(lines, fmt.Sprintf("issuer %s: CA with SHA-256 %x", i.Name, sum[:6]))
 		}
 	}
+	revoked := doc.GetRevoked()
+	for i, list := range [][]string{revoked.GetKeys(), revoked.GetCertificates(), revoked.GetTokens()} {
+		for _, entry := range list {
+			lines = append(lines, "revoked "+[]string{"key ", "certificate ", "token "}[i]+entry)
+		}
+	}
+	for _, c := range revoked.GetOidc() {
+		lines = append(lines, "revoked "+describeClaim(c))
+	}
 	for _, id := range doc.GetIdentities() {
 		add := func(format string, args ...any) { lines = append(lines, id.Name+": "+fmt.Sprintf(format, args...)) }
 		for _, san := range id.Certificates {
@@ -121,7 +130,7 @@ func statements(doc *placementv1.Policy) (lines []string) {
 			add("token %s, expiry %s", t.Hash, cmp.Or(t.Expires, "none"))
 		}
 		for _, c := range id.Oidc {
-			add("JWT of %s with %s %q", c.Issuer, cmp.Or(c.Claim, "sub"), c.Value)
+			add("%s", describeClaim(c))
 		}
 		if id.Anonymous {
 			add("any client without a credential")
@@ -133,4 +142,8 @@ func statements(doc *placementv1.Policy) (lines []string) {
 		}
 	}
 	return lines
+}
+
+func describeClaim(c *placementv1.ClaimMatch) string {
+	return fmt.Sprintf("JWT of %s with %s %q", c.Issuer, cmp.Or(c.Claim, "sub"), c.Value)
 }

@@ -227,7 +227,7 @@ func (a *app) quotaChange(
 		if err := a.confirm(cmd, yes, "this will "+verb+" the "+describeQuota(key)); err != nil {
 			return err
 		}
-		settings, err := a.updateSettings(cmd.Context(), "quota "+cmd.Name(), reason, false,
+		r, err := a.updateSettings(cmd.Context(), "quota "+cmd.Name(), reason, false,
 			func(s *placementv1.Settings) (*placementv1.Settings, error) {
 				quotas, err := editQuota(s.GetQuotas().GetQuotas(), key, edit)
 				return &placementv1.Settings{Quotas: quotas}, err
@@ -235,7 +235,7 @@ func (a *app) quotaChange(
 		if err != nil {
 			return err
 		}
-		return a.printQuotas(settings)
+		return a.printQuotas(r.Settings)
 	}
 	return c
 }

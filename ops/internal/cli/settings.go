@@ -12,13 +12,13 @@ import (
 // maxSettingsAttempts bounds the retries of an update that conflicts with other admins' updates.
 const maxSettingsAttempts = 5
 
-// updateSettings changes the cluster-wide settings by compare-and-set, and returns all settings after the change.
+// updateSettings changes the cluster-wide settings by compare-and-set.
 // edit receives the current settings, which may be nil, and returns the sections to replace. It is called again after
 // a concurrent change.
 func (a *app) updateSettings(
 	ctx context.Context, op, reason string, dryRun bool,
 	edit func(current *placementv1.Settings) (*placementv1.Settings, error),
-) (*placementv1.Settings, error) {
+) (*placementv1.UpdateSettingsResponse, error) {
 	for attempt := 1; ; attempt++ {
 		m, err := a.placementMap(ctx, op)
 		if err != nil {
@@ -41,7 +41,7 @@ func (a *app) updateSettings(
 			return r, err
 		})
 		if !conflict || attempt == maxSettingsAttempts {
-			return r.GetSettings(), err
+			return r, err
 		}
 	}
 }

@@ -138,8 +138,9 @@ func checkPatterns(patterns []string) error {
 func (a *app) editStrictOnly(
 	ctx context.Context, op, reason string, edit patternEdit, args []string,
 ) (*placementv1.Settings, error) {
-	return a.updateSettings(ctx, op, reason, false, func(s *placementv1.Settings) (*placementv1.Settings, error) {
+	r, err := a.updateSettings(ctx, op, reason, false, func(s *placementv1.Settings) (*placementv1.Settings, error) {
 		patterns, err := edit(s.GetStrictOnly().GetPatterns(), args)
 		return &placementv1.Settings{StrictOnly: &placementv1.StrictOnly{Patterns: patterns}}, err
 	})
+	return r.GetSettings(), err
 }

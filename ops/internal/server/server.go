@@ -188,7 +188,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 				return ""
 			},
 			ClusterKeys: keys, TokenFloor: c.TokenFloor, Version: version, Logger: s.log.With("part", "node"),
-			Registry: reg, Certificates: certs.Certificates,
+			Registry: reg, Certificates: certs.Certificates, OnPolicy: certs.SetPolicy,
 			DebugFiles: func() map[string][]byte { return s.debugFiles(c) },
 			OnFatal: func(err error) {
 				select {
@@ -204,6 +204,8 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 			return err
 		}
 		g.Seeds, g.Local = []string{s.node.Address()}, s.node
+	} else {
+		g.OnPolicy = certs.SetPolicy
 	}
 	if c.Gateway.Enabled {
 		if len(c.RedisClient.Primaries) > 0 {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mortise-lock/mortise/placement/policy"
 	"github.com/mortise-lock/mortise/proto/pki"
 )
 
@@ -52,6 +53,7 @@ func (f Files) read() (contents, error) {
 type material struct {
 	text           contents
 	cert           tls.Certificate
+	key            policy.Hash
 	expiring       *x509.Certificate // the first to expire in the certificate's chain
 	hosts          []string          // the certificate's names and addresses, other than peer names
 	peers, clients authorities
@@ -64,7 +66,7 @@ func (f Files) parse(text contents) (*material, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s with %s: %w", f.Cert, f.Key, err)
 	}
-	m.cert, m.expiring = cert, firstToExpire(chain)
+	m.cert, m.key, m.expiring = cert, policy.HashKey(chain[0]), firstToExpire(chain)
 	m.hosts = slices.DeleteFunc(slices.Clone(chain[0].DNSNames), func(name string) bool {
 		return slices.Contains(f.PeerNames, name)
 	})

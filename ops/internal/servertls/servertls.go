@@ -7,11 +7,14 @@
 //     the peer names. Both ends check this; neither checks the address, so nodes can change addresses.
 //  3. Sessions are never resumed, so every connection is verified against the current CAs.
 //  4. An accepted connection is closed once the CA of its certificate is no longer trusted.
+//  5. A peer whose key the policy revokes fails handshakes, and its accepted connections are closed. Clients are left
+//     to the gateway, which can tell them the reason.
 package servertls
 
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net"
@@ -19,6 +22,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/mortise-lock/mortise/placement/policy"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
@@ -30,6 +34,7 @@ type Source struct {
 	files     Files
 	log       *slog.Logger
 	current   atomic.Pointer[material]
+	revoked   atomic.Pointer[policy.Revocations]
 	rejectLog rate.Sometimes
 
 	mu       sync.Mutex
@@ -39,7 +44,7 @@ type Source struct {
 // credential records how an accepted connection was authenticated.
 type credential struct {
 	root *x509.Certificate
-	peer bool
+	peer *x509.Certificate // the leaf; nil for a client
 }
 
 // Open loads the files. Its errors are those of Files.Check.
@@ -48,6 +53,7 @@ func Open(files Files, log *slog.Logger) (*Source, error) {
 		files: files, log: log, rejectLog: rate.Sometimes{Interval: 10 * time.Second},
 		accepted: map[*net.TCPConn]credential{},
 	}
+	s.SetPolicy(nil)
 	if _, err := s.Reload(); err != nil {
 		return nil, err
 	}
@@ -70,6 +76,22 @@ func (s *Source) Reload() (changed bool, err error) {
 	return true, nil
 }
 
+// SetPolicy replaces the revoked keys by those of a policy, which may be nil. The next Reload closes their connections.
+func (s *Source) SetPolicy(doc *placementv1.Policy) {
+	// The meta shard has validated the policy.
+	if revoked, err := policy.CompileRevocations(doc); s != nil && err == nil {
+		s.revoked.Store(revoked)
+	}
+}
+
+// verifyPeer is material.verifyPeer, and also rejects a revoked key.
+func (s *Source) verifyPeer(m *material, chain []*x509.Certificate) (root *x509.Certificate, err error) {
+	if root, err = m.verifyPeer(chain); err == nil && s.revoked.Load().Key(chain[0]) {
+		return nil, fmt.Errorf("the policy revokes the key %v", policy.HashKey(chain[0]))
+	}
+	return root, err
+}
+
 // ClientListener returns the configuration of a listener for clients. A client certificate is optional, and verified if
 // presented.
 func (s *Source) ClientListener() *tls.Config {
@@ -89,12 +111,12 @@ func (s *Source) PeerListener() *tls.Config {
 	return s.listener(func(c *tls.Config, m *material, conn net.Conn) {
 		c.MinVersion, c.ClientAuth = tls.VersionTLS13, tls.RequireAnyClientCert
 		c.VerifyConnection = func(state tls.ConnectionState) error {
-			root, err := m.verifyPeer(state.PeerCertificates)
+			root, err := s.verifyPeer(m, state.PeerCertificates)
 			if err != nil {
 				s.logRejection(err, "from", conn.RemoteAddr().String())
 				return err
 			}
-			s.track(conn, credential{root: root, peer: true})
+			s.track(conn, credential{root: root, peer: state.PeerCertificates[0]})
 			return nil
 		}
 	})
@@ -129,7 +151,7 @@ func (s *Source) PeerDialer() *tls.Config {
 		// The built-in verification has fixed CAs and checks the address. VerifyConnection replaces it.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(state tls.ConnectionState) error {
-			_, err := s.current.Load().verifyPeer(state.PeerCertificates)
+			_, err := s.verifyPeer(s.current.Load(), state.PeerCertificates)
 			if err != nil {
 				s.logRejection(err)
 			}
@@ -156,7 +178,8 @@ func (s *Source) sweep() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	maps.DeleteFunc(s.accepted, func(conn *net.TCPConn, c credential) bool {
-		if c.peer && m.peers.trusts(c.root) || !c.peer && m.clients.trusts(c.root) {
+		if c.peer != nil && m.peers.trusts(c.root) && !s.revoked.Load().Key(c.peer) ||
+			c.peer == nil && m.clients.trusts(c.root) {
 			raw, err := conn.SyscallConn()
 			return err != nil || raw.Control(func(uintptr) {}) != nil // fails once the connection is closed
 		}
@@ -166,7 +189,7 @@ func (s *Source) sweep() {
 		return true
 	})
 	if distrusted > 0 {
-		s.log.Info("closed connections whose CA is no longer trusted", "connections", distrusted)
+		s.log.Info("closed connections with a distrusted CA or a revoked key", "connections", distrusted)
 	}
 }
 
@@ -181,9 +204,10 @@ func (s *Source) Certificates() []*placementv1.Certificate {
 		}
 	}
 	m := s.current.Load()
+	own := describe("cert_file", m.expiring, m.hosts...)
+	own.Key = m.key.String()
 	return []*placementv1.Certificate{
-		describe("cert_file", m.expiring, m.hosts...), describe("ca_file", m.peers.expiring),
-		describe("client_ca_file", m.clients.expiring),
+		own, describe("ca_file", m.peers.expiring), describe("client_ca_file", m.clients.expiring),
 	}
 }
 

@@ -17,6 +17,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/placement/policy"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/pki"
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -218,4 +220,23 @@ func TestRemovedCA(t *testing.T) {
 	if must(s.Reload()); len(s.accepted) > 0 {
 		t.Errorf("%d closed connections are still tracked", len(s.accepted))
 	}
+}
+
+func TestRevokedPeer(t *testing.T) {
+	ca := newCA("peers")
+	s, leaked, other := open(t, ca, ca.Cert), nodeOf(ca, time.Hour), nodeOf(ca, time.Hour)
+	doomed := must(connect(t, s.PeerListener(), presenting(leaked)))
+	kept := must(connect(t, s.PeerListener(), presenting(other)))
+	key := policy.HashKey(must(pki.ParseCertificates(leaked.Cert))[0])
+	s.SetPolicy(&placementv1.Policy{Revoked: &placementv1.Revoked{Keys: []string{key.String()}}})
+	if must(s.Reload()); echo(doomed) == nil || echo(kept) != nil {
+		t.Error("want only the connection of the revoked key closed")
+	}
+	if _, err := connect(t, s.PeerListener(), presenting(leaked)); err == nil {
+		t.Error("the listener accepts the revoked key")
+	}
+	if _, err := connect(t, presenting(leaked), s.PeerDialer()); err == nil {
+		t.Error("the dialer accepts the revoked key")
+	}
+	must(connect(t, presenting(other), s.PeerDialer()))
 }

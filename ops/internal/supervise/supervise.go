@@ -17,6 +17,8 @@ type Lease interface {
 	Err() error
 	// Lost is closed when the lease has ended.
 	Lost() <-chan struct{}
+	// Denial returns the error with which the server denies renewals, or nil.
+	Denial() error
 }
 
 const (
@@ -75,7 +77,7 @@ type Result struct {
 	// Code is the command's status, or 128 + n if signal n killed it.
 	Code int
 	Stop Stop
-	// Cause is the lease's error, if the lease has ended.
+	// Cause is the lease's error, if the lease has ended, or else the denial of its renewals.
 	Cause error
 }
 
@@ -156,6 +158,9 @@ func Run(lease Lease, cmd *exec.Cmd, o Options) (Result, error) {
 		res.Stop = LeaseLost
 	case res.Stop == NotStopped && r.state.Expired:
 		res.Stop = LeaseEnding
+	}
+	if res.Stop != NotStopped && res.Cause == nil {
+		res.Cause = lease.Denial()
 	}
 	return res, nil
 }
@@ -314,12 +319,16 @@ func (r *runner) beginStop(reason Stop) {
 	if grace := now.Add(r.o.Grace); reason != LeaseEnding && grace.Before(r.killAt) {
 		r.killAt = grace
 	}
+	text := reason.String()
+	if reason == LeaseEnding && r.lease.Denial() != nil {
+		text = "the server denies the renewal of the lease"
+	}
 	if !now.Before(r.killAt) {
-		r.o.Logf("%v: the deadline has passed, sending KILL to the command", reason)
+		r.o.Logf("%s: the deadline has passed, sending KILL to the command", text)
 		r.killed = true
 		return
 	}
-	r.o.Logf("%v: sending TERM to the command, KILL in %v", reason, r.killAt.Sub(now).Round(time.Millisecond))
+	r.o.Logf("%s: sending TERM to the command, KILL in %v", text, r.killAt.Sub(now).Round(time.Millisecond))
 	r.job.terminate()
 }
 

@@ -95,6 +95,7 @@ func (l *fakeLease) Err() error {
 }
 
 func (l *fakeLease) Lost() <-chan struct{} { return l.lost }
+func (l *fakeLease) Denial() error         { return nil }
 
 func (l *fakeLease) lose() {
 	l.mu.Lock()

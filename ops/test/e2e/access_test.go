@@ -32,6 +32,8 @@ func TestAccess(t *testing.T) {
 		{"release by token", c.releaseByToken},
 		{"refresh", c.refreshCredentials},
 		{"revocation", c.revocation},
+		{"deny list", c.denyList},
+		{"revoked peer", c.revokedPeer},
 		{"lock-out", c.lockOut},
 		{"no secret in the log", c.noSecretInLog},
 		{"meta shard down", c.metaShardDown},
@@ -227,8 +229,8 @@ func (c *tenantCluster) revocation(t *testing.T) {
 		t.Errorf("acquire with a revoked token: %v", err)
 	}
 	lock(t, c.sdk(t, "payouts", nil, 0), lost.Name(), time.Minute)
-	if lost.Err() == nil {
-		t.Error("the holder with the revoked token was not told of the loss")
+	if !errors.Is(lost.Err(), mortise.ErrDenied) {
+		t.Errorf("the holder with the removed token got %v, want a denial", lost.Err())
 	}
 
 	if _, err := narrowed.TryLock(t.Context(), "ledger/other"); !errors.Is(err, mortise.ErrDenied) {

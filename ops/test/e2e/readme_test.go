@@ -158,7 +158,7 @@ func TestReadmeSecureCluster(t *testing.T) {
 	}
 	prefix := fmt.Sprintf("127.%d.%d.1", 1+os.Getpid()>>8%250, os.Getpid()%256)
 	// The shell stops the nodes when its stdin is closed.
-	cmd := exec.Command("bash", "-euc", "trap 'kill $(jobs -p); wait' EXIT\n"+
+	cmd := exec.Command("bash", "-euc", "umask 022; trap 'kill $(jobs -p); wait' EXIT\n"+
 		strings.ReplaceAll(b.text, "127.0.0.1", prefix)+"cat")
 	cmd.Dir = checkout
 	stdin, err := cmd.StdinPipe()
@@ -170,8 +170,13 @@ func TestReadmeSecureCluster(t *testing.T) {
 		stdin.Close()
 		<-shell.Done
 	}()
-	token := strings.Fields(regexp.MustCompile(`token: mortise_\w+`).FindString(
-		shell.WaitLog(t, `token: mortise_\w+\n`, 2*time.Minute)))[1]
+	const tokenLine = `(?m)^mortise_\w+\n`
+	token := strings.TrimSpace(regexp.MustCompile(tokenLine).FindString(shell.WaitLog(t, tokenLine, 2*time.Minute)))
+	for _, file := range must(filepath.Glob(filepath.Join(checkout, "../my-cluster/certs/*")))(t) {
+		if mode := must(os.Stat(file))(t).Mode(); filepath.Ext(file) != ".crt" && mode != 0o600 {
+			t.Errorf("the secret %s has mode %v", file, mode)
+		}
+	}
 
 	config, err := (&mortise.TLSFiles{CA: filepath.Join(checkout, "../my-cluster/certs/ca.crt")}).Load()
 	if err != nil {

@@ -87,7 +87,7 @@ class ClientTest(unittest.TestCase):
         self.client(ttl=1, token=lambda: token, **NO_CERT).lock(self.name, on_lost=losses.put)
         token = "expired"
         error = losses.get(timeout=20)
-        self.assertEqual(error.reason, "deadline")
+        self.assertEqual(error.reason, "denied")
         self.assertIn("last renewal", str(error))
 
     def test_suspend_is_final_and_frees_the_lock_after_its_delay(self):

@@ -1,6 +1,6 @@
 import type { AcquireRequest } from "./api.js";
 import { now } from "./clock.js";
-import { LostError } from "./errors.js";
+import { DeniedError, LostError } from "./errors.js";
 import type { Lease } from "./lease.js";
 
 /**
@@ -87,7 +87,8 @@ export class Grant implements AsyncDisposable {
   }
 
   #end(reason: string): void {
-    this.#error = new LostError(this.name, reason, reason === "deadline" ? this.#lease.failure : undefined);
+    const failure = reason === "deadline" ? this.#lease.failure : undefined;
+    this.#error = new LostError(this.name, failure instanceof DeniedError ? "denied" : reason, failure);
     this.#lease.grants.delete(this);
     this.#controller.abort(this.#error);
   }

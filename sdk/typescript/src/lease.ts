@@ -4,7 +4,7 @@ import { createHash } from "node:crypto";
 import { setMaxListeners } from "node:events";
 import type { AcquireRef, AcquireRequest, Fields } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
-import { InvalidError, LostError, UnavailableError } from "./errors.js";
+import { DeniedError, InvalidError, LostError, UnavailableError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { hasReason, sleep, type Transport } from "./transport.js";
 
@@ -28,7 +28,7 @@ export interface Context {
 /** A set of grants that one call renews. */
 export abstract class Lease {
   readonly grants = new Set<Grant>();
-  /** The error of the latest renewal attempt. */
+  /** Since the last renewal: the latest denial, or else the latest error. */
   failure?: unknown;
   protected readonly transport: Transport;
   protected readonly intervalMs: number;
@@ -84,7 +84,7 @@ export abstract class Lease {
       this.failure = undefined;
       this.confirmed ||= started === this.attempted;
     } catch (e) {
-      this.failure = e;
+      if (e instanceof DeniedError || !(this.failure instanceof DeniedError)) this.failure = e; // H14
     }
     this.checkGrants();
   }

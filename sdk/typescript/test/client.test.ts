@@ -71,7 +71,7 @@ lockTest("loss is signalled when credentials expire", async (_a, _b, name) => {
   const { signal } = await client.lock(name);
   token = "expired";
   await once(signal, "abort");
-  assert.match(signal.reason.message, /deadline \(last renewal/);
+  assert.match(signal.reason.message, /denied \(last renewal/);
 });
 
 lockTest("blocked event loop", async (_a, _b, name) => {

@@ -32,7 +32,9 @@ type Certificate struct {
 	NotBeforeUnixMs int64 `protobuf:"varint,2,opt,name=not_before_unix_ms,json=notBeforeUnixMs,proto3" json:"not_before_unix_ms,omitempty"`
 	NotAfterUnixMs  int64 `protobuf:"varint,3,opt,name=not_after_unix_ms,json=notAfterUnixMs,proto3" json:"not_after_unix_ms,omitempty"`
 	// For cert_file: the host names and IP addresses at which clients may reach the server.
-	Hosts         []string `protobuf:"bytes,4,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	Hosts []string `protobuf:"bytes,4,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	// For cert_file: the hash of the server's public key, as in Revoked.keys.
+	Key           string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -93,6 +95,13 @@ func (x *Certificate) GetHosts() []string {
 		return x.Hosts
 	}
 	return nil
+}
+
+func (x *Certificate) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
 }
 
 type VerifyShardRequest struct {
@@ -356,12 +365,13 @@ var File_mortise_placement_v1_diagnosis_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\n" +
-	"$mortise/placement/v1/diagnosis.proto\x12\x14mortise.placement.v1\"\x8f\x01\n" +
+	"$mortise/placement/v1/diagnosis.proto\x12\x14mortise.placement.v1\"\xa1\x01\n" +
 	"\vCertificate\x12\x12\n" +
 	"\x04file\x18\x01 \x01(\tR\x04file\x12+\n" +
 	"\x12not_before_unix_ms\x18\x02 \x01(\x03R\x0fnotBeforeUnixMs\x12)\n" +
 	"\x11not_after_unix_ms\x18\x03 \x01(\x03R\x0enotAfterUnixMs\x12\x14\n" +
-	"\x05hosts\x18\x04 \x03(\tR\x05hosts\"*\n" +
+	"\x05hosts\x18\x04 \x03(\tR\x05hosts\x12\x10\n" +
+	"\x03key\x18\x05 \x01(\tR\x03key\"*\n" +
 	"\x12VerifyShardRequest\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\"j\n" +
 	"\x13VerifyShardResponse\x12\x14\n" +

@@ -5986,8 +5986,10 @@ type UpdateSettingsResponse struct {
 	Settings *Settings `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
 	// The generation of the map that contains the change; with dry_run, of the map that was evaluated.
 	MapGeneration uint64 `protobuf:"varint,2,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The credentials that lose access under the new policy, but keep it as superusers of the responding gateway.
+	RemainingSuperusers []string `protobuf:"bytes,3,rep,name=remaining_superusers,json=remainingSuperusers,proto3" json:"remaining_superusers,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *UpdateSettingsResponse) Reset() {
@@ -6032,6 +6034,13 @@ func (x *UpdateSettingsResponse) GetMapGeneration() uint64 {
 		return x.MapGeneration
 	}
 	return 0
+}
+
+func (x *UpdateSettingsResponse) GetRemainingSuperusers() []string {
+	if x != nil {
+		return x.RemainingSuperusers
+	}
+	return nil
 }
 
 type MoveReplicaRequest struct {
@@ -7064,10 +7073,11 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x05actor\x18\x03 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x17\n" +
 	"\adry_run\x18\x05 \x01(\bR\x06dryRunB\x13\n" +
-	"\x11_expected_version\"{\n" +
+	"\x11_expected_version\"\xae\x01\n" +
 	"\x16UpdateSettingsResponse\x12:\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\x12%\n" +
-	"\x0emap_generation\x18\x02 \x01(\x04R\rmapGeneration\"\x8e\x01\n" +
+	"\x0emap_generation\x18\x02 \x01(\x04R\rmapGeneration\x121\n" +
+	"\x14remaining_superusers\x18\x03 \x03(\tR\x13remainingSuperusers\"\x8e\x01\n" +
 	"\x12MoveReplicaRequest\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1b\n" +
 	"\tfrom_node\x18\x02 \x01(\x04R\bfromNode\x12\x17\n" +

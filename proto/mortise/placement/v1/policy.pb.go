@@ -29,8 +29,9 @@ type Policy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 16.
 	Issuers []*Issuer `protobuf:"bytes,1,rep,name=issuers,proto3" json:"issuers,omitempty"`
-	// At least one. A credential that matches several identities gets the first.
+	// At least one, unless the policy only revokes. A credential that matches several identities gets the first.
 	Identities    []*Identity `protobuf:"bytes,2,rep,name=identities,proto3" json:"identities,omitempty"`
+	Revoked       *Revoked    `protobuf:"bytes,3,opt,name=revoked,proto3" json:"revoked,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -79,6 +80,87 @@ func (x *Policy) GetIdentities() []*Identity {
 	return nil
 }
 
+func (x *Policy) GetRevoked() *Revoked {
+	if x != nil {
+		return x.Revoked
+	}
+	return nil
+}
+
+// Revoked is the deny list: credentials that are rejected even if an identity or a server's superusers list them.
+type Revoked struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Public keys of certificates: "sha256:" and the 64 lower-case hexadecimal digits of the SHA-256 hash of the
+	// SubjectPublicKeyInfo. Only these entries also apply to the certificates of nodes and gateways.
+	Keys []string `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	// SANs, as in Identity.certificates. They cover all client certificates with the name, including future ones.
+	Certificates []string `protobuf:"bytes,2,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	// Hashes of static tokens, as in StaticToken.hash.
+	Tokens []string `protobuf:"bytes,3,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	// Claims of JWTs, such as sub for a user or jti for one token.
+	Oidc          []*ClaimMatch `protobuf:"bytes,4,rep,name=oidc,proto3" json:"oidc,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Revoked) Reset() {
+	*x = Revoked{}
+	mi := &file_mortise_placement_v1_policy_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Revoked) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Revoked) ProtoMessage() {}
+
+func (x *Revoked) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_policy_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Revoked.ProtoReflect.Descriptor instead.
+func (*Revoked) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_policy_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Revoked) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *Revoked) GetCertificates() []string {
+	if x != nil {
+		return x.Certificates
+	}
+	return nil
+}
+
+func (x *Revoked) GetTokens() []string {
+	if x != nil {
+		return x.Tokens
+	}
+	return nil
+}
+
+func (x *Revoked) GetOidc() []*ClaimMatch {
+	if x != nil {
+		return x.Oidc
+	}
+	return nil
+}
+
 // Issuer is an OpenID Connect provider whose JWTs are accepted as bearer tokens.
 type Issuer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -96,7 +178,7 @@ type Issuer struct {
 
 func (x *Issuer) Reset() {
 	*x = Issuer{}
-	mi := &file_mortise_placement_v1_policy_proto_msgTypes[1]
+	mi := &file_mortise_placement_v1_policy_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -108,7 +190,7 @@ func (x *Issuer) String() string {
 func (*Issuer) ProtoMessage() {}
 
 func (x *Issuer) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_policy_proto_msgTypes[1]
+	mi := &file_mortise_placement_v1_policy_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -121,7 +203,7 @@ func (x *Issuer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Issuer.ProtoReflect.Descriptor instead.
 func (*Issuer) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_policy_proto_rawDescGZIP(), []int{1}
+	return file_mortise_placement_v1_policy_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Issuer) GetName() string {
@@ -174,7 +256,7 @@ type Identity struct {
 
 func (x *Identity) Reset() {
 	*x = Identity{}
-	mi := &file_mortise_placement_v1_policy_proto_msgTypes[2]
+	mi := &file_mortise_placement_v1_policy_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -186,7 +268,7 @@ func (x *Identity) String() string {
 func (*Identity) ProtoMessage() {}
 
 func (x *Identity) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_policy_proto_msgTypes[2]
+	mi := &file_mortise_placement_v1_policy_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -199,7 +281,7 @@ func (x *Identity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Identity.ProtoReflect.Descriptor instead.
 func (*Identity) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_policy_proto_rawDescGZIP(), []int{2}
+	return file_mortise_placement_v1_policy_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Identity) GetName() string {
@@ -264,7 +346,7 @@ type StaticToken struct {
 
 func (x *StaticToken) Reset() {
 	*x = StaticToken{}
-	mi := &file_mortise_placement_v1_policy_proto_msgTypes[3]
+	mi := &file_mortise_placement_v1_policy_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -276,7 +358,7 @@ func (x *StaticToken) String() string {
 func (*StaticToken) ProtoMessage() {}
 
 func (x *StaticToken) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_policy_proto_msgTypes[3]
+	mi := &file_mortise_placement_v1_policy_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -289,7 +371,7 @@ func (x *StaticToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StaticToken.ProtoReflect.Descriptor instead.
 func (*StaticToken) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_policy_proto_rawDescGZIP(), []int{3}
+	return file_mortise_placement_v1_policy_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *StaticToken) GetHash() string {
@@ -321,7 +403,7 @@ type ClaimMatch struct {
 
 func (x *ClaimMatch) Reset() {
 	*x = ClaimMatch{}
-	mi := &file_mortise_placement_v1_policy_proto_msgTypes[4]
+	mi := &file_mortise_placement_v1_policy_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -333,7 +415,7 @@ func (x *ClaimMatch) String() string {
 func (*ClaimMatch) ProtoMessage() {}
 
 func (x *ClaimMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_policy_proto_msgTypes[4]
+	mi := &file_mortise_placement_v1_policy_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -346,7 +428,7 @@ func (x *ClaimMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimMatch.ProtoReflect.Descriptor instead.
 func (*ClaimMatch) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_policy_proto_rawDescGZIP(), []int{4}
+	return file_mortise_placement_v1_policy_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ClaimMatch) GetIssuer() string {
@@ -383,7 +465,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_mortise_placement_v1_policy_proto_msgTypes[5]
+	mi := &file_mortise_placement_v1_policy_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -395,7 +477,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_policy_proto_msgTypes[5]
+	mi := &file_mortise_placement_v1_policy_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -408,7 +490,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_policy_proto_rawDescGZIP(), []int{5}
+	return file_mortise_placement_v1_policy_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Grant) GetPrefix() string {
@@ -429,12 +511,18 @@ var File_mortise_placement_v1_policy_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_policy_proto_rawDesc = "" +
 	"\n" +
-	"!mortise/placement/v1/policy.proto\x12\x14mortise.placement.v1\"\x80\x01\n" +
+	"!mortise/placement/v1/policy.proto\x12\x14mortise.placement.v1\"\xb9\x01\n" +
 	"\x06Policy\x126\n" +
 	"\aissuers\x18\x01 \x03(\v2\x1c.mortise.placement.v1.IssuerR\aissuers\x12>\n" +
 	"\n" +
 	"identities\x18\x02 \x03(\v2\x1e.mortise.placement.v1.IdentityR\n" +
-	"identities\"Z\n" +
+	"identities\x127\n" +
+	"\arevoked\x18\x03 \x01(\v2\x1d.mortise.placement.v1.RevokedR\arevoked\"\x8f\x01\n" +
+	"\aRevoked\x12\x12\n" +
+	"\x04keys\x18\x01 \x03(\tR\x04keys\x12\"\n" +
+	"\fcertificates\x18\x02 \x03(\tR\fcertificates\x12\x16\n" +
+	"\x06tokens\x18\x03 \x03(\tR\x06tokens\x124\n" +
+	"\x04oidc\x18\x04 \x03(\v2 .mortise.placement.v1.ClaimMatchR\x04oidc\"Z\n" +
 	"\x06Issuer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12\x1a\n" +
@@ -473,26 +561,29 @@ func file_mortise_placement_v1_policy_proto_rawDescGZIP() []byte {
 	return file_mortise_placement_v1_policy_proto_rawDescData
 }
 
-var file_mortise_placement_v1_policy_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_mortise_placement_v1_policy_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_mortise_placement_v1_policy_proto_goTypes = []any{
 	(*Policy)(nil),      // 0: mortise.placement.v1.Policy
-	(*Issuer)(nil),      // 1: mortise.placement.v1.Issuer
-	(*Identity)(nil),    // 2: mortise.placement.v1.Identity
-	(*StaticToken)(nil), // 3: mortise.placement.v1.StaticToken
-	(*ClaimMatch)(nil),  // 4: mortise.placement.v1.ClaimMatch
-	(*Grant)(nil),       // 5: mortise.placement.v1.Grant
+	(*Revoked)(nil),     // 1: mortise.placement.v1.Revoked
+	(*Issuer)(nil),      // 2: mortise.placement.v1.Issuer
+	(*Identity)(nil),    // 3: mortise.placement.v1.Identity
+	(*StaticToken)(nil), // 4: mortise.placement.v1.StaticToken
+	(*ClaimMatch)(nil),  // 5: mortise.placement.v1.ClaimMatch
+	(*Grant)(nil),       // 6: mortise.placement.v1.Grant
 }
 var file_mortise_placement_v1_policy_proto_depIdxs = []int32{
-	1, // 0: mortise.placement.v1.Policy.issuers:type_name -> mortise.placement.v1.Issuer
-	2, // 1: mortise.placement.v1.Policy.identities:type_name -> mortise.placement.v1.Identity
-	3, // 2: mortise.placement.v1.Identity.tokens:type_name -> mortise.placement.v1.StaticToken
-	4, // 3: mortise.placement.v1.Identity.oidc:type_name -> mortise.placement.v1.ClaimMatch
-	5, // 4: mortise.placement.v1.Identity.grants:type_name -> mortise.placement.v1.Grant
-	5, // [5:5] is the sub-list for method output_type
-	5, // [5:5] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	2, // 0: mortise.placement.v1.Policy.issuers:type_name -> mortise.placement.v1.Issuer
+	3, // 1: mortise.placement.v1.Policy.identities:type_name -> mortise.placement.v1.Identity
+	1, // 2: mortise.placement.v1.Policy.revoked:type_name -> mortise.placement.v1.Revoked
+	5, // 3: mortise.placement.v1.Revoked.oidc:type_name -> mortise.placement.v1.ClaimMatch
+	4, // 4: mortise.placement.v1.Identity.tokens:type_name -> mortise.placement.v1.StaticToken
+	5, // 5: mortise.placement.v1.Identity.oidc:type_name -> mortise.placement.v1.ClaimMatch
+	6, // 6: mortise.placement.v1.Identity.grants:type_name -> mortise.placement.v1.Grant
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_policy_proto_init() }
@@ -500,14 +591,14 @@ func file_mortise_placement_v1_policy_proto_init() {
 	if File_mortise_placement_v1_policy_proto != nil {
 		return
 	}
-	file_mortise_placement_v1_policy_proto_msgTypes[5].OneofWrappers = []any{}
+	file_mortise_placement_v1_policy_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_policy_proto_rawDesc), len(file_mortise_placement_v1_policy_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

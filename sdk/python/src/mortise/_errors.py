@@ -42,6 +42,7 @@ class HeldError(MortiseError):
 class LostError(MortiseError):
     """A grant has ended, and another client may hold the lock.
 
-    reason is "deadline" if no renewal succeeded in time, "closed" after Client.close, "released" after Grant.release,
-    or the service's cause: "expired", "forced", "revoked" or "released_by_token".
+    reason is "deadline" if no renewal succeeded in time, "denied" if that was because the service denied them, as it
+    does for a revoked credential, "closed" after Client.close, "released" after Grant.release, or the service's cause:
+    "expired", "forced", "revoked" (the session) or "released_by_token".
     """

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from . import _clock
-from ._errors import LostError
+from ._errors import DeniedError, LostError
 from ._transport import Json
 
 if TYPE_CHECKING:
@@ -99,6 +99,7 @@ class Grant:
     def _end(self, reason: str) -> None:
         self._reason = reason
         if reason == "deadline" and (failure := self._lease.failure):
+            self._reason = "denied" if isinstance(failure, DeniedError) else reason
             self._detail = f" (last renewal: {failure})"
         self._lease.grants.discard(self)
         self._ended.set()

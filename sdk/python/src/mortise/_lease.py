@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 from . import _clock
-from ._errors import InvalidError, MortiseError, UnavailableError
+from ._errors import DeniedError, InvalidError, MortiseError, UnavailableError
 from ._grant import Grant
 from ._transport import Json, Transport
 
@@ -73,7 +73,7 @@ class Lease(ABC):
         self.scheduler, self.transport, self.ttl = scheduler, transport, ttl
         self.grants: set[Grant] = set()
         self.stopped = threading.Event()
-        self.failure: MortiseError | None = None  # of the latest renewal attempt
+        self.failure: MortiseError | None = None  # since the last renewal: the latest denial, or else error
         self._interval = min(ttl / 3, 10)
         self._deadline = math.inf  # no grant has an earlier one
         self._attempted = _clock.now()  # start of the latest renewal
@@ -114,7 +114,8 @@ class Lease(ABC):
         except MortiseError as e:
             failure = e
         with self.scheduler.lock:
-            self.failure = failure
+            if not failure or isinstance(failure, DeniedError) or not isinstance(self.failure, DeniedError):  # H14
+                self.failure = failure
             self._confirmed |= started == self._attempted and not failure
             self._check_grants()
 

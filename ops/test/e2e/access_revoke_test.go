@@ -1,0 +1,129 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/placement/policy"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/proto/rpc"
+	mortise "github.com/mortise-lock/mortise/sdk"
+)
+
+// denyList revokes one credential of each kind while it is in use. The certificate is the superuser's.
+func (c *tenantCluster) denyList(t *testing.T) {
+	c.apply(t, "root", c.policy+"  - {name: listed, certificates: [admin], grants: [{prefix: '', verbs: [admin]}]}\n")
+	file := c.write(t, "policy.yaml", c.policy)
+	c.cli(t, "root", "policy apply --yes "+file, 0, "admin keeps all access, because auth.superusers lists it")
+	leaked := c.write(t, "leaked.crt", string(must(os.ReadFile(c.ClientFiles(cluster.Admin).Cert))(t)))
+	c.cli(t, cluster.Admin, "policy revoke --yes --certificate "+leaked, 1, "would lock its author out")
+
+	const ttl = 4 * time.Second
+	withJWT := func(subject string) *mortise.Client {
+		return c.sdk(t, "", mortise.BearerToken(c.jwt(subject, time.Now().Add(time.Hour))), ttl)
+	}
+	superuser, kept := c.sdk(t, cluster.Admin, nil, ttl), lock(t, withJWT("payouts:kept"), "payouts/kept", time.Minute)
+	doomed := []*mortise.Grant{
+		lock(t, superuser, "payouts/certificate", time.Minute),
+		lock(t, withJWT("payouts:x"), "payouts/jwt", time.Minute),
+		must(superuser.Lock(t.Context(), "payouts/fast", mortise.WithTier(mortise.Fast)))(t),
+	}
+	token := c.write(t, "payouts.token", payoutsToken+"\n")
+	cmd := exec.Command(cluster.Binary, "lock", "run", "--ttl", ttl.String(), "--auth-token-file", token, "payouts/run",
+		"--", "sh", "-c", "echo started; exec sleep 600")
+	cmd.Env = append(os.Environ(), c.ClientEnv("")...)
+	run := cluster.StartProcess(t, "lock run", cmd)
+	run.WaitLog(t, "started", time.Minute)
+	browser := c.HTTPClient(cluster.Admin) // its connection stays open
+	metrics := func() int {
+		r := must(browser.Get(c.URL(c.Servers[0].HTTP, "/metrics")))(t)
+		_, _ = io.Copy(io.Discard, r.Body)
+		r.Body.Close()
+		return r.StatusCode
+	}
+	if code := metrics(); code != http.StatusOK {
+		t.Errorf("/metrics before the revocation: status %d", code)
+	}
+
+	credentials := fmt.Sprintf(" --yes --token-file %s --oidc corp:sub=payouts:x", token)
+	c.cli(t, "root", "policy revoke --certificate "+leaked+credentials, 0, "+ revoked key sha256:")
+	c.cli(t, "root", "policy apply --yes "+file, 0, "already in force")
+	c.cli(t, cluster.Admin, "policy show", 77, "the client certificate has been revoked")
+	if code := metrics(); code != http.StatusUnauthorized {
+		t.Errorf("/metrics after the revocation: status %d", code)
+	}
+	for _, g := range doomed {
+		select {
+		case <-g.Context().Done():
+		case <-time.After(time.Minute):
+		}
+		lost, ok := errors.AsType[*mortise.LostError](g.Err())
+		if !ok || lost.Reason != mortise.LostDenied || mortise.Reason(lost) != reason.CredentialRevoked {
+			t.Errorf("%s: got %v, want a loss to the revocation", g.Name(), g.Err())
+		}
+	}
+	code, output := run.Wait(t, time.Minute), cluster.Tail(run.Log, 4096)
+	if code != 80 || !strings.Contains(output, "token has been revoked") || strings.Contains(output, "in time") {
+		t.Errorf("lock run exited with %d:\n%s", code, output)
+	}
+	release(t, kept)
+
+	c.IssueClient(cluster.Admin) // the same name with another key
+	c.cli(t, cluster.Admin, "policy unrevoke"+credentials, 0,
+		"- revoked token "+policy.HashToken(payoutsToken).String())
+	c.cli(t, cluster.Admin, "policy unrevoke"+credentials, 66, "the policy has no revoked token")
+	release(t, lock(t, withJWT("payouts:x"), "payouts/jwt", time.Minute))
+}
+
+// revokedPeer replaces a node's certificate and revokes the old one, with which a thief is connected to every node.
+func (c *tenantCluster) revokedPeer(t *testing.T) {
+	victim := c.Servers[2]
+	files := mortise.TLSFiles{CA: c.CAFile(), ServerName: "localhost"}
+	for to, name := range map[*string]string{&files.Cert: "node.crt", &files.Key: "node.key"} {
+		*to = c.write(t, "stolen-"+name, string(must(os.ReadFile(filepath.Join(c.Dir, victim.Name, name)))(t)))
+	}
+	var thieves []placementv1.PlacementServiceClient
+	for _, s := range c.Servers {
+		conn := must(rpc.DialNode(s.Listen, rpc.NodeOptions{TLS: must(files.Load())(t)}))(t)
+		defer conn.Close()
+		thief := placementv1.NewPlacementServiceClient(conn)
+		must(thief.GetMap(within(t, time.Minute), &placementv1.GetMapRequest{}))(t)
+		thieves = append(thieves, thief)
+	}
+	revoke := "policy revoke --yes --certificate " + files.Cert
+	c.cli(t, "root", revoke, 1, "would cut off the nodes that use the key: "+victim.Name)
+	c.IssueNode(victim.Name)
+	cluster.Eventually(t, time.Minute, "the revocation", func() error {
+		if _, errs, status := cluster.CLI(t, c.ClientEnv("root"), strings.Fields(revoke)...); status != 0 {
+			return errors.New(errs)
+		}
+		return nil
+	})
+	for i, thief := range thieves {
+		cluster.Eventually(t, time.Minute, "the rejection of the thief", func() error {
+			if _, err := thief.GetMap(within(t, time.Minute), &placementv1.GetMapRequest{}); err == nil {
+				return fmt.Errorf("%s serves it", c.Servers[i].Name)
+			}
+			return nil
+		})
+	}
+	c.cli(t, "root", "cluster status --wait 1m", 0, "")
+}
+
+func TestRedirectedTokenIsPrivate(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "token")
+	must(exec.Command("sh", "-c", `umask 022; "$0" policy token > "$1"`, cluster.Binary, file).Output())(t)
+	if mode := must(os.Stat(file))(t).Mode(); mode != 0o600 {
+		t.Errorf("the file has mode %v", mode)
+	}
+}
