@@ -38,11 +38,13 @@
 //     this but the pin.
 //   - M15. The map follows the reports of a migration's source. One command moves names from source to
 //     destination and increments both shards' generations, so every name has exactly one owner in every map.
+//     The placement driver starts a migration only once a majority of each shard's voters has a map that lists it.
 //   - M16. A shard created for a migration starts with its bootstrap replica as the only voter. If it needs
 //     more voters but has received neither those nor names when the migration ends, it is dropped. Other
 //     empty shards remain as spares.
 //   - M17. A shard recovered from quorum loss lists only one replica, under an ID that the lost replicas have
-//     never seen. Its migration, if any, is canceled.
+//     never seen. If the shard is in a migration, it gets that ID only in the change that ends the migration, unless
+//     the other shard is already waiting for it. So it never serves a name that the other shard owns.
 //   - M18. After a promotion the map is authoritative: every shard that lost or gained names has an
 //     assignment, and cannot join a migration until it reports having applied it.
 //   - M19. A node ID belongs to one join nonce, and so to one data directory. A node that takes over a name gets

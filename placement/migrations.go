@@ -35,7 +35,7 @@ type BeginMigration struct {
 	StartedUnixMS uint64
 }
 
-// RecordMigration records the progress that a migration's source has reported.
+// RecordMigration records the progress that a migration's [LeadingShard] has reported.
 type RecordMigration struct {
 	Migration uint64
 	// Moved are the names that the source no longer owns. Names already recorded may be omitted.
@@ -238,25 +238,34 @@ func (c RecordMigration) apply(m *mutableMap) (bool, error) {
 		to.Generation++
 	}
 	if c.Completed {
-		m.Migrations = slices.Delete(m.Migrations, i, i+1)
-		if _, wants := DestinationVoters(m.Map, mig); wants > 1 {
-			m.dropUnusedShard(to)
-		}
+		m.endMigration(mig)
+		m.dropUnusedDestination(mig)
 	}
 	return moved || c.Completed, nil
 }
 
-// dropUnusedShard drops a shard that was created for a migration but received neither names nor a second
-// voter. Otherwise, if its only node were permanently lost, the shard would stay in the map and be picked as
-// the next migration's destination. Do not call this if one voter was enough for the migration to start,
-// because sessions may then have registered in the shard.
-func (m *mutableMap) dropUnusedShard(s *placementv1.Shard) {
+// endMigration removes a migration, and restarts the shard whose recovery waited for that.
+func (m *mutableMap) endMigration(mig *placementv1.Migration) {
+	m.Migrations = slices.DeleteFunc(m.Migrations, func(o *placementv1.Migration) bool { return o.Id == mig.Id })
+	if mig.RecoveringShard != 0 {
+		m.restart(mig.RecoveringShard)
+	}
+}
+
+// dropUnusedDestination drops a shard that was created for a migration but received neither names nor a second
+// voter, and reports whether it did. Otherwise, if its only node were permanently lost, the shard would stay in the map
+// and be picked as the next migration's destination. The shard stays if one voter was enough for the migration to
+// start, because sessions may then have registered in it.
+func (m *mutableMap) dropUnusedDestination(mig *placementv1.Migration) bool {
+	s := ShardByID(m.Map, mig.ToShard)
 	bootstrap := ReplicaByID(s, s.BootstrapReplica)
-	if len(s.Owns) > 0 || voters(s) != 1 || bootstrap == nil || bootstrap.Learner {
-		return
+	has, wants := DestinationVoters(m.Map, mig)
+	if len(s.Owns) > 0 || has != 1 || wants <= 1 || bootstrap == nil || bootstrap.Learner {
+		return false
 	}
 	m.Shards = slices.DeleteFunc(m.Shards, func(o *placementv1.Shard) bool { return o.Id == s.Id })
-	m.Operators = slices.DeleteFunc(m.Operators, func(o *placementv1.Operator) bool { return o.Shard == s.Id })
+	m.dropOperatorOf(s.Id)
+	return true
 }
 
 // ShouldBootstrap reports whether r, for which its node has neither state nor a tombstone, should bootstrap the
@@ -307,6 +316,10 @@ func validateMigrations(m *placementv1.Map) error {
 				"must be at most one per shard; shard %d or %d of migration %d is used twice", from.Id, to.Id, mig.Id)
 		}
 		busy[from.Id], busy[to.Id] = true, true
+		if r := mig.RecoveringShard; r != 0 && r != from.Id && r != to.Id {
+			return ruleErrorf("migrations", "must wait only for the recovery of their own shards; migration %d "+
+				"waits for that of shard %d", mig.Id, r)
+		}
 		names := DecodeSelectors(mig.Names)
 		if err := checkSelectors("migrations", names); err != nil {
 			return err

@@ -1,7 +1,6 @@
 package placement
 
 import (
-	"cmp"
 	"slices"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -61,29 +60,33 @@ func (c PromotePin) apply(m *mutableMap) (bool, error) {
 	// A migration to or from a lost shard cannot finish, so it is dropped and ownership stays as the map
 	// records it. A surviving destination, however, receives all names of the migration: it may have imported
 	// more than the map shows, and still be renewing the leases of their holders.
-	var reassignErr error
-	m.Migrations = slices.DeleteFunc(m.Migrations, func(mig *placementv1.Migration) bool {
-		lost := slices.Contains(c.From, mig.FromShard) || slices.Contains(c.From, mig.ToShard)
-		if lost {
-			if !slices.Contains(c.From, mig.ToShard) {
-				_, err := m.reassign(mig.FromShard, mig.ToShard, DecodeSelectors(mig.Names))
-				reassignErr = cmp.Or(reassignErr, err)
-			}
-			assign(mig.FromShard, mig.ToShard)
-			assign(mig.ToShard, mig.FromShard)
+	for _, mig := range slices.Clone(m.Migrations) {
+		if !slices.Contains(c.From, mig.FromShard) && !slices.Contains(c.From, mig.ToShard) {
+			continue
 		}
-		return lost
-	})
-	if reassignErr != nil {
-		return false, reassignErr
+		if !slices.Contains(c.From, mig.ToShard) {
+			if _, err := m.reassign(mig.FromShard, mig.ToShard, DecodeSelectors(mig.Names)); err != nil {
+				return false, err
+			}
+		}
+		assign(mig.FromShard, mig.ToShard)
+		assign(mig.ToShard, mig.FromShard)
+		m.endMigration(mig)
 	}
 	homes := slices.DeleteFunc(Homes(m.Map, c.Region), func(h Home) bool { return MigrationOf(m.Map, h.Shard) != nil })
 	if len(homes) == 0 {
 		return false, ruleErrorf("region", "must have a shard that takes part in no migration; %s has none: wait "+
 			"for a migration to finish, or pin other names there first", c.Region)
 	}
+	// A map that was recovered after the loss can lack migrations within the region. Any of its shards may then have
+	// the names, and must drop them if it returns.
+	for _, s := range m.Shards[1:] {
+		inLostRegion := func(id uint32) bool { return ShardByID(m.Map, id).Region == s.Region }
+		if slices.ContainsFunc(c.From, inLostRegion) && MigrationOf(m.Map, s.Id) == nil {
+			assign(s.Id, homes[0].Shard)
+		}
+	}
 	for _, lost := range c.From {
-		assign(lost, homes[0].Shard)
 		for i, home := range homes {
 			first, last := hashRange(i, len(homes))
 			given, err := m.reassign(lost, home.Shard, SelectBetween([]shard.Selector{names}, first, last))

@@ -7,7 +7,7 @@ import (
 )
 
 // TestRecoverShard checks that the survivor becomes the only replica under a new ID, that the shard's
-// operator and migration are stopped, and that recovering the meta shard advances the map's counters.
+// operator is stopped, and that recovering the meta shard advances the map's counters.
 func TestRecoverShard(t *testing.T) {
 	nodes := []NodeInfo{{Name: "n1", Address: "h1:1", Region: "eu", Zone: "a"}, {
 		Name: "n2", Address: "h2:1", Region: "eu", Zone: "b",
@@ -50,10 +50,6 @@ func TestRecoverShard(t *testing.T) {
 		Actor: "ops"}); r.Rejected != nil {
 		t.Fatal(r.Rejected)
 	}
-	if r := apply(BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: 2, To: 1,
-		Names: Selectors(first.Shards[2]), Actor: "ops"}); r.Rejected != nil {
-		t.Fatal(r.Rejected)
-	}
 	chosen := s.Replicas[1]
 	before := machine.Map()
 	r := apply(RecoverShard{Shard: 1, Replica: chosen.Id})
@@ -64,9 +60,6 @@ func TestRecoverShard(t *testing.T) {
 	if len(got) != 1 || got[0].Id != before.NextReplicaId || got[0].Node != chosen.Node ||
 		got[0].RecoveredFrom != chosen.Id || OperatorOf(r.Map, 1) != nil {
 		t.Errorf("got replicas %v and operators %v, want only the survivor under a new ID", got, r.Map.Operators)
-	}
-	if h := MigrationOf(r.Map, 1); h == nil || h.CancelReason == "" || MigrationOf(before, 1).CancelReason != "" {
-		t.Errorf("the migration was not canceled: %v", h)
 	}
 	if r := apply(RecoverShard{Shard: 1, Replica: chosen.Id}); r.Rejected != nil || r.Changed {
 		t.Errorf("repeated command: got %+v, want a no-op", r)
@@ -93,5 +86,62 @@ func TestRecoverShard(t *testing.T) {
 	}
 	if _, err := RecoverMeta(m, 12345); err == nil {
 		t.Error("RecoverMeta accepted an unknown replica")
+	}
+}
+
+// TestRecoverDuringMigration checks when the shards of a migration restart.
+func TestRecoverDuringMigration(t *testing.T) {
+	var machine *Machine
+	apply := func(c Command) *placementv1.Map {
+		t.Helper()
+		if r, err := machine.Apply(machine.Applied()+1, 1, EncodeCommand(c)); err != nil || r.Rejected != nil {
+			t.Fatalf("%+v: %v, %v", c, err, r.Rejected)
+		}
+		return machine.Map()
+	}
+	begin := func(to uint32) *placementv1.Migration {
+		first, err := InitialMap("00112233445566778899aabbccddeeff", []NodeInfo{
+			{Name: "n1", Address: "h1:1", Region: "eu"}, {Name: "n2", Address: "h2:1", Region: "eu"},
+			{Name: "n3", Address: "h3:1", Region: "eu"},
+		}, 2, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		machine, _ = NewMachine(first, 1)
+		return apply(BeginMigration{
+			Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, To: to, BootstrapNode: 1,
+			Names: Selectors(first.Shards[1]), Actor: "ops",
+		}).Migrations[0]
+	}
+	lose := func(id uint32) *placementv1.Map {
+		return apply(RecoverShard{Shard: id, Replica: ShardByID(machine.Map(), id).Replicas[0].Id})
+	}
+	restarted := func(id uint32) bool { return ShardByID(machine.Map(), id).Replicas[0].RecoveredFrom != 0 }
+
+	for _, order := range [][]uint32{{1}, {2}, {1, 2}, {2, 1}} {
+		mig := begin(2)
+		for _, id := range order {
+			lose(id)
+			// A report from before the recovery has no effect.
+			m := apply(RecordMigration{Migration: mig.Id, Moved: DecodeSelectors(mig.Names), Completed: true})
+			if len(m.Migrations) == 0 || len(ShardByID(m, id).Replicas) != 1 || restarted(id) != (id != order[0]) {
+				t.Fatalf("order %v, after the recovery of shard %d: %v", order, id, m)
+			}
+			mig = m.Migrations[0]
+		}
+		if leading, other := LeadingShard(mig); other != order[0] || leading == other || mig.CancelReason == "" {
+			t.Errorf("order %v: shard %d leads %v", order, leading, mig)
+		}
+		if before := machine.Map(); lose(order[0]).Generation != before.Generation {
+			t.Errorf("order %v: a repeated command changed the map", order)
+		}
+		if apply(RecordMigration{Migration: mig.Id, Completed: true}); !restarted(order[0]) {
+			t.Errorf("order %v: the end of the migration did not restart shard %d", order, order[0])
+		}
+	}
+
+	begin(0)
+	if m := lose(1); !restarted(1) || len(m.Migrations) > 0 || len(m.Shards) != 3 {
+		t.Errorf("the recovery waits for a destination that has only its bootstrap replica: %v", m)
 	}
 }

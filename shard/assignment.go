@@ -6,9 +6,9 @@ const AssignTokenJump = 1 << 40
 
 // assign sets the shard's ownership to h.Owns without a migration, after the permanent loss of a region.
 //
-// Frozen spans are unfrozen first. Holds and waits on names that the shard loses are discarded, and their
-// sessions are redirected to h.Peer. Names that it gains start out free. An assignment with an ID below
-// CompletedBelow has no effect, which makes the command idempotent.
+// Earlier migrations end first, which unfreezes their spans. Holds and waits on names that the shard loses are
+// discarded, and their sessions are redirected to h.Peer. Names that it gains start out free. An assignment with an ID
+// below CompletedBelow has no effect, which makes the command idempotent.
 func (m *Machine) assign(h *Migration, res *Result) {
 	defer func() { res.Migration = &MigrationResult{Generation: m.generation} }()
 	switch {
@@ -18,12 +18,9 @@ func (m *Machine) assign(h *Migration, res *Result) {
 	case m.exceedsLimit(len(h.Owns), limitSelectors, res):
 		return
 	}
-	for len(m.frozen) > 0 {
-		f := &m.frozen[0]
-		m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.peer})
-	}
+	m.dropMigrationsBelow(h.ID + 1)
 	m.generation++ // first, so that a listing that began in the old generation sees the ownership changes
-	for i, s := range withoutAll(m.owns, h.Owns) {
+	for i, s := range WithoutAll(m.owns, h.Owns) {
 		f := frozenSpan{migration: h.ID, span: uint32(i + 1), peer: h.Peer, sel: s}
 		m.gcSelector(&f.sel)
 		m.collectMembers(&f)
@@ -31,14 +28,13 @@ func (m *Machine) assign(h *Migration, res *Result) {
 		m.reportDiscarded(&f)
 		m.disownSpan(&f)
 	}
-	if gained := withoutAll(h.Owns, m.owns); len(gained) > 0 {
+	if gained := WithoutAll(h.Owns, m.owns); len(gained) > 0 {
 		for _, s := range gained {
 			m.owns = With(m.owns, s)
 			m.recordOwnershipChange(s)
 		}
 		m.nextToken = min(max(m.nextToken, h.Floor)+AssignTokenJump, MaxCounter)
 	}
-	m.dropMigrationsBelow(h.ID + 1)
 }
 
 // reportDiscarded records the unary holds of a span as lost. Unlike a stream session, a unary session has no inventory

@@ -71,7 +71,7 @@ func TestAssign(t *testing.T) {
 				t.Errorf("seed %d: %s had token %d, and has %+v", seed, name, token, d)
 			}
 		}
-		if gained := len(withoutAll(owns, was)) > 0; gained != (r.m.nextToken >= max(before, floor)+AssignTokenJump) {
+		if gained := len(WithoutAll(owns, was)) > 0; gained != (r.m.nextToken >= max(before, floor)+AssignTokenJump) {
 			t.Errorf("seed %d: next token %d after %d, with floor %d; gained names: %v",
 				seed, r.m.nextToken, before, floor, gained)
 		}

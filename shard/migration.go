@@ -293,21 +293,23 @@ func (m *Machine) setSpanState(h *Migration, to SpanState) {
 	m.generation++
 }
 
-// dropMigrationsBelow activates the incoming spans of completed migrations, and drops their records and staged chunks.
-// As a safeguard, it keeps the record of a migration that still has an outgoing span here.
+// dropMigrationsBelow drops the records and staged chunks of completed migrations, and unfreezes their spans. An
+// outgoing span is left only if the destination was lost.
 func (m *Machine) dropMigrationsBelow(below uint64) {
 	if below <= m.completedBelow {
 		return
 	}
 	m.completedBelow = below
 	for _, f := range m.frozen {
-		if f.incoming && f.migration < below {
-			m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.peer})
+		if f.migration >= below {
+			continue
 		}
+		if !f.incoming {
+			m.notifyMembers(&f, ChangeImported, nil) // a full TTL, because the destination may have renewed the holds
+		}
+		m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.peer})
 	}
-	m.migrations = slices.DeleteFunc(slices.Clone(m.migrations), func(r migrationRec) bool {
-		return r.id < below && !slices.ContainsFunc(m.frozen, func(f frozenSpan) bool { return f.migration == r.id })
-	})
+	m.migrations = slices.DeleteFunc(slices.Clone(m.migrations), func(r migrationRec) bool { return r.id < below })
 	m.staged = slices.DeleteFunc(slices.Clone(m.staged), func(s stagedSpan) bool { return s.migration < below })
 }
 

@@ -4,6 +4,12 @@ package shard
 // that the lost log entries can have issued.
 const RecoveryJump = 1 << 32
 
+// Ownership states that a shard owns some names.
+type Ownership struct {
+	Shard ID
+	Names []Selector
+}
+
 // Recover prepares a surviving replica to restart its shard after permanent quorum loss. It is not a log
 // command and must be called before the replica starts.
 //
@@ -11,27 +17,31 @@ const RecoveryJump = 1 << 32
 // therefore jumps by 2^32, and the first three to at least minCounter. Epoch events are discarded, which forces
 // sessions to resync.
 //
-// The replica may also have missed migrations, so its ownership is reset to mapOwned, taken from the placement
-// map. Names in mapMigrating, which the map shows as migrating, keep their local ownership.
-func (m *Machine) Recover(minCounter uint64, mapOwned, mapMigrating []Selector) {
+// The replica may also have missed migrations. Those with IDs below completedBelow are ended. The shard then gains the
+// names that owners gives to it, and redirects those that it gives to others. Other names keep their local ownership.
+func (m *Machine) Recover(minCounter, completedBelow uint64, owners []Ownership) {
 	for _, c := range []*uint64{&m.nextToken, &m.nextReg, &m.firstEpoch} {
 		*c = min(max(*c+RecoveryJump, minCounter), MaxCounter)
 	}
 	m.out, m.cmd = new(ApplyResult), new(Command) // events are discarded
-	for _, f := range m.frozen {
-		// If the migration has completed, a purge would redirect clients to a destination that may no longer
-		// exist. Unfreeze the span instead; the next loop drops the names that the map gives to other shards.
-		if !Covers(mapMigrating, f.sel) {
-			m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.peer})
+	m.dropMigrationsBelow(completedBelow)
+	for _, o := range owners {
+		if o.Shard == m.id {
+			for _, s := range WithoutAll(o.Names, m.owns) {
+				m.owns = With(m.owns, s)
+			}
+			continue
+		}
+		for _, s := range WithoutAll(m.owns, WithoutAll(m.owns, o.Names)) {
+			// The redirect lets a session find the holds that have migrated to a surviving shard.
+			f := frozenSpan{migration: completedBelow, span: 1, peer: o.Shard, sel: s}
+			m.gcSelector(&f.sel)
+			m.collectMembers(&f)
+			m.suspendTimers(&f)
+			m.disownSpan(&f)
 		}
 	}
-	for _, s := range withoutAll(withoutAll(m.owns, mapOwned), mapMigrating) {
-		m.disown(s)
-	}
 	m.out, m.cmd = nil, nil
-	for _, s := range withoutAll(withoutAll(mapOwned, m.owns), mapMigrating) {
-		m.owns = With(m.owns, s)
-	}
 	m.generation += RecoveryJump
 	m.restoredGen = m.generation
 	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
@@ -53,14 +63,4 @@ func (m *Machine) RecoverLinks(shards []ID) {
 			r.links = ApplyLinkUpdates(r.links, updates, m.Time())
 		}
 	}
-}
-
-// disown deletes the locks in sel and gives up its ownership, without a redirect or events.
-func (m *Machine) disown(sel Selector) {
-	gone := frozenSpan{sel: sel}
-	m.gcSelector(&sel)
-	m.collectMembers(&gone)
-	m.suspendTimers(&gone)
-	m.removeAll(&gone)
-	m.owns = Without(m.owns, sel)
 }

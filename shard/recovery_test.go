@@ -17,7 +17,7 @@ func TestRecover(t *testing.T) {
 	known, _, _, _ := r.m.Events(a, 0)
 	for _, floor := range []uint64{1, 1 << 51} {
 		token, reg := r.m.nextToken, r.m.nextReg
-		r.m.Recover(floor, everything(), nil)
+		r.m.Recover(floor, 0, nil)
 		if err := r.m.Check(); err != nil {
 			t.Fatal(err)
 		}
@@ -62,24 +62,31 @@ func TestRecoverOwnership(t *testing.T) {
 	r.apply(Command{Kind: KindClose, Registration: reg}) // grants the waiters, except in frozen spans
 
 	before := r.m.nextToken
-	r.m.Recover(1, []Selector{quarter(here), quarter(moving)}, []Selector{quarter(moving)})
+	r.m.Recover(1, 2, []Ownership{{1, []Selector{quarter(here)}}, {3, []Selector{quarter(gone), quarter(frozen)}}})
 	if err := r.m.Check(); err != nil {
 		t.Fatal(err)
 	}
 	if len(r.m.FrozenSpans()) != 0 {
 		t.Error("a span of a completed migration is still frozen")
 	}
+	late := Migration{ID: 1, Span: 3, Peer: 2, Selector: quarter(here), Generation: r.m.Generation()}
+	if res := r.apply(Command{Kind: KindFreeze, Migration: &late}); res[0].Status != StatusNoMigration {
+		t.Errorf("a Freeze of a completed migration has status %d", res[0].Status)
+	}
 	for name, q := range names {
 		kept := q == here || q == moving
 		if r.m.Owns(name) != kept || len(r.m.Describe(name).Holders) > 0 != kept {
 			t.Errorf("%s of quarter %d: owned %v, %+v", name, q, r.m.Owns(name), r.m.Describe(name))
+		}
+		if where, to := r.m.Locate(name); !kept && (where != LocationMoved || to != 3) {
+			t.Errorf("%s of quarter %d is not redirected to its owner", name, q)
 		}
 		if q == here && uint64(r.m.Describe(name).Holders[0].Token) < before+RecoveryJump {
 			t.Errorf("%s was granted a token that a lost entry may have issued", name)
 		}
 	}
 	// The replica gains the names whose import it missed, but not those still migrating.
-	r.m.Recover(1, everything(), []Selector{quarter(gone)})
+	r.m.Recover(1, 2, []Ownership{{1, Without(everything(), quarter(gone))}})
 	if err := r.m.Check(); err != nil {
 		t.Fatal(err)
 	}

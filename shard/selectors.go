@@ -223,7 +223,8 @@ func Covers(list []Selector, s Selector) bool {
 	return len(rest) == 0
 }
 
-func withoutAll(list, less []Selector) []Selector {
+// WithoutAll returns list minus all selectors in less. It modifies neither.
+func WithoutAll(list, less []Selector) []Selector {
 	for _, s := range less {
 		list = Without(list, s)
 	}

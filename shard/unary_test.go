@@ -112,7 +112,7 @@ func TestRecoverHome(t *testing.T) {
 	r, session := newRig(t), SessionID{1}
 	home := r.apply(Command{Kind: KindRegister, Session: session, Client: "c", TTL: MinTTL, Home: true})[0].Registration
 	token := r.holdUnary(home, 0)
-	r.m.Recover(1, everything(), nil)
+	r.m.Recover(1, 0, nil)
 	r.m.RecoverLinks([]ID{99})
 	r.reload(t)
 	if links := r.m.Links(session); len(links) != 2 || !links[1].Active {

@@ -98,7 +98,7 @@ func (x *closer) start() *lockv1.Failure {
 		}
 	}
 	x.retry.Fire = x.retryFailed
-	if home := x.id.Home; home != (Home{}) {
+	if home := x.id.Home; home != (Home{}) && !x.routes.Removed(home.Shard) {
 		x.add(&closeStep{shard: home.Shard}, home.Registration)
 		x.fallback.Fire = x.startSearch
 		x.timers.After(&x.fallback, min(homeTimeout, (x.cl.softDeadline-x.now())/2))
@@ -137,7 +137,8 @@ func (x *closer) fenceShards() {
 }
 
 func (x *closer) add(s *closeStep, registration uint64) {
-	if slices.ContainsFunc(x.steps, func(t *closeStep) bool { return t.shard == s.shard && t.source == s.source }) {
+	if x.routes.Removed(s.shard) ||
+		slices.ContainsFunc(x.steps, func(t *closeStep) bool { return t.shard == s.shard && t.source == s.source }) {
 		return
 	}
 	x.steps = append(x.steps, s)

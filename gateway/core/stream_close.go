@@ -132,7 +132,7 @@ func (x *streamCloser) registerInDestinations() {
 	for _, id := range destinations {
 		if sh := st.routes.Shard(id); sh != nil {
 			st.register(st.sess.findOrAdd(sh))
-		} else {
+		} else if !st.routes.Removed(id) {
 			x.destinations = append(x.destinations, id)
 			st.awaitShard(id)
 		}

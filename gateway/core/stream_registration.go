@@ -244,7 +244,7 @@ func (st *stream) forwardInventory(g *registration, part *lockv1.InventoryEvent)
 // the next renewal ack makes the client resync.
 func (st *stream) follow(dest shard.ID) {
 	switch sh := st.routes.Shard(dest); {
-	case st.dropped:
+	case st.dropped, st.routes.Removed(dest):
 	case st.closer != nil:
 		if !slices.Contains(st.closer.destinations, dest) {
 			st.closer.destinations = append(st.closer.destinations, dest)

@@ -142,7 +142,8 @@ func (s peerService) DriveMigration(
 	if err != nil {
 		return nil, err
 	}
-	result, err := callWorker[worker.MigrationProgress](ctx, mb.workers, shard.ID(q.Migration.GetFromShard()),
+	leading, _ := placement.LeadingShard(q.Migration)
+	result, err := callWorker[worker.MigrationProgress](ctx, mb.workers, shard.ID(leading),
 		func(id uint64, in *worker.Input) {
 			in.DriveMigration = append(in.DriveMigration, peerrpc.DriveMigrationInput(id, q.Migration))
 		})

@@ -22,9 +22,9 @@ import (
 // replica, so a crash before that write repeats the recovery.
 
 const (
-	// recoveryTermJump raises the term above any that the lost replicas may have reached, so that gateways prefer the
+	// RecoveryTermJump raises the term above any that the lost replicas may have reached, so that gateways prefer the
 	// new leader.
-	recoveryTermJump = 1 << 20
+	RecoveryTermJump = 1 << 20
 	// minLeaderless is how long every reachable replica must have had no leader before a recovery is allowed. It spans
 	// several election timeouts.
 	minLeaderless = 5 * time.Second
@@ -79,11 +79,12 @@ func (mg *Manager) recoverReplica(
 	if k := len(survivor.Entries); k > 0 {
 		last = max(last, survivor.Entries[k-1].GetIndex())
 	}
-	recovered := newReplica(s, r.Id, last, survivor.HardState.Term+recoveryTermJump,
+	recovered := newReplica(s, r.Id, last, survivor.HardState.Term+RecoveryTermJump,
 		&raftpb.ConfState{Voters: []uint64{r.Id}})
 	lock, _, err := mg.Replay(survivor) // for the meta shard, m was derived from the replayed state
 	if lock != nil {
-		lock.Recover(placement.TokenBound(m, mg.WallClock()), placement.Selectors(s), migratingNames(m, s.Id))
+		mig := placement.MigrationOf(m, s.Id)
+		lock.Recover(placement.TokenBound(m, mg.WallClock()), cmp.Or(mig.GetId(), m.NextOperatorId), owners(m, mig))
 		lock.RecoverLinks(shardsWithNames(m))
 		recovered.Machine = lock
 	}
@@ -99,18 +100,19 @@ func (mg *Manager) recoverReplica(
 	return recovered, nil
 }
 
-// migratingNames returns the lock names in the shard's current migration that the map does not yet assign to the
-// destination.
-func migratingNames(m *placementv1.Map, id uint32) []shard.Selector {
-	h := placement.MigrationOf(m, id)
-	if h == nil {
-		return nil
+// owners returns the ownership that the map imposes on a restarting shard. mig is that shard's migration, or nil.
+//
+// If the migration's other shard waits for its own recovery, this shard decides who owns the names that the map has not
+// recorded as moved, so they are omitted. Any other migration began after the recovery, and has moved nothing yet.
+func owners(m *placementv1.Map, mig *placementv1.Migration) (all []shard.Ownership) {
+	for _, s := range m.Shards {
+		names := placement.Selectors(s)
+		if mig.GetRecoveringShard() != 0 && s.Id == mig.FromShard {
+			names = shard.WithoutAll(names, placement.DecodeSelectors(mig.Names))
+		}
+		all = append(all, shard.Ownership{Shard: shard.ID(s.Id), Names: names})
 	}
-	names := placement.DecodeSelectors(h.Names)
-	for _, s := range placement.Selectors(placement.ShardByID(m, h.ToShard)) {
-		names = shard.Without(names, s)
-	}
-	return names
+	return all
 }
 
 // Replay restores a survivor's snapshot and applies its entire log. Its results are as for [Restore]. Entries beyond
@@ -132,7 +134,7 @@ func (mg *Manager) Replay(survivor logstore.ReplicaState) (lock *shard.Machine, 
 			data = nil // conf changes of the old group are irrelevant
 		}
 		if e.GetIndex() > survivor.HardState.Commit {
-			term = survivor.HardState.Term + recoveryTermJump
+			term = survivor.HardState.Term + RecoveryTermJump
 		}
 		if lock != nil {
 			err = lock.Apply(e.GetIndex(), term, data, &out)
@@ -183,7 +185,7 @@ func CheckRecoverable(
 		}
 	}
 	switch {
-	case len(reachable) > voters/2:
+	case len(reachable) > voters/2 && leaderless < uint64(placement.QuorumLostAfter.Milliseconds()):
 		return fmt.Errorf("%d of %d voters are reachable (%s), which is a quorum; no recovery is needed",
 			len(reachable), voters, strings.Join(reachable, ", "))
 	case candidate == nil:

@@ -9,7 +9,7 @@ import (
 
 // Recovery requires a lost quorum and the most up-to-date of the reachable replicas.
 func TestRecoverable(t *testing.T) {
-	const long = 60_000
+	const long, stuck = 20_000, 30_000
 	at := func(replica, term, index uint64, role string, leaderless uint64) *placementv1.ReplicaStatus {
 		return &placementv1.ReplicaStatus{
 			Shard: 4, Replica: replica, LastTerm: term, LastIndex: index, Role: role, LeaderlessMs: leaderless,
@@ -39,6 +39,10 @@ func TestRecoverable(t *testing.T) {
 		{
 			"with a majority", []*placementv1.ReplicaStatus{at(11, 5, 90, "FOLLOWER", long), at(12, 5, 90, "FOLLOWER",
 				long), nil, nil, at(15, 5, 90, "FOLLOWER", long)}, "3 of 5 voters are reachable (n1, n2, n5)",
+		},
+		{
+			"with a majority that elects no leader", []*placementv1.ReplicaStatus{at(11, 5, 90, "CANDIDATE", stuck),
+				at(12, 5, 90, "CANDIDATE", stuck), nil, nil, at(15, 5, 90, "CANDIDATE", stuck)}, "",
 		},
 		{
 			"with replicas that don't vote", []*placementv1.ReplicaStatus{

@@ -75,10 +75,11 @@ func SetMembersResponse(q *nodev1.SetMembersRequest, res worker.MembersSet) (*no
 
 // DriveMigrationInput converts a migration to an input for the source shard's worker. id identifies the call.
 func DriveMigrationInput(id uint64, m *placementv1.Migration) worker.DriveMigration {
+	leading, other := placement.LeadingShard(m)
 	return worker.DriveMigration{
-		ID: id, Shard: shard.ID(m.GetFromShard()), Migration: m.GetId(), To: shard.ID(m.GetToShard()),
+		ID: id, Shard: shard.ID(leading), Migration: m.GetId(), To: shard.ID(other),
 		Names: placement.DecodeSelectors(m.GetNames()), Stop: m.GetCancelReason() != "",
-		Remote: m.GetKind() == placementv1.MigrationKind_MIGRATION_KIND_HOME,
+		Remote: m.GetKind() == placementv1.MigrationKind_MIGRATION_KIND_HOME, Abandon: m.GetRecoveringShard() != 0,
 	}
 }
 
@@ -86,11 +87,13 @@ func DriveMigrationInput(id uint64, m *placementv1.Migration) worker.DriveMigrat
 func DriveMigrationResponse(
 	m *placementv1.Migration, res worker.MigrationProgress,
 ) (*nodev1.DriveMigrationResponse, error) {
-	switch {
+	switch leading, _ := placement.LeadingShard(m); {
 	case errors.Is(res.Err, worker.ErrNotLeader):
-		return nil, NotLeader(&nodev1.LeaderHint{Shard: m.GetFromShard(), Term: res.Term, Node: uint64(res.Leader)})
+		return nil, NotLeader(&nodev1.LeaderHint{Shard: leading, Term: res.Term, Node: uint64(res.Leader)})
 	case res.Err != nil:
 		return nil, status.Error(codes.Unavailable, res.Err.Error())
+	case leading == m.GetToShard(): // the names that the destination lacks are those that have not moved
+		res.Moved = shard.WithoutAll(placement.DecodeSelectors(m.GetNames()), res.Moved)
 	}
 	return &nodev1.DriveMigrationResponse{
 		LeaderNode: uint64(res.Leader), Term: res.Term, Moved: placement.EncodeSelectors(res.Moved),

@@ -55,9 +55,14 @@ func (g *Group) Tick(budget *Budget) {
 	g.ticks++
 	if g.Quiescence.active {
 		g.Quiescence.tick(budget)
+		g.leaderSilence = 0
 		return
 	}
 	g.Raft.Tick()
+	if g.leaderSilence++; g.leaderSilence == 2*g.cfg.ElectionTick && !g.IsVoter(g.ID) {
+		// A learner never campaigns, so it would report a lost leader for ever, which prevents a recovery.
+		_ = g.Raft.ForgetLeader()
+	}
 	switch {
 	case g.leader != nil, g.Lead != raft.None, g.early.attempts <= 0:
 		g.early = earlyCampaign{}

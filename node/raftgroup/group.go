@@ -71,19 +71,21 @@ type Group struct {
 	Term, Lead uint64
 	State      raft.StateType
 
-	cfg         Config
-	host        Host
-	shard       shard.ID
-	leader      *Leader            // non-nil from BecomeLeader to StepDown
-	stored      logstore.HardState // last submitted; its commit index may lag (W11)
-	ticks       int64              // calls of Tick
-	syncing     []int64            // the tick at which each write that awaits a sync was submitted
-	early       earlyCampaign
-	voteSettles Time   // see awaitsWinner
-	yielded     bool   // in the current PreVote; see breakTie
-	yieldedTerm uint64 // the last term for which this member yielded
-	lastRead    readPosition
-	lastReadID  uint64 // last ReadIndex context; not reused across terms
+	cfg    Config
+	host   Host
+	shard  shard.ID
+	leader *Leader            // non-nil from BecomeLeader to StepDown
+	stored logstore.HardState // last submitted; its commit index may lag (W11)
+	ticks  int64              // calls of Tick
+	// leaderSilence counts the ticks since the last message from a leader, or since quiescence ended.
+	leaderSilence int
+	syncing       []int64 // the tick at which each write that awaits a sync was submitted
+	early         earlyCampaign
+	voteSettles   Time   // see awaitsWinner
+	yielded       bool   // in the current PreVote; see breakTie
+	yieldedTerm   uint64 // the last term for which this member yielded
+	lastRead      readPosition
+	lastReadID    uint64 // last ReadIndex context; not reused across terms
 }
 
 // New starts a member from its stored state. The caller's state machine must be at state.Base.Index.

@@ -54,6 +54,8 @@ func (g *Group) Step(m *raftpb.Message) {
 	}
 	g.Quiescence.beforeStep(m)
 	switch m.GetType() {
+	case raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap:
+		g.leaderSilence = 0
 	case raftpb.MsgVote, raftpb.MsgPreVote:
 		if g.leader == nil && g.Lead != raft.None && g.host.NodeDown(g.LeaderNode()) {
 			// With CheckQuorum, raft would ignore candidates until the unreachable leader's lease expires.

@@ -166,6 +166,9 @@ type DriveMigration struct {
 	Names []shard.Selector
 	// Stop completes the migration without starting further spans.
 	Stop bool
+	// Abandon completes the migration without To, which has lost its quorum and serves no name until this shard has
+	// responded. Shard may then be the destination. It keeps the names that it owns, including frozen ones.
+	Abandon bool
 }
 
 // MigrationProgress is the response to a DriveMigration.

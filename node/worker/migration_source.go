@@ -154,7 +154,7 @@ func (s *migrationSource) drive(q *DriveMigration) {
 		*j = migrationJob{req: q}
 	}
 	resp := MigrationProgress{
-		ID: q.ID, Leader: s.w.cfg.Node, Term: s.r.group.Term, Moved: subtract(q.Names, s.r.m.Selectors()),
+		ID: q.ID, Leader: s.w.cfg.Node, Term: s.r.group.Term, Moved: shard.WithoutAll(q.Names, s.r.m.Selectors()),
 	}
 	if j.is(q.Migration) {
 		j.requestedAt = s.w.now
@@ -172,14 +172,6 @@ func (s *migrationSource) drive(q *DriveMigration) {
 	s.w.out.MigrationProgress = append(s.w.out.MigrationProgress, resp)
 }
 
-// subtract returns the lock names of the first set that are not in the second.
-func subtract(a, b []shard.Selector) []shard.Selector {
-	for _, sel := range b {
-		a = shard.Without(a, sel)
-	}
-	return a
-}
-
 // mayFreeze is false if the leader is about to step down, which would leave the span frozen until its
 // successor resolves it.
 func (s *migrationSource) mayFreeze() bool { return !s.l.leaving() && !s.w.draining }
@@ -190,8 +182,12 @@ func (s *migrationSource) advance() {
 	if !s.l.servesLocks() || s.commandPending {
 		return
 	}
-	if a := s.r.assign; a != nil && s.r.m.CompletedBelow() <= a.ID {
-		s.enqueue(shard.KindAssign, new(*a))
+	if s.r.awaitsAssignment() {
+		s.enqueue(shard.KindAssign, new(*s.r.assign))
+		return
+	}
+	if j := &s.job; j.req != nil && j.req.Abandon && !j.completed {
+		s.seal()
 		return
 	}
 	if s.span.outcome == shard.SpanPurged {
@@ -239,15 +235,11 @@ func (s *migrationSource) advanceJob() {
 	j, req, now := &s.job, s.job.req, s.w.now
 	if len(j.unsplit)+len(j.spans) == 0 {
 		// Start a pass over the requested names that the shard still owns. Later passes retry unfrozen spans.
-		j.unsplit, j.total = subtract(req.Names, subtract(req.Names, s.r.m.Selectors())), j.moved
+		j.unsplit, j.total = shard.WithoutAll(req.Names, shard.WithoutAll(req.Names, s.r.m.Selectors())), j.moved
 	}
 	switch {
 	case req.Stop || len(j.unsplit)+len(j.spans) == 0:
-		// After this entry the state machine rejects any delayed Freeze of the migration (W17).
-		j.unsplit, j.splitter, j.spans, s.call = nil, nil, nil, nil
-		s.enqueue(shard.KindUnfreeze, &shard.Migration{
-			ID: req.Migration, CompletedBelow: req.Migration + 1, Span: sealSpan, Peer: req.To,
-		})
+		s.seal()
 	case !s.mayFreeze(), now-j.requestedAt > driveTimeout, now < j.notBefore, s.yieldsToLists():
 		s.call = nil
 	case s.call != nil:
@@ -260,6 +252,17 @@ func (s *migrationSource) advanceJob() {
 	case s.l.proposer.canPropose():
 		s.freeze()
 	}
+}
+
+// seal queues the entry that completes the job. It unfreezes any span that is left, and makes the state machine reject
+// delayed commands of the migration (W17).
+func (s *migrationSource) seal() {
+	j := &s.job
+	s.span.closeExport()
+	j.unsplit, j.splitter, j.spans, s.span, s.call = nil, nil, nil, frozenSpan{}, nil
+	s.enqueue(shard.KindUnfreeze, &shard.Migration{
+		ID: j.req.Migration, CompletedBelow: j.req.Migration + 1, Span: sealSpan, Peer: j.req.To,
+	})
 }
 
 func (s *migrationSource) yieldsToLists() bool {

@@ -37,7 +37,7 @@ func (w *Worker) request(q *arrival) {
 	}
 	r := w.lockReplica(shard.ID(req.GetShard()))
 	if r == nil {
-		f := fail(codes.Unavailable, reason.NotLeader, "node %d has no replica of lock shard %d",
+		f := fail(codes.Unavailable, reason.NotLeader, "node %d does not serve lock shard %d",
 			w.cfg.Node, req.GetShard())
 		f.Detail.Shard, f.Detail.RetryAfterMs = req.GetShard(), 100
 		w.reject(q.Stream, req.GetId(), f, &nodev1.LeaderHint{Shard: req.GetShard()})

@@ -221,12 +221,19 @@ func (w *Worker) handleRequests(in *Input) {
 	}
 }
 
-// lockReplica returns the local replica of a lock shard, or nil.
+// lockReplica returns the local replica of a lock shard if it may handle requests, or nil. A leader with a pending
+// assignment may not: it could grant and renew names that the map has given to another shard.
 func (w *Worker) lockReplica(id shard.ID) *replica {
-	if id == 0 {
+	r := w.byShard[id]
+	if id == 0 || r != nil && r.leader != nil && r.awaitsAssignment() {
 		return nil
 	}
-	return w.byShard[id]
+	return r
+}
+
+// awaitsAssignment reports whether the map has an assignment for the lock shard that has not applied yet.
+func (r *replica) awaitsAssignment() bool {
+	return r.assign != nil && r.m.CompletedBelow() <= r.assign.ID
 }
 
 // synced handles a write that has become durable.

@@ -32,7 +32,7 @@ func (w *stuckRehoming) run() (started, canceled int, notes string) {
 	for end := w.now + 10*time.Minute; w.now < end; w.now += RoundInterval {
 		out := c.Step(w.now, 0, w.m, true)
 		for _, node := range out.Poll {
-			r := load.Report{Node: node, Clock: w.now + 1}
+			r := load.Report{Node: node, Clock: w.now + 1, MapGeneration: w.m.Generation}
 			for _, s := range w.m.Shards {
 				if placement.PreferredLeader(s) == node {
 					r.Leads = append(r.Leads, load.ShardReport{Shard: s.Id, Term: 1})

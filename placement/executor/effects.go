@@ -61,7 +61,7 @@ type Transfer struct {
 	To    uint64
 }
 
-// DriveMigration requests that Node, the presumed leader of the source shard, continue the migration or, if
+// DriveMigration requests that Node, the presumed leader of the [placement.LeadingShard], continue the migration or, if
 // it is canceled, resolve the span in flight and stop.
 type DriveMigration struct {
 	Node      uint64

@@ -1,6 +1,7 @@
 package executor
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -25,10 +26,12 @@ const (
 	upReplicationTimeout = 15 * time.Second
 )
 
-// migration tracks one of the map's migrations. The source shard is authoritative for its progress.
+// migration tracks one of the map's migrations. Its [placement.LeadingShard] is authoritative for its progress.
 type migration struct {
 	poller
-	to uint32
+	other uint32 // the shard that is not polled
+	// generation is that of a map in which the migration is ready to start, or 0.
+	generation uint64
 	// status is the source's latest response, or nil.
 	status *MigrationStatus
 	// recordedAt is when the latest RecordMigration was proposed, and recordID is the Effect.ID of that
@@ -47,17 +50,15 @@ func (e *Executor) driveMigrations() {
 		listed[mig.Id] = true
 		t := e.migrations[mig.Id]
 		if t == nil {
-			t = &migration{
-				poller: poller{shard: mig.FromShard, operator: mig.Id, began: e.in.Now, progressed: e.in.Now},
-				to:     mig.ToShard,
-			}
+			t = &migration{poller: poller{operator: mig.Id, began: e.in.Now, progressed: e.in.Now}}
+			t.shard, t.other = placement.LeadingShard(mig)
 			e.migrations[mig.Id] = t
 		}
 		e.driveMigration(t, mig)
 	}
 	for id, t := range e.migrations {
 		if !listed[id] {
-			e.history.LastMigrated[t.shard], e.history.LastMigrated[t.to] = e.in.Now, e.in.Now
+			e.history.LastMigrated[t.shard], e.history.LastMigrated[t.other] = e.in.Now, e.in.Now
 			delete(e.migrations, id)
 		}
 	}
@@ -87,10 +88,35 @@ func (e *Executor) driveMigration(t *migration, mig *placementv1.Migration) {
 			t.due = e.in.Now + slowPollInterval
 			return
 		}
+		if t.generation = cmp.Or(t.generation, e.in.Map.Generation); e.awaitsMap(t, mig) {
+			e.wake(e.in.Now + migrationPollInterval)
+			return
+		}
 	}
 	t.sentAt = e.in.Now
 	t.inFlight = e.effect(Effect{DriveMigration: &DriveMigration{Node: e.pickNode(&t.poller), Migration: mig}})
 	e.wake(t.sentAt + migrationRequestTimeout)
+}
+
+// awaitsMap reports whether a migration cannot start yet, because one of its shards has no majority of voters whose
+// nodes know of it (M15). A recovery of the meta shard could otherwise forget the migration although that shard
+// survives, and the map would never learn where the names are.
+func (e *Executor) awaitsMap(t *migration, mig *placementv1.Migration) bool {
+	if t.status != nil || hasMigratedNames(e.in.Map, mig) {
+		return false
+	}
+	return slices.ContainsFunc([]uint32{mig.FromShard, mig.ToShard}, func(id uint32) bool {
+		voters, informed := 0, 0
+		for _, r := range placement.ShardByID(e.in.Map, id).Replicas {
+			if r.Learner {
+				continue
+			}
+			if voters++; e.in.Loads.Node(r.Node).MapGeneration >= t.generation {
+				informed++
+			}
+		}
+		return informed <= voters/2
+	})
 }
 
 // hasMigratedNames reports whether the map shows any of the migration's names at the destination. From then on, the
@@ -117,7 +143,7 @@ func (e *Executor) handleMigrationResponse(t *migration, a Response) {
 	}
 	if a.Migration.ExceededLimit != "" {
 		t.stallReason = placement.CancelNoCapacity.With("shard %d has reached its limit %s",
-			t.to, a.Migration.ExceededLimit)
+			t.other, a.Migration.ExceededLimit)
 	}
 	if t.status == nil {
 		t.recordedAt = e.in.Now // delay the first RecordMigration, so that a short migration needs only one

@@ -27,6 +27,8 @@ type migrationHarness struct {
 	lose  int
 	waits string
 	polls []time.Duration
+	// uninformed is the number of nodes that report no map.
+	uninformed int
 	// records holds the times of the executor's proposals.
 	records []time.Duration
 }
@@ -77,7 +79,11 @@ func (w *migrationHarness) run(d, change time.Duration) {
 		if change > 0 && (w.now-began)/change != (w.now-began-50*time.Millisecond)/change {
 			w.e, w.responses = New(), nil
 		}
-		out := w.e.Step(Input{Now: w.now, Map: w.machine.Map(), Loads: load.NewTracker(0), Responses: w.responses})
+		loads := load.NewTracker(0)
+		for _, n := range w.machine.Map().Nodes[w.uninformed:] {
+			loads.Add(w.now, load.Report{Node: n.Id, MapGeneration: w.machine.Map().Generation})
+		}
+		out := w.e.Step(Input{Now: w.now, Map: w.machine.Map(), Loads: loads, Responses: w.responses})
 		w.responses = nil
 		for _, f := range out.Effects {
 			switch {
@@ -226,5 +232,21 @@ func TestLongRecords(t *testing.T) {
 	if batch, all = unrecorded(m, m.Migrations[0], placement.EncodeSelectors(slices.Clone(moved[:3]))); !all ||
 		len(batch) != 3 {
 		t.Errorf("%v, all %v", batch, all)
+	}
+}
+
+// A migration starts only once a majority of the voters has a map that lists it.
+func TestMigrationAwaitsMap(t *testing.T) {
+	w := newMigrationHarness(t)
+	w.grow()
+	w.uninformed = 2
+	w.run(5*time.Second, 0)
+	m := w.machine.Map()
+	if step := w.e.MigrationProgress(m, m.Migrations[0]).Step; len(w.polls) > 0 || step != StepAwaitMap {
+		t.Fatalf("with one informed node of three: %d requests, step %q", len(w.polls), step)
+	}
+	w.uninformed = 1
+	if w.run(time.Second, 0); len(w.polls) == 0 {
+		t.Error("the migration did not start with two informed nodes of three")
 	}
 }

@@ -25,6 +25,8 @@ const (
 	StepRemoveReplicas = "removing replicas"
 
 	StepUpReplicate = "adding replicas to the destination shard"
+	StepAwaitMap    = "waiting for a majority of both shards' nodes to receive the placement map"
+	StepRecover     = "waiting for the other shard to report its names before a recovery"
 	StepMigrate     = "migrating locks"
 	StepCancel      = "resolving in-flight locks after cancellation"
 )
@@ -111,10 +113,14 @@ func (e *Executor) MigrationProgress(m *placementv1.Map, mig *placementv1.Migrat
 		p.Step = StepPaused + ": paused by " + b.PausedBy
 	case grows:
 		p.Step = fmt.Sprintf("%s: shard %d has %d of %d", StepUpReplicate, mig.ToShard, has, wants)
+	case mig.RecoveringShard != 0:
+		p.Step = fmt.Sprintf("%s: shard %d waits for shard %d", StepRecover, t.other, t.shard)
 	case t.failures > 0:
 		p.Step = StepRetryLeader
 	case mig.CancelReason != "":
 		p.Step = StepCancel
+	case t.sentAt == 0:
+		p.Step = StepAwaitMap
 	case t.status == nil:
 		p.Step = StepQueryLeader
 	case t.status.BlockedOn != "":

@@ -47,8 +47,8 @@ full TTL to reconnect.
 
 Without --unsafe, only lists the survivors, their last log entries and the replica
 that would be selected. With --unsafe, asks for confirmation and then for the
-cluster ID; in scripts, pass --yes and --cluster. Shards with a reachable quorum are
-never recovered.
+cluster ID; in scripts, pass --yes and --cluster. Shards that have a leader are never
+recovered, nor for 30 s those of which a majority is reachable.
 
 A recovered shard has one replica until the cluster adds more. Restart a failed node
 only if it can reach the recovered cluster; it then deletes its stale replicas and
@@ -116,8 +116,8 @@ failed nodes where they cannot reach the recovered cluster.`, formatRanges(r.los
 		strings.Join(on, ", "))
 	if len(r.migrating) > 0 {
 		plan += fmt.Sprintf(`
-WARNING: a migration involves %s. After recovery, two shards may serve the same locks.
-Stop all clients until 'mortise operator ls' shows no operator for these shards.`, formatShards(r.migrating))
+A migration involves %s. It is canceled, and such a shard restarts only once the
+migration's other shard has a leader or is recovered too.`, formatShards(r.migrating))
 	}
 	if err := a.confirm(cmd, yes, plan); err != nil {
 		return err
@@ -166,9 +166,13 @@ func (a *app) recover(ctx context.Context, r recoveryPlan, reason string) error 
 			break
 		}
 		if time.Now().After(end) {
+			next := "mortise cluster status --wait"
+			if len(r.migrating) > 0 {
+				next = "mortise operator ls" // names the shard that a recovery waits for
+			}
 			return &Error{
 				Kind: Unreachable, Err: fmt.Errorf("shards %s have no leader yet", strings.Join(waits, ", ")),
-				Next: "mortise cluster status --wait",
+				Next: next,
 			}
 		}
 		if err := a.sleep(ctx, pollInterval/10); err != nil {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -61,7 +62,12 @@ func planRecovery(st *placementv1.ClusterStatusResponse) recoveryPlan {
 				})
 			}
 		}
-		if reachable > voters/2 {
+		hadLeader := func(s survivorRow) bool {
+			return s.LeaderlessMS < uint64(placement.QuorumLostAfter.Milliseconds())
+		}
+		// A shard that waits for its migration's other shard has been recovered already.
+		if reachable > voters/2 && slices.ContainsFunc(rows, hadLeader) ||
+			s.Id != 0 && placement.MigrationOf(st.Map, s.Id).GetRecoveringShard() == s.Id {
 			continue
 		}
 		r.lost = append(r.lost, s.Id)

@@ -207,6 +207,9 @@ func (a *availability) replicas(e *environment, id shard.ID) servers {
 
 // reachesQuorum reports whether p reaches a majority of a shard's voters that have working disks and reach each other.
 func (a *availability) reachesQuorum(e *environment, p *proc, id shard.ID) bool {
+	if m := placement.MigrationOf(e.placement, uint32(id)); m != nil && m.RecoveringShard == uint32(id) {
+		return false // the map lists only the survivor, which has not restarted yet
+	}
 	before, after := a.voters(e, id)
 	candidates := (before | after) & e.voting & a.reachOf(e, p)
 	for q := candidates; q != 0; q = (q - 1) & candidates {

@@ -38,6 +38,9 @@ func (fc *finalChecker) checkHistory() {
 		ServeWithin: history.Time(serveTimeout), FreeWithin: history.Time(freeTimeout),
 		Shards: fc.probed, MaxViolations: 3, ForcesMarked: true, Stats: &checker.Stats{},
 	}
+	for _, r := range fc.w.rollbacks {
+		fc.w.history = r.excuse(fc.w.history)
+	}
 	for _, v := range checker.Check(fc.w.history, opts) {
 		fc.w.problems = append(fc.w.problems, Problem{Time(v.At), v.Promise, v.String() + fc.formatEvents(v.Events)})
 	}

@@ -136,7 +136,7 @@ func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder)
 	for _, h := range holders {
 		entry := w.ledger[ledgerKey{h.Client, name}]
 		if entry != nil && len(entry.open) == 0 && entry.last < sentAt &&
-			(entry.forgottenAt == 0 || w.now < entry.forgottenAt) {
+			(entry.forgottenAt == 0 || w.now < entry.forgottenAt) && !w.restored(name, h.Client) {
 			w.violate("P6", fmt.Sprintf("Describe of %s sent at %v shows holder %s with token %d, but all its "+
 				"acquires had completed by %v",
 				name, sentAt, h.Client, h.Token, entry.last))
@@ -163,7 +163,8 @@ func (s *Session) checkAbandonedWaits() {
 		reg, _ := m.Lookup(s.id)
 		_, _, waits, _ := m.Inventory(reg.Registration)
 		for _, x := range waits {
-			if place, _ := m.Locate(x.Name); place == shard.LocationLocal && x.Acquire.Seq < watermark {
+			if place, _ := m.Locate(x.Name); place == shard.LocationLocal && x.Acquire.Seq < watermark &&
+				!s.w.restored(x.Name, s.Name) {
 				s.w.violate("P6",
 					fmt.Sprintf("%s considers acquire %d completed, but it still waits for %s in shard %d",
 						s.Name, x.Acquire.Seq, x.Name, id))

@@ -17,7 +17,9 @@ type mapsSeen struct {
 	acked        uint64                      // the highest acknowledged generation
 	// newest is the map with the highest generation that any process has used.
 	newest *placementv1.Map
-	router *shard.Router // routes by the newest map; built on demand
+	// fetchesStopped keeps running nodes from fetching maps, as if gossip were slow.
+	fetchesStopped bool
+	router         *shard.Router // routes by the newest map; built on demand
 }
 
 // observeMap records a map that a process uses, and registers the nodes that joined with it.

@@ -65,7 +65,7 @@ func (k *onlineChecker) observe(e *history.Event) {
 			return
 		}
 		for _, b := range k.beliefs[e.Name] {
-			if b.Token == e.Token && b.Mode == history.Exclusive && !k.w.forces.mayHaveEnded(b) {
+			if b.Token == e.Token && b.Mode == history.Exclusive && !k.excused(b) {
 				k.w.violate("P2", fmt.Sprintf("client %d relies on %s with token %d, and the store has seen a "+
 					"greater one", e.Client, e.Name, e.Token))
 			}
@@ -82,12 +82,12 @@ func (k *onlineChecker) observe(e *history.Event) {
 }
 
 func (k *onlineChecker) checkExclusion(e *history.Event) {
-	if k.w.forces.mayHaveEnded(e) {
+	if k.excused(e) {
 		return
 	}
 	permits := uint64(e.Permits)
 	for _, b := range k.beliefs[e.Name] {
-		if k.w.forces.mayHaveEnded(b) {
+		if k.excused(b) {
 			continue
 		}
 		permits += uint64(b.Permits)
@@ -103,4 +103,9 @@ func (k *onlineChecker) checkExclusion(e *history.Event) {
 	}
 	copied := *e
 	k.beliefs[e.Name] = append(k.beliefs[e.Name], &copied)
+}
+
+// excused reports whether an admin's call or a recovery may have ended the hold of a BeliefBegins event.
+func (k *onlineChecker) excused(b *history.Event) bool {
+	return k.w.forces.mayHaveEnded(b) || k.w.mayRelyOnLostGrant(b)
 }

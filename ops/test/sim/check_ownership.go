@@ -31,6 +31,11 @@ type shardOwnership struct {
 	serves     []shard.Selector // the owned names that are not in a frozen span
 	incoming   []shard.Selector // the names in imported spans that are not active yet
 	spans      map[uint64][]shard.SpanState
+	latest     *shard.Machine // the state of the replica that reached applied
+	// rollback is set from the admin's request to recover the shard until it has restarted.
+	rollback *rollback
+	// discarded is set from the promotion of the shard's region until the shard has given up its names.
+	discarded bool
 }
 
 type spanID struct {
@@ -71,7 +76,13 @@ func (oc *ownershipChecker) observe(id shard.ID, m *shard.Machine) {
 	if m == nil {
 		return
 	}
-	if o.applied = max(o.applied, m.Applied()); m.Generation() <= o.generation {
+	if m.Generation() > o.generation+shard.RecoveryJump/2 {
+		oc.w.observeRecovery(o, m)
+	}
+	if m.Applied() > o.applied && m.Generation() >= o.generation {
+		o.applied, o.latest = m.Applied(), m
+	}
+	if o.discarded = o.discarded && len(m.Selectors()) > 0; o.discarded || m.Generation() <= o.generation {
 		return
 	}
 	oc.changes++
@@ -84,10 +95,9 @@ func (oc *ownershipChecker) observe(id shard.ID, m *shard.Machine) {
 			o.incoming = append(o.incoming, f.Selector)
 		}
 	}
-	var owned []shard.Selector
+	disaster := oc.w.faults.disaster != nil
 	for _, p := range oc.all {
-		owned = append(owned, p.owns...)
-		if p == o {
+		if p == o || disaster && oc.w.leader(p.id) == nil { // a shard without a quorum serves nothing
 			continue
 		}
 		for _, a := range o.serves {
@@ -96,8 +106,19 @@ func (oc *ownershipChecker) observe(id shard.ID, m *shard.Machine) {
 			}
 		}
 	}
-	if !shard.Covers(owned, allNames) {
-		oc.w.violate("owners", fmt.Sprintf("some names have no owner after an ownership change of shard %d", id))
+	if !disaster {
+		oc.checkOwned()
+	}
+}
+
+// checkOwned checks that every name has an owner.
+func (oc *ownershipChecker) checkOwned() {
+	unowned := []shard.Selector{allNames}
+	for _, o := range oc.all {
+		unowned = shard.WithoutAll(unowned, o.owns)
+	}
+	if len(unowned) > 0 {
+		oc.w.violate("owners", fmt.Sprintf("no shard owns %+v", unowned))
 	}
 }
 

@@ -19,7 +19,22 @@ const (
 	pathAbortedSpan
 	pathAcquireOverLimit
 	pathPartialRevocation
+	pathRecovery
+	pathSourceRecovery
+	pathDestinationRecovery
+	pathMetaRecovery
+	pathPromotion
+	pathRejoin
+	pathSecondRecovery
+	pathStaleOwnership
+	pathStaleMap
+	pathPromotionInMigration
+	pathRegionRemoval
+	pathRegionReturn
 	numPaths
+
+	// The paths from firstRarePath on occur in only one or two percent of the seeds.
+	firstRarePath = pathSecondRecovery
 )
 
 var pathNames = [numPaths]string{
@@ -38,6 +53,19 @@ var pathNames = [numPaths]string{
 	pathAbortedSpan:        "span aborted",
 	pathAcquireOverLimit:   "acquire refused by a limit",
 	pathPartialRevocation:  "partial revocation",
+
+	pathRecovery:             "recovery outside a migration",
+	pathSourceRecovery:       "recovery of a source",
+	pathDestinationRecovery:  "recovery of a destination",
+	pathSecondRecovery:       "recovery of both shards of a migration",
+	pathStaleOwnership:       "recovery with stale ownership",
+	pathMetaRecovery:         "recovery of the meta shard",
+	pathStaleMap:             "recovery with a stale map",
+	pathPromotion:            "promotion",
+	pathPromotionInMigration: "promotion during a migration",
+	pathRegionRemoval:        "removal of a region",
+	pathRegionReturn:         "return of a region",
+	pathRejoin:               "rejoin",
 }
 
 func (w *World) cover(p path) { w.stats.Paths[p]++ }

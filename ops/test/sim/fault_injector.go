@@ -27,8 +27,13 @@ type injector struct {
 	actors []*Client
 	// freshNames counts the lock names that freshName has generated for those faults.
 	freshNames int
-	// proposalGen counts the proposeWithRetry calls for each key. Only the latest call keeps retrying.
-	proposalGen map[worker.NodeID]int
+	// proposals lists the commands of the proposeWithRetry calls for each key. Only the latest call keeps retrying.
+	proposals map[worker.NodeID][]placement.Command
+	// disaster is the disaster in progress, or nil. disasterDue is set while one is being staged, and disasters counts
+	// them.
+	disaster    *disaster
+	disasterDue bool
+	disasters   int
 	// onFrozen, if set, is called once when the next migration span is frozen.
 	onFrozen func(from, to shard.ID)
 	// onSpanChange, if set, is called whenever a migration span changes its state in a shard.

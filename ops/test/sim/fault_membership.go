@@ -3,6 +3,8 @@ package sim
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
@@ -19,8 +21,15 @@ const maxNodes, maxNodesMultiRegion = 8, 4
 // proposeWithRetry proposes a map change every 2 s until it is applied, rejected by a placement rule, or
 // superseded by a later call with the same key. The key is a node ID, or 0 for cluster-wide changes.
 func (in *injector) proposeWithRetry(key worker.NodeID, c placement.Command) {
-	in.proposalGen[key]++
-	in.retryProposal(key, in.proposalGen[key], c)
+	in.proposals[key] = append(in.proposals[key], c)
+	in.retryProposal(key, len(in.proposals[key]), c)
+}
+
+// repeatProposals repeats the latest proposal for each key, which a recovery of the meta shard may have discarded.
+func (in *injector) repeatProposals() {
+	for _, key := range slices.Sorted(maps.Keys(in.proposals)) {
+		in.proposeWithRetry(key, in.proposals[key][len(in.proposals[key])-1])
+	}
 }
 
 func (in *injector) retryProposal(key worker.NodeID, gen int, c placement.Command) {
@@ -30,7 +39,7 @@ func (in *injector) retryProposal(key worker.NodeID, gen int, c placement.Comman
 		resolved = p.Err == nil || errors.As(p.Err, &rule)
 	})
 	in.w.after(2*second, func() {
-		if !resolved && in.proposalGen[key] == gen {
+		if !resolved && len(in.proposals[key]) == gen {
 			in.retryProposal(key, gen, c)
 		}
 	})

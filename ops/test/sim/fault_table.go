@@ -74,6 +74,9 @@ const (
 	FaultLinkInMigration
 	FaultWorkerStall
 	FaultPartialRevocation
+	FaultQuorumLoss
+	FaultRegionLoss
+	FaultRejoin
 	numFaults
 
 	// numBasicFaults is the number of kinds from which Swarm draws at random. It enables the others explicitly.
@@ -178,4 +181,7 @@ var faultTable = [numFaults]struct {
 	FaultLinkInMigration:      {"lasting link fault at a migration step", needsDriver, (*injector).failLinkInMigration},
 	FaultWorkerStall:          {"worker stall", needsNothing, (*injector).stallWorker},
 	FaultPartialRevocation:    {"migration after a partial revocation", needsDriver, (*injector).revokePartially},
+	FaultQuorumLoss:           {"disaster: quorum loss", needsDriver, (*injector).loseQuorum},
+	FaultRegionLoss:           {"disaster: region loss", needsRegions, (*injector).loseRegion},
+	FaultRejoin:               {"rejoin after a wiped disk", needsMember, (*injector).rejoinNode},
 }

@@ -7,10 +7,12 @@ import (
 
 	"github.com/mortise-lock/mortise/node/eventloop"
 	"github.com/mortise-lock/mortise/node/exchange"
+	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/ops/test/history"
+	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
@@ -42,7 +44,8 @@ type node struct {
 	pauses   eventloop.PauseDetector
 	links    [][classes]*raftLink // by node index; nil for the node itself
 	leaders  exchange.Leaders
-	nonce    uint64 // join nonce; 0 for the initial nodes
+	info     placement.NodeInfo // its name, address and zone
+	nonce    uint64             // join nonce; 0 for the initial nodes
 	draining bool
 	drainEnd Time
 	received int // snapshots received, for unique file names
@@ -366,6 +369,9 @@ func (l *loop) sample() {
 		}
 		if at%32 == 0 && at > 0 && !l.n.w.cfg.NoHistory {
 			_, hash, _ := l.w.Hash(id)
+			// A recovered shard reuses the indexes of the lost entries.
+			st, _ := l.w.Status(id)
+			at += st.Term / lifecycle.RecoveryTermJump << 40
 			l.n.w.record(history.Event{
 				Kind: history.Applied, Client: -1, Node: l.n.idx, Shard: uint32(id), Index: at, Hash: hash,
 			})

@@ -165,8 +165,9 @@ func (d *driver) execute(e executor.Effect) {
 			id := to.registerCall(func(v any) {
 				respond(peerrpc.DriveMigrationResponse(m, v.(worker.MigrationProgress)))
 			})
-			in := to.inbox(shard.ID(m.FromShard))
-			in.DriveMigration = append(in.DriveMigration, peerrpc.DriveMigrationInput(id, m))
+			q := peerrpc.DriveMigrationInput(id, m)
+			in := to.inbox(q.Shard)
+			in.DriveMigration = append(in.DriveMigration, q)
 		})
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/planner"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/relay/paths"
 	"github.com/mortise-lock/mortise/shard"
@@ -28,7 +29,7 @@ func (w *World) nodeInfo(idx, region int) placement.NodeInfo {
 // newNode creates a node without a cluster, and its links to all other nodes.
 func (w *World) newNode(region int) *node {
 	idx := len(w.nodes)
-	n := &node{w: w, p: w.newProc(fmt.Sprintf("node%d", idx+1), region), idx: idx}
+	n := &node{w: w, p: w.newProc(fmt.Sprintf("node%d", idx+1), region), idx: idx, info: w.nodeInfo(idx, region)}
 	n.p.node = idx
 	w.availability.addServer(n.p)
 	n.disk = newDisk(n)
@@ -226,26 +227,44 @@ func (w *World) addNode(region int) *node {
 	return n
 }
 
-// join proposes AddNode at the meta shard's leader once per second until the node has an ID.
+// join calls the meta shard's leader once per second until the node has an ID.
 func (n *node) join() {
-	w, i := n.w, n.w.nodeInfo(n.idx, n.p.region)
+	w := n.w
 	if l := w.leader(0); l != nil {
-		w.transmit(n.p, l.p, 0, func() {
-			if !l.running() {
-				return
-			}
-			add := placement.AddNode{Nonce: n.nonce, Name: i.Name, Address: i.Address, Region: i.Region, Zone: i.Zone}
-			l.propose(add, func(p worker.MapProposed) {
-				if p.Err == nil {
-					w.transmit(l.p, n.p, 0, func() { n.joined(p.Map) })
-				}
-			})
-		})
+		w.transmit(n.p, l.p, 0, func() { l.serveJoin(n) })
 	}
 	n.p.later(second, func() {
 		if n.id == 0 {
 			n.join()
 		}
+	})
+}
+
+// serveJoin is the counterpart of the Join call. A node with the name of a lost one replaces it.
+func (n *node) serveJoin(from *node) {
+	if n.driver == nil {
+		return
+	}
+	i, ctl := from.info, n.driver.ctl
+	add := placement.AddNode{Nonce: from.nonce, Name: i.Name, Address: i.Address, Region: i.Region, Zone: i.Zone}
+	for _, o := range n.currentMap.Nodes {
+		if o.Address == add.Address && o.JoinNonce != add.Nonce {
+			n.propose(placement.UpdateNode{Node: o.Id, Address: new(placement.PlaceholderAddress(o.Id))}, nil)
+		}
+	}
+	state := ctl.Executor.ClusterState(n.p.mono(), ctl.Map, ctl.Loads)
+	var err error
+	if add.Replaces, err = planner.CheckRejoin(state, add); err != nil {
+		return
+	}
+	n.propose(add, func(p worker.MapProposed) {
+		if p.Err != nil {
+			return
+		}
+		if add.Replaces != 0 {
+			n.w.cover(pathRejoin)
+		}
+		n.w.transmit(n.p, from.p, 0, func() { from.joined(p.Map) })
 	})
 }
 

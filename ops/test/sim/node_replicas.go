@@ -128,7 +128,7 @@ func (n *node) pullMap() {
 	w := n.w
 	for k := range w.nodes {
 		o := w.nodes[(n.idx+1+k)%len(w.nodes)]
-		if n.canFetchMap(o, n.currentMap) {
+		if !w.maps.fetchesStopped && n.canFetchMap(o, n.currentMap) {
 			m := o.currentMap
 			n.p.later(w.net.delay(n.p, o.p)+w.net.delay(o.p, n.p), func() { n.setMap(m) })
 			break

@@ -49,6 +49,7 @@ func (w *World) runPhases() {
 	w.faults.startPhase(w.cfg.Faults)
 	w.Run(w.cfg.Faults.Length)
 	w.faults.heal()
+	w.faults.awaitDisaster()
 	w.final.checkServing()
 	w.forces.checkRevocations()
 	w.Run(2 * second)

@@ -188,7 +188,8 @@ func TestSeeds(t *testing.T) {
 	b.Reset()
 	for p, name := range pathNames {
 		fmt.Fprintf(&b, "; %s %d in %d seeds", name, sum.Paths[p], withPath[p])
-		if ran >= 200 && *withFlag+*onlyFlag == "" && withPath[p] == 0 {
+		expected := ran >= 1000 || ran >= 200 && path(p) < firstRarePath
+		if expected && *withFlag+*onlyFlag == "" && withPath[p] == 0 {
 			t.Errorf("none of %d seeds took the path %q", ran, name)
 		}
 	}

@@ -150,6 +150,9 @@ func Swarm(seed uint64) Config {
 	if revoke := rand.New(rand.NewPCG(seed, 0x7265766f6b65)); c.Driver && c.Shards > 1 && revoke.IntN(4) == 0 {
 		c.Faults.Weights[FaultPartialRevocation] = 1
 	}
+	if lost := rand.New(rand.NewPCG(seed, 0x6c6f7374)); c.Driver && lost.IntN(5) == 0 {
+		swarmDisasters(lost, &c)
+	}
 	swarmLimits(&c)
 	return c
 }
@@ -229,6 +232,26 @@ func swarmRegions(r *rand.Rand, c *Config) {
 		s.Weights[r.IntN(int(numBasicFaults))] += 0.3
 	}
 	c.Tail /= 3
+}
+
+// swarmDisasters adds the permanent loss of disks, quorums and regions to c.
+func swarmDisasters(r *rand.Rand, c *Config) {
+	s, total := c.Faults, 1.0
+	for _, weight := range s.Weights {
+		total += weight
+	}
+	s.Interval = min(s.Interval, 3*second)
+	s.Weights[FaultQuorumLoss], s.Weights[FaultRejoin] = total/4, total/40
+	switch {
+	case c.Regions > 1 && r.IntN(3) > 0:
+		s.Weights[FaultRegionLoss], s.Weights[FaultQuorumLoss], c.Embedded = total/4, total/40, false
+	case c.Regions == 1 && r.IntN(4) > 0:
+		// With more nodes than replicas, one shard of a migration often keeps its quorum.
+		c.Nodes, c.Replicas, c.Zones, c.Shards = 5+r.IntN(3), 3, 0, 2+r.IntN(3)
+		if c.Embedded {
+			c.Gateways = c.Nodes
+		}
+	}
 }
 
 func swarmLoad(r *rand.Rand, c *Config) *Load {

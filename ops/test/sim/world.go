@@ -64,6 +64,7 @@ type World struct {
 	maps         mapsSeen
 	ownership    ownershipChecker
 	forces       *forceTracker
+	rollbacks    []*rollback
 	// byID has every node that a map lists.
 	byID            map[worker.NodeID]*node
 	faults          *injector
@@ -92,7 +93,9 @@ func New(cfg Config) *World {
 		store: map[string]uint64{}, ledger: ledger{},
 		maps: mapsSeen{byGeneration: map[uint64]*placementv1.Map{}}, byID: map[worker.NodeID]*node{},
 	}
-	w.faults = &injector{w: w, proposalGen: map[worker.NodeID]int{}, dropStepResults: map[shard.ID]bool{}}
+	w.faults = &injector{
+		w: w, proposals: map[worker.NodeID][]placement.Command{}, dropStepResults: map[shard.ID]bool{},
+	}
 	w.final = &finalChecker{w: w}
 	w.availability, w.progress = newAvailability(w), &progressChecker{w: w, adminCalls: map[string]Time{}}
 	w.net.w = w

@@ -63,6 +63,7 @@ type Dispatcher struct {
 
 	router     Router // nil until the first map
 	generation uint64
+	nextShard  shard.ID // the lowest shard ID that the map has not allocated
 	shards     map[shard.ID]*Shard
 	nodes      map[uint64]*Node
 	impaired   map[uint64]paths.Path // the nodes that are relayed or silent
@@ -93,6 +94,10 @@ func (d *Dispatcher) HasMap() bool { return d.router != nil }
 // Shard returns the shard with the given ID, or nil if it is not in the map.
 func (d *Dispatcher) Shard(id shard.ID) *Shard { return d.shards[id] }
 
+// Removed reports whether a shard is missing from the map and from all later ones, because its region was removed or
+// the meta shard was recovered without it. Other shards can still redirect to it.
+func (d *Dispatcher) Removed(id shard.ID) bool { return id < d.nextShard && d.shards[id] == nil }
+
 // Stats returns the numbers of requests in flight, outstanding requests, running Locates and connected nodes.
 func (d *Dispatcher) Stats() (inFlight, outstanding, locates, nodes int) {
 	for _, n := range d.Nodes {
@@ -112,7 +117,7 @@ func (d *Dispatcher) UpdateMap(m *placementv1.Map, router Router) {
 	if m == nil || router == nil || d.HasMap() && m.Generation <= d.generation {
 		return
 	}
-	d.router, d.generation, d.ClusterID = router, m.Generation, m.ClusterId
+	d.router, d.generation, d.ClusterID, d.nextShard = router, m.Generation, m.ClusterId, shard.ID(m.NextShardId)
 	maps.DeleteFunc(d.impaired, func(id uint64, _ paths.Path) bool { return placement.NodeByID(m, id) == nil })
 	previous := slices.Clone(d.Shards)
 	owned := make([][]shard.Selector, len(previous))

@@ -39,7 +39,9 @@ func (d *Dispatcher) Owner(name string) (id shard.ID, ok bool) {
 // Resolve returns the shard for r.Name: the target of the last redirect, or else the owner according to the map. If
 // that shard is unknown, it returns nil and passes r.Owner, which must be a Rerouter, to AwaitMap.
 func (d *Dispatcher) Resolve(r *Request) *Shard {
-	r.byName = true
+	if r.byName = true; d.Removed(r.Redirect.To) {
+		r.Redirect.To = 0
+	}
 	id := r.Redirect.To
 	if id != 0 {
 		d.Out.WantMap = d.Out.WantMap || d.shards[id] == nil

@@ -926,9 +926,12 @@ type Migration struct {
 	// For display only.
 	StartedUnixMs uint64 `protobuf:"varint,8,opt,name=started_unix_ms,json=startedUnixMs,proto3" json:"started_unix_ms,omitempty"`
 	// Non-empty if cancellation was requested. Spans that have already migrated stay at the destination.
-	CancelReason  string `protobuf:"bytes,9,opt,name=cancel_reason,json=cancelReason,proto3" json:"cancel_reason,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	CancelReason string `protobuf:"bytes,9,opt,name=cancel_reason,json=cancelReason,proto3" json:"cancel_reason,omitempty"`
+	// from_shard or to_shard, if that shard lost its quorum and an admin has recovered it; otherwise 0. The other shard
+	// then ends the migration alone, and the recovering shard restarts with the names that it leaves.
+	RecoveringShard uint32 `protobuf:"varint,10,opt,name=recovering_shard,json=recoveringShard,proto3" json:"recovering_shard,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Migration) Reset() {
@@ -1022,6 +1025,13 @@ func (x *Migration) GetCancelReason() string {
 		return x.CancelReason
 	}
 	return ""
+}
+
+func (x *Migration) GetRecoveringShard() uint32 {
+	if x != nil {
+		return x.RecoveringShard
+	}
+	return 0
 }
 
 // Balance holds the balancer's settings. Zero values select the defaults.
@@ -6647,7 +6657,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05actor\x18\a \x01(\tR\x05actor\x12&\n" +
 	"\x0fstarted_unix_ms\x18\b \x01(\x04R\rstartedUnixMs\x12#\n" +
-	"\rcancel_reason\x18\t \x01(\tR\fcancelReason\"\xbf\x02\n" +
+	"\rcancel_reason\x18\t \x01(\tR\fcancelReason\"\xea\x02\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x127\n" +
 	"\x04kind\x18\x02 \x01(\x0e2#.mortise.placement.v1.MigrationKindR\x04kind\x12\x1d\n" +
@@ -6658,7 +6668,9 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05actor\x18\a \x01(\tR\x05actor\x12&\n" +
 	"\x0fstarted_unix_ms\x18\b \x01(\x04R\rstartedUnixMs\x12#\n" +
-	"\rcancel_reason\x18\t \x01(\tR\fcancelReason\"\xe7\x01\n" +
+	"\rcancel_reason\x18\t \x01(\tR\fcancelReason\x12)\n" +
+	"\x10recovering_shard\x18\n" +
+	" \x01(\rR\x0frecoveringShard\"\xe7\x01\n" +
 	"\aBalance\x12\x1b\n" +
 	"\tpaused_by\x18\x01 \x01(\tR\bpausedBy\x12!\n" +
 	"\fpause_reason\x18\x02 \x01(\tR\vpauseReason\x12(\n" +

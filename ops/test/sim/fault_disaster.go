@@ -1,0 +1,423 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/mortise-lock/mortise/node/lifecycle"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/ops/test/history"
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// Disasters destroy a quorum or a region. An admin then follows docs/recovery.md or docs/regions.md, while the other
+// faults continue.
+
+const (
+	// maxDisasters bounds the disasters of a run, because each adds nodes.
+	maxDisasters = 2
+	// disasterTimeout bounds the time from the healing of all other faults until a disaster is over.
+	disasterTimeout = 90 * second
+)
+
+// disaster is a permanent loss of nodes that the admin has not finished with.
+type disaster struct {
+	w       *World
+	at      Time
+	victims []*node
+	// region is the lost region, or "". returns is set if its nodes come back with their data after the promotion.
+	region  string
+	returns bool
+	// lostMaps is set if the meta shard was recovered from an old map.
+	lostMaps bool
+}
+
+// loseQuorum destroys a majority of a shard's replicas, usually during a migration. The survivor is often partitioned
+// from the other nodes first, so that its log and its map lag.
+func (in *injector) loseQuorum(faultArgs) bool {
+	w := in.w
+	in.afterMigrationStep(func(mig *placementv1.Migration) func() {
+		id := pick(w, w.allShards())
+		if mig != nil && w.rng.IntN(8) > 0 {
+			id = shard.ID(pick(w, []uint32{mig.FromShard, mig.ToShard}))
+		}
+		if w.maps.fetchesStopped && w.rng.IntN(2) == 0 {
+			id = 0
+		}
+		survivor := in.randomReplicaNode(id)
+		var heals []func()
+		if w.rng.IntN(4) > 0 {
+			for _, n := range w.replicaNodes(id) {
+				if n != survivor {
+					heals = append(heals, in.undoAfter(hour, w.CutLink(n.p.id, survivor.p.id)).run)
+				}
+			}
+		}
+		return func() {
+			victims := slices.DeleteFunc(w.replicaNodes(id), func(n *node) bool { return n == survivor })
+			if len(victims) > 3 && w.rng.IntN(2) == 0 {
+				victims = victims[1:] // leaves the admin a choice
+			}
+			if len(victims) > 0 && in.survivable(victims, "") {
+				in.destroy(FaultQuorumLoss, &disaster{victims: victims})
+			}
+			for _, heal := range heals {
+				heal()
+			}
+		}
+	})
+	return false // the fault is counted when the nodes are destroyed
+}
+
+// loseRegion destroys all nodes of a region, usually during a migration, and often after partitioning it. Its gateways
+// and clients remain.
+func (in *injector) loseRegion(f faultArgs) bool {
+	w := in.w
+	in.afterMigrationStep(func(*placementv1.Migration) func() {
+		heal := func() {}
+		if w.rng.IntN(3) == 0 {
+			heal = in.undoAfter(hour, w.CutRegion(f.region, true, true)).run
+		}
+		return func() {
+			victims := slices.DeleteFunc(slices.Clone(w.nodes), func(n *node) bool {
+				return n.p.region != f.region || n.dead
+			})
+			if region := regionNames[f.region]; !w.cfg.Embedded && in.survivable(victims, region) {
+				in.destroy(FaultRegionLoss, &disaster{victims: victims, region: region, returns: w.rng.IntN(2) == 0})
+			}
+			heal()
+		}
+	})
+	return false // the fault is counted when the nodes are destroyed
+}
+
+// afterMigrationStep starts a migration and calls prepare with it, or with nil. It calls the result of prepare shortly
+// after one of the next steps of any migration, or after a few seconds. Sometimes nodes fetch no maps meanwhile. It
+// does nothing during another disaster.
+func (in *injector) afterMigrationStep(prepare func(*placementv1.Migration) (strike func())) {
+	w := in.w
+	if in.disasterDue || in.disaster != nil || in.disasters >= maxDisasters {
+		return
+	}
+	in.disasterDue, w.maps.fetchesStopped = true, w.rng.IntN(4) == 0
+	if w.cfg.Regions > 1 && w.rng.IntN(2) == 0 {
+		in.changePin(faultArgs{})
+	} else {
+		in.startMigration(faultArgs{kind: pick(w, []Fault{FaultSplit, FaultMerge, FaultMerge, FaultIsolate})})
+	}
+	w.after(w.upTo(300*ms), func() {
+		var mig *placementv1.Migration
+		if all := w.maps.newest.Migrations; len(all) > 0 {
+			mig = all[len(all)-1]
+		}
+		strike, deadline := prepare(mig), w.now+w.between(2*second, 10*second)
+		changes := w.ownership.changes + 1 + w.rng.IntN(1+w.rng.IntN(40))
+		var poll func()
+		poll = func() {
+			if w.ownership.changes < changes && w.now < deadline {
+				w.after(w.upTo(4*ms), poll)
+			} else if in.disasterDue, w.maps.fetchesStopped = false, false; in.phase != nil {
+				strike()
+			}
+		}
+		poll()
+	})
+}
+
+// replicaNodes returns the nodes of a shard's replicas in the newest map.
+func (w *World) replicaNodes(id shard.ID) (nodes []*node) {
+	for _, r := range placement.ShardByID(w.maps.newest, uint32(id)).GetReplicas() {
+		nodes = append(nodes, w.byID[worker.NodeID(r.Node)])
+	}
+	return nodes
+}
+
+// survivable reports whether the cluster can be recovered after the loss of the victims: a gateway remains, and so does
+// a voter of each shard outside the lost region, in every map that the cluster may continue with.
+func (in *injector) survivable(victims []*node, lostRegion string) bool {
+	w := in.w
+	survives := func(n *node) bool { return !n.lost() && !slices.Contains(victims, n) }
+	for region := range w.cfg.Regions {
+		if !slices.ContainsFunc(w.gatewaysIn(region), func(g *gateway) bool {
+			return g.p.node < 0 || survives(w.nodes[g.p.node]) && !w.nodes[g.p.node].leaving
+		}) {
+			return false
+		}
+	}
+	oldest := uint64(0)
+	for _, n := range w.nodes {
+		if survives(n) {
+			oldest = max(oldest, n.storedMap.GetGeneration())
+		}
+	}
+	for generation, m := range w.maps.byGeneration {
+		for _, s := range m.Shards {
+			if generation < oldest || s.Id != 0 && s.Region == lostRegion ||
+				placement.MigrationOf(m, s.Id) != nil && placement.OperatorOf(m, s.Id) == nil && unused(m, s) {
+				continue
+			}
+			if !slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool {
+				return keepsState(m, s, r) && survives(w.byID[worker.NodeID(r.Node)])
+			}) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// unused reports whether s is a new destination that is still waiting for its replicas.
+func unused(m *placementv1.Map, s *placementv1.Shard) bool {
+	_, wants := placement.DestinationVoters(m, placement.MigrationOf(m, s.Id))
+	return wants > 1 && placement.ShouldBootstrap(s, s.Replicas[0])
+}
+
+// keepsState reports whether r is a voter that no operator is removing.
+func keepsState(m *placementv1.Map, s *placementv1.Shard, r *placementv1.Replica) bool {
+	return !r.Learner && !slices.Contains(placement.OperatorOf(m, s.Id).GetOldReplicas(), r.Id)
+}
+
+// destroy stops a disaster's victims permanently and starts the admin's work.
+func (in *injector) destroy(kind Fault, d *disaster) {
+	w := in.w
+	d.w, d.at, in.disaster = w, w.now, d
+	in.disasters++
+	d.victims = slices.DeleteFunc(d.victims, func(n *node) bool { return n.dead })
+	for _, n := range d.victims {
+		n.crash(false)
+		n.dead = true
+		if d.region == "" {
+			w.after(w.upTo(30*second), func() { w.rejoin(n) })
+		}
+	}
+	w.countFault(kind)
+	w.record(history.Event{Kind: history.Fault, Client: -1, Node: -1, Note: "disaster"})
+	w.after(w.between(5*second, 5*second+w.upTo(20*second)), d.step)
+}
+
+// step takes the admin's next actions, and repeats until the disaster is over.
+func (d *disaster) step() {
+	w := d.w
+	if l := w.leader(0); l == nil {
+		d.recoverMeta()
+	} else {
+		for _, s := range l.currentMap.Shards[1:] {
+			if s.Region != d.region && w.rng.IntN(4) > 0 { // varies the order
+				d.recoverShard(l.currentMap, s)
+			}
+		}
+		if d.region != "" {
+			d.promote(l.currentMap)
+		}
+	}
+	if d.pending() != "" {
+		w.after(w.upTo(second), d.step)
+		return
+	}
+	w.note(nil, "the disaster is over")
+	w.faults.disaster = nil
+	w.ownership.checkOwned()
+	if d.lostMaps {
+		w.faults.repeatProposals()
+	}
+}
+
+// pending describes why the disaster is not over, or returns "".
+func (d *disaster) pending() string {
+	w := d.w
+	if d.region != "" {
+		return "region " + d.region + " has neither been removed nor returned"
+	}
+	for _, s := range w.maps.newest.Shards {
+		mig := placement.MigrationOf(w.maps.newest, s.Id)
+		switch {
+		case mig.GetRecoveringShard() != 0 || s.Assignment != nil:
+			return fmt.Sprintf("the ownership of shard %d is not settled", s.Id)
+		case w.leader(shard.ID(s.Id)) == nil && (mig == nil || !unused(w.maps.newest, s)):
+			return fmt.Sprintf("shard %d has no leader", s.Id)
+		}
+	}
+	return ""
+}
+
+// awaitDisaster runs the healed cluster until the admin has finished. The liveness bounds count from then.
+func (in *injector) awaitDisaster() {
+	w := in.w
+	if in.disaster == nil {
+		return
+	}
+	w.record(history.Event{Kind: history.Fault, Client: -1, Node: -1, Note: "unfinished recovery"})
+	if !w.Until(disasterTimeout, func() bool { return in.disaster == nil }) {
+		w.violateIfFirst("recovery", fmt.Sprintf("%v after healing, %s: %s",
+			disasterTimeout, in.disaster.pending(), w.clusterStatus()))
+	}
+	in.heal()
+}
+
+// connected reports whether all of the nodes that have their data are running and can reach each other.
+func (w *World) connected(nodes []*node) bool {
+	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n *node) bool { return n.dead || n.id == 0 })
+	return !slices.ContainsFunc(nodes, func(a *node) bool {
+		return !a.running() || a.p.paused || a.disk.stalled ||
+			slices.ContainsFunc(nodes, func(b *node) bool { return w.net.isCut(a.p.id, b.p.id) })
+	})
+}
+
+// survivor returns the replica from which `mortise recover` would restart a shard, and its node. It returns nil if that
+// command would refuse, or while a fault affects a remaining replica, which an admin would wait out.
+func (w *World) survivor(m *placementv1.Map, s *placementv1.Shard) (*placementv1.Replica, *node) {
+	id := shard.ID(s.Id)
+	var nodes []*node
+	statuses := make([]*placementv1.ReplicaStatus, len(s.Replicas))
+	for i, r := range s.Replicas {
+		n := w.byID[worker.NodeID(r.Node)]
+		if nodes = append(nodes, n); !n.running() {
+			continue
+		}
+		if x, _ := n.loopOf(id).w.Status(id); x.Replica == r.Id {
+			statuses[i] = &placementv1.ReplicaStatus{
+				Replica: x.Replica, Role: x.Role, LastTerm: x.LastTerm, LastIndex: x.LastIndex,
+				LeaderlessMs: uint64(x.LeaderlessMS),
+			}
+		}
+	}
+	for i, r := range s.Replicas {
+		if lifecycle.CheckRecoverable(m, s, r.Id, statuses) == nil && w.connected(nodes) {
+			return r, nodes[i]
+		}
+	}
+	return nil, nil
+}
+
+// replay returns the state that a replica's whole log yields.
+func (n *node) replay(id shard.ID, replica uint64) (*shard.Machine, *placement.Machine) {
+	state, _ := n.loopOf(id).w.Survivor(id, replica, false)
+	locks, meta, err := n.replicaManager().Replay(state)
+	if err != nil {
+		panic(err)
+	}
+	return locks, meta
+}
+
+// recoverMeta is the counterpart of host.placementService.recoverMeta. The guide requires all surviving nodes to be up.
+func (d *disaster) recoverMeta() {
+	w := d.w
+	if !w.connected(w.nodes) {
+		return
+	}
+	var newest *placementv1.Map
+	for _, n := range w.nodes {
+		if n.running() && n.currentMap.Generation > newest.GetGeneration() {
+			newest = n.currentMap
+		}
+	}
+	r, n := w.survivor(newest, newest.Shards[0])
+	if r == nil {
+		return
+	}
+	if _, meta := n.replay(0, r.Id); meta.Map().Generation > newest.Generation {
+		newest = meta.Map()
+	}
+	next, err := placement.RecoverMeta(newest, r.Id)
+	if err != nil {
+		panic(err)
+	}
+	w.note(n.p, fmt.Sprintf("recovering the meta shard from map %d of %d", newest.Generation, w.maps.newest.Generation))
+	if w.cover(pathMetaRecovery); newest.Generation < w.maps.newest.Generation {
+		w.cover(pathStaleMap)
+		d.lostMaps = true
+	}
+	n.setMap(next)
+}
+
+func (d *disaster) recoverShard(m *placementv1.Map, s *placementv1.Shard) {
+	w, id, mig := d.w, shard.ID(s.Id), placement.MigrationOf(m, s.Id)
+	r, n := w.survivor(m, s)
+	if r == nil {
+		return
+	}
+	w.note(n.p, fmt.Sprintf("recovering shard %d from replica %d; migration: %v", id, r.Id, mig))
+	if o := w.ownership.get(id); o.rollback == nil {
+		switch {
+		case mig == nil:
+			w.cover(pathRecovery)
+		case mig.RecoveringShard != 0:
+			w.cover(pathSecondRecovery)
+		case mig.FromShard == s.Id:
+			w.cover(pathSourceRecovery)
+		default:
+			w.cover(pathDestinationRecovery)
+		}
+	}
+	survivor, _ := n.replay(id, r.Id)
+	w.ownership.get(id).rollback = &rollback{failedAt: d.at, survivor: survivor}
+	w.propose(placement.RecoverShard{Shard: s.Id, Replica: r.Id}, nil)
+}
+
+// promote promotes the pins of the lost region. Then it removes the region and rebuilds it, or restarts its nodes.
+func (d *disaster) promote(m *placementv1.Map) {
+	w := d.w
+	lost := func(s *placementv1.Shard) bool { return s.Id != 0 && s.Region == d.region }
+	if pins := placement.PinsIn(m, d.region); len(pins) > 0 {
+		c := placement.PromotePin{Prefix: pick(w, pins), Region: pick(w, m.Shards[1:]).Region, Actor: "simadmin"}
+		names, _ := placement.PinnedNames(m, c.Prefix)
+		for _, s := range m.Shards {
+			if lost(s) && placement.OwnsOrMigrates(m, s, names) {
+				c.From = append(c.From, s.Id)
+			}
+		}
+		if c.Region == d.region {
+			return
+		}
+		migrating := slices.ContainsFunc(c.From, func(id uint32) bool { return placement.MigrationOf(m, id) != nil })
+		w.discardRegion(d)
+		w.propose(c, func(p worker.MapProposed) {
+			if p.Err == nil {
+				w.note(nil, fmt.Sprintf("promoted %+v", c))
+				if w.cover(pathPromotion); migrating {
+					w.cover(pathPromotionInMigration)
+				}
+			}
+		})
+		return
+	}
+	w.discardRegion(d)
+	switch {
+	case d.returns && w.connected(w.nodes) && w.final.mapsEqual():
+		w.cover(pathRegionReturn)
+		for _, n := range d.victims {
+			// The guide requires that the nodes reach the cluster when they start.
+			n.dead, n.storedMap = false, m
+			n.restart()
+			for _, o := range w.nodes {
+				if o.running() {
+					o.openLinks(n.idx) // the peers have stopped dialing
+				}
+			}
+		}
+		d.region = ""
+	case d.returns:
+	case slices.ContainsFunc(m.Shards, lost):
+		w.propose(placement.RemoveRegion{Region: d.region}, nil)
+	default:
+		w.cover(pathRegionRemoval)
+		for _, n := range d.victims {
+			w.rejoin(n)
+		}
+		d.region = ""
+	}
+}
+
+// rejoinNode wipes a node's disk and starts it again under its name.
+func (in *injector) rejoinNode(f faultArgs) bool {
+	if !in.wipeDisk(f) {
+		return false
+	}
+	in.w.after(f.duration, func() { in.w.rejoin(f.node) })
+	return true
+}
+
+// rejoin starts a node with an empty disk, and with the name and address of a lost one.
+func (w *World) rejoin(lost *node) { w.addNode(lost.p.region).info = lost.info }

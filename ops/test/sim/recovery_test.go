@@ -1,0 +1,181 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// recoveryScenario has two shards that share no node with each other or with the meta shard.
+type recoveryScenario struct {
+	*World
+	t    *testing.T
+	a, b shard.ID
+}
+
+func newRecoveryScenario(t *testing.T) recoveryScenario {
+	w := scenario(t, Config{
+		Seed: 1, Nodes: 11, Replicas: 3, Shards: 7, Gateways: 1, Driver: true, SpanNames: 1, ReplaceAfter: 20 * second,
+	})
+	apart := func(a, b shard.ID) bool {
+		return !slices.ContainsFunc(w.replicaNodes(a), func(n *node) bool {
+			return slices.Contains(w.replicaNodes(b), n)
+		})
+	}
+	for _, a := range w.lockShards() {
+		for _, b := range w.lockShards() {
+			if apart(a, b) && apart(0, a) && apart(0, b) {
+				return recoveryScenario{w, t, a, b}
+			}
+		}
+	}
+	t.Fatalf("no two shards are apart in %v", w.maps.newest.Shards)
+	return recoveryScenario{}
+}
+
+// startMerge starts to migrate the given names.
+func (w recoveryScenario) startMerge(from, to shard.ID, names []shard.Selector) {
+	w.propose(placement.BeginMigration{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: uint32(from), To: uint32(to), Names: names,
+		Actor: "test",
+	}, nil)
+}
+
+// doom returns a majority of a shard's nodes, including the leader. If lag is set, it partitions the others from them.
+func (w recoveryScenario) doom(id shard.ID, lag bool) []*node {
+	nodes := w.replicaNodes(id)
+	leader := slices.Index(nodes, w.leader(id))
+	nodes = slices.Concat(nodes[leader:], nodes[:leader])
+	victims, survivors := nodes[:len(nodes)/2+1], nodes[len(nodes)/2+1:]
+	for _, a := range victims {
+		for _, b := range survivors {
+			if lag {
+				w.CutLink(a.p.id, b.p.id)
+			}
+		}
+	}
+	return victims
+}
+
+// recover destroys the nodes and waits until the admin has recovered all shards.
+func (w recoveryScenario) recover(victims []*node) {
+	w.t.Helper()
+	w.faults.destroy(FaultQuorumLoss, &disaster{victims: victims})
+	if w.faults.awaitDisaster(); len(w.problems) > 0 {
+		w.t.Fatal(w.problems[0])
+	}
+	w.Run(15 * second) // for the clients to resync
+	if s := w.ownership.mismatch(w.maps.newest); s != "" {
+		w.t.Fatal(s)
+	}
+}
+
+// holdAll acquires four locks of a shard, with a lease that outlasts a recovery.
+func (w recoveryScenario) holdAll(id shard.ID) (held []*Grant) {
+	s := w.AddClient().Open(120 * second)
+	for k := range 4 {
+		held = append(held, w.Lock(s, exclusive(w.NameIn(id, k), 0), 5*second))
+	}
+	w.Run(second)
+	return held
+}
+
+// kept reports whether both the client and the lock's owner still have the hold.
+func (w recoveryScenario) kept(g *Grant) bool {
+	return g.Protected() && w.currentState(w.shardOf(g.Req.Name)).CheckToken(g.Req.Name, shard.Token(g.Token))
+}
+
+// checkRegrant releases the holds, and checks that each lock is granted again with a greater token.
+func (w recoveryScenario) checkRegrant(held []*Grant) {
+	w.t.Helper()
+	s := w.AddClient().Open(10 * second)
+	for _, g := range held {
+		g.Release()
+		if next := w.Lock(s, exclusive(g.Req.Name, Wait), 10*second); next.Token <= g.Token {
+			w.t.Errorf("%s: got token %d after %d; %v", g.Req.Name, next.Token, g.Token, w.problems)
+		}
+	}
+}
+
+// TestRecoveryDuringMigration destroys the quorum of either or both shards after each step of a span. A hold must
+// survive if a shard that keeps its quorum has it, or if no survivor lags.
+func TestRecoveryDuringMigration(t *testing.T) {
+	for _, lost := range []string{"source", "destination", "both"} {
+		for _, lag := range []bool{false, true} {
+			for steps := 5; steps <= 9; steps++ {
+				t.Run(fmt.Sprintf("%s/lag=%v/steps=%d", lost, lag, steps), func(t *testing.T) {
+					testRecoveryDuringMigration(newRecoveryScenario(t), lost, lag, steps)
+				})
+			}
+		}
+	}
+}
+
+func testRecoveryDuringMigration(w recoveryScenario, lost string, lag bool, steps int) {
+	held := w.holdAll(w.a)
+	var victims []*node
+	var live []shard.ID
+	for i, id := range []shard.ID{w.a, w.b} {
+		if lost == []string{"destination", "source"}[i] {
+			live = append(live, id)
+		} else {
+			victims = append(victims, w.doom(id, lag)...)
+		}
+	}
+	w.startMerge(w.a, w.b, w.ownership.get(w.a).owns)
+	if !w.Until(10*second, func() bool { return w.ownership.changes >= steps }) {
+		w.t.Fatal("the migration did not get that far", w.problems)
+	}
+	w.recover(victims)
+	for _, g := range held {
+		// The source has every hold that the destination lacks, since all were granted before the survivors lagged.
+		mustKeep := !lag || lost != "destination"
+		if owner := w.shardOf(g.Req.Name); (mustKeep || slices.Contains(live, owner)) && !w.kept(g) {
+			w.t.Errorf("the hold of %s in shard %d was lost", g.Req.Name, owner)
+		}
+	}
+	w.checkRegrant(held)
+}
+
+// TestRecoveryAfterMissedMigrations recovers a shard from a survivor that still has the names and holds from before
+// they migrated away, while they are migrating back.
+func TestRecoveryAfterMissedMigrations(t *testing.T) {
+	w := newRecoveryScenario(t)
+	held, names := w.holdAll(w.a), w.ownership.get(w.a).owns
+	victims := w.doom(w.a, true)
+	w.startMerge(w.a, w.b, names)
+	w.Run(10 * second)
+	w.startMerge(w.b, w.a, names)
+	purged := w.stats.Spans[shard.SpanPurged]
+	if !w.Until(10*second, func() bool { return w.stats.Spans[shard.SpanPurged] > purged }) {
+		t.Fatal("the names did not migrate back", w.problems)
+	}
+	w.recover(victims)
+	for _, g := range held {
+		if !w.kept(g) {
+			t.Errorf("the hold of %s was lost", g.Req.Name)
+		}
+	}
+	w.checkRegrant(held)
+}
+
+// TestMetaRecoveryForgetsNoMigration starts a migration that only the doomed replicas of the meta shard have in their
+// maps.
+func TestMetaRecoveryForgetsNoMigration(t *testing.T) {
+	w := newRecoveryScenario(t)
+	held := w.holdAll(w.a)
+	victims := w.doom(0, true)
+	w.maps.fetchesStopped = true
+	w.startMerge(w.a, w.b, w.ownership.get(w.a).owns)
+	w.Run(3 * second)
+	w.maps.fetchesStopped = false
+	w.recover(victims)
+	if w.stats.Paths[pathStaleMap] != 1 {
+		t.Error("the recovered map is not an old one")
+	}
+	w.checkRegrant(held)
+}
