@@ -61,7 +61,7 @@ func (r *replica) becomeLeader(entries []*raftpb.Entry) {
 		raft:      r.group.BecomeLeader(entries),
 		clock:     leaderClock{base: r.sm.Time(), nodeTime: r.w.now},
 		proposer:  proposer{owners: o, lastProposed: r.w.now},
-		responder: responder{owners: o, waiters: map[waitKey]waiter{}, streams: map[shard.Registration]StreamID{}},
+		responder: responder{owners: o, waiters: map[waitKey][]waiter{}, streams: map[shard.Registration]StreamID{}},
 		leases:    lessor{owners: o},
 		reads:     reader{owners: o},
 		watches:   watcher{owners: o, byName: map[string]*watchedLock{}},

@@ -14,8 +14,9 @@ import (
 // responder sends command results and state machine events to gateway streams.
 type responder struct {
 	owners
-	// waiters holds the request that receives the final result of each queued acquire.
-	waiters map[waitKey]waiter
+	// waiters holds the requests that receive the final result of each queued acquire, at most one per stream. The
+	// order of arrival does not tell which stream the client still uses: a request can arrive after its retry.
+	waiters map[waitKey][]waiter
 	// streams holds the stream that last used each registration, which receives its pushes.
 	streams map[shard.Registration]StreamID
 	// redirected is the selector of the last Purge whose waiters were redirected.
@@ -86,15 +87,19 @@ func (rs *responder) bindStream(reg shard.Registration, s StreamID) {
 	}
 }
 
-// trackAcquire records whether the acquire is waiting, and returns the acquire's current state. A retry replaces the
-// earlier request as the recipient of the final result.
+// trackAcquire records whether the acquire is waiting, and returns the acquire's current state. A retry replaces an
+// earlier request of the same stream.
 func (rs *responder) trackAcquire(o *op, res *shard.Result, proposedAt Time) *nodev1.AcquireResult {
 	key := waitKey{o.reg, o.acq}
 	if res.State == shard.AcquireWaiting {
 		rs.l.stats.Waits++
 		rs.w.counters.Waits++
 		if !rs.w.closed.set[o.stream] {
-			rs.waiters[key] = waiter{o.stream, o.id, o.name, cmp.Or(rs.waiters[key].since, rs.w.now)}
+			w, earlier := waiter{o.stream, o.id, o.name, rs.w.now}, rs.waiters[key]
+			if len(earlier) > 0 {
+				w.since = earlier[0].since
+			}
+			rs.waiters[key] = append(withoutStream(earlier, o.stream), w)
 		}
 		return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Waiting{Waiting: &lockv1.WaitingEvent{
 			Seq: o.acq.Seq, Position: uint64(max(res.Position, 0)), Shard: uint32(rs.r.shard),
@@ -137,20 +142,18 @@ func acquireEnded(acq shard.AcquireID, reason shard.Reason, hs []shard.HolderVie
 func (rs *responder) notify(ev *shard.Event, proposedAt Time) {
 	switch r := rs.r; ev.Kind {
 	case shard.EventGranted:
-		if w, ok := rs.takeWaiter(ev); ok {
+		for _, w := range rs.takeWaitersOf(ev) {
 			rs.sendAcquire(w.stream, w.id, rs.granted(ev.Registration, ev.Acquire, ev.Token, ev.Epoch, proposedAt))
 		}
 	case shard.EventWaitEnded:
-		w, ok := rs.takeWaiter(ev)
-		if !ok {
-			return
-		}
-		if place, to := r.m.Locate(ev.Name); place != shard.LocationLocal &&
-			ev.Reason == shard.ReasonRegistrationEnded {
-			// The migration's destination may already have imported the wait, which then continues there.
-			rs.redirect(w, to)
-		} else {
-			rs.sendAcquire(w.stream, w.id, acquireEnded(ev.Acquire, ev.Reason, ev.Holders))
+		for _, w := range rs.takeWaitersOf(ev) {
+			if place, to := r.m.Locate(ev.Name); place != shard.LocationLocal &&
+				ev.Reason == shard.ReasonRegistrationEnded {
+				// The migration's destination may already have imported the wait, which then continues there.
+				rs.redirect(w, to)
+			} else {
+				rs.sendAcquire(w.stream, w.id, acquireEnded(ev.Acquire, ev.Reason, ev.Holders))
+			}
 		}
 	case shard.EventLost:
 		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_Lost{Lost: &lockv1.LostEvent{
@@ -179,21 +182,26 @@ func (rs *responder) redirect(w waiter, to shard.ID) {
 	rs.r.rejectResult(&op{stream: w.stream, id: w.id}, &shard.Result{Status: shard.StatusMoved, Shard: to})
 }
 
-func (rs *responder) takeWaiter(ev *shard.Event) (waiter, bool) {
+func withoutStream(ws []waiter, s StreamID) []waiter {
+	return slices.DeleteFunc(ws, func(w waiter) bool { return w.stream == s })
+}
+
+// takeWaitersOf removes and returns the waiters of the event's acquire.
+func (rs *responder) takeWaitersOf(ev *shard.Event) []waiter {
 	key := waitKey{ev.Registration, ev.Acquire}
-	w, ok := rs.waiters[key]
-	if ok {
+	ws := rs.waiters[key]
+	if len(ws) > 0 {
 		delete(rs.waiters, key)
-		rs.l.stats.details[w.name].recordWait(rs.w.now - w.since)
+		rs.l.stats.details[ws[0].name].recordWait(rs.w.now - ws[0].since)
 	}
-	return w, ok
+	return ws
 }
 
 // takeWaiters removes the waiters whose lock name matches and returns them in a deterministic order (W9).
 func (rs *responder) takeWaiters(match func(name string) bool) (ws []waiter) {
-	for k, w := range rs.waiters {
-		if match(w.name) {
-			ws = append(ws, w)
+	for k, of := range rs.waiters {
+		if match(of[0].name) {
+			ws = append(ws, of...)
 			delete(rs.waiters, k)
 		}
 	}
@@ -220,7 +228,13 @@ func (rs *responder) failWaiters() {
 
 // streamClosed drops all references to a stream. Its waits remain in the state machine.
 func (rs *responder) streamClosed(s StreamID) {
-	maps.DeleteFunc(rs.waiters, func(_ waitKey, w waiter) bool { return w.stream == s })
+	for k, ws := range rs.waiters {
+		if rest := withoutStream(ws, s); len(rest) == 0 {
+			delete(rs.waiters, k)
+		} else if len(rest) < len(ws) {
+			rs.waiters[k] = rest
+		}
+	}
 	maps.DeleteFunc(rs.streams, func(_ shard.Registration, bound StreamID) bool { return bound == s })
 }
 

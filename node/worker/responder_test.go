@@ -7,9 +7,14 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
-// A request from a closed stream may arrive after its retry on a new stream. The grant must still go to the
-// new stream.
-func TestClosedStreamDoesNotDivertGrant(t *testing.T) {
+// A request may arrive after its retry on a new stream, and before or after the node learns that its own stream is
+// closed. The grant must still go to the new stream.
+func TestLateRequestDoesNotDivertGrant(t *testing.T) {
+	t.Run("closed before", func(t *testing.T) { testLateRequest(t, true) })
+	t.Run("closed after", func(t *testing.T) { testLateRequest(t, false) })
+}
+
+func testLateRequest(t *testing.T, closedBefore bool) {
 	s := newSim(t, 1, 3, 1)
 	a, b := s.client(1, 60_000), s.client(1, 60_000)
 	s.run(100 * milli)
@@ -26,11 +31,17 @@ func TestClosedStreamDoesNotDivertGrant(t *testing.T) {
 	old, fresh := StreamID(900), StreamID(901)
 	s.send(n, old, 1, request(b, old))
 	s.run(100 * milli)
-	n.in.StreamsClosed = append(n.in.StreamsClosed, old)
+	if closedBefore {
+		n.in.StreamsClosed = append(n.in.StreamsClosed, old)
+	}
 	s.run(100 * milli)
 	resend := s.send(n, fresh, 1, request(b, fresh))
 	s.run(100 * milli)
-	late := s.send(n, old, 1, request(b, old)) // delayed by a full inbox
+	late := s.send(n, old, 1, request(b, old)) // delayed by a full inbox or a slow link
+	s.run(100 * milli)
+	if !closedBefore {
+		n.in.StreamsClosed = append(n.in.StreamsClosed, old)
+	}
 	s.run(100 * milli)
 	s.do(1, a.stream, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
 		Header: &nodev1.SessionHeader{Registration: a.reg, StreamGen: a.streamGen}, Id: &nodev1.AcquireId{Seq: 1},
