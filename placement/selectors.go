@@ -33,6 +33,18 @@ func EncodeSelectors(list []shard.Selector) []*placementv1.Selector {
 	return out
 }
 
+// CompareOwnership returns the names that a shard owns although m does not list them, and the reverse. It ignores the
+// names of the shard's migration, and all names while the shard has yet to adopt the map after a recovery or promotion.
+func CompareOwnership(m *placementv1.Map, id uint32, owns []shard.Selector) (unlisted, missing []shard.Selector) {
+	s, mig := ShardByID(m, id), MigrationOf(m, id)
+	if s.GetAssignment() != nil || mig.GetRecoveringShard() == id {
+		return nil, nil
+	}
+	migrating, listed := DecodeSelectors(mig.GetNames()), Selectors(s)
+	return shard.WithoutAll(shard.WithoutAll(owns, listed), migrating),
+		shard.WithoutAll(shard.WithoutAll(listed, owns), migrating)
+}
+
 // SelectFrom returns the part of list with hashes of at least first: the names that move in a split at that
 // hash.
 func SelectFrom(list []shard.Selector, first uint64) []shard.Selector {

@@ -30,9 +30,16 @@ func (s peerService) HashReplica(
 	if err != nil {
 		return nil, err
 	}
-	view, applied, err := mb.workers.capture(ctx, shard.ID(q.Shard), q.Replica, q.Index)
+	id := shard.ID(q.Shard)
+	view, applied, err := mb.workers.capture(ctx, id, q.Replica, q.Index)
 	if view == nil {
-		return &nodev1.HashReplicaResponse{AppliedIndex: applied}, err
+		resp := &nodev1.HashReplicaResponse{AppliedIndex: applied}
+		mb.workers.Inspect(id, func(w *worker.Worker) {
+			if m := w.Machine(id); m != nil && q.Index == 0 {
+				resp.AppliedIndex, resp.Owns = m.Applied(), placement.EncodeSelectors(m.Selectors())
+			}
+		})
+		return resp, err
 	}
 	defer view.Close()
 	mb.workers.hashing.Lock()
@@ -88,7 +95,7 @@ func (a placementService) VerifyShard(
 	}
 	v := verification{n: a.n, m: m, shard: s, failed: make([]error, len(s.Replicas))}
 	for round, margin := 0, uint64(0); round < maxVerifyRounds && ctx.Err() == nil; round++ {
-		highest := v.highestApplied(ctx)
+		highest := v.mostAdvanced(ctx).GetAppliedIndex()
 		if highest == 0 {
 			return v.response(0, nil), nil
 		}
@@ -98,7 +105,8 @@ func (a placementService) VerifyShard(
 		case !reached:
 			margin = 0
 		default:
-			return v.response(highest+margin, results), nil
+			resp := v.response(highest+margin, results)
+			return resp, v.compareOwnership(ctx, resp)
 		}
 	}
 	return nil, status.Errorf(codes.Aborted, "shard %d: the replicas did not meet at one index; try again", q.Shard)
@@ -135,14 +143,45 @@ func (v *verification) callAll(
 	wg.Wait()
 }
 
-// highestApplied returns the highest applied index, or 0 if no replica responds.
-func (v *verification) highestApplied(ctx context.Context) (highest uint64) {
+// mostAdvanced returns the response of the replica with the highest applied index, or nil if none responds.
+func (v *verification) mostAdvanced(ctx context.Context) (best *nodev1.HashReplicaResponse) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	v.callAll(ctx, 0, func(i int, r *nodev1.HashReplicaResponse, err error) {
-		highest, v.failed[i] = max(highest, r.GetAppliedIndex()), err
+		if v.failed[i] = err; r.GetAppliedIndex() > best.GetAppliedIndex() {
+			best = r
+		}
 	})
-	return highest
+	return best
+}
+
+// compareOwnership adds the differences between the shard's names and the map to resp. A difference counts only if the
+// newest map after the read has the same entry for the shard as a map from before. Otherwise a migration explains it.
+func (v *verification) compareOwnership(ctx context.Context, resp *placementv1.VerifyShardResponse) error {
+	id, before := v.shard.Id, v.m
+	for range maxVerifyRounds {
+		owns, responded := placement.DecodeSelectors(v.mostAdvanced(ctx).GetOwns()), 0
+		for _, err := range v.failed {
+			if err == nil {
+				responded++
+			}
+		}
+		unlisted, missing := placement.CompareOwnership(before, id, owns)
+		if responded <= len(v.failed)/2 || len(unlisted)+len(missing) == 0 {
+			return nil
+		}
+		after := v.n.peers.newestMap(before)
+		if local := v.n.maps.get(); local.Generation > after.Generation {
+			after = local
+		}
+		if placement.ShardByID(after, id).GetGeneration() == placement.ShardByID(before, id).GetGeneration() &&
+			placement.MigrationOf(after, id).GetId() == placement.MigrationOf(before, id).GetId() {
+			resp.Unlisted, resp.Missing = placement.EncodeSelectors(unlisted), placement.EncodeSelectors(missing)
+			return nil
+		}
+		before = after
+	}
+	return status.Errorf(codes.Aborted, "shard %d: its names kept changing; try again", id)
 }
 
 // hashAll requests the hashes at index. It reports whether any replica had passed the index, which ends the round, and

@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/proto"
 )
 
 // A shard keeps granting locks for as long as its replicas take to hash their states, and the hashes are still those of
@@ -39,5 +41,62 @@ func TestVerifyDoesNotBlockWorkers(t *testing.T) {
 		if len(r.Replicas) != 3 || h.Hash == nil || *h.Hash != r.Replicas[0].GetHash() {
 			t.Fatalf("got %v, want three equal hashes", r)
 		}
+	}
+}
+
+// Migrations cause no difference between the shards and the map. A map with the owners swapped does.
+func TestVerifyComparesOwnership(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 3)
+	m := c.init(2)
+	names := placement.Selectors(m.Shards[1])
+	verify := func(id uint32) (r *placementv1.VerifyShardResponse) {
+		c.eventually("the shard is verified", func() bool {
+			r, _ = placementService{n: c.nodes[id]}.VerifyShard(t.Context(), &placementv1.VerifyShardRequest{Shard: id})
+			return r != nil
+		})
+		return r
+	}
+	propose := func(command placement.Command) {
+		c.eventually("the map changes", func() bool {
+			for _, n := range c.nodes {
+				if next, err := n.member.Load().proposer.propose(t.Context(), command); err == nil {
+					m = next
+					return true
+				}
+			}
+			return false
+		})
+	}
+	merge := func(from, to uint32) {
+		propose(placement.BeginMigration{
+			Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: from, To: to, Names: names, Actor: "test",
+		})
+	}
+	for _, from := range []uint32{1, 2} {
+		merge(from, 3-from)
+		for done := false; !done; {
+			now := c.nodes[0].maps.get()
+			done = now.Generation > m.Generation && len(now.Migrations) == 0
+			for _, id := range []uint32{1, 2} {
+				if r := verify(id); len(r.Unlisted)+len(r.Missing) > 0 {
+					t.Fatalf("shard %d during a migration: %v", id, r)
+				}
+			}
+		}
+	}
+
+	wrong := proto.CloneOf(c.nodes[0].maps.get())
+	wrong.Generation += 100
+	wrong.Shards[1].Owns, wrong.Shards[2].Owns = wrong.Shards[2].Owns, wrong.Shards[1].Owns
+	for _, n := range c.nodes {
+		n.maps.set(wrong)
+	}
+	r := verify(1)
+	want := &placementv1.VerifyShardResponse{
+		Index: r.Index, Replicas: r.Replicas, Unlisted: wrong.Shards[2].Owns, Missing: wrong.Shards[1].Owns,
+	}
+	if !proto.Equal(r, want) {
+		t.Errorf("with a wrong map: got %v, want %v", r, want)
 	}
 }

@@ -6,7 +6,9 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
 	"github.com/spf13/cobra"
 )
 
@@ -15,19 +17,67 @@ const (
 	verifyEqual      = "equal"
 	verifyIncomplete = "incomplete"
 	verifyDiverged   = "diverged"
+	verifyMisowned   = "misowned"
 )
 
 // verifiedShard is the JSON output for one shard of cluster verify.
 type verifiedShard struct {
 	Shard uint32 `json:"shard"`
-	// Result is equal, incomplete or diverged.
+	// Result is equal, incomplete, misowned or diverged.
 	Result   string        `json:"result"`
 	Index    uint64        `json:"index"`
 	Replicas []replicaHash `json:"replicas"`
 	// Diverged names the nodes whose hash is not that of a majority of the replicas.
 	Diverged []string `json:"diverged"`
+	// Ownership lists the names of which the map gives another account than the shard.
+	Ownership []ownershipFault `json:"ownership"`
 	// Error is set if the shard could not be verified at all.
 	Error string `json:"error"`
+}
+
+// ownershipFault describes names that a shard owns or lacks contrary to the map.
+type ownershipFault struct {
+	// Kind is one of:
+	//   - two_owners: the shard owns the names, and so does Other, to which the map gives them;
+	//   - wrong_owner: the shard owns the names in place of Other;
+	//   - no_owner: the map gives the names to the shard, but no verified shard owns them.
+	Kind  string      `json:"kind"`
+	Other uint32      `json:"other_shard"`
+	Names selectorRow `json:"names"`
+}
+
+func (f ownershipFault) String() string {
+	switch f.Kind {
+	case "two_owners":
+		return fmt.Sprintf("two owners, with shard %d: %s", f.Other, f.Names)
+	case "wrong_owner":
+		return fmt.Sprintf("owned in place of shard %d: %s", f.Other, f.Names)
+	}
+	return fmt.Sprintf("no owner: %s", f.Names)
+}
+
+// ownershipFaults classifies the differences between one shard and m. verified has the responses by shard. A shard
+// without a response is assumed to match the map.
+func ownershipFaults(
+	m *placementv1.Map, id uint32, verified map[uint32]*placementv1.VerifyShardResponse,
+) []ownershipFault {
+	faults := []ownershipFault{}
+	add := func(kind string, other uint32, names []shard.Selector) {
+		for _, row := range selectorRows(placement.EncodeSelectors(names)) {
+			faults = append(faults, ownershipFault{kind, other, row})
+		}
+	}
+	unlisted := placement.DecodeSelectors(verified[id].GetUnlisted())
+	unowned := placement.DecodeSelectors(verified[id].GetMissing())
+	for _, o := range m.Shards {
+		theirs := shard.WithoutAll(unlisted, shard.WithoutAll(unlisted, placement.Selectors(o)))
+		shared := shard.WithoutAll(theirs, placement.DecodeSelectors(verified[o.Id].GetMissing()))
+		add("two_owners", o.Id, shared)
+		add("wrong_owner", o.Id, shard.WithoutAll(theirs, shared))
+		unowned = shard.WithoutAll(unowned, placement.DecodeSelectors(verified[o.Id].GetUnlisted()))
+	}
+	add("no_owner", 0, unowned)
+	return faults
 }
 
 // replicaHash has either a hash, as 16 hexadecimal digits, or an error.
@@ -70,6 +120,9 @@ func (s verifiedShard) cells() []string {
 	if len(s.Diverged) > 0 {
 		details = append(details, "not the majority's state: "+strings.Join(s.Diverged, ", "))
 	}
+	for _, f := range s.Ownership {
+		details = append(details, f.String())
+	}
 	if s.Error != "" {
 		details = append(details, s.Error)
 	}
@@ -90,7 +143,7 @@ func (s verifiedShard) cells() []string {
 func newClusterVerify(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "verify [SHARD...]",
-		Short: "Check that the replicas of each shard have the same state",
+		Short: "Check that replicas agree with each other and with the placement map",
 		Long: example(`
 			mortise cluster verify
 			mortise cluster verify 3 4 -o json`) +
@@ -98,8 +151,12 @@ func newClusterVerify(a *app) *cobra.Command {
 hashes. By default it verifies every shard, one at a time. Shards keep serving: each
 node hashes a copy-on-write view in the background, on at most one core.
 
-  equal       all replicas have the same hash
+Also compares the lock names that each shard owns with the placement map, except for
+names that are migrating and shards of which no majority responds.
+
+  equal       all replicas have the same hash, and the shard's names match the map
   incomplete  a replica is down or behind, and the others are equal; exits with 3
+  misowned    names have two owners, none, or not the one in the map; exits with 1
   diverged    hashes differ, because of faulty hardware or a bug; exits with 1
 ` + exitCodesHelp(3, 66, 69),
 		Args: cobra.ArbitraryArgs,
@@ -124,8 +181,7 @@ node hashes a copy-on-write view in the background, on at most one core.
 			}
 		}
 		var result verifyResult
-		var table [][]string
-		byResult := map[string][]uint32{}
+		verified := map[uint32]*placementv1.VerifyShardResponse{}
 		for _, id := range ids {
 			r, err := callPlacement(cmd.Context(), a, "cluster verify", &placementv1.VerifyShardRequest{Shard: id},
 				placementv1.PlacementServiceClient.VerifyShard)
@@ -137,8 +193,16 @@ node hashes a copy-on-write view in the background, on at most one core.
 				}
 				s.Result, s.Error = verifyIncomplete, e.Err.Error()
 			}
-			result.Shards, table = append(result.Shards, s), append(table, s.cells())
-			byResult[s.Result] = append(byResult[s.Result], id)
+			result.Shards, verified[id] = append(result.Shards, s), r
+		}
+		var table [][]string
+		byResult := map[string][]uint32{}
+		for i := range result.Shards {
+			s := &result.Shards[i]
+			if s.Ownership = ownershipFaults(m, s.Shard, verified); len(s.Ownership) > 0 && s.Result != verifyDiverged {
+				s.Result = verifyMisowned
+			}
+			table, byResult[s.Result] = append(table, s.cells()), append(byResult[s.Result], s.Shard)
 		}
 		if err := a.print(result, "SHARD INDEX HASHED RESULT DETAILS", table); err != nil {
 			return err
@@ -146,6 +210,10 @@ node hashes a copy-on-write view in the background, on at most one core.
 		if ids := byResult[verifyDiverged]; len(ids) > 0 {
 			return &Error{Err: fmt.Errorf("replicas have diverged in %s", formatShards(ids)),
 				Next: "follow docs/runbook.md#replica-diverged"}
+		}
+		if ids := byResult[verifyMisowned]; len(ids) > 0 {
+			return &Error{Err: fmt.Errorf("the lock names of %s differ from the placement map", formatShards(ids)),
+				Next: "follow docs/runbook.md#names-misowned"}
 		}
 		if ids := byResult[verifyIncomplete]; len(ids) > 0 {
 			return &Error{Kind: Degraded, Err: fmt.Errorf("not all replicas of %s were compared", formatShards(ids)),

@@ -4940,7 +4940,9 @@ type HashReplicaResponse struct {
 	// Unset if the replica had already applied a later entry, or did not reach the index in time.
 	Hash *uint64 `protobuf:"fixed64,1,opt,name=hash,proto3,oneof" json:"hash,omitempty"`
 	// Set if hash is not.
-	AppliedIndex  uint64 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	AppliedIndex uint64 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	// The names that the replica owns at applied_index. Set only if the request's index is 0.
+	Owns          []*v1.Selector `protobuf:"bytes,3,rep,name=owns,proto3" json:"owns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4987,6 +4989,13 @@ func (x *HashReplicaResponse) GetAppliedIndex() uint64 {
 		return x.AppliedIndex
 	}
 	return 0
+}
+
+func (x *HashReplicaResponse) GetOwns() []*v1.Selector {
+	if x != nil {
+		return x.Owns
+	}
+	return nil
 }
 
 type StatusResponse struct {
@@ -7326,10 +7335,11 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x18\n" +
 	"\areplica\x18\x03 \x01(\x04R\areplica\x12\x14\n" +
-	"\x05index\x18\x04 \x01(\x04R\x05index\"\\\n" +
+	"\x05index\x18\x04 \x01(\x04R\x05index\"\x90\x01\n" +
 	"\x13HashReplicaResponse\x12\x17\n" +
 	"\x04hash\x18\x01 \x01(\x06H\x00R\x04hash\x88\x01\x01\x12#\n" +
-	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndexB\a\n" +
+	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x122\n" +
+	"\x04owns\x18\x03 \x03(\v2\x1e.mortise.placement.v1.SelectorR\x04ownsB\a\n" +
 	"\x05_hash\"i\n" +
 	"\x0eStatusResponse\x128\n" +
 	"\x06status\x18\x01 \x01(\v2 .mortise.placement.v1.NodeStatusR\x06status\x12\x1d\n" +
@@ -7760,58 +7770,59 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	53,  // 89: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
 	56,  // 90: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
 	114, // 91: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	115, // 92: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	116, // 93: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	70,  // 94: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	117, // 95: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	104, // 96: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	104, // 97: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	80,  // 98: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	81,  // 99: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	79,  // 100: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	82,  // 101: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	80,  // 102: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	83,  // 103: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	83,  // 104: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
-	114, // 105: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	114, // 106: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	1,   // 107: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	47,  // 108: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	52,  // 109: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	55,  // 110: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	58,  // 111: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	60,  // 112: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	61,  // 113: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	64,  // 114: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	66,  // 115: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	68,  // 116: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	71,  // 117: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	73,  // 118: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	75,  // 119: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	77,  // 120: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	86,  // 121: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	84,  // 122: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
-	3,   // 123: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	50,  // 124: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	54,  // 125: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	57,  // 126: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	59,  // 127: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	63,  // 128: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	62,  // 129: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	65,  // 130: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	67,  // 131: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	69,  // 132: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	72,  // 133: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	74,  // 134: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	76,  // 135: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	78,  // 136: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	87,  // 137: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	85,  // 138: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
-	123, // [123:139] is the sub-list for method output_type
-	107, // [107:123] is the sub-list for method input_type
-	107, // [107:107] is the sub-list for extension type_name
-	107, // [107:107] is the sub-list for extension extendee
-	0,   // [0:107] is the sub-list for field type_name
+	104, // 92: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
+	115, // 93: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	116, // 94: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	70,  // 95: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	117, // 96: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	104, // 97: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	104, // 98: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	80,  // 99: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	81,  // 100: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	79,  // 101: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	82,  // 102: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	80,  // 103: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	83,  // 104: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	83,  // 105: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
+	114, // 106: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	114, // 107: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	1,   // 108: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	47,  // 109: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	52,  // 110: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	55,  // 111: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	58,  // 112: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	60,  // 113: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	61,  // 114: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	64,  // 115: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	66,  // 116: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
+	68,  // 117: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	71,  // 118: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	73,  // 119: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	75,  // 120: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	77,  // 121: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	86,  // 122: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	84,  // 123: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
+	3,   // 124: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	50,  // 125: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	54,  // 126: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	57,  // 127: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	59,  // 128: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	63,  // 129: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	62,  // 130: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	65,  // 131: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	67,  // 132: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
+	69,  // 133: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	72,  // 134: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	74,  // 135: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	76,  // 136: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	78,  // 137: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	87,  // 138: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	85,  // 139: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
+	124, // [124:140] is the sub-list for method output_type
+	108, // [108:124] is the sub-list for method input_type
+	108, // [108:108] is the sub-list for extension type_name
+	108, // [108:108] is the sub-list for extension extendee
+	0,   // [0:108] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }

@@ -104,104 +104,6 @@ func (x *Certificate) GetKey() string {
 	return ""
 }
 
-type VerifyShardRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shard         uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VerifyShardRequest) Reset() {
-	*x = VerifyShardRequest{}
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VerifyShardRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VerifyShardRequest) ProtoMessage() {}
-
-func (x *VerifyShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VerifyShardRequest.ProtoReflect.Descriptor instead.
-func (*VerifyShardRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *VerifyShardRequest) GetShard() uint32 {
-	if x != nil {
-		return x.Shard
-	}
-	return 0
-}
-
-type VerifyShardResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The log index at which the states were hashed; 0 if no replica has a hash.
-	Index uint64 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
-	// One entry for each of the shard's replicas in the map.
-	Replicas      []*ReplicaHash `protobuf:"bytes,2,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *VerifyShardResponse) Reset() {
-	*x = VerifyShardResponse{}
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *VerifyShardResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*VerifyShardResponse) ProtoMessage() {}
-
-func (x *VerifyShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use VerifyShardResponse.ProtoReflect.Descriptor instead.
-func (*VerifyShardResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *VerifyShardResponse) GetIndex() uint64 {
-	if x != nil {
-		return x.Index
-	}
-	return 0
-}
-
-func (x *VerifyShardResponse) GetReplicas() []*ReplicaHash {
-	if x != nil {
-		return x.Replicas
-	}
-	return nil
-}
-
 // ReplicaHash is the state of one replica at VerifyShardResponse.index. Exactly one of hash and error is set.
 type ReplicaHash struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -216,7 +118,7 @@ type ReplicaHash struct {
 
 func (x *ReplicaHash) Reset() {
 	*x = ReplicaHash{}
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[3]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -228,7 +130,7 @@ func (x *ReplicaHash) String() string {
 func (*ReplicaHash) ProtoMessage() {}
 
 func (x *ReplicaHash) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[3]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -241,7 +143,7 @@ func (x *ReplicaHash) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaHash.ProtoReflect.Descriptor instead.
 func (*ReplicaHash) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{3}
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *ReplicaHash) GetReplica() uint64 {
@@ -281,7 +183,7 @@ type GetDebugFilesRequest struct {
 
 func (x *GetDebugFilesRequest) Reset() {
 	*x = GetDebugFilesRequest{}
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[4]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -293,7 +195,7 @@ func (x *GetDebugFilesRequest) String() string {
 func (*GetDebugFilesRequest) ProtoMessage() {}
 
 func (x *GetDebugFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[4]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -306,7 +208,7 @@ func (x *GetDebugFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDebugFilesRequest.ProtoReflect.Descriptor instead.
 func (*GetDebugFilesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{4}
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *GetDebugFilesRequest) GetNode() uint64 {
@@ -326,7 +228,7 @@ type GetDebugFilesResponse struct {
 
 func (x *GetDebugFilesResponse) Reset() {
 	*x = GetDebugFilesResponse{}
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[5]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -338,7 +240,7 @@ func (x *GetDebugFilesResponse) String() string {
 func (*GetDebugFilesResponse) ProtoMessage() {}
 
 func (x *GetDebugFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[5]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -351,7 +253,7 @@ func (x *GetDebugFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDebugFilesResponse.ProtoReflect.Descriptor instead.
 func (*GetDebugFilesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{5}
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *GetDebugFilesResponse) GetFiles() map[string][]byte {
@@ -371,12 +273,7 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\x12not_before_unix_ms\x18\x02 \x01(\x03R\x0fnotBeforeUnixMs\x12)\n" +
 	"\x11not_after_unix_ms\x18\x03 \x01(\x03R\x0enotAfterUnixMs\x12\x14\n" +
 	"\x05hosts\x18\x04 \x03(\tR\x05hosts\x12\x10\n" +
-	"\x03key\x18\x05 \x01(\tR\x03key\"*\n" +
-	"\x12VerifyShardRequest\x12\x14\n" +
-	"\x05shard\x18\x01 \x01(\rR\x05shard\"j\n" +
-	"\x13VerifyShardResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\x12=\n" +
-	"\breplicas\x18\x02 \x03(\v2!.mortise.placement.v1.ReplicaHashR\breplicas\"s\n" +
+	"\x03key\x18\x05 \x01(\tR\x03key\"s\n" +
 	"\vReplicaHash\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\x04R\areplica\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x17\n" +
@@ -404,24 +301,21 @@ func file_mortise_placement_v1_diagnosis_proto_rawDescGZIP() []byte {
 	return file_mortise_placement_v1_diagnosis_proto_rawDescData
 }
 
-var file_mortise_placement_v1_diagnosis_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_mortise_placement_v1_diagnosis_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_mortise_placement_v1_diagnosis_proto_goTypes = []any{
 	(*Certificate)(nil),           // 0: mortise.placement.v1.Certificate
-	(*VerifyShardRequest)(nil),    // 1: mortise.placement.v1.VerifyShardRequest
-	(*VerifyShardResponse)(nil),   // 2: mortise.placement.v1.VerifyShardResponse
-	(*ReplicaHash)(nil),           // 3: mortise.placement.v1.ReplicaHash
-	(*GetDebugFilesRequest)(nil),  // 4: mortise.placement.v1.GetDebugFilesRequest
-	(*GetDebugFilesResponse)(nil), // 5: mortise.placement.v1.GetDebugFilesResponse
-	nil,                           // 6: mortise.placement.v1.GetDebugFilesResponse.FilesEntry
+	(*ReplicaHash)(nil),           // 1: mortise.placement.v1.ReplicaHash
+	(*GetDebugFilesRequest)(nil),  // 2: mortise.placement.v1.GetDebugFilesRequest
+	(*GetDebugFilesResponse)(nil), // 3: mortise.placement.v1.GetDebugFilesResponse
+	nil,                           // 4: mortise.placement.v1.GetDebugFilesResponse.FilesEntry
 }
 var file_mortise_placement_v1_diagnosis_proto_depIdxs = []int32{
-	3, // 0: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
-	6, // 1: mortise.placement.v1.GetDebugFilesResponse.files:type_name -> mortise.placement.v1.GetDebugFilesResponse.FilesEntry
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	4, // 0: mortise.placement.v1.GetDebugFilesResponse.files:type_name -> mortise.placement.v1.GetDebugFilesResponse.FilesEntry
+	1, // [1:1] is the sub-list for method output_type
+	1, // [1:1] is the sub-list for method input_type
+	1, // [1:1] is the sub-list for extension type_name
+	1, // [1:1] is the sub-list for extension extendee
+	0, // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_diagnosis_proto_init() }
@@ -429,14 +323,14 @@ func file_mortise_placement_v1_diagnosis_proto_init() {
 	if File_mortise_placement_v1_diagnosis_proto != nil {
 		return
 	}
-	file_mortise_placement_v1_diagnosis_proto_msgTypes[3].OneofWrappers = []any{}
+	file_mortise_placement_v1_diagnosis_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_diagnosis_proto_rawDesc), len(file_mortise_placement_v1_diagnosis_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -6595,6 +6595,122 @@ func (x *ApplyPlanResponse) GetRejected() []string {
 	return nil
 }
 
+type VerifyShardRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Shard         uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifyShardRequest) Reset() {
+	*x = VerifyShardRequest{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifyShardRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifyShardRequest) ProtoMessage() {}
+
+func (x *VerifyShardRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifyShardRequest.ProtoReflect.Descriptor instead.
+func (*VerifyShardRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{85}
+}
+
+func (x *VerifyShardRequest) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+type VerifyShardResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The log index at which the states were hashed; 0 if no replica has a hash.
+	Index uint64 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	// One entry for each of the shard's replicas in the map.
+	Replicas []*ReplicaHash `protobuf:"bytes,2,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	// The names that the shard owns although the map does not list them, and the reverse. Migrating names are not
+	// compared. Both are empty if no majority of the replicas responded, or a recovery or promotion is still in progress.
+	Unlisted      []*Selector `protobuf:"bytes,3,rep,name=unlisted,proto3" json:"unlisted,omitempty"`
+	Missing       []*Selector `protobuf:"bytes,4,rep,name=missing,proto3" json:"missing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerifyShardResponse) Reset() {
+	*x = VerifyShardResponse{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerifyShardResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerifyShardResponse) ProtoMessage() {}
+
+func (x *VerifyShardResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerifyShardResponse.ProtoReflect.Descriptor instead.
+func (*VerifyShardResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{86}
+}
+
+func (x *VerifyShardResponse) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *VerifyShardResponse) GetReplicas() []*ReplicaHash {
+	if x != nil {
+		return x.Replicas
+	}
+	return nil
+}
+
+func (x *VerifyShardResponse) GetUnlisted() []*Selector {
+	if x != nil {
+		return x.Unlisted
+	}
+	return nil
+}
+
+func (x *VerifyShardResponse) GetMissing() []*Selector {
+	if x != nil {
+		return x.Missing
+	}
+	return nil
+}
+
 var File_mortise_placement_v1_placement_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_placement_proto_rawDesc = "" +
@@ -7124,7 +7240,14 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x05actor\x18\x02 \x01(\tR\x05actor\"I\n" +
 	"\x11ApplyPlanResponse\x12\x18\n" +
 	"\astarted\x18\x01 \x01(\rR\astarted\x12\x1a\n" +
-	"\brejected\x18\x02 \x03(\tR\brejected*w\n" +
+	"\brejected\x18\x02 \x03(\tR\brejected\"*\n" +
+	"\x12VerifyShardRequest\x12\x14\n" +
+	"\x05shard\x18\x01 \x01(\rR\x05shard\"\xe0\x01\n" +
+	"\x13VerifyShardResponse\x12\x14\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\x12=\n" +
+	"\breplicas\x18\x02 \x03(\v2!.mortise.placement.v1.ReplicaHashR\breplicas\x12:\n" +
+	"\bunlisted\x18\x03 \x03(\v2\x1e.mortise.placement.v1.SelectorR\bunlisted\x128\n" +
+	"\amissing\x18\x04 \x03(\v2\x1e.mortise.placement.v1.SelectorR\amissing*w\n" +
 	"\tNodeState\x12\x1a\n" +
 	"\x16NODE_STATE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11NODE_STATE_ACTIVE\x10\x01\x12\x17\n" +
@@ -7206,7 +7329,7 @@ func file_mortise_placement_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_placement_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
+var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
 var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(NodeState)(0),                  // 0: mortise.placement.v1.NodeState
 	(OperatorKind)(0),               // 1: mortise.placement.v1.OperatorKind
@@ -7299,20 +7422,21 @@ var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(*PlannedChange)(nil),           // 88: mortise.placement.v1.PlannedChange
 	(*ApplyPlanRequest)(nil),        // 89: mortise.placement.v1.ApplyPlanRequest
 	(*ApplyPlanResponse)(nil),       // 90: mortise.placement.v1.ApplyPlanResponse
-	(*Policy)(nil),                  // 91: mortise.placement.v1.Policy
-	(*Quotas)(nil),                  // 92: mortise.placement.v1.Quotas
-	(*Certificate)(nil),             // 93: mortise.placement.v1.Certificate
-	(*NodeActivity)(nil),            // 94: mortise.placement.v1.NodeActivity
-	(*VerifyShardRequest)(nil),      // 95: mortise.placement.v1.VerifyShardRequest
-	(*GetDebugFilesRequest)(nil),    // 96: mortise.placement.v1.GetDebugFilesRequest
-	(*GetHistoryRequest)(nil),       // 97: mortise.placement.v1.GetHistoryRequest
-	(*ListLossesRequest)(nil),       // 98: mortise.placement.v1.ListLossesRequest
-	(*GetUsageRequest)(nil),         // 99: mortise.placement.v1.GetUsageRequest
-	(*VerifyShardResponse)(nil),     // 100: mortise.placement.v1.VerifyShardResponse
-	(*GetDebugFilesResponse)(nil),   // 101: mortise.placement.v1.GetDebugFilesResponse
-	(*GetHistoryResponse)(nil),      // 102: mortise.placement.v1.GetHistoryResponse
-	(*ListLossesResponse)(nil),      // 103: mortise.placement.v1.ListLossesResponse
-	(*GetUsageResponse)(nil),        // 104: mortise.placement.v1.GetUsageResponse
+	(*VerifyShardRequest)(nil),      // 91: mortise.placement.v1.VerifyShardRequest
+	(*VerifyShardResponse)(nil),     // 92: mortise.placement.v1.VerifyShardResponse
+	(*Policy)(nil),                  // 93: mortise.placement.v1.Policy
+	(*Quotas)(nil),                  // 94: mortise.placement.v1.Quotas
+	(*Certificate)(nil),             // 95: mortise.placement.v1.Certificate
+	(*NodeActivity)(nil),            // 96: mortise.placement.v1.NodeActivity
+	(*ReplicaHash)(nil),             // 97: mortise.placement.v1.ReplicaHash
+	(*GetDebugFilesRequest)(nil),    // 98: mortise.placement.v1.GetDebugFilesRequest
+	(*GetHistoryRequest)(nil),       // 99: mortise.placement.v1.GetHistoryRequest
+	(*ListLossesRequest)(nil),       // 100: mortise.placement.v1.ListLossesRequest
+	(*GetUsageRequest)(nil),         // 101: mortise.placement.v1.GetUsageRequest
+	(*GetDebugFilesResponse)(nil),   // 102: mortise.placement.v1.GetDebugFilesResponse
+	(*GetHistoryResponse)(nil),      // 103: mortise.placement.v1.GetHistoryResponse
+	(*ListLossesResponse)(nil),      // 104: mortise.placement.v1.ListLossesResponse
+	(*GetUsageResponse)(nil),        // 105: mortise.placement.v1.GetUsageResponse
 }
 var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	9,   // 0: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
@@ -7323,8 +7447,8 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	11,  // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
 	7,   // 6: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
 	8,   // 7: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
-	91,  // 8: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
-	92,  // 9: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
+	93,  // 8: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
+	94,  // 9: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
 	0,   // 10: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
 	1,   // 11: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
 	2,   // 12: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
@@ -7363,8 +7487,8 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	4,   // 45: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
 	59,  // 46: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
 	60,  // 47: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	93,  // 48: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
-	94,  // 49: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
+	95,  // 48: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	96,  // 49: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
 	61,  // 50: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
 	12,  // 51: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
 	67,  // 52: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
@@ -7388,67 +7512,70 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	7,   // 70: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
 	88,  // 71: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
 	5,   // 72: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	48,  // 73: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	50,  // 74: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	52,  // 75: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	54,  // 76: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	95,  // 77: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
-	96,  // 78: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
-	97,  // 79: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
-	98,  // 80: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
-	62,  // 81: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	64,  // 82: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	70,  // 83: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	99,  // 84: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	76,  // 85: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	78,  // 86: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
-	80,  // 87: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	82,  // 88: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	84,  // 89: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	86,  // 90: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	89,  // 91: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	43,  // 92: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	18,  // 93: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	21,  // 94: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	23,  // 95: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	25,  // 96: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
-	27,  // 97: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
-	29,  // 98: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
-	33,  // 99: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	40,  // 100: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	49,  // 101: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	51,  // 102: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	53,  // 103: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	55,  // 104: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	100, // 105: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
-	101, // 106: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
-	102, // 107: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
-	103, // 108: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
-	63,  // 109: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	65,  // 110: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	71,  // 111: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	104, // 112: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	77,  // 113: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	79,  // 114: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
-	81,  // 115: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	83,  // 116: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	85,  // 117: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	87,  // 118: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	90,  // 119: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	47,  // 120: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	20,  // 121: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	22,  // 122: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	24,  // 123: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	26,  // 124: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
-	28,  // 125: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
-	30,  // 126: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
-	34,  // 127: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	42,  // 128: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	101, // [101:129] is the sub-list for method output_type
-	73,  // [73:101] is the sub-list for method input_type
-	73,  // [73:73] is the sub-list for extension type_name
-	73,  // [73:73] is the sub-list for extension extendee
-	0,   // [0:73] is the sub-list for field type_name
+	97,  // 73: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
+	15,  // 74: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
+	15,  // 75: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
+	48,  // 76: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	50,  // 77: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	52,  // 78: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	54,  // 79: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	91,  // 80: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
+	98,  // 81: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
+	99,  // 82: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
+	100, // 83: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
+	62,  // 84: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	64,  // 85: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	70,  // 86: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	101, // 87: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	76,  // 88: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	78,  // 89: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
+	80,  // 90: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	82,  // 91: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	84,  // 92: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	86,  // 93: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	89,  // 94: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	43,  // 95: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	18,  // 96: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	21,  // 97: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	23,  // 98: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	25,  // 99: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
+	27,  // 100: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
+	29,  // 101: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
+	33,  // 102: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	40,  // 103: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	49,  // 104: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	51,  // 105: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	53,  // 106: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	55,  // 107: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	92,  // 108: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
+	102, // 109: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
+	103, // 110: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
+	104, // 111: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
+	63,  // 112: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	65,  // 113: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	71,  // 114: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	105, // 115: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	77,  // 116: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	79,  // 117: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
+	81,  // 118: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	83,  // 119: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	85,  // 120: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	87,  // 121: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	90,  // 122: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	47,  // 123: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	20,  // 124: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	22,  // 125: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	24,  // 126: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	26,  // 127: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
+	28,  // 128: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
+	30,  // 129: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
+	34,  // 130: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	42,  // 131: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	104, // [104:132] is the sub-list for method output_type
+	76,  // [76:104] is the sub-list for method input_type
+	76,  // [76:76] is the sub-list for extension type_name
+	76,  // [76:76] is the sub-list for extension extendee
+	0,   // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
@@ -7477,7 +7604,7 @@ func file_mortise_placement_v1_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_placement_proto_rawDesc), len(file_mortise_placement_v1_placement_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   85,
+			NumMessages:   87,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
