@@ -81,9 +81,9 @@ func TestLateUnaryAcquireIsCancelled(t *testing.T) {
 
 // The client's host fails after it has sent a renewal to a paused gateway.
 func TestPausedGatewayDoesNotExtendLease(t *testing.T) {
-	const ttl, pause = 6 * second, 2750 * ms
+	const ttl, pause, step = 6 * second, 2750 * ms, 500 * ms
 	for _, kind := range []string{"unary", "stream"} {
-		t.Run(kind, func(t *testing.T) {
+		for phase := Time(0); phase < ttl/3; phase += step { // in one phase, a renewal is sent in the first step
 			w := scenario(t, Config{Seed: 1, Gateways: 1})
 			c, g := w.AddClient(), w.gws[0]
 			if kind == "unary" {
@@ -91,18 +91,18 @@ func TestPausedGatewayDoesNotExtendLease(t *testing.T) {
 			} else {
 				w.Lock(c.Open(ttl), exclusive("x", 0), 5*second)
 			}
-			w.Run(ttl + ttl/4)
+			w.Run(ttl + phase)
 			g.p.pause(false)
-			w.Run(ttl / 3) // the client sends one renewal
+			w.Run(step)
 			c.p.pause(false)
 			died := w.now
-			w.Run(pause)
+			w.Run(pause - step)
 			g.p.resume()
 			freed := w.Until(2*ttl, func() bool { return !w.hasHolder("x") })
 			if after := w.now - died; !freed || after > ttl+300*ms {
-				t.Errorf("a lease of %v ended %v after the client's last message; %v", ttl, after, w.problems)
+				t.Errorf("%s: a lease of %v ended %v after the client's last message; %v", kind, ttl, after, w.problems)
 			}
-		})
+		}
 	}
 }
 
@@ -117,7 +117,7 @@ func TestLeaseSurvivesPausedGateway(t *testing.T) {
 		w.gws[0].p.pause(false)
 		w.Run(ttl / 2)
 		w.gws[0].p.resume()
-		if w.Run(2 * ttl); !h.actsAsHolder || !g.Protected() {
+		if w.Run(2 * ttl); !h.actsAsHolder || !g.Protected() || len(w.problems) > 0 {
 			t.Errorf("phase %v: unary held: %v, stream held: %v; %v", phase, h.actsAsHolder, g.Protected(), w.problems)
 		}
 	}
