@@ -149,6 +149,7 @@ func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
 	repeat("http-acquire", func(name string) error {
 		hold, err := acquire(newcomer, name)
 		if err == nil {
+			hold["session_id"] = id // a release by token alone is reported as a loss
 			_, err = c.post(holder, "Release", hold)
 		}
 		return err
