@@ -106,7 +106,7 @@ func (w recoveryScenario) checkRegrant(held []*Grant) {
 func TestRecoveryDuringMigration(t *testing.T) {
 	for _, lost := range []string{"source", "destination", "both"} {
 		for _, lag := range []bool{false, true} {
-			for steps := 5; steps <= 9; steps++ {
+			for steps := 1; steps <= 6; steps++ {
 				t.Run(fmt.Sprintf("%s/lag=%v/steps=%d", lost, lag, steps), func(t *testing.T) {
 					testRecoveryDuringMigration(newRecoveryScenario(t), lost, lag, steps)
 				})
@@ -127,7 +127,8 @@ func testRecoveryDuringMigration(w recoveryScenario, lost string, lag bool, step
 		}
 	}
 	w.startMerge(w.a, w.b, w.ownership.get(w.a).owns)
-	if !w.Until(10*second, func() bool { return w.ownership.changes >= steps }) {
+	before := w.ownership.changes
+	if !w.Until(10*second, func() bool { return w.ownership.changes >= before+steps }) {
 		w.t.Fatal("the migration did not get that far", w.problems)
 	}
 	w.recover(victims)
