@@ -102,8 +102,9 @@ type step struct {
 	kind  stepKind
 	hold  int    // position among the searched holds, in fencing token order
 	shows uint64 // for a Describe call: bit set of the holds it returned
-	// describes is a bit set of Describe calls: the step itself or, for the end of a hold, those that show the hold.
-	// Requiring them before the end spares the search many orders that would fail much later.
+	// describes is a bit set of Describe calls: the step itself, or those that must precede it. For the end of a hold,
+	// they are those that show the hold, and for its grant those that returned before its end without showing it.
+	// Requiring them spares the search many orders that would fail much later.
 	describes uint64
 }
 
@@ -132,9 +133,13 @@ func (x *index) searchWindow(l *lock, holds []hold, seen []observation, w *windo
 	source := make([]int, 0, cap(ops)) // per operation: the hold's index, or -1 minus the observation's index
 	for r, i := range ranked {
 		h := &holds[i]
-		ops = append(ops, porcupine.Operation{
-			Input: step{kind: stepGrant, hold: r}, Call: int64(h.grantLo), Return: int64(h.grantHi),
-		})
+		grant := step{kind: stepGrant, hold: r}
+		for n, s := range w.seen {
+			if seen[s].ret < h.endLo && !slices.Contains(seen[s].shows, i) {
+				grant.describes |= 1 << n
+			}
+		}
+		ops = append(ops, porcupine.Operation{Input: grant, Call: int64(h.grantLo), Return: int64(h.grantHi)})
 		source = append(source, i)
 		if h.endLo < len(x.ev) {
 			ret := int64(h.endHi)
@@ -190,7 +195,8 @@ func (x *index) model(holds []hold, ranked []int, steps *int) porcupine.Model {
 			bit := uint64(1) << op.hold
 			switch op.kind {
 			case stepGrant:
-				if st.granted != op.hold || !compatible(holds, ranked, st.held, op.hold) {
+				if st.granted != op.hold || op.describes&^st.described != 0 ||
+					!compatible(holds, ranked, st.held, op.hold) {
 					return false, st
 				}
 				return true, state{st.held | bit, st.granted + 1, st.described}
