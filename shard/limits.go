@@ -118,7 +118,7 @@ func (l Limits) Validate() error {
 	case r.Results < 0 || r.maxTTL() < MinTTL:
 		return errors.New("Retention.Idle and Retention.Redirects must be at least MinTTL, and no period negative")
 	case r.Results > r.Idle:
-		return errors.New("Retention.Results must not exceed Retention.Idle: results are dropped with their registration")
+		return errors.New("Retention.Results must not exceed Retention.Idle: results end with their registration")
 	case r.Tombstones <= max(r.Idle, r.Redirects):
 		return errors.New("Retention.Tombstones must exceed Retention.Idle and Retention.Redirects: a client learns " +
 			"from the tombstone that its registration has ended, and where its holds have migrated")

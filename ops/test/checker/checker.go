@@ -20,8 +20,9 @@ type Options struct {
 	// ForgivePaused treats a client as not acting as holder while it is paused. Set it if the observer cannot
 	// tell when a paused client's lease ran out and so records BeliefEnds only when the client resumes.
 	ForgivePaused bool
-	// ForcesMarked states that the history has a Forced event wherever a ForceRelease or Revoke ended a hold. Only those
-	// events then excuse an overlap. Otherwise a call without a definite outcome excuses all later holds in its scope.
+	// ForcesMarked states that the history has a Forced event wherever a ForceRelease or Revoke ended a hold. Only
+	// those events then excuse an overlap. Otherwise a call without a definite outcome excuses all later holds in its
+	// scope.
 	ForcesMarked bool
 	// MaxViolations limits the length of the result. The default is 20.
 	MaxViolations int
