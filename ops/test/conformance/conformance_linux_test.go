@@ -37,7 +37,17 @@ func newWorld(t *testing.T, hosts ...int) *world {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { net.Close() })
+	t.Cleanup(func() {
+		var lag time.Duration
+		for _, from := range net.Regions {
+			for _, to := range net.Regions {
+				lag = max(lag, net.Stats(from, to).MaxLag)
+			}
+		}
+		// A machine that is short of CPU delays all links, which a test cannot tell from a fault of the service.
+		t.Logf("the emulated network delivered packets up to %v late", lag.Round(time.Millisecond))
+		net.Close()
+	})
 	return &world{Cluster: cluster.New(t), net: net, log: &history.Log{}}
 }
 
