@@ -18,6 +18,22 @@ func untilSpan(t *testing.T, w *World, state shard.SpanState) {
 	}
 }
 
+// rehomeUntil pins the prefix "us/" to region 1, and runs the world until the span of a name has reached a state.
+func (w *World) rehomeUntil(t *testing.T, name string, state shard.SpanState) {
+	t.Helper()
+	source := w.shardOf(name)
+	w.faults.proposeWithRetry(0, placement.SetPin{Prefix: "us/", Region: regionNames[1], Actor: "test"})
+	if !w.Until(60*second, func() bool {
+		place, _ := w.currentState(source).Locate(name)
+		return place == shard.LocationFrozen
+	}) {
+		t.Fatalf("%s was not frozen; %v", name, w.problems)
+	}
+	if state != shard.SpanFrozen {
+		untilSpan(t, w, state)
+	}
+}
+
 // TestWANCutDuringRehoming cuts the WAN before the source has purged a span. The holders, their gateway and the source
 // are all in one region, so they must keep their locks for as long as the cut lasts.
 func TestWANCutDuringRehoming(t *testing.T) {
@@ -79,13 +95,7 @@ func TestDeadHolderExpiresAfterStalledMigration(t *testing.T) {
 	holder := w.AddClientIn(0)
 	held := w.Lock(holder.Open(ttl), exclusive("us/x", 0), 5*second)
 	next := w.Lock(w.AddClientIn(0).Open(60*second), exclusive("us/x", Wait), second)
-	source := w.shardOf("us/x")
-	w.faults.proposeWithRetry(0, placement.SetPin{Prefix: "us/", Region: regionNames[1], Actor: "test"})
-	w.Until(60*second, func() bool {
-		place, _ := w.currentState(source).Locate("us/x")
-		return place == shard.LocationFrozen
-	})
-	untilSpan(t, w, shard.SpanImported)
+	w.rehomeUntil(t, "us/x", shard.SpanImported)
 	heal := w.CutRegion(1, true, true)
 	w.Run(3 * ttl)
 	if !held.Protected() {
@@ -178,5 +188,58 @@ func TestMergeAfterPartialRevocation(t *testing.T) {
 	if !w.Until(30*second, next.Protected) || w.now-lostAt < req.LockDelay || len(w.problems) > 0 {
 		t.Errorf("waiter in state %d after %v, want a grant after the lock-delay; %v",
 			next.State, w.now-lostAt, w.problems)
+	}
+}
+
+// TestMigrationStallOutlastsRetention stalls a migration at each step for longer than any record is retained. The
+// gateways still reach both shards, so holds and queue positions must survive, also across elections and reconnects.
+func TestMigrationStallOutlastsRetention(t *testing.T) {
+	const name, ttl = "us/x", 10 * second
+	retention := shard.Retention{Results: ttl, Idle: 2 * ttl, Redirects: 2 * ttl, Tombstones: 3 * ttl}
+	for _, at := range []shard.SpanState{shard.SpanFrozen, shard.SpanImported, shard.SpanPurged} {
+		t.Run(fmt.Sprint(at), func(t *testing.T) {
+			w := scenario(t, Config{Seed: 401, Regions: 2, Driver: true, ShardLimits: shard.Limits{Retention: retention}})
+			unary := holdAll(t, w.AddClientIn(0).openUnary(ttl), name)[0]
+			var queue []*Grant
+			for i := range 3 {
+				queue = append(queue, w.Lock(w.AddClientIn(i%2).Open(ttl), exclusive(name, Wait), 500*ms))
+			}
+			w.rehomeUntil(t, name, at)
+			var heals []func()
+			for _, a := range w.nodes {
+				for _, b := range w.nodes {
+					if a.p.region < b.p.region {
+						heals = append(heals, w.CutLink(a.p.id, b.p.id))
+					}
+				}
+			}
+			for _, id := range w.lockShards()[:2] {
+				w.Run(ttl)
+				leader := w.Leader(id)
+				w.Crash(leader)
+				w.Run(ttl)
+				w.Restart(leader)
+				for _, g := range queue {
+					g.s.cur.c.abort()
+				}
+			}
+			if place, _ := w.currentState(w.shardOf(name)).Locate(name); place == shard.LocationLocal {
+				t.Fatal("the migration did not stall")
+			}
+			for _, heal := range heals {
+				heal()
+			}
+			if w.Run(ttl); !unary.actsAsHolder {
+				t.Fatalf("the hold was lost; %v", w.problems)
+			}
+			unary.release()
+			for i, g := range queue {
+				if !w.Until(2*second, g.Protected) {
+					t.Fatalf("waiter %d is in state %d; %v", i, g.State, w.problems)
+				}
+				g.Release()
+			}
+			end(t, w)
+		})
 	}
 }
