@@ -90,8 +90,8 @@ func TestPromisesHaveTests(t *testing.T) {
 				"marked as pending", m[1])
 		}
 	}
-	if len(rows) != 11 {
-		t.Errorf("ARCHITECTURE.md has %d promises, want P1 to P11", len(rows))
+	if len(rows) != 12 {
+		t.Errorf("ARCHITECTURE.md has %d promises, want P1 to P12", len(rows))
 	}
 }
 
