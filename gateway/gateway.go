@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	"github.com/mortise-lock/mortise/gateway/connlimit"
 	"github.com/mortise-lock/mortise/gateway/console"
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/gateway/httpjson"
@@ -24,6 +23,7 @@ import (
 	"github.com/mortise-lock/mortise/gateway/internal/quota"
 	"github.com/mortise-lock/mortise/gateway/sessiontoken"
 	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/proto/connlimit"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -33,6 +33,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/reflection"
 )
 
@@ -56,6 +57,8 @@ type Config struct {
 	HTTPListen string
 	// MaxConns and MaxHTTPConns bound the open connections of the two listeners; 0 means unlimited.
 	MaxConns, MaxHTTPConns int
+	// BufferBytes is connlimit.Config.BufferBytes for each of them.
+	BufferBytes int64
 	// HTTPHosts are additional names accepted in the Host header; see httpjson.CheckHost.
 	HTTPHosts []string
 	// TLS secures both listeners; nil means plaintext.
@@ -179,7 +182,12 @@ func New(cfg Config) (*Gateway, error) {
 	if g.service, g.guard, err = newService(g); err != nil {
 		return nil, fmt.Errorf("gateway: superusers: %w", err)
 	}
-	grpcConns, httpConns := connlimit.New(cfg.MaxConns, g.log), connlimit.New(cfg.MaxHTTPConns, g.log)
+	limiter := func(name string, maxConns int) *connlimit.Limiter {
+		return connlimit.New(connlimit.Config{
+			Name: name, MaxConns: maxConns, BufferBytes: cfg.BufferBytes, Logger: g.log, Registry: cfg.Registry,
+		})
+	}
+	grpcConns, httpConns := limiter("grpc", cfg.MaxConns), limiter("http", cfg.MaxHTTPConns)
 	if cfg.Listen != "" {
 		if g.lis, err = grpcConns.Listen(cfg.Listen); err != nil {
 			return nil, fmt.Errorf("gateway: listen for gRPC: %w", err)
@@ -193,14 +201,13 @@ func New(cfg Config) (*Gateway, error) {
 			return nil, fmt.Errorf("gateway: listen for HTTP: %w", err)
 		}
 		if cfg.TLS != nil {
-			// HTTP/2 is not offered, so that the connection limit also bounds the requests in flight.
 			g.httpLis = tls.NewListener(g.httpLis, cfg.TLS)
 		}
 	}
 	guard := clusterGuard{g.clusterID}
-	g.server = grpcapi.NewServer(g.service, cfg.TLS, append([]grpc.ServerOption{
+	g.server = grpcapi.NewServer(g.service, g.authenticateGRPC, append([]grpc.ServerOption{
 		grpc.ChainUnaryInterceptor(guard.unary), grpc.ChainStreamInterceptor(guard.stream),
-	}, grpcConns.ServerOptions()...)...)
+	}, connlimit.ClientOptions(cfg.TLS)...)...)
 	g.health = health.NewServer()
 	g.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
 	healthpb.RegisterHealthServer(g.server, g.health)
@@ -212,11 +219,20 @@ func New(cfg Config) (*Gateway, error) {
 		ReadTimeout:       30 * time.Second,
 		WriteTimeout:      2 * time.Minute, // an acquire over HTTP waits at most 30 s
 		IdleTimeout:       2 * time.Minute,
-		ConnState:         httpConns.ConnState,
 		ErrorLog:          httpjson.ErrorLog(g.log),
 		MaxHeaderBytes:    64 << 10,
 	}
+	connlimit.ConfigureHTTP(g.http)
 	return g, nil
+}
+
+// authenticateGRPC checks the cluster ID first, since the wrong cluster explains an unknown credential.
+func (g *Gateway) authenticateGRPC(ctx context.Context, method api.Method) error {
+	expected := metadata.ValueFromIncomingContext(ctx, lockv1.ClusterIDHeader)
+	if _, err := (clusterGuard{g.clusterID}).check(expected); err != nil {
+		return err
+	}
+	return g.guard.Authenticate(ctx, api.GRPCCaller(ctx), method)
 }
 
 // Addr returns the gRPC listener's address, or nil if it is disabled.
@@ -260,7 +276,8 @@ func (g *Gateway) Unready() string {
 // httpHandler serves the HTTP/JSON API, the console, /livez, /readyz and /metrics.
 func (g *Gateway) httpHandler() http.Handler {
 	return httpjson.New(httpjson.Config{
-		Service: g.service,
+		Service:      g.service,
+		Authenticate: g.guard.Authenticate,
 		Console: console.New(console.Config{
 			Service: g.service, Identify: g.guard.Identify, Unready: g.Unready, ClusterKeys: g.cfg.ClusterKeys,
 			Logger: g.log,

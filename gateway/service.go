@@ -21,7 +21,7 @@ func newService(g *Gateway) (api.Service, *access.Guard, error) {
 	var s api.Service = backend{g}
 	s = g.quotas.Wrap(s)
 	s = quota.PerAddress(s, g.cfg.Limits, cmp.Or(g.cfg.AddressShare, quota.DefaultAddressShare))
-	guard, err := access.New(s, access.Config{
+	guard, err := access.New(accounted{s}, access.Config{
 		Superusers: g.cfg.Superusers, WhyNoMap: adminProxy{g}.whyNoMap, Logger: g.log, Registry: g.cfg.Registry,
 	})
 	return instrumented{guard, g.metrics}, guard, err

@@ -5,12 +5,14 @@ import (
 	"context"
 	"log"
 	"log/slog"
+
+	"github.com/mortise-lock/mortise/proto/connlimit"
 )
 
 // ErrorLog returns a logger for http.Server.ErrorLog. It logs failed TLS handshakes at debug level, because every TCP
-// probe and port scan causes one, and all other messages as warnings.
+// probe and port scan causes one, and a sample of all other messages as warnings.
 func ErrorLog(to *slog.Logger) *log.Logger {
-	return log.New(errorWriter{to.With("from", "net/http")}, "", 0)
+	return log.New(errorWriter{connlimit.SampleLog(to).With("from", "net/http")}, "", 0)
 }
 
 type errorWriter struct{ log *slog.Logger }

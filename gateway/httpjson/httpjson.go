@@ -18,6 +18,7 @@ package httpjson
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"io"
@@ -48,6 +49,8 @@ const (
 // Config configures the handler.
 type Config struct {
 	Service api.Service
+	// Authenticate, if set, returns the gRPC status error with which to reject a call before its body is read.
+	Authenticate func(context.Context, api.Caller, api.Method) error
 	// Cluster returns the gateway's cluster ID ("" if unknown), and an error unless it equals
 	// every ID in the request's Mortise-Cluster-Id headers. Nil disables the header.
 	Cluster func(expected []string) (id string, err error)
@@ -210,8 +213,14 @@ func (h *handler) call(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// invoke decodes the request, calls the service and writes a successful response.
+// invoke authenticates and decodes the request, calls the service and writes a successful response.
 func (h *handler) invoke(w http.ResponseWriter, r *http.Request, e endpoint) (err error) {
+	ctx, caller := r.Context(), api.HTTPCaller(r)
+	if h.cfg.Authenticate != nil {
+		if err := h.cfg.Authenticate(ctx, caller, e.method); err != nil {
+			return err
+		}
+	}
 	req, fs := e.newRequest()
 	switch _, isKeepAlive := req.(*lockv1.KeepAliveRequest); {
 	case r.Method == http.MethodGet:
@@ -228,8 +237,7 @@ func (h *handler) invoke(w http.ResponseWriter, r *http.Request, e endpoint) (er
 	if wait := acquire.GetWaitMs(); wait > maxWaitMS {
 		return fieldError("wait_ms", waitBounds.rule(strconv.FormatUint(wait, 10)))
 	}
-	ctx := r.Context()
-	resp, err := h.cfg.Service.Call(ctx, api.HTTPCaller(r), e.method, req)
+	resp, err := h.cfg.Service.Call(ctx, caller, e.method, req)
 	if isAcquire && ctx.Err() != nil {
 		resp.Discard()
 		// A client that only half-closed its socket still reads, and must not see an empty 200.

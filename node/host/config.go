@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/proto/connlimit"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -43,9 +44,11 @@ type Config struct {
 	TokenFloor uint64
 	// ServerTLS secures the listener and ClientTLS the connections to peers. Nil disables TLS.
 	ServerTLS, ClientTLS *tls.Config
-	Version              string
-	Logger               *slog.Logger
-	Registry             *prometheus.Registry
+	// PeerLimiter and GossipLimiter, if set, limit the connections that have not proved to come from a peer.
+	PeerLimiter, GossipLimiter *connlimit.Limiter
+	Version                    string
+	Logger                     *slog.Logger
+	Registry                   *prometheus.Registry
 	// Workers is the number of workers. The default is half of GOMAXPROCS: workers use about a third of a node's CPU
 	// time, and fewer workers produce larger batches.
 	Workers int

@@ -20,6 +20,7 @@ import (
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/node/snapshot"
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/proto/connlimit"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/rpc"
@@ -112,7 +113,8 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
-	if n.lis, err = net.Listen("tcp", n.proc.cfg.Listen); err != nil {
+	limiter := cmp.Or(n.proc.cfg.PeerLimiter, connlimit.New(connlimit.Config{}))
+	if n.lis, err = limiter.Listen(n.proc.cfg.Listen); err != nil {
 		return fmt.Errorf("listen for nodes and gateways on %s: %w", n.proc.cfg.Listen, err)
 	}
 	n.proc.address = cmp.Or(n.proc.cfg.Advertise, n.lis.Addr().String())
@@ -133,6 +135,7 @@ func (n *Node) open() error {
 	n.peers.gossip, err = gossip.Start(gossip.Config{
 		Self: self, Listen: n.proc.cfg.Gossip.Listen, Advertise: n.proc.cfg.Gossip.Advertise,
 		Join: n.proc.cfg.Gossip.Join, Keys: n.proc.cfg.Gossip.Keys, Logger: n.proc.log,
+		Limiter: n.proc.cfg.GossipLimiter,
 	})
 	if err != nil {
 		return err
@@ -161,7 +164,8 @@ func (n *Node) open() error {
 }
 
 func (n *Node) serve() {
-	n.server = rpc.NewNodeServer(n.proc.cfg.ServerTLS, n.peers.conns.ServerOption())
+	n.server = rpc.NewNodeServer(n.proc.cfg.ServerTLS, n.peers.conns.ServerOption(),
+		connlimit.PeerOption(n.proc.cfg.ServerTLS))
 	healthpb.RegisterHealthServer(n.server, n.health)
 	nodev1.RegisterNodeServiceServer(n.server, n.gateways)
 	nodev1.RegisterPeerServiceServer(n.server, peerService{n: n})

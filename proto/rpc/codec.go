@@ -26,14 +26,15 @@ func (c frameCodec) Marshal(v any) (data mem.BufferSlice, err error) {
 	if !ok {
 		return c.CodecV2.Marshal(v)
 	}
-	err = wire.Encode(m, func(b []byte) {
-		if mem.IsBelowBufferPoolingThreshold(len(b)) {
-			data = mem.BufferSlice{mem.SliceBuffer(bytes.Clone(b))}
-		} else {
-			data = mem.BufferSlice{mem.Copy(b, mem.DefaultBufferPool())}
-		}
-	})
+	err = wire.Encode(m, func(b []byte) { data = copyToBuffer(b) })
 	return data, err
+}
+
+func copyToBuffer(b []byte) mem.BufferSlice {
+	if mem.IsBelowBufferPoolingThreshold(len(b)) {
+		return mem.BufferSlice{mem.SliceBuffer(bytes.Clone(b))}
+	}
+	return mem.BufferSlice{mem.Copy(b, mem.DefaultBufferPool())}
 }
 
 func (c frameCodec) Unmarshal(data mem.BufferSlice, v any) error {
@@ -57,6 +58,10 @@ const (
 type boundedCodec struct{ frameCodec }
 
 func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
+	if m, ok := v.(Measured); ok {
+		m.Report(data.Len())
+		v = m.Message
+	}
 	if m, ok := v.(proto.Message); ok && data.Len() > 2*freeMessages {
 		buf := data.MaterializeToBuffer(mem.DefaultBufferPool())
 		defer buf.Free()

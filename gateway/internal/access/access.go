@@ -9,6 +9,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/proto/connlimit"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/prometheus/client_golang/prometheus"
@@ -130,6 +131,23 @@ func (g *Guard) Call(
 		return api.Response{}, g.audit.denied(caller, c.principal, method.Name(), req, err)
 	}
 	return c.serve(ctx, r)
+}
+
+// Authenticate rejects a call on its headers, so that the request of an unknown caller is never read. It authorizes
+// nothing, and leaves the decision to Call if the gateway has no policy yet.
+func (g *Guard) Authenticate(ctx context.Context, caller api.Caller, method api.Method) error {
+	s := g.current.Load()
+	if !s.known || !s.enforced {
+		return nil
+	}
+	p, err := s.authenticate(ctx, caller.Credential)
+	if err != nil {
+		return g.audit.denied(caller, p, method.Name(), nil, err)
+	}
+	if caller.Credential != (api.Credential{}) {
+		connlimit.Identify(ctx, p.identity.Name)
+	}
+	return nil
 }
 
 // Identify authenticates a caller. The result only tells a user interface what to offer: it authorizes nothing.

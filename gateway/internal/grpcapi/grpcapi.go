@@ -4,7 +4,7 @@ package grpcapi
 
 import (
 	"context"
-	"crypto/tls"
+	"slices"
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -15,17 +15,40 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// NewServer returns a gRPC server backed by an api.Service. A nil config means plaintext. The given
-// interceptors run first. gRPC services registered later, such as health checks, bypass the api.Service.
-func NewServer(service api.Service, config *tls.Config, interceptors ...grpc.ServerOption) *grpc.Server {
+// NewServer returns a gRPC server backed by an api.Service. It calls authenticate on the headers of a unary call, and
+// reads the request only if that succeeds; the service gets a stream before any message is read. The interceptors among
+// the options run first. gRPC services registered later, such as health checks, bypass the api.Service.
+func NewServer(
+	service api.Service, authenticate func(context.Context, api.Method) error, opts ...grpc.ServerOption,
+) *grpc.Server {
 	a := adapter{service}
-	server := rpc.NewGatewayServer(config,
-		append(interceptors, grpc.ChainUnaryInterceptor(a.unary), grpc.ChainStreamInterceptor(a.stream))...)
+	server := rpc.NewGatewayServer(
+		append(opts, grpc.ChainUnaryInterceptor(a.unary), grpc.ChainStreamInterceptor(a.stream))...)
 	// The stubs are registered only for request decoding and reflection. The adapter intercepts all calls to
 	// them.
-	lockv1.RegisterLockServiceServer(server, lockv1.UnimplementedLockServiceServer{})
-	placementv1.RegisterPlacementServiceServer(server, placementv1.UnimplementedPlacementServiceServer{})
+	server.RegisterService(withCheck(lockv1.LockService_ServiceDesc, authenticate),
+		lockv1.UnimplementedLockServiceServer{})
+	server.RegisterService(withCheck(placementv1.PlacementService_ServiceDesc, authenticate),
+		placementv1.UnimplementedPlacementServiceServer{})
 	return server
+}
+
+// withCheck returns a service whose unary handlers start with check. An interceptor would run only after the request
+// has arrived, and a tap handle must not block.
+func withCheck(desc grpc.ServiceDesc, check func(context.Context, api.Method) error) *grpc.ServiceDesc {
+	desc.Methods = slices.Clone(desc.Methods)
+	for i, m := range desc.Methods {
+		method := api.Method("/" + desc.ServiceName + "/" + m.MethodName)
+		desc.Methods[i].Handler = func(
+			srv any, ctx context.Context, read func(any) error, interceptor grpc.UnaryServerInterceptor,
+		) (any, error) {
+			if err := check(ctx, method); err != nil {
+				return nil, err
+			}
+			return m.Handler(srv, ctx, read, interceptor)
+		}
+	}
+	return &desc
 }
 
 // adapter provides the gRPC interceptors that divert calls to an api.Service.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/proto/connlimit"
 )
 
 // Member is the metadata that a node advertises. Its JSON encoding must fit in memberlist.MetaMaxSize (512
@@ -53,6 +54,8 @@ type Config struct {
 	// Keys encrypt all gossip traffic; nil disables encryption.
 	Keys   *clusterkey.Ring
 	Logger *slog.Logger
+	// Limiter, if set, limits incoming TCP connections.
+	Limiter *connlimit.Limiter
 
 	transport memberlist.Transport // replaces UDP and TCP in tests
 }
@@ -117,11 +120,17 @@ func Start(cfg Config) (*Gossip, error) {
 	}
 	mc.Keyring = newKeyring(cfg.Keys)
 	mc.Delegate, mc.Events, mc.Conflict = g, g, g
-	mc.LogOutput = &logWriter{log: cfg.Logger}
+	mc.LogOutput = &logWriter{log: cfg.Logger, sampled: connlimit.SampleLog(cfg.Logger)}
 	mc.Transport = cfg.transport
 	// Let a node that restarts with a new address reclaim its name.
 	mc.DeadNodeReclaimTime = 5 * time.Second
-	if g.list, err = memberlist.Create(mc); err != nil {
+	if cfg.Limiter != nil {
+		err = listenLimited(mc, cfg.Limiter)
+	}
+	if err == nil {
+		g.list, err = memberlist.Create(mc)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("gossip: listen on %s: %w", cfg.Listen, err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -286,7 +295,7 @@ func (g *Gossip) updateMember(n *memberlist.Node) {
 
 // logWriter adapts memberlist's log to slog, lowering each message's level.
 type logWriter struct {
-	log *slog.Logger
+	log, sampled *slog.Logger
 
 	mu           sync.Mutex
 	lastMismatch time.Time // when a key mismatch was last logged
@@ -327,6 +336,6 @@ func (w *logWriter) Write(p []byte) (int, error) {
 	case strings.HasPrefix(line, "[WARN]"):
 		level = slog.LevelInfo
 	}
-	w.log.Log(context.Background(), level, line, "from", "memberlist")
+	w.sampled.Log(context.Background(), level, line, "from", "memberlist")
 	return len(p), nil
 }

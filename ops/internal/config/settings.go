@@ -245,6 +245,11 @@ type Log struct {
 
 // Limits bounds the resources that clients can use on one gateway.
 type Limits struct {
+	// Memory in MiB for the unfinished requests and unread responses of each listener, 16 to 65,536. 0 selects a
+	// sixteenth of the memory limit, from 16 to 128. Connections that are not authenticated get another quarter of it.
+	// A caller over its share has its largest connection closed.
+	BufferMiB int `yaml:"buffer_mib"`
+
 	// Maximum open session streams, 1 to 1,000,000.
 	Streams int `yaml:"streams"`
 

@@ -35,6 +35,9 @@ func (l *loader) check() {
 	l.loadKey()
 	l.checkTLS()
 	l.checkAuth()
+	if n := c.Limits.BufferMiB; n != 0 && (n < 16 || n > 65_536) { // the largest request must fit
+		l.errorAtSetting("limits.buffer_mib", "limits.buffer_mib must be 0, or 16 to 65536, got %d", n)
+	}
 	l.checkLimit("limits.streams", c.Limits.Streams, 1_000_000)
 	l.checkLimit("limits.stream_ops", c.Limits.StreamOps, 1_000_000)
 	l.checkLimit("limits.calls", c.Limits.Calls, 1_000_000)

@@ -2,7 +2,10 @@ package server
 
 import (
 	"fmt"
+	"runtime/debug"
 	"syscall"
+
+	"github.com/mortise-lock/mortise/proto/connlimit"
 )
 
 // connLimits are the connection limits per listener. They are separate so that a full listener cannot block
@@ -10,11 +13,30 @@ import (
 type connLimits struct {
 	grpc, http int
 	admin      int // each of metrics_listen and pprof_listen
+	unverified int // each of the internal and gossip listeners, whose peers are not counted
 }
 
-// maxReservedDescriptors caps the file descriptors withheld from client connections. It is enough for the log
-// store's files and about a dozen connections to each of 300 peers.
-const maxReservedDescriptors = 4096
+const (
+	// maxReservedDescriptors caps the file descriptors withheld from client connections. It is enough for the log
+	// store's files and about a dozen connections to each of 300 peers.
+	maxReservedDescriptors = 4096
+	// memoryPerConn is the part of the memory limit that allows one connection on each client listener. An idle one
+	// takes about a quarter of it.
+	memoryPerConn = 256 << 10
+	// maxAdminConns bounds the scrapes in progress, which need no credential and take about 2 MiB each.
+	maxAdminConns = 32
+)
+
+// memoryLimit returns the Go runtime's memory limit in bytes, which is the largest int64 if there is none.
+func memoryLimit() int64 { return debug.SetMemoryLimit(-1) }
+
+// bufferBytes resolves the setting limits.buffer_mib.
+func bufferBytes(settingMiB int) int64 {
+	if settingMiB > 0 {
+		return int64(settingMiB) << 20
+	}
+	return min(max(memoryLimit()/16, 16<<20), connlimit.DefaultBufferBytes)
+}
 
 // readConnLimits divides the process's file descriptors, after a reserve for storage, peers and gossip.
 func readConnLimits() (connLimits, error) {
@@ -23,6 +45,11 @@ func readConnLimits() (connLimits, error) {
 		return connLimits{}, fmt.Errorf("read the file descriptor limit: %w", err)
 	}
 	total := int(min(r.Cur, 1<<30))
-	unit := max((total-min(total/2, maxReservedDescriptors))/32, 1)
-	return connLimits{grpc: 20 * unit, http: 10 * unit, admin: unit}, nil
+	reserve := min(total/2, maxReservedDescriptors)
+	unit := max((total-reserve)/32, 1)
+	byMemory := int(min(memoryLimit()/memoryPerConn, 1<<30))
+	return connLimits{
+		grpc: min(20*unit, byMemory), http: min(10*unit, byMemory), admin: min(unit, maxAdminConns),
+		unverified: max(reserve/8, 1),
+	}, nil
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"github.com/mortise-lock/mortise/proto/connlimit"
 	"google.golang.org/grpc/grpclog"
 )
 
@@ -23,8 +24,11 @@ func init() {
 	grpclog.SetLoggerV2(&grpcLog)
 }
 
-// RouteGRPCLogs sends the process-wide log of gRPC to log. Safe for concurrent use.
-func RouteGRPCLogs(log *slog.Logger) { grpcLog.log.Store(log.With("from", "grpc")) }
+// RouteGRPCLogs sends the process-wide log of gRPC to log, sampled since it quotes invalid requests.
+// Safe for concurrent use.
+func RouteGRPCLogs(log *slog.Logger) {
+	grpcLog.log.Store(connlimit.SampleLog(log).With("from", "grpc"))
+}
 
 // grpcLogger implements grpclog.LoggerV2. gRPC's info level traces connection states, so it maps to debug.
 type grpcLogger struct{ log atomic.Pointer[slog.Logger] }

@@ -8,20 +8,19 @@ import (
 	"net/http/pprof"
 	"time"
 
-	"github.com/mortise-lock/mortise/gateway/connlimit"
 	"github.com/mortise-lock/mortise/gateway/httpjson"
+	"github.com/mortise-lock/mortise/proto/connlimit"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
 // serveHTTP serves h at the address of the named setting. An empty address disables the listener, and a nil config
 // means plaintext.
 func (s *Server) serveHTTP(
-	setting, address string, config *tls.Config, maxConns int, hosts []string, h http.Handler,
+	setting, address string, config *tls.Config, conns *connlimit.Limiter, hosts []string, h http.Handler,
 ) error {
 	if address == "" {
 		return nil
 	}
-	conns := connlimit.New(maxConns, s.log)
 	lis, err := conns.Listen(address)
 	if err != nil {
 		return &PortError{setting, address, err}
@@ -30,14 +29,14 @@ func (s *Server) serveHTTP(
 		lis = tls.NewListener(lis, config)
 	}
 	srv := &http.Server{
-		Handler:        ignoreBody(httpjson.CheckHost(h, lis.Addr(), hosts)),
+		Handler:        httpjson.CheckHost(h, lis.Addr(), hosts),
 		ReadTimeout:    10 * time.Second,
 		WriteTimeout:   10 * time.Second, // pprof adds the duration of a profile
 		IdleTimeout:    2 * time.Minute,
-		ConnState:      conns.ConnState,
 		ErrorLog:       httpjson.ErrorLog(s.log),
 		MaxHeaderBytes: 64 << 10,
 	}
+	connlimit.ConfigureHTTP(srv)
 	s.http = append(s.http, srv)
 	s.serve(func() error {
 		if err := srv.Serve(lis); !errors.Is(err, http.ErrServerClosed) {
@@ -46,18 +45,6 @@ func (s *Server) serveHTTP(
 		return nil
 	})
 	return nil
-}
-
-// ignoreBody stops net/http from waiting for a request body. No handler reads one, and during the wait the
-// connection limiter could not evict the connection to admit a new one.
-func ignoreBody(h http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.ContentLength != 0 {
-			w.Header().Set("Connection", "close")
-			_ = http.NewResponseController(w).SetReadDeadline(time.Now()) // ReadTimeout is the fallback
-		}
-		h.ServeHTTP(w, r)
-	})
 }
 
 func (s *Server) closeHTTP() (err error) {

@@ -33,6 +33,8 @@ var labels = map[string]string{
 	"caller_region": "the regions in the configurations of gateways, 64 at most; the rest is `other`",
 	"reason":        "the reasons of [access control](access.md#credentials), such as `ACCESS_DENIED`; 8 at most",
 	"limit":         "the scope and limit of a [quota](quotas.md), such as `client_rate`; 13 at most",
+	"listener":      "`grpc`, `http`, `metrics`, `pprof`, `internal` and `gossip`",
+	"resource":      "`connections` and `bytes`, and both with the prefix `unidentified_`",
 	"method":        "the methods of the services in `proto/`, such as `Acquire`",
 	"code":          "the 17 codes of gRPC, such as `OK` and `Unavailable`",
 	"op":            "the kinds of operations on a session stream, 8 and `unknown`",
@@ -166,12 +168,10 @@ func described(t *testing.T, reg *prometheus.Registry) map[string]metric {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if m[3] != "" && ours(m[1]) {
-			t.Errorf("%s has constant labels: %s", m[1], m[3])
-		}
 		x := metric{help: help}
-		if m[4] != "" {
-			x.labels = strings.Split(m[4], ",")
+		for _, label := range strings.FieldsFunc(m[3]+","+m[4], func(r rune) bool { return r == ',' }) {
+			name, _, _ := strings.Cut(label, "=") // a constant label has its value
+			x.labels = append(x.labels, name)
 		}
 		out[m[1]] = x
 	}
@@ -313,6 +313,8 @@ func unit(name string) string {
 		return units[name]
 	case strings.HasSuffix(base, "_seconds"):
 		return "seconds"
+	case strings.HasSuffix(base, "_ratio"):
+		return "0 to 1"
 	case strings.HasSuffix(base, "_bytes"):
 		return "bytes"
 	default:

@@ -22,6 +22,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/internal/gctuner"
 	"github.com/mortise-lock/mortise/ops/internal/servertls"
+	"github.com/mortise-lock/mortise/proto/connlimit"
 	"github.com/mortise-lock/mortise/sdk/redislock"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -171,6 +172,12 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 	}
 	hosts := append([]string{c.Gateway.HTTP, c.Gateway.HTTPAdvertise, c.MetricsListen, c.PprofListen}, c.HTTPHosts...)
 	g.MaxConns, g.MaxHTTPConns, g.HTTPHosts = conns.grpc, conns.http, hosts
+	g.BufferBytes = bufferBytes(c.Limits.BufferMiB)
+	limiter := func(name string, maxConns int) *connlimit.Limiter {
+		return connlimit.New(connlimit.Config{
+			Name: name, MaxConns: maxConns, BufferBytes: g.BufferBytes, Logger: s.log, Registry: reg,
+		})
+	}
 	if c.DataDir != "" {
 		g.MapPath = filepath.Join(c.DataDir, "gateway-map")
 	}
@@ -196,6 +203,7 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 				default:
 				}
 			}}
+		h.PeerLimiter, h.GossipLimiter = limiter("internal", conns.unverified), limiter("gossip", conns.unverified)
 		if c.Gateway.Enabled {
 			h.GatewayAddress, h.HTTPAddress = cmp.Or(c.Gateway.Advertise, c.Gateway.GRPC),
 				cmp.Or(c.Gateway.HTTPAdvertise, c.Gateway.HTTP)
@@ -220,11 +228,13 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		own.Store(s.gateway)
 		s.serve(func() error { return s.gateway.Serve(context.Background()) })
 	}
-	err = s.serveHTTP("metrics_listen", c.MetricsListen, certs.ClientListener(), conns.admin, hosts, s.probeHandler())
+	err = s.serveHTTP("metrics_listen", c.MetricsListen, certs.ClientListener(), limiter("metrics", conns.admin),
+		hosts, s.probeHandler())
 	if err != nil {
 		return err
 	}
-	return s.serveHTTP("pprof_listen", c.PprofListen, certs.PeerListener(), conns.admin, hosts, pprofHandler())
+	return s.serveHTTP("pprof_listen", c.PprofListen, certs.PeerListener(), limiter("pprof", conns.admin),
+		hosts, pprofHandler())
 }
 
 // openTLS loads and watches the TLS files. It returns nil for plaintext.

@@ -24,6 +24,8 @@ type Server struct {
 	Binary string
 	// Descriptors, if set, is the server's `ulimit -n` from the next Launch on.
 	Descriptors int
+	// Env is added to its environment.
+	Env []string
 	// Proc is the latest process. It is nil before the first Launch, even if `mortise dev` started the server.
 	Proc *Process
 
@@ -114,10 +116,11 @@ func (c *Cluster) Launch(servers ...*Server) {
 		if s.Descriptors > 0 {
 			args = append([]string{"sh", "-ec", `ulimit -n "$0"; exec "$@"`, fmt.Sprint(s.Descriptors)}, args...)
 		}
+		cmd := s.namespace.Command(args[0], args[1:]...)
+		cmd.Env = append(cmd.Environ(), s.Env...)
 		// Use Spawn, which registers no test cleanup. Cleanups run in reverse order, so that of StartProcess
 		// would kill a restarted server before the test's clients have closed.
-		p, err := Spawn(s.Name, filepath.Join(filepath.Dir(s.ConfigFile), "log"),
-			s.namespace.Command(args[0], args[1:]...))
+		p, err := Spawn(s.Name, filepath.Join(filepath.Dir(s.ConfigFile), "log"), cmd)
 		if err != nil {
 			c.T.Fatal(err)
 		}

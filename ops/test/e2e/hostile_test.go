@@ -16,7 +16,6 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 )
 
 const hostilePolicy = `
@@ -55,7 +54,6 @@ func TestHostileTenant(t *testing.T) {
 	t.Run("injects into reports", c.injectPrefix)
 	t.Run("lists a million shards", c.floodInventory)
 	t.Run("releases fast locks that do not exist", c.floodFastMisses)
-	t.Run("floods health checks anonymously", c.floodHealthChecks)
 	t.Run("fills the session cache", c.fillSessionCache)
 	t.Run("writes to the log over quota", c.floodLog)
 }
@@ -168,19 +166,6 @@ func (c *hostileCluster) floodFastMisses(t *testing.T) {
 		}
 		return nil
 	})
-}
-
-// A client that does not read would leave each response in the gateway's memory.
-func (c *hostileCluster) floodHealthChecks(t *testing.T) {
-	health, started, served := healthpb.NewHealthClient(c.DialAs("", c.GRPC)), time.Now(), 0.0
-	for range 300 {
-		if _, err := health.Check(t.Context(), &healthpb.HealthCheckRequest{}); err == nil {
-			served++
-		}
-	}
-	if took := time.Since(started); served < 100 || served > 100+10*took.Seconds() {
-		t.Errorf("%.0f health checks were served in %v", served, took)
-	}
 }
 
 // The tenant never has more than one live session, so no quota on sessions would apply.

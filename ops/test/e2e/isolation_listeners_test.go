@@ -1,18 +1,329 @@
 package e2e
 
 import (
+	"bufio"
+	"bytes"
+	"crypto/tls"
+	"encoding/binary"
+	"fmt"
+	"io"
 	"net"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
 	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/protobuf/proto"
 )
+
+const smallBuffers = "limits: {buffer_mib: 16}"
 
 // listenerCases attack the resources that a request uses before and after the gateway's service handles it.
 var listenerCases = []isolationCase{
-	{name: "connections", descriptors: 1024, maxGrowthMiB: 64, attack: (*isolationCluster).openIdleSockets},
+	{name: "unidentified_connections", descriptors: 1024, maxGrowthMiB: 64,
+		attack: (*isolationCluster).openAnonymously},
+	{name: "connections", descriptors: 1024, maxGrowthMiB: 96, attack: (*isolationCluster).openAsTenant},
+	{name: "unidentified_bytes", config: smallBuffers, maxGrowthMiB: 64, attack: (*isolationCluster).sendAnonymously},
+	{name: "request_bytes", config: smallBuffers, maxGrowthMiB: 96, attack: (*isolationCluster).sendAsTenant},
+	{name: "response_bytes", config: smallBuffers, maxGrowthMiB: 80, attack: (*isolationCluster).readNothing},
+	{name: "log_lines", maxGrowthMiB: 64, attack: (*isolationCluster).provokeLogLines},
+
+	{name: "full_header_bomb", long: true, maxGrowthMiB: 160, attack: func(c *isolationCluster, t *testing.T) {
+		for sent := 0; sent < 90_000; {
+			sent += c.repeatHeaders(t, "", 90_000-sent)
+		}
+	}},
+	{name: "full_unread_describes", long: true, maxGrowthMiB: 384, attack: func(c *isolationCluster, t *testing.T) {
+		c.fillLock(t, 1000)
+		c.describeOverHTTP(t, 300, time.Second/3)
+		c.wantEvictions(t, "http", "bytes")
+	}},
+	{name: "full_missing_bodies", long: true, descriptors: 1024, maxGrowthMiB: 64,
+		attack: (*isolationCluster).postWithoutBodies},
 }
 
-func (c *isolationCluster) openIdleSockets(t *testing.T) {
-	for range 400 {
-		conn := must(net.Dial("tcp", c.GRPC))(t)
-		t.Cleanup(func() { conn.Close() })
+// wantEvictions checks that the node has counted and logged the exhaustion of a resource.
+func (c *isolationCluster) wantEvictions(t *testing.T, listener, resource string) {
+	t.Helper()
+	series := fmt.Sprintf("\nmortise_listener_evictions_total{listener=%q,resource=%q} ", listener, resource)
+	cluster.Eventually(t, 10*time.Second, "an increase of"+series, func() error {
+		_, body, err := c.Get(c.HTTP, "/metrics")
+		if _, value, ok := strings.Cut(body, series); err == nil && (!ok || value[0] == '0') {
+			err = fmt.Errorf("got %.1q", value)
+		}
+		return err
+	})
+	c.awaitLog(t, "listener="+listener, "resource="+resource)
+}
+
+// rawConn is an attacker's connection. It ignores errors, since the node may close it at any time.
+type rawConn struct{ net.Conn }
+
+// dialTCP connects from the victim's address. A small receive buffer leaves unread responses to the node.
+func dialTCP(t *testing.T, address string) rawConn {
+	conn := must(net.Dial("tcp", address))(t)
+	_ = conn.(*net.TCPConn).SetReadBuffer(16 << 10)
+	t.Cleanup(func() { conn.Close() })
+	return rawConn{conn}
+}
+
+// dialTLS connects as the named client, or without a certificate.
+func (c *isolationCluster) dialTLS(t *testing.T, client, address string, protocols ...string) rawConn {
+	config := must(c.ClientFiles(client).Load())(t)
+	config.ServerName, config.NextProtos = "localhost", protocols
+	return rawConn{tls.Client(dialTCP(t, address), config)}
+}
+
+func (r rawConn) send(parts ...[]byte) bool {
+	_ = r.SetDeadline(time.Now().Add(2 * time.Second))
+	_, err := r.Write(slices.Concat(parts...))
+	return err == nil
+}
+
+func (r rawConn) request(line string, headers ...string) bool {
+	return r.send(fmt.Appendf(nil, "%s HTTP/1.1\r\nHost: localhost\r\n%s\r\n", line, strings.Join(headers, "")))
+}
+
+func (r rawConn) discard() { _, _ = io.Copy(io.Discard, r) }
+
+// readSlowly reads just enough to keep the kernel from closing the connection.
+func (r rawConn) readSlowly(t *testing.T) {
+	go func() {
+		for b := make([]byte, 4<<10); t.Context().Err() == nil; time.Sleep(100 * time.Millisecond) {
+			if _, err := r.Read(b); err != nil && !os.IsTimeout(err) {
+				return
+			}
+		}
+	}()
+}
+
+// These are from RFC 9113.
+const (
+	h2Data, h2Headers, h2Settings = 0, 1, 4
+	h2EndStream, h2EndHeaders     = 1, 4
+	h2MaxPayload                  = 16 << 10
+)
+
+func h2Frame(kind, flags byte, stream int, payload ...[]byte) []byte {
+	body := slices.Concat(payload...)
+	b := append(binary.BigEndian.AppendUint32(nil, uint32(len(body))<<8|uint32(kind)), flags)
+	return append(binary.BigEndian.AppendUint32(b, uint32(stream)), body...)
+}
+
+// hpackField encodes a header as a literal that is added to the table (RFC 7541, section 6.2.1).
+func hpackField(name, value string) []byte {
+	b := []byte{0x40}
+	for _, s := range []string{name, value} {
+		if b = append(b, byte(min(len(s), 127))); len(s) >= 127 {
+			b = binary.AppendUvarint(b, uint64(len(s)-127))
+		}
+		b = append(b, s...)
+	}
+	return b
+}
+
+// callHeaders encodes the headers of a gRPC call, and leaves the table unchanged.
+func callHeaders(method string) (b []byte) {
+	for _, f := range [][2]string{
+		{":method", "POST"}, {":scheme", "https"}, {":authority", "a"}, {":path", method},
+		{"content-type", "application/grpc"},
+	} {
+		b = append(append(b, 0), hpackField(f[0], f[1])[1:]...)
+	}
+	return b
+}
+
+// messageHeader announces a gRPC message.
+func messageHeader(length int) []byte {
+	return binary.BigEndian.AppendUint32([]byte{0}, uint32(length))
+}
+
+// dialHTTP2 connects to the gRPC listener, and gives its streams a flow-control window of zero.
+func (c *isolationCluster) dialHTTP2(t *testing.T, client string) rawConn {
+	conn := c.dialTLS(t, client, c.GRPC, "h2")
+	conn.send([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), h2Frame(h2Settings, 0, 0, []byte{0, 4, 0, 0, 0, 0}))
+	return conn
+}
+
+// call sends a whole unary call.
+func (r rawConn) call(stream int, method string, req proto.Message) bool {
+	body, _ := proto.Marshal(req) // the requests of these tests are valid
+	return r.send(h2Frame(h2Headers, h2EndHeaders, stream, callHeaders(method)),
+		h2Frame(h2Data, h2EndStream, stream, messageHeader(len(body)), body))
+}
+
+// openAnonymously opens more connections than the node has descriptors, on all listeners.
+func (c *isolationCluster) openAnonymously(t *testing.T) {
+	for listener, address := range map[string]string{
+		"grpc": c.GRPC, "metrics": c.node.MetricsListen, "internal": c.node.Listen, "gossip": c.node.Gossip.Listen,
+	} {
+		for range 600 {
+			dialTCP(t, address)
+		}
+		c.wantEvictions(t, listener, "unidentified_connections")
+	}
+	c.postWithoutBodies(t)
+	if code, _, err := c.Get(c.node.MetricsListen, "/livez"); code != http.StatusOK {
+		t.Errorf("liveness probe: status %d, error %v", code, err)
+	}
+}
+
+func (c *isolationCluster) postWithoutBodies(t *testing.T) {
+	var conn rawConn
+	for range 170 {
+		conn = c.dialTLS(t, "", c.HTTP)
+		conn.request("POST /v1/LockService/Acquire", "Content-Length: 100\r\n")
+	}
+	if r, err := http.ReadResponse(bufio.NewReader(conn), nil); err != nil || r.StatusCode != http.StatusUnauthorized {
+		t.Errorf("a request without a credential or a body: got %v, %v, want status 401", r, err)
+	} else {
+		r.Body.Close()
+	}
+	c.wantEvictions(t, "http", "unidentified_connections")
+}
+
+// openAsTenant opens idle connections, long polls and requests without a body.
+func (c *isolationCluster) openAsTenant(t *testing.T) {
+	session := openUnarySession(t, c.hostile)
+	must(c.hostile.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: session, Name: "hostile/1"}))(t)
+	wait := fmt.Appendf(nil, `{"session_id":%q,"name":"hostile/1","wait_ms":30000}`, openUnarySession(t, c.hostile))
+	for i := range 400 {
+		switch conn := c.dialTLS(t, "hostile", c.HTTP); i % 3 {
+		case 0:
+			conn.request("GET /v1/LockService/Describe?name=hostile/1")
+		case 1:
+			conn.request("POST /v1/LockService/Acquire", fmt.Sprintf("Content-Length: %d\r\n", len(wait)))
+			conn.send(wait)
+		case 2:
+			conn.request("POST /v1/LockService/Acquire", "Content-Length: 100\r\n")
+		}
+		c.dialHTTP2(t, "hostile").send(
+			h2Frame(h2Headers, h2EndHeaders, 1, callHeaders(lockv1.LockService_Session_FullMethodName)))
+	}
+	c.wantEvictions(t, "http", "connections")
+	c.wantEvictions(t, "grpc", "connections")
+}
+
+// repeatHeaders makes up to n calls on one connection, whose headers decode to 400 times their length. It returns the
+// number that it sent, at least one.
+func (c *isolationCluster) repeatHeaders(t *testing.T, client string, n int) (sent int) {
+	const newestEntry = 0x80 | 62
+	conn, headers := c.dialHTTP2(t, client), callHeaders(lockv1.LockService_Describe_FullMethodName)
+	conn.readSlowly(t)
+	first := hpackField("x-bin", strings.Repeat("A", 3800))
+	for ; sent < n && conn.send(h2Frame(h2Headers, h2EndHeaders|h2EndStream, 2*sent+1,
+		headers, first, bytes.Repeat([]byte{newestEntry}, 15))); sent++ {
+		first = []byte{newestEntry}
+	}
+	return max(sent, 1)
+}
+
+func (c *isolationCluster) sendAnonymously(t *testing.T) {
+	c.repeatHeaders(t, "", 20_000)
+	c.wantEvictions(t, "grpc", "unidentified_bytes")
+
+	health := c.dialHTTP2(t, "")
+	go health.discard()
+	for i := 0; health.call(2*i+1, healthpb.Health_Check_FullMethodName, &healthpb.HealthCheckRequest{}); i++ {
+		if i == 100_000 {
+			t.Fatal("the node keeps any number of unread health checks")
+		}
+	}
+
+	var headers []byte
+	for i := 0; len(headers) < 60<<10; i++ {
+		headers = fmt.Appendf(headers, "%x:\r\n", i)
+	}
+	const encryptedMessage, stateBytes = 10, 16 << 20 // memberlist reads the whole message before it decrypts
+	state := binary.BigEndian.AppendUint32([]byte{encryptedMessage}, stateBytes)
+	for i := range 100 {
+		c.dialTLS(t, "", c.HTTP).send([]byte("GET / HTTP/1.1\r\n"), headers)
+		if i%10 == 0 {
+			dialTCP(t, c.node.Gossip.Listen).send(state, make([]byte, stateBytes-1))
+		}
+	}
+	c.wantEvictions(t, "http", "unidentified_bytes")
+	c.wantEvictions(t, "gossip", "unidentified_bytes")
+}
+
+// sendAsTenant sends most of many large requests.
+func (c *isolationCluster) sendAsTenant(t *testing.T) {
+	const length = 1 << 20
+	for _, method := range []string{
+		lockv1.LockService_KeepAlive_FullMethodName, lockv1.LockService_Session_FullMethodName,
+	} {
+		conn := c.dialHTTP2(t, "hostile")
+		go conn.discard()
+		for stream := 1; stream < 300 && conn.send(
+			h2Frame(h2Headers, h2EndHeaders, stream, callHeaders(method)),
+			h2Frame(h2Data, 0, stream, messageHeader(length)),
+			bytes.Repeat(h2Frame(h2Data, 0, stream, make([]byte, h2MaxPayload)), length/h2MaxPayload-1),
+		); {
+			stream += 2
+		}
+	}
+	c.wantEvictions(t, "grpc", "bytes")
+	for range 100 {
+		conn := c.dialTLS(t, "hostile", c.HTTP)
+		conn.request("POST /v1/LockService/KeepAlive", fmt.Sprintf("Content-Length: %d\r\n", length))
+		conn.send(make([]byte, length-1))
+	}
+	c.wantEvictions(t, "http", "bytes")
+}
+
+// fillLock gives the lock hostile/large shared holds with values that take six times their length in JSON.
+func (c *isolationCluster) fillLock(t *testing.T, holds int) {
+	for range holds {
+		must(c.hostile.Acquire(t.Context(), &lockv1.AcquireRequest{
+			SessionId: openUnarySession(t, c.hostile), Name: "hostile/large", Mode: lockv1.Mode_MODE_SHARED,
+			Value: strings.Repeat("<", 1<<10),
+		}))(t)
+	}
+}
+
+func (c *isolationCluster) describeOverHTTP(t *testing.T, n int, interval time.Duration) {
+	for range n {
+		c.dialTLS(t, "hostile", c.HTTP).request("GET /v1/LockService/Describe?name=hostile/large")
+		time.Sleep(interval)
+	}
+}
+
+func (c *isolationCluster) readNothing(t *testing.T) {
+	c.fillLock(t, 100)
+	c.describeOverHTTP(t, 150, 10*time.Millisecond)
+	c.wantEvictions(t, "http", "bytes")
+	conn := c.dialHTTP2(t, "hostile")
+	go conn.discard()
+	describe := &lockv1.DescribeRequest{Name: "hostile/large"}
+	for i := 0; i < 1000 && conn.call(2*i+1, lockv1.LockService_Describe_FullMethodName, describe); i++ {
+		time.Sleep(3 * time.Millisecond)
+	}
+	c.wantEvictions(t, "grpc", "bytes")
+}
+
+// provokeLogLines causes a warning of gRPC, one of memberlist and an audit record, a thousand times each.
+func (c *isolationCluster) provokeLogLines(t *testing.T) {
+	size := func() int64 { return must(os.Stat(c.node.Proc.Log))(t).Size() }
+	before, started := size(), time.Now()
+	conn, datagrams := c.dialHTTP2(t, ""), must(net.Dial("udp", c.node.Gossip.Listen))(t)
+	defer datagrams.Close()
+	go conn.discard()
+	anonymous := c.locks("")
+	for i := range 1000 {
+		conn.send(h2Frame(h2Headers, h2EndHeaders|h2EndStream, 2*i+1,
+			callHeaders("/a/b"), hpackField("x-bin", strings.Repeat("?", 8<<10))))
+		_, _ = datagrams.Write(make([]byte, 100))
+		_, _ = anonymous.Describe(t.Context(), &lockv1.DescribeRequest{Name: "victim/1"})
+	}
+	for _, source := range []string{"from=grpc", "from=memberlist", "audit=true action=Describe"} {
+		c.awaitLog(t, source)
+	}
+	if grown, limit := size()-before, 32<<10+int64(time.Since(started).Seconds())<<11; grown > limit {
+		t.Errorf("the log grew by %d bytes, want at most %d", grown, limit)
 	}
 }

@@ -75,6 +75,9 @@ func startIsolationCluster(t *testing.T, tc isolationCase) *isolationCluster {
 	c.node = c.AddNodes(cluster.NodeSpec{Name: "n1", ExtraConfig: fmt.Sprintf(
 		"auth: {superusers: [%s]}\nmetrics_listen: %s\n%s\n", cluster.Admin, cluster.FreeAddr(t), tc.config)})[0]
 	c.node.Descriptors = tc.descriptors
+	if !tc.long {
+		c.node.Env = []string{"GOGC=100"} // by default the node keeps more garbage than a small limit allows live data
+	}
 	c.Launch(c.node)
 	c.Init()
 	c.WaitReady(c.node)

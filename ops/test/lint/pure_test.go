@@ -38,6 +38,7 @@ var pure = []string{
 	"gateway/core/internal/timer",
 	"sdk/core",
 	"proto/relay/paths",
+	"proto/share",
 }
 
 // contracts lists packages of types, interfaces and pure functions. Pure packages may import these, proto and

@@ -1,0 +1,154 @@
+package connlimit
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"net"
+	"sync"
+	"sync/atomic"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// A byte that is read from the socket is charged at one of these weights, for the memory that it takes once parsed.
+const (
+	headerWeight = 8
+	bodyWeight   = 2
+)
+
+// The stages of a connection.
+const (
+	silent      = iota
+	handshaking // it has sent something, but not the headers of a request
+	established
+)
+
+// busy is the value of conn.idleSince while the connection has a request.
+const busy = math.MaxInt64
+
+// conn is an accepted connection, below TLS.
+type conn struct {
+	net.Conn
+	limiter  *Limiter
+	accepted int64
+
+	stage      atomic.Int32
+	idleSince  atomic.Int64
+	identified atomic.Bool
+	released   atomic.Bool // it counts against no resource, because it is closed or belongs to a peer
+
+	// These are guarded by limiter.mu.
+	class   *class
+	account string
+	charged int64
+
+	mu     sync.Mutex // is taken before limiter.mu
+	weight int64
+	used   int64 // bytes, including freeBytes
+}
+
+// add changes the bytes in use, which may close the connection. The caller holds c.mu.
+func (c *conn) add(bytes int64) {
+	before := c.used
+	c.used += bytes
+	if c.used == 0 {
+		c.idleSince.Store(now())
+	} else if before == 0 {
+		c.idleSince.Store(busy)
+	}
+	if bytes != 0 && max(before, c.used) > freeBytes {
+		c.limiter.update(c, func() { c.charged = max(c.used-freeBytes, 0) })
+	}
+}
+
+// reset replaces the bytes in use and the weight of further reads.
+func (c *conn) reset(used, weight int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.weight = weight
+	c.add(used - c.used)
+}
+
+func (c *conn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if n > 0 {
+		c.stage.CompareAndSwap(silent, handshaking)
+		c.mu.Lock()
+		c.add(int64(n) * c.weight)
+		c.mu.Unlock()
+	}
+	return n, err
+}
+
+func (c *conn) Close() error {
+	c.forget()
+	return c.Conn.Close()
+}
+
+// CloseWrite lets net/http deliver an error to a client that is still sending.
+func (c *conn) CloseWrite() error {
+	if tcp, ok := c.Conn.(*net.TCPConn); ok {
+		return tcp.CloseWrite()
+	}
+	return nil
+}
+
+func (c *conn) forget() { c.limiter.update(c, c.release) }
+
+// release permanently returns the connection's resources. The caller holds limiter.mu.
+func (c *conn) release() {
+	c.released.Store(true)
+	c.leaveAccount()
+}
+
+func (c *conn) leaveAccount() {
+	c.class.slots.set(c, 0)
+	c.class.bytes.set(c, 0)
+}
+
+// request is the accounting of one HTTP request or gRPC call.
+type request interface {
+	connection() *conn
+	// admitted returns the charge for the request's goroutine.
+	admitted()
+	// reserve charges for a response that is about to be encoded.
+	reserve(response proto.Message)
+}
+
+type requestKey struct{}
+
+// Identify charges the connection of ctx's request to an account, such as an authenticated identity. The empty
+// account stands for the source address. The first account of a connection is final. If the account has more than its
+// share, this closes an idle connection, or else the newest.
+//
+// Like Admitted and Reserve, it does nothing if the request did not pass a Limiter.
+func Identify(ctx context.Context, account string) {
+	r, ok := ctx.Value(requestKey{}).(request)
+	if !ok {
+		return
+	}
+	if c := r.connection(); !c.identified.Load() && !c.identified.Swap(true) {
+		c.limiter.update(c, func() {
+			c.leaveAccount()
+			c.class, c.account = &c.limiter.identified, cmp.Or(account, c.account)
+		})
+	}
+}
+
+// Admitted reports that another limit now counts ctx's request, so that only its bytes remain charged.
+func Admitted(ctx context.Context) {
+	if r, ok := ctx.Value(requestKey{}).(request); ok {
+		r.admitted()
+	}
+}
+
+// Reserve charges for a response before it is encoded. If the result is false, the connection is closed and the
+// response must be dropped.
+func Reserve(ctx context.Context, response proto.Message) bool {
+	r, ok := ctx.Value(requestKey{}).(request)
+	if ok {
+		r.reserve(response)
+	}
+	return !ok || !r.connection().released.Load()
+}
