@@ -3,10 +3,12 @@ package connlimit
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"net"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -92,6 +94,14 @@ func (c *conn) CloseWrite() error {
 		return tcp.CloseWrite()
 	}
 	return nil
+}
+
+// SyscallConn lets the server's TLS configuration track the connection, to close it when its certificate is revoked.
+func (c *conn) SyscallConn() (syscall.RawConn, error) {
+	if socket, ok := c.Conn.(syscall.Conn); ok {
+		return socket.SyscallConn()
+	}
+	return nil, errors.ErrUnsupported
 }
 
 func (c *conn) forget() { c.limiter.update(c, c.release) }

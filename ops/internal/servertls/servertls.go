@@ -20,6 +20,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/mortise-lock/mortise/placement/policy"
@@ -38,7 +39,13 @@ type Source struct {
 	rejectLog rate.Sometimes
 
 	mu       sync.Mutex
-	accepted map[*net.TCPConn]credential
+	accepted map[socket]credential
+}
+
+// socket is an accepted TCP connection, which a listener may have wrapped.
+type socket interface {
+	net.Conn
+	syscall.Conn
 }
 
 // credential records how an accepted connection was authenticated.
@@ -51,7 +58,7 @@ type credential struct {
 func Open(files Files, log *slog.Logger) (*Source, error) {
 	s := &Source{
 		files: files, log: log, rejectLog: rate.Sometimes{Interval: 10 * time.Second},
-		accepted: map[*net.TCPConn]credential{},
+		accepted: map[socket]credential{},
 	}
 	s.SetPolicy(nil)
 	if _, err := s.Reload(); err != nil {
@@ -165,7 +172,7 @@ func (s *Source) logRejection(err error, attrs ...any) {
 }
 
 func (s *Source) track(conn net.Conn, c credential) {
-	if tcp, ok := conn.(*net.TCPConn); ok {
+	if tcp, ok := conn.(socket); ok {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.accepted[tcp] = c
@@ -177,7 +184,7 @@ func (s *Source) sweep() {
 	m, distrusted := s.current.Load(), 0
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	maps.DeleteFunc(s.accepted, func(conn *net.TCPConn, c credential) bool {
+	maps.DeleteFunc(s.accepted, func(conn socket, c credential) bool {
 		if c.peer != nil && m.peers.trusts(c.root) && !s.revoked.Load().Key(c.peer) ||
 			c.peer == nil && m.clients.trusts(c.root) {
 			raw, err := conn.SyscallConn()

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/proto/connlimit"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/pki"
 	"github.com/prometheus/client_golang/prometheus"
@@ -81,7 +82,7 @@ func presenting(pair pki.Pair) *tls.Config {
 
 // connect returns the client's end of a connection to an echo server, and the error of a first round trip.
 func connect(t *testing.T, server, client *tls.Config) (*tls.Conn, error) {
-	lis := tls.NewListener(must(net.Listen("tcp", "127.0.0.1:0")), server)
+	lis := tls.NewListener(must(connlimit.New(connlimit.Config{}).Listen("127.0.0.1:0")), server)
 	defer lis.Close()
 	conn := tls.Client(must(net.Dial("tcp", lis.Addr().String())), client)
 	t.Cleanup(func() { conn.Close() })

@@ -33,7 +33,8 @@ var listenerCases = []isolationCase{
 	{name: "response_bytes", config: smallBuffers, maxGrowthMiB: 80, attack: (*isolationCluster).readNothing},
 	{name: "log_lines", maxGrowthMiB: 64, attack: (*isolationCluster).provokeLogLines},
 
-	{name: "full_header_bomb", long: true, maxGrowthMiB: 160, attack: func(c *isolationCluster, t *testing.T) {
+	// With default settings, the collector lets up to 256 MiB of garbage accumulate.
+	{name: "full_header_bomb", long: true, maxGrowthMiB: 288, attack: func(c *isolationCluster, t *testing.T) {
 		for sent := 0; sent < 90_000; {
 			sent += c.repeatHeaders(t, "", 90_000-sent)
 		}
