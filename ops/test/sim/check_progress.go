@@ -2,7 +2,6 @@ package sim
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 
@@ -222,15 +221,11 @@ func (pc *progressChecker) judgeLoss(s subject) {
 	case exhausted:
 		why = RepeatedFailures
 	default:
-		w.stats.UnexcusedLosses++
-		pc.violate(fmt.Sprintf("session %s (TTL %v) lost %s, although it was interrupted for only %v of the "+
+		w.violate("P12", fmt.Sprintf("session %s (TTL %v) lost %s, although it was interrupted for only %v of the "+
 			"last lease; %s", s.session, s.ttl, s.name, r.total, pc.explain(&s, &r)))
 		return
 	}
 	w.stats.ExcusedLosses[why]++
-	if os.Getenv("P12") != "" && why >= ShortTTL {
-		fmt.Println("DBG", w.cfg.Seed, w.now, why, s.session, s.name, s.ttl, r.total, r.degraded, w.maxWANRTT(), w.cfg.Spikes, w.cfg.OverQuota, pc.explain(&s, &r))
-	}
 }
 
 // countSurvivor counts a hold that is being released if it has outlasted a failure by a whole lease.
@@ -264,8 +259,7 @@ func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending 
 			w.after(second, check)
 			return
 		}
-		w.stats.UnexcusedCalls++
-		pc.violate(fmt.Sprintf("the %s of %s by session %s (TTL %v) has not completed within %v without an "+
+		w.violate("P12", fmt.Sprintf("the %s of %s by session %s (TTL %v) has not completed within %v without an "+
 			"interruption; %s", what, s.name, s.session, s.ttl, limit, pc.explain(&s, &r)))
 	}
 	w.after(wait+limit, check)
@@ -303,15 +297,6 @@ func (g *Grant) watchWait() {
 		}
 	})
 }
-
-func (pc *progressChecker) violate(text string) {
-	if enforceP12 {
-		pc.w.violate("P12", text)
-	}
-}
-
-// enforceP12 is set by the test flag -p12.
-var enforceP12 bool
 
 // explain describes the circumstances of a violation.
 func (pc *progressChecker) explain(s *subject, r *interruptions) string {

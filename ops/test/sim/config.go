@@ -141,8 +141,8 @@ type Stats struct {
 	MaxLocalGrant Time
 	// ExcusedLosses counts the holds that were lost under an exception to P12, and SlowCalls the calls that an
 	// interruption delayed by more than a TTL.
-	ExcusedLosses                              [numExceptions]uint64
-	SlowCalls, UnexcusedLosses, UnexcusedCalls uint64
+	ExcusedLosses [numExceptions]uint64
+	SlowCalls     uint64
 	// WatchedCalls counts the calls that P12 was applied to, and SurvivingHolds the holds that were kept for a TTL after
 	// a failure.
 	WatchedCalls, SurvivingHolds uint64
@@ -163,7 +163,7 @@ func (s *Stats) add(o *Stats) {
 		{&s.Snapshots, &o.Snapshots}, {&s.Installed, &o.Installed}, {&s.Transfers, &o.Transfers},
 		{&s.ProcessPauses, &o.ProcessPauses}, {&s.Stale, &o.Stale}, {&s.CorruptDisks, &o.CorruptDisks},
 		{&s.MapChanges, &o.MapChanges}, {&s.Operators, &o.Operators},
-		{&s.SlowCalls, &o.SlowCalls}, {&s.UnexcusedLosses, &o.UnexcusedLosses}, {&s.UnexcusedCalls, &o.UnexcusedCalls},
+		{&s.SlowCalls, &o.SlowCalls},
 		{&s.WatchedCalls, &o.WatchedCalls}, {&s.SurvivingHolds, &o.SurvivingHolds},
 		{&s.RepeatedHeartbeats, &o.RepeatedHeartbeats},
 		{&s.FastGrants, &o.FastGrants}, {&s.FastLosses, &o.FastLosses},
