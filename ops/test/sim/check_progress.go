@@ -84,7 +84,12 @@ func (pc *progressChecker) recoveryTime(ttl Time, unusable int) Time {
 }
 
 // slack is the time that a lease has left when a renewal is due, less the client's margin.
-func slack(ttl Time) Time { return ttl * 63 / 100 }
+func (pc *progressChecker) slack(ttl Time) Time {
+	if pc.w.cfg.OverQuota > 0 {
+		return ttl * 53 / 100 // a renewal that is over quota waits for a tenth of the TTL
+	}
+	return ttl * 63 / 100
+}
 
 // tooShort reports whether P12 excludes a TTL even while nothing fails.
 func (pc *progressChecker) tooShort(ttl Time) bool { return ttl < 3*second+5*pc.w.maxWANRTT() }
@@ -134,7 +139,7 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 			if i+1 < len(log) {
 				recovery = pc.recoveryTime(s.ttl, pc.unusableEndpoints(log[i+1], s, r.shards)%len(s.c.gws))
 			}
-			cover(e.at-sampleInterval, until+recovery)
+			cover(e.at-sampleInterval-maxDelay-pc.w.roundTrip(), until+recovery) // with the renewal in flight
 			if until+recovery > from {
 				r.outage += max(until-max(e.at, from), 1)
 				r.paused = r.paused || stopped
@@ -209,14 +214,14 @@ func (pc *progressChecker) judgeLoss(s subject) {
 	_, revoked := pc.adminCalls[s.session]
 	forcedAt, forced := pc.adminCalls[s.name]
 	var why Exception
-	switch exhausted := r.total >= slack(s.ttl); {
+	switch exhausted := r.total >= pc.slack(s.ttl); {
 	case revoked || forced && w.now-forcedAt < 2*s.ttl:
 		why = EndedByAdmin
 	case exhausted && r.paused:
 		why = PausedClient
 	case exhausted && r.outage > 0:
 		why = NoQuorum
-	case pc.tooShort(s.ttl) || (r.degraded || r.total > 0) && pc.recoveryTime(s.ttl, 1) >= slack(s.ttl):
+	case pc.tooShort(s.ttl) || (r.degraded || r.total > 0) && pc.recoveryTime(s.ttl, 1) >= pc.slack(s.ttl):
 		why = ShortTTL
 	case exhausted:
 		why = RepeatedFailures
@@ -236,7 +241,7 @@ func (pc *progressChecker) countSurvivor(s subject, heldFor Time) {
 }
 
 // watchCall reports a violation if a call is still pending after a TTL, and at least minCallTime, without an
-// interruption. wait is the time for which the call may block.
+// interruption. wait is the time for which the call may block, which starts again if the SDK has to requeue it.
 func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending func() bool) {
 	w := pc.w
 	if !pc.enabled() {
@@ -244,7 +249,7 @@ func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending 
 	}
 	s.isCall, s.needsSpace = true, what == "acquire" || what == "wait"
 	w.stats.WatchedCalls++
-	limit, inc, counted := max(s.ttl, minCallTime), s.c.p.inc, false
+	limit, inc, counted := wait+max(s.ttl, minCallTime), s.c.p.inc, false
 	var check func()
 	check = func() {
 		if s.c.p.inc != inc || !pending() {
@@ -262,7 +267,7 @@ func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending 
 		w.violate("P12", fmt.Sprintf("the %s of %s by session %s (TTL %v) has not completed within %v without an "+
 			"interruption; %s", what, s.name, s.session, s.ttl, limit, pc.explain(&s, &r)))
 	}
-	w.after(wait+limit, check)
+	w.after(limit, check)
 }
 
 // heldToken identifies a hold.
