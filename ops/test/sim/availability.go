@@ -42,6 +42,8 @@ type environment struct {
 	// reach has, by process, the running servers to which it has a working link in both directions. It is empty for a
 	// process that is down or paused.
 	reach []servers
+	// uncut is like reach, but includes links that are only slow.
+	uncut []servers
 	// running has the clients that are neither down nor paused, by process.
 	running []bool
 	// voting has the nodes whose disks and workers work.
@@ -90,8 +92,9 @@ func (a *availability) sample() {
 		e.running = slices.Clone(a.running)
 	}
 	if changed || a.networkChanges != w.net.changes || len(a.lateUntil) > 0 {
-		e.reach, a.networkChanges = a.currentReach(), w.net.changes
-		changed = changed || !slices.Equal(e.reach, last.reach)
+		e.reach, e.uncut = a.currentLinks()
+		a.networkChanges = w.net.changes
+		changed = changed || !slices.Equal(e.reach, last.reach) || !slices.Equal(e.uncut, last.uncut)
 	}
 	if a.ownershipChanges != w.ownership.changes || e.owners == nil {
 		e.owners, a.ownershipChanges, changed = nil, w.ownership.changes, true
@@ -119,15 +122,17 @@ func (a *availability) sample() {
 	}
 }
 
-// currentReach returns the value of environment.reach.
-func (a *availability) currentReach() []servers {
+// currentLinks returns the values of environment.reach and environment.uncut.
+func (a *availability) currentLinks() (reach, uncut []servers) {
 	w := a.w
-	reach := make([]servers, len(w.procs))
+	reach, uncut = make([]servers, len(w.procs)), make([]servers, len(w.procs))
 	for _, p := range w.procs {
 		for _, s := range a.servers {
-			if a.running[p.id] && a.running[s.id] && !w.net.isCut(p.id, s.id) && !w.net.isCut(s.id, p.id) &&
-				w.net.addedLatency(p, s)+w.net.addedLatency(s, p) <= maxDelay {
-				reach[p.id] |= s.server
+			if a.running[p.id] && a.running[s.id] && !w.net.isCut(p.id, s.id) && !w.net.isCut(s.id, p.id) {
+				uncut[p.id] |= s.server
+				if w.net.addedLatency(p, s)+w.net.addedLatency(s, p) <= maxDelay {
+					reach[p.id] |= s.server
+				}
 			}
 		}
 	}
@@ -139,7 +144,7 @@ func (a *availability) currentReach() []servers {
 		reach[k[0]] &^= w.procs[k[1]].server
 		reach[k[1]] &^= w.procs[k[0]].server
 	}
-	return reach
+	return reach, uncut
 }
 
 // describe lists the servers that do not work, and the failed links among the others and to a client.
@@ -218,6 +223,20 @@ func (a *availability) reachesQuorum(e *environment, p *proc, id shard.ID) bool 
 		}
 	}
 	return false
+}
+
+// hasSlowMajority reports whether a voter of a shard reaches a majority, but only with the help of slow links. Raft
+// lets such a voter lead and campaign.
+func (a *availability) hasSlowMajority(e *environment, id shard.ID) bool {
+	all := a.replicas(e, id)
+	before, after := a.voters(e, id)
+	majority := func(s servers) bool {
+		s &= e.voting
+		return 2*(s&before).len() > before.len() && 2*(s&after).len() > after.len()
+	}
+	return slices.ContainsFunc(a.servers, func(p *proc) bool {
+		return all&p.server != 0 && p.id < len(e.reach) && majority(e.uncut[p.id]) && !majority(e.reach[p.id])
+	})
 }
 
 // connected reports whether every server in from reaches every server in to.

@@ -27,13 +27,16 @@ const (
 	EndedByAdmin Exception = iota
 	PausedClient
 	NoQuorum
+	SlowMajority
 	ShortTTL
 	RepeatedFailures
 	numExceptions
 )
 
 func (e Exception) String() string {
-	return [...]string{"ended by an admin", "paused client", "no reachable quorum", "short TTL", "repeated failures"}[e]
+	return [...]string{
+		"ended by an admin", "paused client", "no reachable quorum", "slow majority", "short TTL", "repeated failures",
+	}[e]
 }
 
 // progressChecker judges every hold that is lost by its deadline or by expiry, and every call that takes long.
@@ -58,8 +61,8 @@ type subject struct {
 // interruptions describes a period as one subject experienced it.
 type interruptions struct {
 	// outage is the time without a reachable quorum. total adds the recovery times.
-	outage, total Time
-	paused        bool
+	outage, total        Time
+	paused, slowMajority bool
 	// degraded is set if any process, link or disk concerned did not work at some time.
 	degraded bool
 	shards   []shard.ID
@@ -145,6 +148,10 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 				r.paused = r.paused || stopped
 				r.events = append(r.events, fmt.Sprintf("no quorum from %v to %v", e.at, until))
 			}
+		case slices.ContainsFunc(r.shards, func(id shard.ID) bool { return a.hasSlowMajority(e, id) }):
+			cover(e.at-sampleInterval, until+recovery)
+			r.slowMajority = r.slowMajority || until+recovery > from
+			r.events = append(r.events, fmt.Sprintf("slow majority from %v to %v", e.at, until))
 		case i > 0 && pc.failed(log[i-1], e, s.c, r.shards):
 			cover(e.at-sampleInterval, e.at+recovery)
 			r.events = append(r.events, fmt.Sprintf("failed at %v: %s", e.at, a.describe(e, s.c)))
@@ -221,6 +228,8 @@ func (pc *progressChecker) judgeLoss(s subject) {
 		why = PausedClient
 	case exhausted && r.outage > 0:
 		why = NoQuorum
+	case exhausted && r.slowMajority:
+		why = SlowMajority
 	case pc.tooShort(s.ttl) || (r.degraded || r.total > 0) && pc.recoveryTime(s.ttl, 1) >= pc.slack(s.ttl):
 		why = ShortTTL
 	case exhausted:
