@@ -135,7 +135,7 @@ func TestLeaseStartsAtSendTime(t *testing.T) {
 	sent := r.now
 	r.acquire("acquire 1")
 	r.now += 2 * time.Second // a slow response
-	r.granted(1, 7, 8*time.Second, 5, "granted #1")
+	r.granted(1, 7, 8*time.Second, 5, "renew 2", "granted #1")
 	a := r.s.bySeq[1]
 	margin := 210*time.Millisecond + 50*time.Millisecond
 	if got := r.s.deadline(a); got != sent+8*time.Second-margin {
@@ -149,6 +149,18 @@ func TestLeaseStartsAtSendTime(t *testing.T) {
 	r.renewed(1, &lockv1.RenewAck{Registration: 6, Epoch: 60})
 	if got := r.s.deadline(a); got != sent+ttl-margin || !a.isDetached() {
 		t.Fatalf("deadline %v after its registration ended", got-sent)
+	}
+}
+
+// A grant after a wait has a shortened lease. Its renewal must leave as much time for a failover as any other (P12).
+func TestShortGrantIsRenewedEarly(t *testing.T) {
+	r := newHarness(t)
+	r.renewed(1, nil)
+	r.acquire("acquire 1")
+	r.now += 1500 * time.Millisecond
+	r.granted(1, 7, 8500*time.Millisecond, 5, "granted #1")
+	if left := r.s.leaseEnd(r.s.bySeq[1]) - r.s.renewAt; left < ttl*2/3 {
+		t.Errorf("the renewal is due %v before the end of the lease, want at least two thirds of %v", left, ttl)
 	}
 }
 

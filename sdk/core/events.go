@@ -186,7 +186,7 @@ func (s *Session) handleGranted(g *lockv1.GrantedEvent, now Time, out *Output) {
 	if a.phase == phaseUndelivered {
 		s.renewBy(now)
 	} else if !s.shards[g.Shard].listed {
-		s.renewBy(s.leaseEnd(a) - s.cfg.TTL/2) // no renewal in flight extends this lease
+		s.renewBy(s.leaseEnd(a) - s.cfg.TTL*2/3) // no renewal in flight extends this lease
 	}
 }
 

@@ -212,7 +212,7 @@ func (pc *progressChecker) failed(before, e *environment, c *Client, shards []sh
 }
 
 // judgeLoss reports a violation unless an exception applies to a hold whose lease has just ended.
-func (pc *progressChecker) judgeLoss(s subject) {
+func (pc *progressChecker) judgeLoss(s subject, heldFor Time) {
 	w := pc.w
 	if !pc.enabled() {
 		return
@@ -221,7 +221,8 @@ func (pc *progressChecker) judgeLoss(s subject) {
 	_, revoked := pc.adminCalls[s.session]
 	forcedAt, forced := pc.adminCalls[s.name]
 	var why Exception
-	switch exhausted := r.total >= pc.slack(s.ttl); {
+	// A grant that arrives late has only the rest of its lease, and its first renewal may take a tenth of the TTL.
+	switch exhausted := r.total > 0 && r.total >= min(pc.slack(s.ttl), heldFor-s.ttl/10); {
 	case revoked || forced && w.now-forcedAt < 2*s.ttl:
 		why = EndedByAdmin
 	case exhausted && r.paused:

@@ -229,7 +229,7 @@ func (g *Grant) endBelief() {
 // lapse ends a hold that the application still wants, and judges the loss unless the maximum hold time has passed.
 func (g *Grant) lapse() {
 	if g.actsAsHolder && (g.maxHoldAt == 0 || g.s.c.p.local() < g.maxHoldAt) {
-		g.s.w.progress.judgeLoss(g.s.subject(g.Req.Name))
+		g.s.w.progress.judgeLoss(g.s.subject(g.Req.Name), g.s.w.now-g.grantedAt)
 	}
 	g.endBelief()
 }

@@ -386,7 +386,7 @@ func (b unaryDeadline) fire(inc uint64) {
 // lapse ends a hold that the application still wants, and judges the loss.
 func (h *unaryHold) lapse() {
 	if h.actsAsHolder {
-		h.u.w.progress.judgeLoss(h.u.subject(h.req.Name))
+		h.u.w.progress.judgeLoss(h.u.subject(h.req.Name), h.u.c.p.local()-h.grantedAt)
 	}
 	h.endBelief()
 }
