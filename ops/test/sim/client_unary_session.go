@@ -49,6 +49,8 @@ type unaryHold struct {
 	tries        int
 	token        uint64
 	until        Time // lease deadline, on the client's clock
+	grantedAt    Time // in world time
+	endpoint     int  // of the first Release or Cancel; each retry uses the next
 	endedBy      Time // when the hold was first seen to have ended in its shard, on the client's clock; or 0
 	polls        int  // polls remaining until the client abandons the wait without a Cancel
 	actsAsHolder bool
@@ -181,7 +183,7 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 			u.drop(h)
 			return
 		}
-		h.token = r.Token
+		h.token, h.grantedAt = r.Token, u.w.now
 		h.until = sent + Time(r.LeaseForMs)*ms - u.margin()
 		h.finish(history.OK)
 		u.w.stats.Grants++
@@ -333,7 +335,7 @@ func (h *unaryHold) cancel(tries int) {
 		h.watchCleanup("cancel")
 	}
 	req := &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId}
-	u.c.unary(u.gateway(), req, 3*second, func(resp any, f *lockv1.Failure) {
+	u.c.unary(h.cleanupGateway(tries), req, 3*second, func(resp any, f *lockv1.Failure) {
 		h.cleaningUp, h.overLimit = f != nil && tries <= 50, h.overLimit || reason.Of(f) == reason.LimitReached
 		if f == nil && !u.c.dead {
 			e.Kind, e.Call, e.Outcome = history.Return, h.cancelCall, history.OK
@@ -386,7 +388,7 @@ func (b unaryDeadline) fire(inc uint64) {
 // lapse ends a hold that the application still wants, and judges the loss.
 func (h *unaryHold) lapse() {
 	if h.actsAsHolder {
-		h.u.w.progress.judgeLoss(h.u.subject(h.req.Name), h.u.c.p.local()-h.grantedAt)
+		h.u.w.progress.judgeLoss(h.u.subject(h.req.Name), h.u.w.now-h.grantedAt)
 	}
 	h.endBelief()
 }
@@ -412,11 +414,19 @@ func (h *unaryHold) release() {
 	h.watchCleanup("release")
 }
 
-// watchCleanup checks that the hold's Release or Cancel gets a final response.
+// cleanupGateway returns the endpoint for an attempt at the hold's Release or Cancel.
+func (h *unaryHold) cleanupGateway(tries int) *gateway {
+	if tries == 0 {
+		h.endpoint = h.u.gw
+	}
+	return h.u.c.gws[(h.endpoint+tries)%len(h.u.c.gws)]
+}
+
+// watchCleanup checks that the hold's Release or Cancel gets a final response. It may time out at all other endpoints.
 func (h *unaryHold) watchCleanup(what string) {
 	h.cleaningUp = true
 	pending := func() bool { return h.cleaningUp && !h.overLimit && h.u.live() }
-	h.u.w.progress.watchCall(h.u.subject(h.req.Name), what, 0, pending)
+	h.u.w.progress.watchCall(h.u.subject(h.req.Name), what, Time(len(h.u.c.gws)-1)*3500*ms, pending)
 }
 
 func (h *unaryHold) sendRelease(call uint64, tries int) {
@@ -425,7 +435,7 @@ func (h *unaryHold) sendRelease(call uint64, tries int) {
 		return
 	}
 	req := &lockv1.ReleaseRequest{SessionId: u.id, Name: h.req.Name, Token: h.token, RequestId: h.req.RequestId}
-	u.c.unary(u.gateway(), req, 3*second, func(resp any, f *lockv1.Failure) {
+	u.c.unary(h.cleanupGateway(tries), req, 3*second, func(resp any, f *lockv1.Failure) {
 		if !u.live() {
 			return
 		}
