@@ -223,7 +223,7 @@ func (pc *progressChecker) judgeLoss(s subject, heldFor Time) {
 	var why Exception
 	// A grant that arrives late has only the rest of its lease, and its first renewal may take a tenth of the TTL.
 	switch exhausted := r.total > 0 && r.total >= min(pc.slack(s.ttl), heldFor-s.ttl/10); {
-	case revoked || forced && w.now-forcedAt < 2*s.ttl:
+	case revoked || forced && w.now-forcedAt < 2*s.ttl || w.rolledBack(s.name):
 		why = EndedByAdmin
 	case exhausted && r.paused:
 		why = PausedClient

@@ -14,6 +14,9 @@ const maxActors = 6
 // pickActors returns up to k random scripted clients (actors) that are running, connected and not reserved by
 // another fault.
 func (in *injector) pickActors(k int) []*Client {
+	if in.w.workloadStopped {
+		return nil // a late step of a fault must not open sessions during the shutdown
+	}
 	if len(in.actors) == 0 {
 		for range maxActors {
 			in.actors = append(in.actors, in.newActor())
