@@ -17,6 +17,8 @@ const (
 	electionTime = 3 * second
 	// minCallTime is the least time without an interruption that a call gets to complete.
 	minCallTime = 10 * second
+	// searchPause is the longest time between the SDK's failovers for a shard that no gateway has reached.
+	searchPause = 30 * second
 )
 
 // Exception is a reason for which P12 permits the loss of a hold.
@@ -174,6 +176,17 @@ func (pc *progressChecker) unusableEndpoints(e *environment, s *subject, shards 
 	return n
 }
 
+// backingOff reports whether a stream session's gateway is still cut off from one of the shards after a time in which
+// all endpoints were. The SDK then tries only one endpoint per searchPause.
+func (pc *progressChecker) backingOff(s *subject, shards []shard.ID) bool {
+	a, now, session := pc.w.availability, pc.w.now, s.c.Session
+	if session == nil || session.Name != s.session || session.cur == nil {
+		return false
+	}
+	cutOff := func(id shard.ID) bool { return !a.reachesQuorum(a.log[len(a.log)-1], session.cur.c.b, id) }
+	return slices.ContainsFunc(shards, cutOff) && pc.measure(s, now-Time(len(s.c.gws))*searchPause, now).outage > 0
+}
+
 // shardsConnected reports whether every node that could lead one of two shards reaches a quorum of the other.
 func (pc *progressChecker) shardsConnected(e *environment, x, y shard.ID) bool {
 	a := pc.w.availability
@@ -227,7 +240,7 @@ func (pc *progressChecker) judgeLoss(s subject, heldFor Time) {
 		why = EndedByAdmin
 	case exhausted && r.paused:
 		why = PausedClient
-	case exhausted && r.outage > 0:
+	case exhausted && r.outage > 0 || pc.backingOff(&s, r.shards):
 		why = NoQuorum
 	case exhausted && r.slowMajority:
 		why = SlowMajority
@@ -270,7 +283,7 @@ func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending 
 			w.stats.SlowCalls++
 		}
 		r := pc.measure(&s, w.now-limit, w.now)
-		if r.total > 0 || pc.tooShort(s.ttl) {
+		if r.total > 0 || pc.tooShort(s.ttl) || pc.backingOff(&s, r.shards) {
 			w.after(second, check)
 			return
 		}
