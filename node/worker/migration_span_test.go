@@ -378,8 +378,8 @@ func TestIncomingHoldsOutliveTheirLease(t *testing.T) {
 	}
 }
 
-// An expiry at the destination ends a session's own hold there, and tells the client where its incoming holds are. Until
-// then, acks report no orphans for them.
+// An expiry at the destination ends a session's own hold there, and tells the client where its incoming holds are.
+// Until then, acks report no orphans for them.
 func TestExpiryBesideIncomingHolds(t *testing.T) {
 	h := newMigrationFixture(t, 57, 60_000)
 	h.stepNet.lose = func(st *MigrationStep, resp *MigrationStepDone) bool {

@@ -1,8 +1,8 @@
 // Package share divides a bounded resource among accounts without configuration. It is pure.
 //
 // An account may grow only while it uses at most Ratio times what is still free. This is the dynamic threshold of
-// Choudhury and Hahne (IEEE/ACM Transactions on Networking, 1998). One account can take four fifths of an otherwise idle
-// resource, and n greedy accounts together leave about 1/(4n+1) of it, so a modest account always finds room.
+// Choudhury and Hahne (IEEE/ACM Transactions on Networking, 1998). One account can take four fifths of an otherwise
+// idle resource, and n greedy accounts together leave about 1/(4n+1) of it, so a modest account always finds room.
 //
 // It is exported for the servers and has no compatibility guarantee.
 package share
@@ -53,8 +53,8 @@ func (p *Pool[K]) Used() int64 { return p.used }
 // UsedBy returns the units in use by one account.
 func (p *Pool[K]) UsedBy(account K) int64 { return p.byAccount[account] }
 
-// Largest returns the account that uses most, and its use, in time linear in the number of accounts. Ties go to the lowest
-// account. It returns zero values if the pool is unused.
+// Largest returns the account that uses most, and its use, in time linear in the number of accounts. Ties go to the
+// lowest account. It returns zero values if the pool is unused.
 func (p *Pool[K]) Largest() (account K, used int64) {
 	for k, n := range p.byAccount {
 		if n > used || n == used && k < account {

@@ -140,7 +140,8 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 		stopped := s.c.p.id < len(e.running) && !e.running[s.c.p.id]
 		switch {
 		case unusable == len(s.c.gws) || peer != 0 && !pc.shardsConnected(e, owner, peer) ||
-			s.needsSpace && slices.ContainsFunc(r.shards, func(id shard.ID) bool { return a.replicas(e, id)&e.full != 0 }):
+			s.needsSpace && slices.ContainsFunc(r.shards,
+				func(id shard.ID) bool { return a.replicas(e, id)&e.full != 0 }):
 			if i+1 < len(log) {
 				recovery = pc.recoveryTime(s.ttl, pc.unusableEndpoints(log[i+1], s, r.shards)%len(s.c.gws))
 			}

@@ -285,7 +285,8 @@ func (g *Grant) Release() {
 		Name: g.Req.Name, Token: g.Token,
 	})
 	s.do(func(now core.Time) { s.core.Release(now, g.id, &s.out) })
-	s.w.progress.watchCall(s.subject(g.Req.Name), "release", 0, func() bool { return g.State == Releasing && !s.closed })
+	s.w.progress.watchCall(s.subject(g.Req.Name), "release", 0,
+		func() bool { return g.State == Releasing && !s.closed })
 }
 
 // Cancel cancels the acquire. It does nothing unless the state is Pending.

@@ -143,8 +143,8 @@ type Stats struct {
 	// interruption delayed by more than a TTL.
 	ExcusedLosses [numExceptions]uint64
 	SlowCalls     uint64
-	// WatchedCalls counts the calls that P12 was applied to, and SurvivingHolds the holds that were kept for a TTL after
-	// a failure.
+	// WatchedCalls counts the calls that P12 was applied to, and SurvivingHolds the holds that were kept for a TTL
+	// after a failure.
 	WatchedCalls, SurvivingHolds uint64
 	RepeatedHeartbeats           uint64
 	Failed                       [8]uint64

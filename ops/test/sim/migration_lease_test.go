@@ -198,7 +198,9 @@ func TestMigrationStallOutlastsRetention(t *testing.T) {
 	retention := shard.Retention{Results: ttl, Idle: 2 * ttl, Redirects: 2 * ttl, Tombstones: 3 * ttl}
 	for _, at := range []shard.SpanState{shard.SpanFrozen, shard.SpanImported, shard.SpanPurged} {
 		t.Run(fmt.Sprint(at), func(t *testing.T) {
-			w := scenario(t, Config{Seed: 401, Regions: 2, Driver: true, ShardLimits: shard.Limits{Retention: retention}})
+			w := scenario(t, Config{
+				Seed: 401, Regions: 2, Driver: true, ShardLimits: shard.Limits{Retention: retention},
+			})
 			unary := holdAll(t, w.AddClientIn(0).openUnary(ttl), name)[0]
 			var queue []*Grant
 			for i := range 3 {
