@@ -97,7 +97,9 @@ func (x *closer) start() *lockv1.Failure {
 			x.stop()
 		}
 	}
-	x.retry.Fire = x.retryFailed
+	if x.retry.Fire = x.retryFailed; x.revoke != nil {
+		x.timers.After(&x.retry, revokeRetryDelay)
+	}
 	if home := x.id.Home; home != (Home{}) && !x.routes.Removed(home.Shard) {
 		x.add(&closeStep{shard: home.Shard}, home.Registration)
 		x.fallback.Fire = x.startSearch
@@ -152,21 +154,26 @@ func (x *closer) send(s *closeStep, q *nodev1.Request, next route.OwnerFunc) {
 			next(resp)
 		} else {
 			s.failure = f
-			if x.revoke != nil {
-				x.timers.Within(&x.retry, revokeRetryDelay)
-			}
 		}
 		x.progress()
 	})
 }
 
+// retryFailed repeats the failed steps, and drops those whose shards have left the map.
 func (x *closer) retryFailed() {
-	for _, s := range x.steps {
-		if s.failure != nil {
+	x.timers.After(&x.retry, revokeRetryDelay)
+	x.steps = slices.DeleteFunc(x.steps, func(s *closeStep) bool {
+		switch {
+		case x.routes.Removed(s.shard):
+			s.rpc.Stop()
+			return true
+		case s.failure != nil:
 			s.failure = nil
 			x.close(s, 0)
 		}
-	}
+		return false
+	})
+	x.progress()
 }
 
 // close ends a registration. registration is 0 if its number is unknown.

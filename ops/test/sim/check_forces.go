@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/hex"
 	"fmt"
 	"slices"
@@ -123,13 +124,14 @@ func (ft *forceTracker) applied(m *shard.Machine) {
 	})
 }
 
-// watchRevocation counts each unreachable shard of a revocation as incomplete while it has a registration of the stream
-// session, unless the gateway exits or may give up.
+// watchRevocation counts each unreachable shard of a revocation as incomplete while it keeps its registration of the
+// stream session, unless the gateway exits or may give up.
 func (ft *forceTracker) watchRevocation(g *gateway, id string, unreachable []uint32) {
 	w, inc, giveUp := ft.w, g.p.inc, ft.w.now+ft.w.cfg.ShardLimits.Retention.Tombstones*99/100
 	session, _ := hex.DecodeString(id)
 	w.cover(pathPartialRevocation)
 	for _, s := range unreachable {
+		var missed shard.Registration // a later one needs only the eviction of the revocation's tombstone
 		var poll func()
 		poll = func() {
 			done := g.p.inc != inc || w.now >= giveUp
@@ -137,7 +139,8 @@ func (ft *forceTracker) watchRevocation(g *gateway, id string, unreachable []uin
 				done = true
 			} else if m := w.currentState(shard.ID(s)); m != nil {
 				v, _ := m.Lookup(shard.SessionID(session))
-				done = done || v.StreamGen == 0
+				missed = cmp.Or(missed, v.Registration)
+				done = done || v.StreamGen == 0 || v.Registration != missed
 			}
 			if done {
 				ft.incomplete--

@@ -177,15 +177,18 @@ func (pc *progressChecker) unusableEndpoints(e *environment, s *subject, shards 
 	return n
 }
 
-// backingOff reports whether a stream session's gateway is still cut off from one of the shards after a time in which
-// all endpoints were. The SDK then tries only one endpoint per searchPause.
-func (pc *progressChecker) backingOff(s *subject, shards []shard.ID) bool {
+// backingOff reports whether a stream session's gateway was cut off from one of the shards at or after the given time,
+// after a period in which all endpoints were. The SDK then tries only one endpoint per searchPause.
+func (pc *progressChecker) backingOff(s *subject, shards []shard.ID, since Time) bool {
 	a, now, session := pc.w.availability, pc.w.now, s.c.Session
 	if session == nil || session.Name != s.session || session.cur == nil {
 		return false
 	}
-	cutOff := func(id shard.ID) bool { return !a.reachesQuorum(a.log[len(a.log)-1], session.cur.c.b, id) }
-	return slices.ContainsFunc(shards, cutOff) && pc.measure(s, now-Time(len(s.c.gws))*searchPause, now).outage > 0
+	cutOff := func(e *environment) bool {
+		return slices.ContainsFunc(shards, func(id shard.ID) bool { return !a.reachesQuorum(e, session.cur.c.b, id) })
+	}
+	return slices.ContainsFunc(a.since(since), cutOff) &&
+		pc.measure(s, now-Time(len(s.c.gws))*searchPause, now).outage > 0
 }
 
 // shardsConnected reports whether every node that could lead one of two shards reaches a quorum of the other.
@@ -241,7 +244,7 @@ func (pc *progressChecker) judgeLoss(s subject, heldFor Time) {
 		why = EndedByAdmin
 	case exhausted && r.paused:
 		why = PausedClient
-	case exhausted && r.outage > 0 || pc.backingOff(&s, r.shards):
+	case exhausted && r.outage > 0 || pc.backingOff(&s, r.shards, w.now):
 		why = NoQuorum
 	case exhausted && r.slowMajority:
 		why = SlowMajority
@@ -284,7 +287,7 @@ func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending 
 			w.stats.SlowCalls++
 		}
 		r := pc.measure(&s, w.now-limit, w.now)
-		if r.total > 0 || pc.tooShort(s.ttl) || pc.backingOff(&s, r.shards) {
+		if r.total > 0 || pc.tooShort(s.ttl) || pc.backingOff(&s, r.shards, w.now-electionTime) {
 			w.after(second, check)
 			return
 		}

@@ -42,9 +42,6 @@ func (d *Dispatcher) Resolve(r *Request) *Shard {
 	if r.byName = true; d.Removed(r.Redirect.To) {
 		r.Redirect.To = 0
 	}
-	if d.Removed(r.Redirect.To) { // its region was lost, and no later map will have it
-		r.Redirect.To = 0
-	}
 	id := r.Redirect.To
 	if id != 0 {
 		d.Out.WantMap = d.Out.WantMap || d.shards[id] == nil

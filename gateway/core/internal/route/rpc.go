@@ -14,11 +14,12 @@ type RPC struct {
 
 	d        *Dispatcher
 	done     OwnerFunc
+	routed   bool // the first attempt has started, so the callback may run
 	finished bool
 }
 
-// Call sends msg.Op to a shard, which need not be in the map yet. The callback never runs before Call
-// returns.
+// Call sends msg.Op to a shard, which need not be in the map yet. It fails if the shard is removed. The callback
+// never runs before Call returns.
 func (d *Dispatcher) Call(to shard.ID, msg *nodev1.Request, done OwnerFunc) *RPC {
 	return (&RPC{Target: to, d: d, done: done}).start(msg)
 }
@@ -31,6 +32,7 @@ func (d *Dispatcher) CallByName(name string, msg *nodev1.Request, done OwnerFunc
 func (r *RPC) start(msg *nodev1.Request) *RPC {
 	r.Owner, r.Msg.Op, r.Msg.OverQuota = r, msg.Op, msg.OverQuota
 	r.Reroute()
+	r.routed = true
 	return r
 }
 
@@ -43,6 +45,9 @@ func (r *RPC) Reroute() {
 			r.Target = s.ID
 			s.Start(&r.Request)
 		}
+	case r.routed && d.Removed(r.Target):
+		r.Request.Stop()
+		r.OnResponse(&nodev1.Response{Failure: d.Unreachable(r.Target)})
 	case d.shards[r.Target] == nil:
 		d.Out.WantMap = true
 		d.AwaitMap(r)
