@@ -1,6 +1,6 @@
 // Package share divides a bounded resource among accounts without configuration. It is pure.
 //
-// An account may grow only while it uses at most Ratio times what is still free. This is the dynamic threshold of
+// An account may grow only while its use is at most Ratio times what is still free. This is the dynamic threshold of
 // Choudhury and Hahne (IEEE/ACM Transactions on Networking, 1998). One account can take four fifths of an otherwise
 // idle resource, and n greedy accounts together leave about 1/(4n+1) of it, so a modest account always finds room.
 //
