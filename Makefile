@@ -1,4 +1,4 @@
-# `make help` lists the targets with their ## comments. A test checks that every target has one.
+# `make help` lists the targets with their ## comments.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -6,7 +6,7 @@ SHELL := /bin/bash
 .DELETE_ON_ERROR:
 MAKEFLAGS += --no-builtin-rules
 
-# Tools are pinned in separate modules, so that SDK users do not inherit their dependencies.
+# Tools are pinned in the modules under ops/tools.
 BIN := $(CURDIR)/.cache/bin
 VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 # The version comes from -ldflags: the go command's own stamping fails in a
@@ -19,20 +19,22 @@ RACE = $(if $(shell command -v gcc),CGO_ENABLED=1 CGO_CFLAGS=-O0 go test -race,g
 export PATH := $(BIN):$(PATH)
 
 # Timeouts per `go test` run. A timeout prints all goroutine stacks.
-UNIT_TIMEOUT := 8m
-E2E_TIMEOUT := 20m
+UNIT_TIMEOUT := 15m
+E2E_TIMEOUT := 40m
 FUZZTIME := 20s
-# Packages tested without the race detector, which would add minutes. They are single-threaded,
-# except ops/test/crash, whose node code is race-tested in node/host.
-SERIAL := ./gateway/core ./node/worker ./ops/test/checker ./ops/test/crash ./ops/test/model ./ops/test/placementsim ./sdk/core ./sdk/fence
-# Pattern of all packages excluded from the race run: SERIAL, lint, the examples and the system tests.
-APART := /ops/(demo|examples/.*|test/(lint|mutants|browser|deploy|e2e|chaos|conformance|sim|wan))$$|$(subst $() ,|,$(patsubst ./%,/%$$,$(SERIAL)))
+# The pattern ./... would not match the modules proto, sdk and sdk/redislock.
+MODULE := github.com/mortise-lock/mortise
+# The packages of ops/test that start real processes, and those that need other programs or many minutes.
+PROCESSES := e2e browser chaos conformance wan adapters
+SLOW := lint mutants model fence modules sim deploy release
+UNITS = $$(go list $(MODULE)/... | grep -vE '/ops/test/($(subst $() ,|,$(PROCESSES) $(SLOW)))$$')
+# The race detector would add minutes to these packages. They are single-threaded, except ops/test/crash, whose node code
+# is race-tested in node/host.
+SERIAL := gateway/core node/worker ops/test/checker ops/test/crash ops/test/gatewayfuzz ops/test/placementsim sdk/core shard
 # Duration of fault injection in `make chaos`.
 DURATION := 5m
-# `make test` simulates this many seeds, from 0, on the CPU time that the end-to-end tests leave idle.
-TEST_SEEDS := 200
 # Property tests draw a random seed unless this is set.
-test unit: export RAPID_SEED := 1
+test test-all: export RAPID_SEED := 1
 
 .PHONY: help
 help: ## Show this text
@@ -47,20 +49,35 @@ build: ## Build the binary into bin/mortise
 cross: ## Check that the binary compiles for darwin/arm64 and linux/arm64, and the SDK for Windows
 	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -o /dev/null ./ops/mortise
 	CGO_ENABLED=0 GOOS=linux GOARCH=arm64 go build -o /dev/null ./ops/mortise
-	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build ./sdk/...
+	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build $(MODULE)/sdk/...
 
 PLATFORMS := linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
-.PHONY: dist
-dist: ## Build static binaries for PLATFORMS (Linux and macOS, amd64 and arm64) into dist/, with SHA256SUMS
+.PHONY: binaries
+binaries: ## Build static binaries for PLATFORMS (Linux and macOS, amd64 and arm64) into dist/, with SHA256SUMS
 	rm -rf dist
 	for p in $(PLATFORMS); do CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath \
 	  -ldflags '-s -w -X main.version=$(VERSION)' -o dist/mortise-$${p/\//-} ./ops/mortise; done
 	cd dist && $(if $(shell command -v sha256sum),sha256sum,shasum -a 256) mortise-* > SHA256SUMS
 
+RELEASE_PATH = ops/deploy/tools.sh $(CURDIR)/.cache/deploy helm:kubernetes-helm syft:syft crane:crane
+.PHONY: release
+release: ## Build the binaries and images for PLATFORMS, the chart and the SDKs' packages from HEAD into dist/ (needs Linux)
+	path=$$($(RELEASE_PATH)); PATH=$$path ops/deploy/release.sh $(PLATFORMS)
+
+.PHONY: release-test
+release-test: release ## Install the artifacts of `make release` and take locks with them; check that the binary is reproducible
+	PATH=$$($(RELEASE_PATH)) MORTISE_BIN=$(CURDIR)/dist/mortise-linux-$$(go env GOARCH) \
+	  go test -count=1 -v -timeout 30m ./ops/test/release
+
+.PHONY: baselines
+baselines: ## Rewrite the list of the Go API and the data directory with which later builds must be compatible
+	go test -count=1 ./ops/test/lint -run '^TestGoAPI$$' -args -baselines
+	go test -count=1 ./ops/test/e2e -run '^TestBaselineDataDirectory$$' -args -baselines
+
 .PHONY: deploy-check
 deploy-check: ## Validate ops/deploy with the real tools, and run the processes that it describes (needs root)
 	@ops/deploy/tools.sh $(CURDIR)/.cache/deploy >/dev/null
-	$(MAKE) dist PLATFORMS=linux/$$(go env GOARCH)
+	$(MAKE) binaries PLATFORMS=linux/$$(go env GOARCH)
 	PATH=$$(ops/deploy/tools.sh $(CURDIR)/.cache/deploy) MORTISE_BIN=$(CURDIR)/dist/mortise-linux-$$(go env GOARCH) \
 	  go test -count=1 -v -timeout 20m ./ops/test/deploy
 
@@ -70,24 +87,32 @@ run: build ## Build and run a three-node cluster in one process: gRPC on 127.0.0
 
 .PHONY: demo
 demo: build ## Show fencing: pause a lock holder past its lease and see its write rejected
-	MORTISE_BIN=$(CURDIR)/bin/mortise go run ./ops/demo
+	go build -o bin/ ./ops/examples/payout
+	@export MORTISE_ENDPOINTS=127.0.0.1:7430; rm -f bin/demo.db; \
+	bin/mortise dev --grpc $$MORTISE_ENDPOINTS --http 127.0.0.1:7431 >/dev/null & trap "kill $$!; wait" EXIT; \
+	bin/mortise cluster status --wait 1m >/dev/null 2>&1 && bin/payout -sqlite bin/demo.db demo
 
 .PHONY: test
-test: deps tools build ## Run lint, unit tests with -race, the simulator and end-to-end tests
-	( units=$$(go list ./... | grep -vE '$(APART)'); failed=0; \
-	  go test -json -count=1 -timeout 30m ./ops/test/lint ./ops/test/mutants > $(BIN)/lint.json & lint=$$!; \
-	  go test -json -timeout $(UNIT_TIMEOUT) $(SERIAL) || failed=1; \
-	  $(subst go test,go test -json,$(RACE)) -timeout $(UNIT_TIMEOUT) -p 3 $$units || failed=1; \
-	  wait $$lint || failed=1; cat $(BIN)/lint.json; \
-	  nice -n 19 go test -json -count=1 -timeout 20m -skip '^TestScale' ./ops/test/sim -args -seeds $(TEST_SEEDS) > $(BIN)/sim.json & sim=$$!; \
-	  MORTISE_BIN=$(CURDIR)/bin/mortise go test -json -count=1 -timeout $(E2E_TIMEOUT) -p 2 -parallel 4 -skip '^Test(Fleet|SlowIncident)' ./ops/test/e2e ./ops/test/browser ./ops/test/chaos ./ops/test/conformance ./ops/test/wan || failed=1; \
-	  wait $$sim || failed=1; cat $(BIN)/sim.json; \
+test: build ## Run the unit tests, 20 simulated clusters and one real one; needs only Go
+	( failed=0; \
+	  go test -json -timeout $(UNIT_TIMEOUT) $(UNITS) || failed=1; \
+	  go test -json -count=1 -skip '^TestTool' ./ops/test/lint || failed=1; \
+	  go test -json -run '^Test(Seeds|Determinism|CostPerPair)$$' ./ops/test/sim -args -seeds 20 || failed=1; \
+	  MORTISE_BIN=$(CURDIR)/bin/mortise go test -json -count=1 -run '^TestLeaderKilledUnderLoad$$' ./ops/test/e2e || failed=1; \
 	  exit $$failed ) | go run ./ops/test/report
 
-.PHONY: unit
-unit: ## Unit tests only, with -race where there is concurrency
-	go test -timeout $(UNIT_TIMEOUT) $(SERIAL)
-	$(RACE) -timeout $(UNIT_TIMEOUT) $$(go list ./... | grep -vE '$(APART)')
+# The packages that start real processes run one at a time: some flood their servers, which would starve the leases of others.
+.PHONY: test-all
+test-all: test deps tools ## Also run the linters, the race detector and all system tests; as root, install what they need
+	( failed=0; export MORTISE_BIN=$(CURDIR)/bin/mortise; \
+	  $(subst go test,go test -json,$(RACE)) -timeout $(UNIT_TIMEOUT) -p 2 ./ops/test/fence \
+	    $$(echo "$(UNITS)" | grep -vE 'mortise/($(subst $() ,|,$(SERIAL)))$$') || failed=1; \
+	  go test -json -count=1 -timeout $(E2E_TIMEOUT) -skip '^TestScale' ./ops/test/sim -args -seeds 200 > $(BIN)/sim.json & sim=$$!; \
+	  go test -json -count=1 -timeout 30m -run '^TestTool' ./ops/test/lint || failed=1; \
+	  go test -json -count=1 -timeout 30m $(addprefix ./ops/test/,mutants model modules) || failed=1; \
+	  wait $$sim || failed=1; cat $(BIN)/sim.json; \
+	  go test -json -count=1 -timeout $(E2E_TIMEOUT) -p 1 -parallel 4 -skip '^Test(Fleet|SlowIncident)' $(addprefix ./ops/test/,$(PROCESSES)) || failed=1; \
+	  exit $$failed ) | go run ./ops/test/report
 
 .PHONY: e2e
 e2e: build ## End-to-end tests only, with real processes; ARGS=-long runs the long forms
@@ -98,23 +123,33 @@ upgrade-test: build ## Upgrade a cluster under load to a build with a new log co
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 20m ./ops/test/e2e -run '^TestFleetUpgrade$$' -args -upgrade
 
 .PHONY: incidents
-incidents: deps build ## Stage six incidents on real processes and resolve them with the runbook (needs root)
-	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 10m ./ops/test/e2e -run '^Test(Slow)?Incident'
+incidents: deps build ## Stage incidents on real processes and resolve them with the runbook (needs root)
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 20m ./ops/test/e2e -run '^Test(Slow)?Incident'
 
 .PHONY: browser
 browser: build ## Test the web console in headless Chromium
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v ./ops/test/browser
 
 .PHONY: conformance
-conformance: build $(BIN)/.npm ## Test the Go, Python and TypeScript SDKs as real processes under faults (needs root)
-	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v ./ops/test/conformance
+conformance: build $(BIN)/.npm $(BIN)/.pip ## Test all SDKs as real processes under faults; ARGS=-rounds=10000 for more interrupts (needs root)
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 30m ./ops/test/conformance -args -ttl 6s $(ARGS)
+
+CLIENTS := 120
+.PHONY: sdk-scale
+sdk-scale: build $(BIN)/.npm $(BIN)/.pip ## Check that CLIENTS (120) clients of the HTTP SDKs keep 1,667 locks each for DURATION (5m), with a node restart
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/test/conformance -run '^TestFleetOfClients$$' \
+	  -args -clients $(CLIENTS) -duration $(DURATION) $(ARGS)
+
+.PHONY: adapters
+adapters: build ## Test the Java SDK, and the adapters for ShedLock, Spring and client-go, against real servers
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout $(E2E_TIMEOUT) ./ops/test/adapters
 
 .PHONY: links
-links: build $(BIN)/.npm ## Check that all SDKs keep their locks while each link of 3 and 5 nodes is cut, in the cases matching RUN (needs root)
+links: build $(BIN)/.npm $(BIN)/.pip ## Check that all SDKs keep their locks while each link of 3 and 5 nodes is cut, in the cases matching RUN (needs root)
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 -parallel 2 ./ops/test/conformance -run '^TestLinks$$/$(RUN)' -args -all-links
 
 .PHONY: lint
-lint: tools ## Run golangci-lint and buf, and check the import rules, generated code and documents
+lint: tools ## Run golangci-lint and buf, and check the house rules, generated code and documents
 	go test -count=1 -timeout 30m ./ops/test/lint
 
 .PHONY: generate
@@ -134,6 +169,13 @@ fuzz: ## Run every fuzz target for FUZZTIME (20s each)
 	    go test -run '^$$' -fuzz "^$$name\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 10x "./$$(dirname "$$f")" </dev/null; \
 	  done; \
 	done
+
+# `go test -fuzz` would instrument all dependencies, whose counters take longer to scan than an input takes to run.
+.PHONY: fuzz-gateway
+fuzz-gateway: ## Run the stateful fuzzer of the gateway core for FUZZTIME
+	go test -c -o $(BIN)/gatewayfuzz.test -gcflags='./gateway/core/...=-d=libfuzzer' ./ops/test/gatewayfuzz
+	cd ops/test/gatewayfuzz && GOGC=800 $(BIN)/gatewayfuzz.test -test.run '^$$' -test.fuzz FuzzGateway \
+	  -test.fuzztime $(FUZZTIME) -test.fuzzminimizetime 10x -test.fuzzcachedir $(CURDIR)/.cache/fuzz
 
 # Seeds are independent: one process per CPU.
 SEEDS := 1000
@@ -172,20 +214,20 @@ placement-sim: ## Benchmark the planner against no balancing and a greedy policy
 	go test ./ops/test/placementsim -count=1 -v -timeout 0 -run '^$$' -bench '^Benchmark(Policies|Pass)$$'
 
 .PHONY: fleet
-fleet: build ## Run the fleet scenarios whose names begin with RUN (all) on real processes; for ARGS see docs/scale.md
+fleet: build ## Run the fleet scenarios whose names begin with RUN (all) on real processes; for ARGS see ops/test/README.md
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/test/e2e -run '^TestFleet$(RUN)' -args -fleet $(ARGS)
 
 .PHONY: sim-scale
-sim-scale: ## Run the simulated scale scenarios whose names begin with RUN (all); for ARGS see docs/scale.md
+sim-scale: ## Run the simulated scale scenarios whose names begin with RUN (all); for ARGS see ops/test/README.md
 	go test -count=1 -v -timeout 0 ./ops/test/sim -run '^TestScale$(RUN)' -args -scale $(ARGS)
 
 .PHONY: bench
-bench: build bench-deps $(BIN)/bench ## Compare with etcd, ZooKeeper, Redis and PostgreSQL in ROWS (all; 12 min); see ARGS=-h
+bench: build bench-deps $(BIN)/bench ## Compare with etcd, ZooKeeper, Redis and PostgreSQL in ROWS (20 min), or scale out with ROWS=scale; see ARGS=-h
 	@$(BIN)/bench -rows '$(ROWS)' $(ARGS)
 
 .PHONY: bench-docs
-bench-docs: $(BIN)/bench ## Merge the results of `make bench` into docs/benchmarks, and regenerate its tables and charts
-	@$(BIN)/bench -docs docs $(ARGS)
+bench-docs: $(BIN)/bench ## Merge the results of `make bench` into docs/reference/benchmarks, and regenerate its tables and charts
+	@$(BIN)/bench -docs docs/reference $(ARGS)
 
 # etcd is built from its Go module, because the packaged versions are several releases old.
 .PHONY: bench-deps
@@ -215,12 +257,17 @@ security-cost: build ## Compare throughput with and without TLS and a policy; AR
 	  -args -security-cost '--workers 256 --duration 10s $(ARGS)'
 
 .PHONY: tools
-tools: $(BIN)/.tools $(BIN)/.buf $(BIN)/.lint $(BIN)/.npm ## Build the pinned tools into .cache/bin, and install the TypeScript compiler
+tools: $(BIN)/.tools $(BIN)/.buf $(BIN)/.lint $(BIN)/.npm $(BIN)/.pip ## Build the pinned tools into .cache/bin, and install those of the TypeScript and Python SDKs
 
 # Without npm, the tests that need the compiler are skipped.
 $(BIN)/.npm: sdk/typescript/package-lock.json
 	@mkdir -p $(BIN)
-	if command -v npm >/dev/null; then cd sdk/typescript && npm ci --no-audit --no-fund && touch $@; fi
+	if command -v npm >/dev/null; then cd sdk/typescript && npm ci --no-audit --no-fund --ignore-scripts && touch $@; fi
+
+$(BIN)/.pip: sdk/python/requirements-dev.txt
+	@mkdir -p $(BIN)
+	if python3 -c 'import ensurepip'; then python3 -m venv --clear .cache/python && \
+	  .cache/python/bin/pip install -q --disable-pip-version-check -r $< && touch $@; fi
 
 $(BIN)/.tools: ops/tools/go.mod ops/tools/go.sum
 	@mkdir -p $(BIN)
@@ -267,10 +314,11 @@ deps: ## Install the Debian packages that the tests need, if they are missing; w
 	command -v mariadbd >/dev/null || [ -x /usr/sbin/mariadbd ] || need="$$need mariadb-server-core"; \
 	command -v prometheus >/dev/null && command -v promtool >/dev/null || need="$$need prometheus"; \
 	command -v $${CHROMIUM:-chromium} >/dev/null || need="$$need chromium"; \
-	command -v python3 >/dev/null || need="$$need python3"; \
-	command -v mypy >/dev/null || need="$$need mypy"; \
+	python3 -c 'import ensurepip' 2>/dev/null || need="$$need python3-venv"; \
 	command -v node >/dev/null || need="$$need nodejs"; \
 	command -v npm >/dev/null || need="$$need npm"; \
+	command -v javac >/dev/null || need="$$need default-jdk-headless"; \
+	command -v mvn >/dev/null || need="$$need maven"; \
 	command -v spin >/dev/null || need="$$need spin"; \
 	command -v gcc >/dev/null || need="$$need gcc libc6-dev"; \
 	$(call APT_INSTALL,the checks)

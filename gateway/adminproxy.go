@@ -44,8 +44,14 @@ func (p adminProxy) forward(ctx context.Context, method api.Method, req proto.Me
 		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-time.Until(deadline)/20))
 		defer cancel()
 	}
-	var lastErr error
-	for _, addr := range p.g.nodeAddresses() {
+	ctx = rpc.ForwardRequest(ctx)
+	lastErr := p.g.checkNotCutOff()
+	if lastErr != nil { // a seed may still answer, if the map is out of date
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, rpc.ConnectTimeout)
+		defer cancel()
+	}
+	for _, addr := range p.g.responsiveFirst() {
 		resp := method.ResponseType().New().Interface()
 		err := explainWrongPort(addr, p.g.conns.Conn(addr).Invoke(ctx, string(method), req, resp))
 		switch code := status.Code(err); {
@@ -60,6 +66,25 @@ func (p adminProxy) forward(ctx context.Context, method api.Method, req proto.Me
 		}
 	}
 	return nil, cmp.Or(lastErr, status.Error(codes.Unavailable, "no node was reached"))
+}
+
+// checkNotCutOff returns an error that names the cause if connections to all nodes fail. No node can diagnose that.
+func (g *Gateway) checkNotCutOff() error {
+	m, _ := g.maps.get()
+	failed := g.failedLinks()
+	if len(failed) == 0 || len(failed) < len(m.GetNodes()) {
+		return nil
+	}
+	cause := "no packet arrives from them; repair this gateway's network or firewall, unless their hosts are down"
+	switch failed[0].Failure {
+	case placementv1.LinkFailure_LINK_FAILURE_REFUSED:
+		cause = "they are not running; start them with their data directories"
+	case placementv1.LinkFailure_LINK_FAILURE_NOT_ANSWERING:
+		cause = "they accept connections, but do not answer"
+	case placementv1.LinkFailure_LINK_FAILURE_TLS:
+		cause = "TLS fails; its log or theirs names the certificate to replace"
+	}
+	return status.Errorf(codes.Unavailable, "this gateway is cut off from all %d nodes: %s", len(failed), cause)
 }
 
 // explainWrongPort replaces an HTTP/2 handshake error with a configuration hint. The usual cause is a seed that points

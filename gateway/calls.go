@@ -81,7 +81,7 @@ func (b backend) lockCall(
 	if grant, ok := msg.(*lockv1.AcquireResponse); ok && grant.Granted {
 		grant.LeaseUntilUnixMs = arrived.UnixMilli() + int64(grant.LeaseForMs)
 		if in.GeneratedID {
-			undelivered := core.Input{Kind: core.CallUndelivered, Caller: in.Caller, Request: req}
+			undelivered := core.Input{Kind: core.CallUndelivered, Caller: in.Caller, Owner: in.Owner, Request: req}
 			resp.Undo = func() { b.g.loop.post(undelivered) }
 		}
 	}
@@ -97,10 +97,13 @@ func (b backend) runInLoop(ctx context.Context, in core.Input, size int) (any, e
 	if d, ok := ctx.Deadline(); ok {
 		in.Deadline = max(g.loop.now()+time.Until(d), 1)
 	}
-	g.loop.postSized(in, size)
+	from, account := new(sender), in.Caller
+	g.loop.postFor(from, account, in, size)
 	// The core responds to every call, even after the client has disconnected. Returning early could drop a grant
 	// that was already queued, and its hold would never be cancelled.
-	stop := context.AfterFunc(ctx, func() { g.loop.post(core.Input{Kind: core.CallDisconnected, Call: id}) })
+	stop := context.AfterFunc(ctx, func() {
+		g.loop.postFor(from, account, core.Input{Kind: core.CallDisconnected, Call: id}, 0)
+	})
 	defer stop()
 	select {
 	case r := <-results:

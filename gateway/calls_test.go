@@ -7,7 +7,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
@@ -34,7 +34,7 @@ func TestGrantRacingWithDisconnectIsCancelled(t *testing.T) {
 			Call: core.CallID(g.lastID.Load()), Response: &lockv1.AcquireResponse{Granted: true},
 		})
 		synctest.Wait()
-		if last := g.loop.inbox[len(g.loop.inbox)-1]; last.Kind != core.CallUndelivered {
+		if last := g.loop.events[len(g.loop.events)-1]; last.Kind != core.CallUndelivered {
 			t.Fatalf("last input has kind %d, want CallUndelivered", last.Kind)
 		}
 	})

@@ -9,8 +9,9 @@
 //	core                         validates, routes and retries; a pure state machine
 //
 // One goroutine, the event loop, runs the core. The other goroutines only do I/O: a reader and a writer for
-// each client stream and each node, and the placement map watcher. In each iteration the loop drains its
-// inbox, steps the core, and flushes one frame per node and stream, so batches grow with the load.
+// each client stream and each node, and the placement map watcher. In each iteration the loop takes a batch
+// from its inbox, in which accounts take turns, steps the core, and flushes one frame per node and stream. Batches grow
+// with the load, up to a bound.
 //
 // No goroutine blocks while holding a mutex, and every queue is bounded. A full inbox blocks its producers. A
 // full client outbox disconnects the client, whose session then resumes or expires. A full node outbox

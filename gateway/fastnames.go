@@ -1,17 +1,18 @@
 package gateway
 
 import (
-	"context"
-	"math/rand/v2"
 	"sync"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
-	"github.com/mortise-lock/mortise/placement/load"
 	"github.com/mortise-lock/mortise/placement/sketch"
 	"github.com/mortise-lock/mortise/proto/fast"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
+
+// maxFastNames bounds the names in a gateway's report.
+const maxFastNames = 64
 
 // fastNames counts the fast acquires of the busiest names in the last minute. It is safe for concurrent use.
 type fastNames struct {
@@ -20,7 +21,7 @@ type fastNames struct {
 }
 
 func newFastNames() *fastNames {
-	return &fastNames{window: sketch.NewWindow(time.Minute, load.MaxFastNames, 0)}
+	return &fastNames{window: sketch.NewWindow(time.Minute, maxFastNames, 0)}
 }
 
 // observe counts the acquires that reached the backend, granted or not.
@@ -37,44 +38,16 @@ func (f *fastNames) observe(outcomes []core.FastOutcome, now core.Time) {
 	}
 }
 
-func (f *fastNames) report(now core.Time) *nodev1.ReportFastNamesRequest {
+func (f *fastNames) report(now core.Time) *nodev1.FastNames {
 	f.mu.Lock()
-	recent, covers := f.window.Recent(now), f.window.Covers(now)
+	// Dividing by a period shorter than a second would inflate the rates.
+	recent, seconds := f.window.Recent(now), max(f.window.Covers(now), time.Second).Seconds()
 	f.mu.Unlock()
-	q := &nodev1.ReportFastNamesRequest{WindowMs: uint64(covers.Milliseconds()), MaxUnlisted: recent.Missing()}
-	for _, it := range recent.Top(load.MaxFastNames) {
-		q.Names = append(q.Names, &nodev1.HotName{Name: it.Name, Count: it.Count, ErrorBound: it.Error})
+	r := &nodev1.FastNames{MaxUnlistedRate: float64(recent.Missing()) / seconds}
+	for _, it := range recent.Top(maxFastNames) {
+		r.Names = append(r.Names, &placementv1.NameLoad{
+			Name: it.Name, Rate: float64(it.Count) / seconds, ErrorBound: float64(it.Error) / seconds,
+		})
 	}
-	return q
-}
-
-// reportFastNames sends periodic reports to the placement driver until the gateway stops. A failed report is not
-// repeated, but the next one goes through another node.
-func (g *Gateway) reportFastNames() {
-	ticker := time.NewTicker(load.FastReportInterval)
-	defer ticker.Stop()
-	for process, failures := rand.Uint64(), 0; ; {
-		select {
-		case <-g.ctx.Done():
-			return
-		case <-ticker.C:
-		}
-		q := g.fastNames.report(g.loop.now())
-		if len(q.Names) == 0 {
-			continue
-		}
-		q.ClusterId, q.Process = g.clusterID(), process
-		addrs := g.nodeAddresses()
-		if err := g.sendFastNames(addrs[failures%len(addrs)], q); err != nil {
-			g.log.Debug("failed to report the hottest fast locks", "err", err)
-			failures++
-		}
-	}
-}
-
-func (g *Gateway) sendFastNames(addr string, q *nodev1.ReportFastNamesRequest) error {
-	ctx, cancel := context.WithTimeout(g.ctx, load.FastReportInterval)
-	defer cancel()
-	_, err := nodev1.NewPeerServiceClient(g.conns.Conn(addr)).ReportFastNames(ctx, q)
-	return err
+	return r
 }

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	crand "crypto/rand"
 	"crypto/tls"
@@ -22,14 +23,16 @@ import (
 	"github.com/mortise-lock/mortise/gateway/internal/grpcapi"
 	"github.com/mortise-lock/mortise/gateway/internal/quota"
 	"github.com/mortise-lock/mortise/gateway/sessiontoken"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
-	"github.com/mortise-lock/mortise/proto/connlimit"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
+	"github.com/mortise-lock/mortise/placement/observe/monitor"
+	"github.com/mortise-lock/mortise/placement/relay"
+	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/relay"
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
@@ -37,17 +40,17 @@ import (
 	"google.golang.org/grpc/reflection"
 )
 
-// Config configures a Gateway.
+// Config configures a Gateway. The caller validates it.
 type Config struct {
 	// ClusterKeys sign session tokens. They are required, and must be compatible with those of the nodes.
 	ClusterKeys *clusterkey.Ring
 	// Seeds are internal addresses (host:port) of nodes from which to fetch the placement map. At least one
 	// is required unless MapPath contains a map.
 	Seeds []string
-	// ClusterID, if set, is the only cluster whose map is accepted.
-	ClusterID string
 	// Name identifies the gateway to admins. It is optional.
 	Name string
+	// Describe, if set, adds the version, the process and the certificates to the status of a standalone gateway.
+	Describe func(*placementv1.GatewayStatus)
 	// Region is the gateway's region. Requests for its locks never wait for another region, and only its
 	// shards determine readiness. If it is empty, all shards count as local.
 	Region string
@@ -57,7 +60,7 @@ type Config struct {
 	HTTPListen string
 	// MaxConns and MaxHTTPConns bound the open connections of the two listeners; 0 means unlimited.
 	MaxConns, MaxHTTPConns int
-	// BufferBytes is connlimit.Config.BufferBytes for each of them.
+	// BufferBytes is connlimit.Config.BufferBytes for each of them. The unread events of all streams get twice as much.
 	BufferBytes int64
 	// HTTPHosts are additional names accepted in the Host header; see httpjson.CheckHost.
 	HTTPHosts []string
@@ -68,6 +71,10 @@ type Config struct {
 	Superusers []string
 	// NodeTLS secures the connections to nodes; nil means plaintext.
 	NodeTLS *tls.Config
+	// OutOfMemory, if set, reports whether to reject new acquires. FreeMemory is that of connlimit.Config. Both must be
+	// cheap and safe for concurrent use.
+	OutOfMemory func() bool
+	FreeMemory  func() int64
 	// OnPolicy, if set, is called with the access policy, or nil, of each map that a node sends.
 	OnPolicy func(*placementv1.Policy)
 	// MapPath, if set, is the file in which the placement map is cached across restarts.
@@ -80,33 +87,17 @@ type Config struct {
 	Logger   *slog.Logger
 	Registry *prometheus.Registry
 	Limits   core.Limits
-	// AddressShare is the percentage of Limits.Streams and Limits.Calls that one identity may use, or without access
-	// control one client IP address. The default is 50.
-	AddressShare int
+	// Monitor, if set, receives the teams' statistics and the samples of the shared resources.
+	Monitor *monitor.Monitor
 	// FastBackend, if set, stores fast locks instead of the shards' leaders. All gateways must use the same store.
 	FastBackend fast.Backend
-}
-
-// Validate returns all configuration errors, joined.
-func (c *Config) Validate() error {
-	var errs []error
-	if c.ClusterKeys == nil {
-		errs = append(errs, errors.New("a cluster key is required"))
-	}
-	if len(c.Seeds) == 0 && c.MapPath == "" {
-		errs = append(errs, errors.New("seeds must name at least one node's internal address"))
-	}
-	for _, s := range c.Seeds {
-		if _, _, err := net.SplitHostPort(s); err != nil {
-			errs = append(errs, fmt.Errorf("seed %q must be host:port: %w", s, err))
-		}
-	}
-	return errors.Join(errs...)
 }
 
 // Gateway is a stateless proxy between clients and shard leaders. Create it with New and call Serve once. It
 // is safe for concurrent use.
 type Gateway struct {
+	tolerance toleranceCache
+
 	cfg     Config
 	log     *slog.Logger
 	metrics *metrics
@@ -134,6 +125,10 @@ type Gateway struct {
 	calls   callTable
 
 	fastNames *fastNames
+	resources []func() []share.Sample
+
+	started  time.Time
+	stopping atomic.Bool
 
 	ready atomic.Bool
 	state atomic.Pointer[loopState]
@@ -146,21 +141,21 @@ type Gateway struct {
 	nodeDone map[uint64]chan struct{}
 }
 
-// New validates the configuration and opens the listeners. Requests are not handled until Serve is called.
+// New opens the listeners. Requests are not handled until Serve is called.
 func New(cfg Config) (*Gateway, error) {
-	if err := cfg.Validate(); err != nil {
-		return nil, fmt.Errorf("gateway: %w", err)
-	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	if cfg.Registry == nil {
 		cfg.Registry = prometheus.NewRegistry()
 	}
+	if cfg.Monitor == nil {
+		cfg.Monitor = monitor.New(monitor.Config{Server: cfg.Name, Logger: cfg.Logger})
+	}
 	cfg.Limits = cfg.Limits.WithDefaults()
 	g := &Gateway{
 		cfg: cfg, log: cfg.Logger, nodes: map[uint64]*nodeConn{}, nodeDone: map[uint64]chan struct{}{},
-		disconnected: make(chan struct{}), tokens: sessiontoken.New(cfg.ClusterKeys),
+		disconnected: make(chan struct{}), tokens: sessiontoken.New(cfg.ClusterKeys), started: time.Now(),
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.core = core.New(core.Config{
@@ -172,11 +167,14 @@ func New(cfg Config) (*Gateway, error) {
 		ExternalFast: cfg.FastBackend != nil,
 	})
 	g.loop, g.fastNames = newLoop(g), newFastNames()
+	g.clients.backlogs.Capacity = 2 * cmp.Or(cfg.BufferBytes, connlimit.DefaultBufferBytes)
 	g.maps.changed = make(chan struct{})
 	g.conns = newPool(g)
 	g.state.Store(&loopState{})
 	g.metrics = newMetrics(g, cfg.Registry)
-	g.quotas = quota.NewEnforcer(quota.Config{Tokens: g.tokens, Conn: g.conns.Conn, Registry: cfg.Registry})
+	g.quotas = quota.NewEnforcer(quota.Config{
+		Tokens: g.tokens, Conn: g.conns.Conn, Registry: cfg.Registry, OutOfMemory: cfg.OutOfMemory,
+	})
 	g.grants = newGrantStats(g.metrics.tiers.strictGrants)
 	var err error
 	if g.service, g.guard, err = newService(g); err != nil {
@@ -185,9 +183,12 @@ func New(cfg Config) (*Gateway, error) {
 	limiter := func(name string, maxConns int) *connlimit.Limiter {
 		return connlimit.New(connlimit.Config{
 			Name: name, MaxConns: maxConns, BufferBytes: cfg.BufferBytes, Logger: g.log, Registry: cfg.Registry,
+			FreeMemory: cfg.FreeMemory,
+			Backlogged: func() bool { return g.ctx.Err() == nil && g.state.Load().backlogged },
 		})
 	}
 	grpcConns, httpConns := limiter("grpc", cfg.MaxConns), limiter("http", cfg.MaxHTTPConns)
+	g.resources = append(g.resources, g.sampleResources, grpcConns.SampleResources, httpConns.SampleResources)
 	if cfg.Listen != "" {
 		if g.lis, err = grpcConns.Listen(cfg.Listen); err != nil {
 			return nil, fmt.Errorf("gateway: listen for gRPC: %w", err)
@@ -280,10 +281,10 @@ func (g *Gateway) httpHandler() http.Handler {
 		Authenticate: g.guard.Authenticate,
 		Console: console.New(console.Config{
 			Service: g.service, Identify: g.guard.Identify, Unready: g.Unready, ClusterKeys: g.cfg.ClusterKeys,
-			Logger: g.log,
+			Logger: g.log, ClusterName: func() string { m, _ := g.maps.get(); return placement.ClusterName(m) },
 		}),
 		Cluster:          clusterGuard{g.clusterID}.check,
-		Metrics:          promhttp.HandlerFor(g.cfg.Registry, promhttp.HandlerOpts{}),
+		Metrics:          connlimit.Buffered(g.cfg.Monitor.Handler(g.cfg.Registry)),
 		AuthorizeMetrics: g.guard.AuthorizeMetrics,
 		Ready: func() (bool, string) {
 			if g.hasWrongKey() {
@@ -313,7 +314,8 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	})
 	g.work.Go(func() { g.quotas.Run(g.ctx) })
 	g.work.Go(func() { g.conns.Run(g.ctx) })
-	g.work.Go(g.reportFastNames)
+	g.work.Go(func() { g.cfg.Monitor.Watch(g.ctx, g.resources...) })
+	g.work.Go(g.reportStatus)
 	g.work.Go(func() { g.clients.disconnectSlowReaders(g.ctx) })
 	if g.lis != nil {
 		go func() { errs <- g.server.Serve(g.lis) }()
@@ -354,6 +356,11 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 	g.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
 	g.ready.Store(false)
 	g.loop.post(core.Input{Kind: core.Shutdown})
+	if g.stopping.Store(true); g.cfg.Local == nil { // so that the cluster does not report it as down
+		farewell, cancel := context.WithTimeout(ctx, statusTimeout)
+		g.sendStatus(farewell)
+		cancel()
+	}
 	var err error
 	// Wait at least once, so that the cancels of waiting acquires can reach the nodes.
 	for first := true; (first || g.clients.count() > 0) && err == nil; first = false {
@@ -376,6 +383,7 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 type loopState struct {
 	core.Stats
 	shards, led    int
+	backlogged     bool
 	routingVersion uint64
 	at             time.Time
 }
@@ -419,6 +427,7 @@ func (g *Gateway) publish() {
 	ok = ok && !g.hasWrongKey() && g.guard.HasSettings()
 	g.state.Store(&loopState{
 		Stats: g.core.Stats(), shards: shards, led: led, routingVersion: g.core.RoutingVersion(), at: time.Now(),
+		backlogged: g.core.Backlogged(),
 	})
 	if g.ctx.Err() == nil && g.ready.Swap(ok) != ok {
 		s := healthpb.HealthCheckResponse_NOT_SERVING

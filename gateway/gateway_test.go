@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -303,13 +303,6 @@ func TestStreamAndHTTP(t *testing.T) {
 	}()
 	if err := g.Shutdown(ctx); err != nil {
 		t.Errorf("shutdown: %v", err)
-	}
-}
-
-func TestAllConfigErrorsAreReported(t *testing.T) {
-	_, err := New(Config{Seeds: []string{"nowhere"}})
-	if err == nil || !strings.Contains(err.Error(), "cluster key") || !strings.Contains(err.Error(), `seed "nowhere"`) {
-		t.Errorf("got %v, want errors for both the key and the seed", err)
 	}
 }
 

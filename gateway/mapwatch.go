@@ -10,10 +10,16 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/proto/await"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"google.golang.org/protobuf/proto"
+	"github.com/mortise-lock/mortise/proto/pki"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 // mapCache holds the latest placement map.
@@ -61,10 +67,8 @@ func (g *Gateway) generation() uint64 {
 }
 
 func (g *Gateway) clusterID() string {
-	if m, _ := g.maps.get(); m != nil {
-		return m.ClusterId
-	}
-	return g.cfg.ClusterID
+	m, _ := g.maps.get()
+	return m.GetClusterId()
 }
 
 // applyMap installs m if it is newer than the current map. It rejects a map of another cluster.
@@ -84,6 +88,7 @@ func (g *Gateway) applyMap(m *placementv1.Map, from string) error {
 		return fmt.Errorf("from %s: %w", from, err)
 	}
 	g.quotas.SetMap(m)
+	g.cfg.Monitor.SetMap(m)
 	g.maps.mu.Lock()
 	g.maps.m = m
 	close(g.maps.changed)
@@ -111,7 +116,7 @@ func (g *Gateway) followMap() error {
 		saved, _ := g.maps.get()
 		g.work.Go(func() { g.persistMap(saved) })
 	}
-	logged := ""
+	logged, down := "", outage{}
 	for i := 0; g.ctx.Err() == nil; i++ {
 		addr := g.maps.takePreferred()
 		if addr == "" {
@@ -126,15 +131,21 @@ func (g *Gateway) followMap() error {
 		if errors.Is(err, placement.ErrIncompatible) {
 			return err
 		}
-		if text := fmt.Sprint(addr, err); err != nil && text != logged {
-			logged = text
-			g.log.Warn("map watch ended", "address", addr, "err", err)
+		switch text := fmt.Sprint(addr, err); status.Code(err) {
+		case codes.Canceled: // by refresh, or by a change of the path
+		case codes.Unavailable:
+			// With a map, the node streams report outages. Without one, the cluster may await its init for any time.
+			if g.generation() == 0 && reason.FromError(err) != reason.NotInitialized {
+				down.fail(g.log, "cannot fetch the placement map; retrying", "address", addr, "err", err)
+			}
+		default:
+			if text != logged {
+				logged = text
+				g.log.Warn("map watch ended", "address", addr, "err", err)
+			}
 		}
 		if time.Since(began) < time.Second {
-			select {
-			case <-g.ctx.Done():
-			case <-time.After(50*time.Millisecond + rand.N(150*time.Millisecond)):
-			}
+			await.Sleep(g.ctx, 50*time.Millisecond+rand.N(150*time.Millisecond))
 		}
 	}
 	return nil
@@ -166,6 +177,19 @@ func (g *Gateway) nodeAddresses() []string {
 		add("127.0.0.1:0")
 	}
 	return addrs
+}
+
+// responsiveFirst returns nodeAddresses with the silent nodes last, since a call to one of them may hang.
+func (g *Gateway) responsiveFirst() []string {
+	var responsive, silent []string
+	for _, addr := range g.nodeAddresses() {
+		if g.conns.Silent(addr) {
+			silent = append(silent, addr)
+		} else {
+			responsive = append(responsive, addr)
+		}
+	}
+	return append(responsive, silent...)
 }
 
 // watchMap applies the maps that one node streams, until the stream fails or refresh cancels it.
@@ -232,14 +256,11 @@ func readMap(path string) (*placementv1.Map, error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &placementv1.Map{}
-	if err := proto.Unmarshal(b, m); err != nil {
-		return nil, err
-	}
-	return m, nil
+	m := new(placementv1.Map)
+	return m, proto.Unmarshal(b, m)
 }
 
-// writeMap replaces the file atomically. The nodes store the map durably, so the file is not synced.
+// writeMap replaces the file atomically.
 func writeMap(path string, m *placementv1.Map) error {
 	b, err := proto.Marshal(m)
 	if err != nil {
@@ -248,16 +269,5 @@ func writeMap(path string, m *placementv1.Map) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil { // may not exist on a standalone gateway
 		return err
 	}
-	tmp, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")
-	if err != nil {
-		return err
-	}
-	_, err = tmp.Write(b)
-	if err = errors.Join(err, tmp.Close()); err == nil {
-		err = os.Rename(tmp.Name(), path)
-	}
-	if err != nil {
-		os.Remove(tmp.Name())
-	}
-	return err
+	return pki.WriteFile(path, b, 0o600)
 }

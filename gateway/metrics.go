@@ -1,40 +1,45 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
+	"reflect"
 	"time"
 
-	"github.com/mortise-lock/mortise/gateway/api"
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/placement/observe/scrape"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
-// metrics are documented in docs/metrics.md. No label identifies a lock, client or session.
+// metrics are documented in docs/reference/metrics.md. No label identifies a lock, client or session.
 type metrics struct {
 	calls       *prometheus.CounterVec
 	seconds     *prometheus.HistogramVec
 	slowReaders prometheus.Counter
 	batch       prometheus.Histogram
-	ops         [numOps]prometheus.Counter
-	events      [numEvents]prometheus.Counter
+	ops, events oneofCounters
 	tiers       *tierMetrics
+	failures    failureStreaks
 }
 
-var opNames = [...]string{
-	"unknown", "open", "resume", "renew", "acquire", "cancel", "release", "close", "inventory", "fast",
-}
+// oneofCounters has a counter for each field of a oneof, by the Go type of its value. The key nil is for none.
+type oneofCounters map[reflect.Type]prometheus.Counter
 
-var eventNames = [...]string{
-	"unknown", "opened", "resumed", "renewed", "granted", "waiting", "ended", "cancelled", "released", "lost",
-	"registration_ended", "inventory", "closed", "go_away", "failed", "fast", "session_token", "unreachable",
+// countOneof labels the counters with the names of the fields of m's only oneof, whose value get returns.
+func countOneof[M proto.Message, V any](vec *prometheus.CounterVec, m M, get func(M) V) oneofCounters {
+	counters, message := oneofCounters{nil: vec.WithLabelValues("unknown")}, m.ProtoReflect()
+	fields := message.Descriptor().Oneofs().Get(0).Fields()
+	for i := range fields.Len() {
+		message.Mutable(fields.Get(i))
+		counters[reflect.TypeOf(get(m))] = vec.WithLabelValues(string(fields.Get(i).Name()))
+	}
+	return counters
 }
-
-const (
-	numOps    = len(opNames)
-	numEvents = len(eventNames)
-)
 
 func newMetrics(g *Gateway, reg *prometheus.Registry) *metrics {
 	m := &metrics{
@@ -54,38 +59,27 @@ func newMetrics(g *Gateway, reg *prometheus.Registry) *metrics {
 		Help: "Operations received on session streams."}, []string{"op"})
 	events := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "mortise_gateway_stream_events_total",
 		Help: "Events sent on session streams."}, []string{"event"})
-	for i, n := range opNames {
-		m.ops[i] = ops.WithLabelValues(n)
-	}
-	for i, n := range eventNames {
-		m.events[i] = events.WithLabelValues(n)
-	}
-	reg.MustRegister(m.calls, m.seconds, m.slowReaders, m.batch, ops, events)
-	reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "mortise_gateway_retired_key_tokens_total",
-		Help: "Session tokens accepted under a retired cluster key."},
-		func() float64 { return float64(g.tokens.RetiredUses()) }))
-	reg.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "mortise_gateway_path_changes_total",
-		Help: "Switches between the direct path to a node and relays."},
-		func() float64 { return float64(g.conns.Stats().Changes) }))
-	gauge := func(name, help string, f func(*loopState) int) {
-		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "mortise_gateway_" + name, Help: help},
-			func() float64 { return float64(f(g.state.Load())) }))
-	}
-	gauge("streams", "Open session streams.", func(s *loopState) int { return s.Streams })
-	gauge("calls", "Unary calls in progress.", func(s *loopState) int { return s.Calls })
-	gauge("outstanding_requests", "Accepted requests that have not completed, including waits.",
-		func(s *loopState) int { return s.Outstanding })
-	gauge("inflight_requests", "Requests in flight at a node.", func(s *loopState) int { return s.InFlight })
-	gauge("unary_sessions", "Cached unary sessions.", func(s *loopState) int { return s.UnarySessions })
-	gauge("nodes_connected", "Nodes whose stream is up.", func(s *loopState) int { return s.Nodes })
-	gauge("nodes_relayed", "Nodes that this gateway reaches through another node.",
-		func(*loopState) int { return g.conns.Stats().Relayed })
-	gauge("shards", "Lock shards in the placement map.", func(s *loopState) int { return s.shards })
-	gauge("shards_led", "Lock shards whose leader this gateway can reach.", func(s *loopState) int { return s.led })
-	gauge("map_generation", "Generation of the placement map in use.", func(*loopState) int {
-		return int(g.generation())
-	})
+	m.ops = countOneof(ops, new(lockv1.SessionOp), (*lockv1.SessionOp).GetOp)
+	m.events = countOneof(events, new(lockv1.SessionEvent), (*lockv1.SessionEvent).GetEvent)
+	reg.MustRegister(m.calls, m.seconds, m.slowReaders, m.batch, ops, events, scrape.Func(g.export))
 	return m
+}
+
+func (g *Gateway) export(m scrape.Metrics) {
+	m.Prefix = "mortise_gateway_"
+	s := g.state.Load()
+	m.Add("streams", "Open session streams.", s.Streams)
+	m.Add("calls", "Unary calls in progress.", s.Calls)
+	m.Add("outstanding_requests", "Accepted requests that have not completed, including waits.", s.Outstanding)
+	m.Add("inflight_requests", "Requests in flight at a node.", s.InFlight)
+	m.Add("unary_sessions", "Cached unary sessions.", s.UnarySessions)
+	m.Add("nodes_connected", "Nodes whose stream is up.", s.Nodes)
+	m.Add("nodes_relayed", "Nodes that this gateway reaches through another node.", g.conns.Stats().Relayed)
+	m.Add("shards", "Lock shards in the placement map.", s.shards)
+	m.Add("shards_led", "Lock shards whose leader this gateway can reach.", s.led)
+	m.Add("map_generation", "Generation of the placement map in use.", g.generation())
+	m.Add("path_changes_total", "Switches between the direct path to a node and relays.", g.conns.Stats().Changes)
+	m.Add("retired_key_tokens_total", "Session tokens accepted under a retired cluster key.", g.tokens.RetiredUses())
 }
 
 // instrumented is the api.Service middleware that counts and times unary LockService calls.
@@ -102,77 +96,22 @@ func (s instrumented) Call(
 	if method.IsLockService() {
 		s.metrics.calls.WithLabelValues(method.Name(), status.Code(err).String()).Inc()
 		s.metrics.seconds.WithLabelValues(method.Name()).Observe(time.Since(start).Seconds())
+		if err != nil {
+			s.metrics.failures.add(time.Now(), status.Code(err), reason.FromError(err))
+		}
 	}
 	return resp, err
 }
 
-// received counts a frame's operations by type. The indexes refer to opNames.
 func (m *metrics) received(ops []*lockv1.SessionOp) {
 	for _, o := range ops {
-		i := 0
-		switch o.GetOp().(type) {
-		case *lockv1.SessionOp_Open:
-			i = 1
-		case *lockv1.SessionOp_Resume:
-			i = 2
-		case *lockv1.SessionOp_Renew:
-			i = 3
-		case *lockv1.SessionOp_Acquire:
-			i = 4
-		case *lockv1.SessionOp_Cancel:
-			i = 5
-		case *lockv1.SessionOp_Release:
-			i = 6
-		case *lockv1.SessionOp_Close:
-			i = 7
-		case *lockv1.SessionOp_Inventory:
-			i = 8
-		case *lockv1.SessionOp_Fast:
-			i = 9
-		}
-		m.ops[i].Inc()
+		m.ops[reflect.TypeOf(o.GetOp())].Inc()
 	}
 }
 
 func (m *metrics) sent(events []*lockv1.SessionEvent) {
 	for _, e := range events {
-		i := 0
-		switch e.GetEvent().(type) {
-		case *lockv1.SessionEvent_Opened:
-			i = 1
-		case *lockv1.SessionEvent_Resumed:
-			i = 2
-		case *lockv1.SessionEvent_Renewed:
-			i = 3
-		case *lockv1.SessionEvent_Granted:
-			i = 4
-		case *lockv1.SessionEvent_Waiting:
-			i = 5
-		case *lockv1.SessionEvent_Ended:
-			i = 6
-		case *lockv1.SessionEvent_Cancelled:
-			i = 7
-		case *lockv1.SessionEvent_Released:
-			i = 8
-		case *lockv1.SessionEvent_Lost:
-			i = 9
-		case *lockv1.SessionEvent_RegistrationEnded:
-			i = 10
-		case *lockv1.SessionEvent_Inventory:
-			i = 11
-		case *lockv1.SessionEvent_Closed:
-			i = 12
-		case *lockv1.SessionEvent_GoAway:
-			i = 13
-		case *lockv1.SessionEvent_Failed:
-			i = 14
-		case *lockv1.SessionEvent_SessionToken:
-			i = 16
-		case *lockv1.SessionEvent_Fast:
-			i = 15
-		case *lockv1.SessionEvent_Unreachable:
-			i = 17
-		}
-		m.events[i].Inc()
+		m.events[reflect.TypeOf(e.GetEvent())].Inc()
+		m.failures.addFailure(cmp.Or(e.GetEnded().GetFailure(), e.GetFast().GetFailure()))
 	}
 }

@@ -10,10 +10,10 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/relay"
+	"github.com/mortise-lock/mortise/placement/relay/paths"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/relay"
-	"github.com/mortise-lock/mortise/proto/relay/paths"
 	"github.com/mortise-lock/mortise/proto/rpc"
 )
 
@@ -146,16 +146,18 @@ func (nc *nodeConn) run(ctx context.Context) {
 		}
 		return nodev1.NewNodeServiceClient(nc.g.conns.Conn(nc.addr)).Exchange(ctx)
 	}
-	wait, logged := 50*time.Millisecond, false
+	wait, down := 50*time.Millisecond, outage{}
 	for ctx.Err() == nil {
 		began, path := time.Now(), nc.g.conns.PathContext(nc.addr)
 		up, err := nc.exchange(ctx, open)
 		if ctx.Err() != nil {
 			return
 		}
-		if path.Err() == nil && (up || !logged) {
-			log.Warn("node stream failed; reconnecting", "err", err, "was_up", up)
-			logged = true
+		if up {
+			down = outage{}
+		}
+		if path.Err() == nil {
+			down.fail(log, "node stream failed; reconnecting", "err", err)
 		}
 		if time.Since(began) > time.Second {
 			wait = 50 * time.Millisecond
@@ -211,7 +213,7 @@ func (nc *nodeConn) exchange(ctx context.Context, open func(context.Context) (No
 					}
 				}
 				if f.Ping = rtt.nextPing(); f.Ping != 0 {
-					f.RttUs = uint64(rtt.stats().Min / time.Microsecond)
+					f.RttUs = uint64(rtt.minimum() / time.Microsecond)
 				}
 				if stream.Send(f) != nil {
 					cancel(nil) // unblocks Recv, which returns the error

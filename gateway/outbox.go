@@ -5,17 +5,20 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
+	"github.com/mortise-lock/mortise/proto/await"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
-	// maxStreamBacklog and maxStreamBytes bound the events queued for one client. A client that exceeds
-	// either is disconnected.
+	// maxStreamBacklog bounds the events queued for one client. A client that exceeds it is disconnected.
 	maxStreamBacklog = 1 << 16
-	maxStreamBytes   = 256 << 20
+	// freeStreamBytes is the backlog that is not charged, so that a client that keeps up is never disconnected.
+	freeStreamBytes = 32 << 10
 	// pauseStreamBytes is the backlog above which the gateway stops reading from the client, as backpressure.
 	pauseStreamBytes = 4 << 20
 	// maxFrameEvents and maxFrameBytes bound one frame to a client.
@@ -29,11 +32,20 @@ const (
 	numberBytes = 32
 )
 
+// backlogPool divides the memory for unread events, in bytes, among the accounts of all streams.
+type backlogPool struct {
+	sync.Mutex // is taken after clientOutbox.mu
+	share.Pool[string]
+}
+
 // clientOutbox queues events from the loop for the writer of one session stream.
 type clientOutbox struct {
 	mu       sync.Mutex
 	events   []*lockv1.SessionEvent
 	bytes    int // estimated size of events
+	pool     *backlogPool
+	account  string // from the latest frame
+	charged  int64  // to account
 	closed   bool
 	hasSpace sync.Cond // signalled when bytes decreases or the outbox is closed
 	time     uint64
@@ -47,8 +59,8 @@ type clientOutbox struct {
 	sendChecks atomic.Int32
 }
 
-func newClientOutbox() *clientOutbox {
-	o := &clientOutbox{wake: make(chan struct{}, 1), slow: make(chan struct{}, 1)}
+func newClientOutbox(pool *backlogPool) *clientOutbox {
+	o := &clientOutbox{pool: pool, wake: make(chan struct{}, 1), slow: make(chan struct{}, 1)}
 	o.hasSpace.L = &o.mu
 	return o
 }
@@ -63,40 +75,70 @@ func eventSize(e *lockv1.SessionEvent) int {
 	case *lockv1.SessionEvent_Renewed:
 		n := small
 		for _, c := range v.Renewed.Acks {
-			n += 32 + small*len(c.Events) + inventorySize(c.Inventory)
+			if n += 32; c.Inventory != nil || len(c.Events) > 0 { // otherwise without the cost of proto.Size
+				n += small*len(c.Events) + proto.Size(c)
+			}
 		}
 		return n
 	}
 	return small
 }
 
-func inventorySize(e *lockv1.InventoryEvent) int {
-	if e == nil {
-		return 0 // without the cost of proto.Size
-	}
-	return proto.Size(e)
-}
-
 // waitForSpace blocks while the backlog exceeds pauseStreamBytes and the outbox is open.
 func (o *clientOutbox) waitForSpace() {
 	o.mu.Lock()
+	defer o.mu.Unlock()
 	for o.bytes > pauseStreamBytes && !o.closed {
 		o.hasSpace.Wait()
 	}
-	o.mu.Unlock()
 }
 
-// close unblocks waitForSpace.
+// currentAccount returns the stream's account, or "" before the first frame.
+func (o *clientOutbox) currentAccount() string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.account
+}
+
+// settle charges the backlog to an account. It returns false if the backlog has grown beyond the account's share. The
+// caller holds o.mu.
+func (o *clientOutbox) settle(account string) bool {
+	old, n := o.account, int64(max(o.bytes-freeStreamBytes, 0))
+	if o.account = account; n == 0 && o.charged == 0 {
+		return true
+	}
+	o.pool.Lock()
+	defer o.pool.Unlock()
+	kept := min(n, o.charged)
+	o.pool.Charge(old, -o.charged)
+	o.pool.Charge(account, kept)
+	if o.charged = kept; n > kept && o.pool.Take(account, n-kept) {
+		o.charged = n
+	}
+	return o.charged == n
+}
+
+// close drops the backlog and all later frames, and unblocks waitForSpace.
 func (o *clientOutbox) close() {
 	o.mu.Lock()
-	o.closed = true
-	o.mu.Unlock()
+	defer o.mu.Unlock()
+	o.discard()
+}
+
+// discard is close for a caller that holds o.mu.
+func (o *clientOutbox) discard() {
+	o.closed, o.events, o.bytes, o.pending, o.end = true, nil, 0, false, false
+	o.settle(o.account)
 	o.hasSpace.Broadcast()
 }
 
 // put queues a frame without blocking. It takes ownership of s.Events.
 func (o *clientOutbox) put(s *core.StreamSend) {
 	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.closed {
+		return
+	}
 	if o.events == nil {
 		o.events = s.Events
 	} else {
@@ -110,12 +152,11 @@ func (o *clientOutbox) put(s *core.StreamSend) {
 	if s.End {
 		o.end, o.failure = true, s.Failure
 	}
-	slow := len(o.events) > maxStreamBacklog || o.bytes > maxStreamBytes
-	o.mu.Unlock()
-	if slow {
-		wake(o.slow)
+	if !o.settle(s.Account) || len(o.events) > maxStreamBacklog {
+		o.discard()
+		await.Notify(o.slow)
 	}
-	wake(o.wake)
+	await.Notify(o.wake)
 }
 
 // take returns the next frame, if any, and whether the stream ends after it.
@@ -131,6 +172,7 @@ func (o *clientOutbox) take() (f *lockv1.SessionResponse, end bool, failure *loc
 		f = &lockv1.SessionResponse{ServerTimeMs: o.time, Events: o.events[:n:n]}
 		o.events = o.events[n:]
 		o.bytes -= size
+		o.settle(o.account)
 		o.hasSpace.Broadcast()
 		if len(o.events) > 0 {
 			return f, false, nil
@@ -155,40 +197,50 @@ func wireSize(m proto.Message) int {
 	return proto.Size(m)
 }
 
-// messageQueue is a FIFO queue of at most maxNodeQueueBytes, plus one message.
-type messageQueue[M proto.Message] struct {
+// messageQueue is a FIFO queue of at most maxNodeQueueBytes, which accounts share.
+type messageQueue[M accountedMessage] struct {
 	messages []M
-	sizes    []int
-	bytes    int
+	sizes    []int64
+	bytes    share.Pool[string]
 }
 
-// push appends messages until the queue is full and returns the rest.
+type accountedMessage interface {
+	proto.Message
+	GetAccount() string
+}
+
+// push appends each account's messages until its share is used up, and returns the rest.
 func (q *messageQueue[M]) push(messages []M) (rejected []M) {
 	const overhead = 256 // estimated bytes that a message takes in memory beyond its wire size
 	q.messages = slices.Grow(q.messages, min(len(messages), maxFrameRequests))
-	for i, m := range messages {
-		if q.bytes >= maxNodeQueueBytes {
-			return messages[i:]
+	full := map[string]bool{} // a small message must not overtake a rejected one
+	for _, m := range messages {
+		account, size := m.GetAccount(), int64(overhead+wireSize(m))
+		if full[account] || !q.bytes.Take(account, size) {
+			full[account], rejected = true, append(rejected, m)
+		} else {
+			q.messages, q.sizes = append(q.messages, m), append(q.sizes, size)
 		}
-		size := overhead + wireSize(m)
-		q.messages, q.sizes, q.bytes = append(q.messages, m), append(q.sizes, size), q.bytes+size
 	}
-	return nil
+	return rejected
 }
 
 // pop removes the messages for one frame.
 func (q *messageQueue[M]) pop() []M {
-	n, size := 0, 0
-	for ; n < len(q.messages) && n < maxFrameRequests && size < maxFrameBytes; n++ {
+	n := 0
+	for size := int64(0); n < len(q.messages) && n < maxFrameRequests && size < maxFrameBytes; n++ {
 		size += q.sizes[n]
 	}
 	frame := q.messages[:n:n]
 	if n == len(q.messages) {
 		q.messages, q.sizes = nil, q.sizes[:0]
-	} else {
-		q.messages, q.sizes = q.messages[n:], q.sizes[n:]
+		q.bytes.Clear()
+		return frame
 	}
-	q.bytes -= size
+	for i, m := range frame {
+		q.bytes.Charge(m.GetAccount(), -q.sizes[i])
+	}
+	q.messages, q.sizes = q.messages[n:], q.sizes[n:]
 	return frame
 }
 
@@ -203,7 +255,11 @@ type nodeOutbox struct {
 	wake     chan struct{}
 }
 
-func newNodeOutbox() *nodeOutbox { return &nodeOutbox{wake: make(chan struct{}, 1)} }
+func newNodeOutbox() *nodeOutbox {
+	o := &nodeOutbox{wake: make(chan struct{}, 1)}
+	o.requests.bytes.Capacity, o.renew.bytes.Capacity = maxNodeQueueBytes, maxNodeQueueBytes
+	return o
+}
 
 // put queues a frame and returns the requests that did not fit. Renewals that do not fit are dropped: the core
 // resends them until they are acknowledged.
@@ -216,7 +272,7 @@ func (o *nodeOutbox) put(s *core.NodeSend, callers []*nodev1.CallerSample) (reje
 	}
 	o.echo, o.pending = s.Echo, true
 	o.mu.Unlock()
-	wake(o.wake)
+	await.Notify(o.wake)
 	return rejected
 }
 
@@ -231,13 +287,6 @@ func (o *nodeOutbox) take() *nodev1.ExchangeRequest {
 	if renewals := o.renew.pop(); len(renewals) > 0 {
 		f.Renew = &nodev1.RenewBatch{Renewals: renewals}
 	}
-	o.pending = o.requests.bytes+o.renew.bytes > 0
+	o.pending = len(o.requests.messages)+len(o.renew.messages) > 0
 	return f
-}
-
-func wake(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

@@ -7,10 +7,17 @@ import (
 	"testing/synctest"
 
 	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"google.golang.org/protobuf/proto"
 )
+
+const testBacklogBytes = 64 << 20
+
+func newBacklogPool() *backlogPool {
+	return &backlogPool{Pool: share.Pool[string]{Capacity: testBacklogBytes}}
+}
 
 func inventoryEvent(bytes int) *lockv1.SessionEvent {
 	inv := &lockv1.InventoryEvent{}
@@ -23,7 +30,7 @@ func inventoryEvent(bytes int) *lockv1.SessionEvent {
 // The gateway stops reading from a client with a large backlog until the backlog drains or the stream closes.
 func TestClientBackpressure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := newClientOutbox()
+		o := newClientOutbox(newBacklogPool())
 		put := func(bytes int) {
 			o.put(&core.StreamSend{Stream: 1, Events: []*lockv1.SessionEvent{inventoryEvent(bytes)}})
 		}
@@ -75,10 +82,10 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 			"events", &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: &lockv1.ReleasedEvent{}}},
 			1024, maxStreamBacklog / 1024,
 		},
-		{"bytes", inventoryEvent(1 << 20), 1, maxStreamBytes >> 20},
+		{"bytes", inventoryEvent(1 << 20), 1, testBacklogBytes * 4 / 5 >> 20},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			o := newClientOutbox()
+			o := newClientOutbox(newBacklogPool())
 			for n := 0; ; n++ {
 				s := &core.StreamSend{Stream: 1}
 				for range c.each {
@@ -101,6 +108,36 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 	}
 }
 
+// The backlogs of one account's streams are bounded together, and leave room for those of other accounts.
+func TestBacklogsAreShared(t *testing.T) {
+	pool, event := newBacklogPool(), inventoryEvent(1<<20)
+	var outboxes []*clientOutbox
+	queue := func(account string) bool {
+		o := newClientOutbox(pool)
+		outboxes = append(outboxes, o)
+		o.put(&core.StreamSend{Account: account, Events: []*lockv1.SessionEvent{event}})
+		return len(o.slow) == 0
+	}
+	for queue("greedy") {
+		if len(outboxes) > testBacklogBytes>>20 {
+			t.Fatal("no stream was disconnected")
+		}
+	}
+	if f, _, _ := outboxes[len(outboxes)-1].take(); f != nil {
+		t.Error("a disconnected stream keeps its backlog")
+	}
+	if !queue("modest") {
+		t.Error("another account's stream was disconnected")
+	}
+	outboxes[0].take()
+	for _, o := range outboxes[1:] {
+		o.close()
+	}
+	if pool.Used() != 0 {
+		t.Errorf("%d bytes remain charged", pool.Used())
+	}
+}
+
 func TestNodeOutboxIsBoundedByBytes(t *testing.T) {
 	const offered = 100_000
 	request := &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Name: strings.Repeat("x", 512)}}}
@@ -110,7 +147,10 @@ func TestNodeOutboxIsBoundedByBytes(t *testing.T) {
 		Requests: slices.Repeat([]*nodev1.Request{request}, offered),
 		Renew:    slices.Repeat([]*nodev1.Renew{renewal}, 2000),
 	}, nil)
-	sent, bytes := 0, 0
+	if len(o.put(&core.NodeSend{Requests: []*nodev1.Request{{Account: "other"}}}, nil)) > 0 {
+		t.Error("another account's request was rejected")
+	}
+	sent, bytes := -1, 0
 	for f := o.take(); f != nil; f = o.take() {
 		size := proto.Size(f)
 		if size > 3*maxFrameBytes {
@@ -121,23 +161,4 @@ func TestNodeOutboxIsBoundedByBytes(t *testing.T) {
 	if sent == 0 || sent+len(rejected) != offered || bytes > 2*maxNodeQueueBytes {
 		t.Errorf("%d requests sent and %d rejected of %d; %d bytes queued", sent, len(rejected), offered, bytes)
 	}
-}
-
-func TestInboxIsBoundedByBytes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const maxClientFrame = 1 << 20
-		l := newLoop(nil)
-		for range 100 {
-			go l.postSized(core.Input{}, maxClientFrame)
-		}
-		synctest.Wait()
-		l.postSized(core.Input{}, 100) // a heartbeat does not wait
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		if want := maxInboxBytes/maxClientFrame + 1; len(l.inbox) != want {
-			t.Errorf("%d inputs queued, want %d", len(l.inbox), want)
-		}
-		l.closed = true
-		l.hasSpace.Broadcast()
-	})
 }

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"sync"
 	"time"
 )
@@ -14,14 +15,6 @@ const (
 	minRTTWindow = 64
 )
 
-// rttStats describes the round-trip time to a node. Both fields are 0 before the first sample.
-type rttStats struct {
-	// Smoothed is an exponentially weighted moving average with gain 1/8. It includes queueing delay.
-	Smoothed time.Duration
-	// Min approximates the propagation delay.
-	Min time.Duration
-}
-
 // rttEstimator measures the RTT of one Exchange stream. It is safe for concurrent use.
 type rttEstimator struct {
 	start time.Time
@@ -29,7 +22,7 @@ type rttEstimator struct {
 	mu        sync.Mutex
 	lastSent  time.Duration // send time of the latest ping, relative to start
 	lastAcked time.Duration // send time of the latest acknowledged ping
-	smoothed  time.Duration
+	smoothed  time.Duration // exponentially weighted with gain 1/8; includes queueing delay
 	windowMin time.Duration // minimum of the current window
 	count     int           // samples in the current window
 	prevMin   time.Duration // minimum of the previous window, or 0
@@ -71,12 +64,9 @@ func (p *rttEstimator) onPong(pong uint64) time.Duration {
 	return p.smoothed
 }
 
-func (p *rttEstimator) stats() rttStats {
+// minimum approximates the propagation delay. It is 0 before the first sample.
+func (p *rttEstimator) minimum() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	d := rttStats{Smoothed: p.smoothed, Min: p.windowMin}
-	if p.prevMin != 0 {
-		d.Min = min(d.Min, p.prevMin)
-	}
-	return d
+	return min(p.windowMin, cmp.Or(p.prevMin, p.windowMin))
 }

@@ -6,6 +6,10 @@ import (
 	"time"
 )
 
+type rttStats struct{ Smoothed, Min time.Duration }
+
+func (p *rttEstimator) stats() rttStats { return rttStats{p.onPong(0), p.minimum()} }
+
 func TestRTTEstimator(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &rttEstimator{start: time.Now()}

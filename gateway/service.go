@@ -1,12 +1,10 @@
 package gateway
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/internal/access"
-	"github.com/mortise-lock/mortise/gateway/internal/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc"
@@ -20,9 +18,10 @@ import (
 func newService(g *Gateway) (api.Service, *access.Guard, error) {
 	var s api.Service = backend{g}
 	s = g.quotas.Wrap(s)
-	s = quota.PerAddress(s, g.cfg.Limits, cmp.Or(g.cfg.AddressShare, quota.DefaultAddressShare))
-	guard, err := access.New(accounted{s}, access.Config{
+	teams := monitored{s, g.cfg.Monitor, g.tokens}
+	guard, err := access.New(accounted{teams}, access.Config{
 		Superusers: g.cfg.Superusers, WhyNoMap: adminProxy{g}.whyNoMap, Logger: g.log, Registry: g.cfg.Registry,
+		OnDenied: teams.callFailed,
 	})
 	return instrumented{guard, g.metrics}, guard, err
 }

@@ -38,7 +38,7 @@ func (t *throttle) observe(s *core.StreamSend) {
 	}
 }
 
-// isWaste reports whether e rejects a fast operation that took room in the loop's inbox, or a strict one that was over
+// isWaste reports whether e rejects a fast operation that took time in the loop, or a strict one that was over
 // quota and had to be checked by the lock's leader. Quotas reject new acquires at the gateway, which is cheap.
 func isWaste(e *lockv1.SessionEvent) bool {
 	switch e := e.Event.(type) {

@@ -32,7 +32,7 @@ func TestThrottle(t *testing.T) {
 			t.Fatal(err)
 		}
 		synctest.Test(t, func(t *testing.T) {
-			out := newClientOutbox()
+			out := newClientOutbox(newBacklogPool())
 			respond := func(n int) time.Duration {
 				start := time.Now()
 				for range n {

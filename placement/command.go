@@ -5,314 +5,127 @@ import (
 	"fmt"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protopath"
+	"google.golang.org/protobuf/reflect/protorange"
+	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 // MaxCommandBytes bounds the encoded size of a command.
 const MaxCommandBytes = 256 << 10
 
-// Command is one change to the map. A new command needs a message in command.proto and a case in commandFromProto,
-// and must implement gatedCommand.
-type Command interface {
-	toProto() *placementv1.Command
-	// apply modifies m and reports whether anything changed. After an error, which is a *RuleError, m must be
-	// discarded.
-	apply(m *mutableMap) (changed bool, err error)
+// Command is one change to the map: a *placementv1.Command, or one of the messages that it can contain. This package
+// never modifies a command. A new one needs a field in command.proto, a case in mutableMap.apply and an entry in
+// fieldVersions.
+type Command = proto.Message
+
+// apply modifies m and reports whether anything changed. After an error, which is a *RuleError, m must be discarded.
+func (m *mutableMap) apply(c Command) (changed bool, err error) {
+	switch c := c.(type) {
+	case *placementv1.Command:
+		return m.applyEntry(c)
+	case *placementv1.UpdateNodeCommand:
+		return m.updateNode(c)
+	case *placementv1.AddNodeCommand:
+		return m.addNode(c)
+	case *placementv1.RemoveNodeCommand:
+		return m.removeNode(c)
+	case *placementv1.SetNodeStateRequest:
+		return m.setNodeState(c)
+	case *placementv1.BeginMoveCommand:
+		return m.beginMove(c)
+	case *placementv1.EndMoveCommand:
+		return m.endMove(c)
+	case *placementv1.CancelOperatorRequest:
+		return m.cancelOperator(c)
+	case *placementv1.UpdateSettingsRequest:
+		return m.updateSettings(c)
+	case *placementv1.BeginMigrationCommand:
+		return m.beginMigration(c)
+	case *placementv1.RecordMigrationCommand:
+		return m.recordMigration(c)
+	case *placementv1.RecoverShardCommand:
+		return m.recoverShard(c)
+	case *placementv1.SetPinRequest:
+		return m.setPin(c)
+	case *placementv1.RemovePinRequest:
+		return m.removePin(c)
+	case *placementv1.PromotePinCommand:
+		return m.promotePin(c)
+	case *placementv1.EndAssignmentCommand:
+		return m.endAssignment(c)
+	case *placementv1.AddFirstShardCommand:
+		return m.addFirstShard(c)
+	case *placementv1.RemoveRegionRequest:
+		return m.removeRegion(c)
+	case *placementv1.FinalizeUpgradeCommand:
+		return m.finalizeUpgrade(c)
+	}
+	return false, ruleErrorf("command", "must be a placement command, not %T", c)
 }
 
-// EncodeCommand encodes c deterministically as a log entry. The result is never empty.
-func EncodeCommand(c Command) []byte { return marshal(c.toProto()) }
-
-// DecodeCommand decodes a log entry. An error means that the entry is corrupt or was written by a newer build; a
-// replica must then stop rather than skip it.
-func DecodeCommand(data []byte) (Command, error) {
-	if len(data) > MaxCommandBytes {
-		return nil, fmt.Errorf("placement command has %d bytes, the limit is %d", len(data), MaxCommandBytes)
+// entryOf returns the log entry that contains c. It is empty if c is not a command.
+func entryOf(c Command) *placementv1.Command {
+	if e, ok := c.(*placementv1.Command); ok {
+		return e
 	}
-	var msg placementv1.Command
-	if err := proto.Unmarshal(data, &msg); err != nil {
-		return nil, fmt.Errorf("placement command is corrupt: %w", err)
+	e := new(placementv1.Command)
+	fields := e.ProtoReflect().Descriptor().Fields()
+	for i := range fields.Len() {
+		if f := fields.Get(i); f.Message() == c.ProtoReflect().Descriptor() {
+			e.ProtoReflect().Set(f, protoreflect.ValueOfMessage(c.ProtoReflect()))
+		}
 	}
-	// Detect unknown fields at any depth: converting to a Command and back drops them, which shrinks the
-	// encoding. Sizes are compared rather than bytes because protobuf does not guarantee the same field order
-	// across versions.
-	c := commandFromProto(&msg)
-	if c == nil || proto.Size(c.toProto()) != len(data) {
-		return nil, errors.New("placement command has unknown or redundant fields: run the build that wrote it, or " +
-			"a newer one")
-	}
-	return c, nil
+	return e
 }
 
-// commandFromProto converts msg, or returns nil if its kind is unknown.
-func commandFromProto(msg *placementv1.Command) Command {
-	switch kind := msg.Kind.(type) {
-	case *placementv1.Command_UpdateNode:
-		c := kind.UpdateNode
-		return UpdateNode{
-			Node: c.Node, Address: c.Address, HTTPAddress: c.HttpAddress,
-			GatewayAddress: c.GatewayAddress, Zone: c.Zone,
-		}
-	case *placementv1.Command_AddNode:
-		c := kind.AddNode
-		return AddNode{
-			Nonce: c.Nonce, Name: c.Name, Address: c.Address,
-			HTTPAddress: c.HttpAddress, GatewayAddress: c.GatewayAddress, Region: c.Region,
-			Zone: c.Zone, Replaces: c.Replaces,
-		}
-	case *placementv1.Command_RemoveNode:
-		c := kind.RemoveNode
-		return RemoveNode{Node: c.Node}
-	case *placementv1.Command_SetNodeState:
-		c := kind.SetNodeState
-		return SetNodeState{Node: c.Node, State: c.State}
-	case *placementv1.Command_BeginMove:
-		c := kind.BeginMove
-		return BeginMove{
-			Shard: c.Shard, Leave: c.RemoveReplicas, Join: c.AddNodes,
-			Actor: c.Actor, Reason: c.Reason, StartedUnixMS: c.StartedUnixMs,
-		}
-	case *placementv1.Command_EndMove:
-		c := kind.EndMove
-		return EndMove{Operator: c.Operator, Removed: c.RemovedReplicas}
-	case *placementv1.Command_CancelOperator:
-		c := kind.CancelOperator
-		return CancelOperator{Operator: c.Operator, Reason: c.Reason}
-	case *placementv1.Command_UpdateBalance:
-		c := kind.UpdateBalance
-		return UpdateBalance{
-			PausedBy: c.PausedBy, PauseReason: c.PauseReason, ReplaceAfterMS: c.ReplaceAfterMs,
-			MaxIncomingPerNode: c.MaxIncomingPerNode, MaxOperators: c.MaxOperators, Replicas: c.Replicas,
-		}
-	case *placementv1.Command_UpdateSettings:
-		c := kind.UpdateSettings
-		return UpdateSettings{Sections: withoutUnknownFields(c.Sections), ExpectedVersion: c.ExpectedVersion}
-	case *placementv1.Command_BeginMigration:
-		c := kind.BeginMigration
-		return BeginMigration{
-			Kind: c.Kind, From: c.FromShard, To: c.ToShard,
-			Names: selectorsFromProto(c.Names), BootstrapNode: c.BootstrapNode, Actor: c.Actor,
-			Reason: c.Reason, StartedUnixMS: c.StartedUnixMs,
-		}
-	case *placementv1.Command_RecordMigration:
-		c := kind.RecordMigration
-		return RecordMigration{
-			Migration: c.Migration, Moved: selectorsFromProto(c.Moved), Completed: c.Completed,
-		}
-	case *placementv1.Command_RecoverShard:
-		c := kind.RecoverShard
-		return RecoverShard{Shard: c.Shard, Replica: c.Replica}
-	case *placementv1.Command_SetPin:
-		c := kind.SetPin
-		return SetPin{
-			Prefix: c.Prefix, Region: c.Region, Fallbacks: regionsFromProto(c.Fallbacks),
-			Automatic: c.Automatic, Actor: c.Actor, Reason: c.Reason,
-		}
-	case *placementv1.Command_RemovePin:
-		c := kind.RemovePin
-		return RemovePin{Prefix: c.Prefix}
-	case *placementv1.Command_PromotePin:
-		c := kind.PromotePin
-		return PromotePin{
-			Prefix: c.Prefix, Region: c.Region, From: c.FromShards,
-			Actor: c.Actor, Reason: c.Reason,
-		}
-	case *placementv1.Command_RemoveRegion:
-		return RemoveRegion{Region: kind.RemoveRegion.Region}
-	case *placementv1.Command_FinalizeUpgrade:
-		c := kind.FinalizeUpgrade
-		return FinalizeUpgrade{Version: c.Version, NextNodeID: c.NextNodeId}
-	case *placementv1.Command_EndAssignment:
-		c := kind.EndAssignment
-		return EndAssignment{Shard: c.Shard, Assignment: c.Assignment}
+// commandOf is the inverse of entryOf. It returns nil for an empty entry.
+func commandOf(e *placementv1.Command) Command {
+	r := e.ProtoReflect()
+	if f := r.WhichOneof(r.Descriptor().Oneofs().ByName("kind")); f != nil {
+		return r.Get(f).Message().Interface()
 	}
 	return nil
 }
 
-func (c UpdateNode) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_UpdateNode{
-			UpdateNode: &placementv1.UpdateNodeCommand{
-				Node: c.Node, Address: c.Address, HttpAddress: c.HTTPAddress,
-				GatewayAddress: c.GatewayAddress, Zone: c.Zone,
-			},
-		},
+// EncodeCommand encodes c deterministically as a log entry, which is never empty. It fails unless DecodeCommand accepts
+// the result, because an undecodable entry would stop every replica, and again after each restart.
+func EncodeCommand(c Command) ([]byte, error) {
+	data, err := proto.MarshalOptions{Deterministic: true}.Marshal(entryOf(c))
+	if err == nil {
+		_, err = DecodeCommand(data)
 	}
+	return data, err
 }
 
-func (c AddNode) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_AddNode{
-			AddNode: &placementv1.AddNodeCommand{
-				Nonce: c.Nonce, Name: c.Name, Address: c.Address,
-				HttpAddress: c.HTTPAddress, GatewayAddress: c.GatewayAddress, Region: c.Region,
-				Zone: c.Zone, Replaces: c.Replaces,
-			},
-		},
+// DecodeCommand decodes a log entry. An error means that the entry is corrupt or was written by a newer build; a
+// replica must then stop rather than skip it.
+func DecodeCommand(data []byte) (*placementv1.Command, error) {
+	if len(data) > MaxCommandBytes {
+		return nil, fmt.Errorf("placement command has %d bytes, the limit is %d", len(data), MaxCommandBytes)
 	}
+	e := new(placementv1.Command)
+	if err := proto.Unmarshal(data, e); err != nil {
+		return nil, fmt.Errorf("placement command is corrupt: %w", err)
+	}
+	// Sizes are compared rather than bytes because protobuf does not guarantee the same field order across versions.
+	if e.Kind == nil || hasUnknownFields(e) || proto.Size(e) != len(data) {
+		return nil, errors.New("placement command has unknown or redundant fields: run the build that wrote it, or " +
+			"a newer one")
+	}
+	return e, nil
 }
 
-func (c RemoveNode) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_RemoveNode{
-			RemoveNode: &placementv1.RemoveNodeCommand{Node: c.Node},
-		},
-	}
+// hasUnknownFields reports whether m has unknown fields at any depth.
+func hasUnknownFields(m proto.Message) (found bool) {
+	walk(m, func(s protopath.Step) { found = found || s.Kind() == protopath.UnknownAccessStep })
+	return found
 }
 
-func (c SetNodeState) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_SetNodeState{
-			SetNodeState: &placementv1.SetNodeStateCommand{Node: c.Node, State: c.State},
-		},
-	}
-}
-
-func (c BeginMove) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_BeginMove{
-			BeginMove: &placementv1.BeginMoveCommand{
-				Shard: c.Shard, RemoveReplicas: c.Leave, AddNodes: c.Join,
-				Actor: c.Actor, Reason: c.Reason, StartedUnixMs: c.StartedUnixMS,
-			},
-		},
-	}
-}
-
-func (c EndMove) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_EndMove{
-			EndMove: &placementv1.EndMoveCommand{Operator: c.Operator, RemovedReplicas: c.Removed},
-		},
-	}
-}
-
-func (c CancelOperator) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_CancelOperator{
-			CancelOperator: &placementv1.CancelOperatorCommand{Operator: c.Operator, Reason: c.Reason},
-		},
-	}
-}
-
-func (c UpdateBalance) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_UpdateBalance{
-			UpdateBalance: &placementv1.UpdateBalanceCommand{
-				PausedBy: c.PausedBy, PauseReason: c.PauseReason, ReplaceAfterMs: c.ReplaceAfterMS,
-				MaxIncomingPerNode: c.MaxIncomingPerNode, MaxOperators: c.MaxOperators, Replicas: c.Replicas,
-			},
-		},
-	}
-}
-
-func (c UpdateSettings) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_UpdateSettings{
-			UpdateSettings: &placementv1.UpdateSettingsCommand{
-				Sections: c.Sections, ExpectedVersion: c.ExpectedVersion,
-			},
-		},
-	}
-}
-
-func (c BeginMigration) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_BeginMigration{
-			BeginMigration: &placementv1.BeginMigrationCommand{
-				Kind: c.Kind, FromShard: c.From, ToShard: c.To,
-				Names: selectorsToProto(c.Names), BootstrapNode: c.BootstrapNode, Actor: c.Actor,
-				Reason: c.Reason, StartedUnixMs: c.StartedUnixMS,
-			},
-		},
-	}
-}
-
-func (c RecordMigration) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_RecordMigration{
-			RecordMigration: &placementv1.RecordMigrationCommand{
-				Migration: c.Migration, Moved: selectorsToProto(c.Moved), Completed: c.Completed,
-			},
-		},
-	}
-}
-
-func (c RecoverShard) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_RecoverShard{
-			RecoverShard: &placementv1.RecoverShardCommand{Shard: c.Shard, Replica: c.Replica},
-		},
-	}
-}
-
-func (c SetPin) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_SetPin{
-			SetPin: &placementv1.SetPinCommand{
-				Prefix: c.Prefix, Region: c.Region, Fallbacks: regionsToProto(c.Fallbacks),
-				Automatic: c.Automatic, Actor: c.Actor, Reason: c.Reason,
-			},
-		},
-	}
-}
-
-func (c RemovePin) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_RemovePin{
-			RemovePin: &placementv1.RemovePinCommand{Prefix: c.Prefix},
-		},
-	}
-}
-
-func (c PromotePin) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_PromotePin{
-			PromotePin: &placementv1.PromotePinCommand{
-				Prefix: c.Prefix, Region: c.Region, FromShards: c.From,
-				Actor: c.Actor, Reason: c.Reason,
-			},
-		},
-	}
-}
-
-func (c EndAssignment) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_EndAssignment{
-			EndAssignment: &placementv1.EndAssignmentCommand{Shard: c.Shard, Assignment: c.Assignment},
-		},
-	}
-}
-
-func selectorsToProto(list []shard.Selector) (out []*placementv1.CommandSelector) {
-	for _, s := range list {
-		out = append(out, &placementv1.CommandSelector{
-			Prefix: s.Prefix, Excluded: s.Excluded, HashFirst: s.HashFirst, HashLast: s.HashLast,
-		})
-	}
-	return out
-}
-
-func selectorsFromProto(list []*placementv1.CommandSelector) (out []shard.Selector) {
-	for _, s := range list {
-		out = append(out, shard.Selector{
-			Prefix: s.Prefix, Excluded: s.Excluded, HashFirst: s.HashFirst, HashLast: s.HashLast,
-		})
-	}
-	return out
-}
-
-func regionsToProto(regions []string) *placementv1.CommandRegions {
-	if regions == nil {
+// walk visits everything that is set in m, at any depth and in no particular order.
+func walk(m proto.Message, visit func(protopath.Step)) {
+	_ = protorange.Range(m.ProtoReflect(), func(v protopath.Values) error { // it only returns this function's errors
+		visit(v.Index(-1).Step)
 		return nil
-	}
-	return &placementv1.CommandRegions{Regions: regions}
-}
-
-func regionsFromProto(msg *placementv1.CommandRegions) []string {
-	if msg == nil {
-		return nil
-	}
-	return append([]string{}, msg.Regions...) // non-nil even if empty: nil means "leave unchanged"
+	})
 }

@@ -23,14 +23,14 @@
 //   - M8. Node names, node addresses and join nonces are unique.
 //   - M9. Operators are strictly sorted by ID, below NextOperatorId, and at most one per shard. The shard
 //     lists all replicas that its operator refers to, the new ones as learners.
-//   - M10. The balancer's settings and the cluster-wide settings are within their bounds.
+//   - M10. The cluster-wide settings are within their bounds.
 //
 // The commands maintain these as well:
 //
 //   - M11. A replica is listed from before its creation until it leaves its Raft group or the shard is dropped.
 //     Every replica that can exist is therefore in the map, and its node never changes.
-//   - M12. A replica is added only on an active node in the right region, and never makes zone spread worse.
-//     A successful operator leaves an odd number of replicas.
+//   - M12. A replica is added only on an active node in the right region, and never makes zone spread worse
+//     unless nodes are dead. A successful operator leaves an odd number of replicas.
 //   - M13. A paused balancer starts no operator or migration.
 //   - M14. Migrations are strictly sorted by ID and share the operators' ID space. Each is between two lock
 //     shards that are in no other migration and together own all its names. Both are in one region, except in
@@ -49,8 +49,8 @@
 //     assignment, and cannot join a migration until it reports having applied it.
 //   - M19. A node ID belongs to one join nonce, and so to one data directory. A node that takes over a name gets
 //     a new ID and no replica.
-//   - M20. Every fencing token is below TokenBound. A command that makes a token counter jump raises TokenLead by as
-//     much.
+//   - M20. Every fencing token is below TokenBound. A token counter jumps only to TokenMark, which a recovery or a
+//     promotion raises to that bound.
 //   - M21. ClusterVersion never decreases. A replica stops rather than adopt a version that its build does not support.
 //
 // # Commands

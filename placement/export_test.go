@@ -15,18 +15,15 @@ func TestSuccessorTokenFloor(t *testing.T) {
 	m := threeRegions(t, 1)
 	m.Map().TokenLead = 1 << 48 // a high --token-floor
 	e := Export(m.Map(), nil, exported)
-	for i := range extraPromotions {
-		to, from := "us", uint32(1)
-		if i%2 == 1 {
-			to, from = "ap", 3
-		}
-		must(t, m, PromotePin{Region: to, From: []uint32{from}, Actor: "ann"})
-		must(t, m, RecoverShard{Shard: 2, Replica: m.Map().Shards[2].Replicas[0].Id})
-	}
+	must(t, m, &placementv1.PromotePinCommand{
+		Request: &placementv1.PromotePinRequest{Region: "us", Actor: "ann"}, FromShards: []uint32{1},
+		UnixUs: exported.UnixMicro() - 1,
+	})
 	for _, later := range []time.Duration{0, time.Hour, 5 * 365 * 24 * time.Hour} {
 		now := exported.Add(later)
-		if floor, issued := SuccessorTokenFloor(e, now), TokenBound(m.Map(), now); floor <= issued {
-			t.Errorf("after %v: floor %d, want more than %d", later, floor, issued)
+		floor, issued := SuccessorTokenFloor(e, now), TokenBound(m.Map(), now)
+		if floor <= issued || floor > issued+1<<20 {
+			t.Errorf("after %v: floor %d, want a little more than %d", later, floor, issued)
 		}
 	}
 	if floor := SuccessorTokenFloor(e, time.Unix(0, 0)); floor <= TokenBound(m.Map(), exported) {
@@ -41,13 +38,18 @@ func TestSuccessorTokenFloor(t *testing.T) {
 
 func TestImport(t *testing.T) {
 	old := threeRegions(t, 1)
-	must(t, old, SetPin{Prefix: "pay/", Region: "us", Fallbacks: []string{"eu"}, Actor: "ann"},
-		UpdateBalance{PausedBy: new("ann"), MaxOperators: new(uint64(7))},
-		UpdateSettings{Sections: &placementv1.Settings{StrictOnly: &placementv1.StrictOnly{Patterns: []string{"a"}}}})
+	must(t, old, &placementv1.SetPinRequest{
+		Prefix: "pay/", Region: "us", Fallbacks: &placementv1.Fallbacks{Regions: []string{"eu"}}, Actor: "ann",
+	},
+		balanceUpdate(&placementv1.Balance{PausedBy: "ann", MaxOperators: 7}),
+		&placementv1.UpdateSettingsRequest{
+			Settings: &placementv1.Settings{StrictOnly: &placementv1.StrictOnly{Patterns: []string{"a"}}},
+		})
 	e := Export(old.Map(), nil, time.Unix(1, 0))
 	m, err := Import(threeRegions(t, 2).Map(), e)
 	if err != nil || m.Generation != 1 || m.PredecessorId != testCluster || !proto.Equal(m.Pins[1], e.Pins[1]) ||
-		!proto.Equal(m.Settings, e.Settings) || m.Balance.MaxOperators != 7 || m.Balance.PausedBy != "" {
+		!proto.Equal(m.Settings.StrictOnly, e.Settings.StrictOnly) || BalanceOf(m).MaxOperators != 7 ||
+		PausedBy(m) != "" || e.Settings.Balance.PausedBy != "ann" {
 		t.Errorf("got %v, %v", m, err)
 	}
 	for want, change := range map[string]func(*placementv1.ClusterExport){

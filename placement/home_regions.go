@@ -149,16 +149,16 @@ func BelongTo(m *placementv1.Map, region string, names []shard.Selector) bool {
 	return true
 }
 
-// Home is the shard that receives one hash range of the names rehomed to its region.
-type Home struct {
+// Destination is the shard that receives one hash range of the names rehomed to its region.
+type Destination struct {
 	Shard               uint32
 	HashFirst, HashLast uint64
 }
 
-// Homes returns the destinations for names that migrate into a region: it divides the hash space evenly among
+// Destinations returns the destinations for names that migrate into a region: it divides the hash space evenly among
 // the region's lock shards, in order of ID. Shards created for a migration already carry their own load, so
 // they are used only if the region has no others.
-func Homes(m *placementv1.Map, region string) []Home {
+func Destinations(m *placementv1.Map, region string) []Destination {
 	var first, made []uint32
 	for _, s := range m.GetShards() {
 		switch {
@@ -172,10 +172,10 @@ func Homes(m *placementv1.Map, region string) []Home {
 	if len(first) == 0 {
 		first = made
 	}
-	homes := make([]Home, len(first))
+	dests := make([]Destination, len(first))
 	for i, id := range first {
-		homes[i].Shard = id
-		homes[i].HashFirst, homes[i].HashLast = hashRange(i, len(first))
+		dests[i].Shard = id
+		dests[i].HashFirst, dests[i].HashLast = hashRange(i, len(first))
 	}
-	return homes
+	return dests
 }

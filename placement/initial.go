@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/proto"
 )
 
 // DefaultShards returns the default number of lock shards per region: two per node of the largest region, and
@@ -16,31 +17,13 @@ import (
 // The count is low because every additional shard makes Raft batches smaller. A multiple of the node count
 // lets every node lead equally many shards. With two each, a failed node's load can be divided between two
 // other nodes. Four shards hold two million locks at half the size at which the planner splits a shard.
-func DefaultShards(nodes []NodeInfo) int {
+func DefaultShards(nodes []*placementv1.Node) int {
 	sizes, largest := make(map[string]int), 0
 	for _, n := range nodes {
-		sizes[n.Region]++
-		largest = max(largest, sizes[n.Region])
+		sizes[n.GetRegion()]++
+		largest = max(largest, sizes[n.GetRegion()])
 	}
 	return min(max(4, 2*largest), MaxShardsPerRegion)
-}
-
-// NodeInfo describes an initial node of a cluster.
-type NodeInfo struct {
-	// ID is at least 1. If it is 0 on all nodes, IDs are assigned from 1 in order of name.
-	ID uint64
-	// Name is unique in the cluster.
-	Name string
-	// Address is host:port of the internal listener. HTTPAddress and GatewayAddress belong to the embedded
-	// gateway and are empty if there is none.
-	Address        string
-	HTTPAddress    string
-	GatewayAddress string
-	Region         string
-	// Zone is empty on every node of a region, or on none.
-	Zone string
-	// Nonce identifies the node's data directory, as in [AddNode].
-	Nonce uint64
 }
 
 // InitialMap lays out a new cluster: the meta shard and the given number of lock shards per region. The
@@ -56,7 +39,7 @@ type NodeInfo struct {
 //
 // The empty prefix is pinned to the region of the first node by name, whose shards own equal hash ranges.
 // Shards in other regions own nothing until a pin moves names there.
-func InitialMap(clusterID string, nodes []NodeInfo, shards, replicas int) (*placementv1.Map, error) {
+func InitialMap(clusterID string, nodes []*placementv1.Node, shards, replicas int) (*placementv1.Map, error) {
 	if err := CheckReplicas(uint64(replicas)); err != nil {
 		return nil, err
 	}
@@ -69,17 +52,14 @@ func InitialMap(clusterID string, nodes []NodeInfo, shards, replicas int) (*plac
 	}
 	m := &placementv1.Map{ClusterId: clusterID, Generation: 1, ClusterVersion: MaxClusterVersion}
 	if replicas != 0 {
-		m.Balance = &placementv1.Balance{Replicas: uint32(replicas)}
+		m.Settings = &placementv1.Settings{Balance: &placementv1.Balance{Replicas: uint32(replicas)}}
 	}
 	p := layoutBuilder{m: m, replicas: map[uint64]int{}, zoneReplicas: map[string]int{}}
 	var regions []string
-	byRegion := make(map[string][]NodeInfo)
+	byRegion := make(map[string][]*placementv1.Node)
 	for _, n := range sorted {
-		m.Nodes = append(m.Nodes, &placementv1.Node{
-			Id: n.ID, Name: n.Name, Address: n.Address, HttpAddress: n.HTTPAddress, GatewayAddress: n.GatewayAddress,
-			Region: n.Region, Zone: n.Zone, JoinNonce: n.Nonce,
-		})
-		m.NextNodeId = max(m.NextNodeId, n.ID+1)
+		m.Nodes = append(m.Nodes, n)
+		m.NextNodeId = max(m.NextNodeId, n.Id+1)
 		if byRegion[n.Region] == nil {
 			regions = append(regions, n.Region)
 		}
@@ -97,7 +77,7 @@ func InitialMap(clusterID string, nodes []NodeInfo, shards, replicas int) (*plac
 	p.addShard(home, nil, p.choose(sorted, factor, capacity))
 	for _, region := range regions {
 		members := byRegion[region]
-		factor, capacity, err := replicationFactor(region, members, BalanceOf(m).Replicas)
+		factor, capacity, err := replicationFactor(region, members, int(BalanceOf(m).Replicas))
 		if err != nil {
 			return nil, err
 		}
@@ -131,30 +111,34 @@ func PreferredLeader(s *placementv1.Shard) uint64 {
 	return 0
 }
 
-// orderNodes validates the nodes, sorts them by name and assigns missing IDs.
-func orderNodes(nodes []NodeInfo) ([]NodeInfo, error) {
+// orderNodes validates the nodes and returns copies of them, sorted by name. If no node has an ID, they are numbered
+// from 1 in that order.
+func orderNodes(nodes []*placementv1.Node) ([]*placementv1.Node, error) {
 	if len(nodes) == 0 {
 		return nil, &RuleError{"nodes", "must be at least one"}
 	}
 	if len(nodes) > MaxNodes {
 		return nil, ruleErrorf("nodes", "must be at most %d, not %d", MaxNodes, len(nodes))
 	}
-	sorted := slices.Clone(nodes)
-	slices.SortFunc(sorted, func(a, b NodeInfo) int { return strings.Compare(a.Name, b.Name) })
+	var sorted []*placementv1.Node
+	for _, n := range nodes {
+		sorted = append(sorted, proto.CloneOf(n))
+	}
+	slices.SortFunc(sorted, func(a, b *placementv1.Node) int { return strings.Compare(a.Name, b.Name) })
 	named, ids := 0, make(map[uint64]string)
 	for i, n := range sorted {
-		if err := checkNode(n.Name, n.Address, n.HTTPAddress, n.GatewayAddress, n.Region, n.Zone); err != nil {
+		if err := checkNode(n); err != nil {
 			return nil, err
 		}
 		if i > 0 && n.Name == sorted[i-1].Name {
 			return nil, ruleErrorf("nodes", "must have unique names; two are called %q", n.Name)
 		}
-		if n.ID != 0 {
+		if n.Id != 0 {
 			named++
-			if n.ID == math.MaxUint64 || ids[n.ID] != "" {
-				return nil, ruleErrorf("nodes", "must have unique ids; %s and %s both have %d", ids[n.ID], n.Name, n.ID)
+			if n.Id == math.MaxUint64 || ids[n.Id] != "" {
+				return nil, ruleErrorf("nodes", "must have unique ids; %s and %s both have %d", ids[n.Id], n.Name, n.Id)
 			}
-			ids[n.ID] = n.Name
+			ids[n.Id] = n.Name
 		}
 	}
 	if named != 0 && named != len(sorted) {
@@ -162,7 +146,7 @@ func orderNodes(nodes []NodeInfo) ([]NodeInfo, error) {
 	}
 	if named == 0 {
 		for i := range sorted {
-			sorted[i].ID = uint64(i + 1)
+			sorted[i].Id = uint64(i + 1)
 		}
 	}
 	return sorted, nil

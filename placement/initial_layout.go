@@ -18,8 +18,8 @@ type layoutBuilder struct {
 // choose greedily picks the nodes of one shard. It prefers the region and then the zone with the fewest
 // replicas of this shard, then the node and the zone with the fewest replicas overall, then the lowest ID.
 // Zones nest in regions, so the greedy choice finds a solution whenever one exists.
-func (p *layoutBuilder) choose(nodes []NodeInfo, factor int, rule spreadRule) []NodeInfo {
-	var chosen []NodeInfo
+func (p *layoutBuilder) choose(nodes []*placementv1.Node, factor int, rule spreadRule) []*placementv1.Node {
+	var chosen []*placementv1.Node
 	zones, regions := make(map[string]int), make(map[string]int)
 	left := slices.Clone(nodes)
 	for len(chosen) < factor {
@@ -36,29 +36,29 @@ func (p *layoutBuilder) choose(nodes []NodeInfo, factor int, rule spreadRule) []
 		left = slices.Delete(left, best, best+1)
 		zones[zoneKey(n)]++
 		regions[n.Region]++
-		p.replicas[n.ID]++
+		p.replicas[n.Id]++
 		p.zoneReplicas[zoneKey(n)]++
 		chosen = append(chosen, n)
 	}
 	return chosen
 }
 
-func (p *layoutBuilder) better(a, b NodeInfo, zones, regions map[string]int) bool {
+func (p *layoutBuilder) better(a, b *placementv1.Node, zones, regions map[string]int) bool {
 	za, zb := zoneKey(a), zoneKey(b)
 	return cmp.Or(
 		cmp.Compare(regions[a.Region], regions[b.Region]),
 		cmp.Compare(zones[za], zones[zb]),
-		cmp.Compare(p.replicas[a.ID], p.replicas[b.ID]),
+		cmp.Compare(p.replicas[a.Id], p.replicas[b.Id]),
 		cmp.Compare(p.zoneReplicas[za], p.zoneReplicas[zb]),
-		cmp.Compare(a.ID, b.ID),
+		cmp.Compare(a.Id, b.Id),
 	) < 0
 }
 
-func (p *layoutBuilder) addShard(region string, owns []*placementv1.Selector, on []NodeInfo) {
+func (p *layoutBuilder) addShard(region string, owns []*placementv1.Selector, on []*placementv1.Node) {
 	s := &placementv1.Shard{Id: uint32(len(p.m.Shards)), Region: region, Owns: owns, Generation: 1}
 	for _, n := range on {
 		p.lastReplica++
-		s.Replicas = append(s.Replicas, &placementv1.Replica{Id: p.lastReplica, Node: n.ID})
+		s.Replicas = append(s.Replicas, &placementv1.Replica{Id: p.lastReplica, Node: n.Id})
 	}
 	p.m.Shards = append(p.m.Shards, s)
 }

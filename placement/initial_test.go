@@ -21,13 +21,13 @@ var rewrite = flag.Bool("rewrite", false, "rewrite the golden files of this pack
 const testCluster = "00112233445566778899aabbccddeeff"
 
 // zonesOf returns one node in region for each listed zone.
-func zonesOf(region string, zones ...string) []NodeInfo {
-	var nodes []NodeInfo
+func zonesOf(region string, zones ...string) []*placementv1.Node {
+	var nodes []*placementv1.Node
 	for i, z := range zones {
-		nodes = append(nodes, NodeInfo{
+		nodes = append(nodes, &placementv1.Node{
 			Name:           fmt.Sprintf("%s-n%d", region, i+1),
 			Address:        fmt.Sprintf("10.0.%d.%d:7422", len(region), i+1),
-			HTTPAddress:    fmt.Sprintf("10.0.%d.%d:7421", len(region), i+1),
+			HttpAddress:    fmt.Sprintf("10.0.%d.%d:7421", len(region), i+1),
 			GatewayAddress: fmt.Sprintf("10.0.%d.%d:7420", len(region), i+1),
 			Region:         region, Zone: z,
 		})
@@ -39,7 +39,7 @@ func zonesOf(region string, zones ...string) []NodeInfo {
 func TestInitialMapGolden(t *testing.T) {
 	for _, c := range []struct {
 		name   string
-		nodes  []NodeInfo
+		nodes  []*placementv1.Node
 		shards int
 	}{
 		{"1-node", zonesOf("eu", "a"), 4},
@@ -114,14 +114,14 @@ func formatMap(m *placementv1.Map) string {
 }
 
 func TestInitialMapRejects(t *testing.T) {
-	edit := func(f func(*NodeInfo)) []NodeInfo {
+	edit := func(f func(*placementv1.Node)) []*placementv1.Node {
 		n := zonesOf("eu", "a", "b", "c")
-		f(&n[1])
+		f(n[1])
 		return n
 	}
 	for _, c := range []struct {
 		name   string
-		nodes  []NodeInfo
+		nodes  []*placementv1.Node
 		shards int
 		want   string
 	}{
@@ -131,15 +131,18 @@ func TestInitialMapRejects(t *testing.T) {
 		{"some zones unset", zonesOf("eu", "a", "b", ""), 16, "on every node"},
 		{"no shards", zonesOf("eu", "a", "b", "c"), 0, "shards must be 1 to 4096"},
 		{"too many shards", zonesOf("eu", "a", "b", "c"), 4097, "shards must be 1 to 4096"},
-		{"same name", edit(func(n *NodeInfo) { n.Name = "eu-n1" }), 1, `two are called "eu-n1"`},
-		{"same address", edit(func(n *NodeInfo) { n.Address = "10.0.2.1:7422" }), 1, "unique names and addresses"},
-		{"unreachable address", edit(func(n *NodeInfo) {
+		{"same name", edit(func(n *placementv1.Node) { n.Name = "eu-n1" }), 1, `two are called "eu-n1"`},
+		{
+			"same address", edit(func(n *placementv1.Node) { n.Address = "10.0.2.1:7422" }), 1,
+			"unique names and addresses",
+		},
+		{"unreachable address", edit(func(n *placementv1.Node) {
 			n.Address = "0.0.0.0:7422"
 		}), 1, "address must be an address that others can reach"},
-		{"no port", edit(func(n *NodeInfo) { n.Address = "10.0.0.1" }), 1, "address must be host:port"},
-		{"no region", edit(func(n *NodeInfo) { n.Region = "" }), 1, "region must have 1 to 64 bytes"},
-		{"odd name", edit(func(n *NodeInfo) { n.Name = "a b" }), 1, `it has ' '`},
-		{"some ids", edit(func(n *NodeInfo) { n.ID = 7 }), 1, "must have an id each"},
+		{"no port", edit(func(n *placementv1.Node) { n.Address = "10.0.0.1" }), 1, "address must be host:port"},
+		{"no region", edit(func(n *placementv1.Node) { n.Region = "" }), 1, "region must have 1 to 64 bytes"},
+		{"odd name", edit(func(n *placementv1.Node) { n.Name = "a b" }), 1, `it has ' '`},
+		{"some ids", edit(func(n *placementv1.Node) { n.Id = 7 }), 1, "must have an id each"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m, err := InitialMap(testCluster, c.nodes, c.shards, 0)

@@ -93,7 +93,7 @@ func (m *Machine) Apply(index, term uint64, data []byte) (Result, error) {
 // if c would be rejected.
 func Preview(m *placementv1.Map, c Command) (*placementv1.Map, error) {
 	next := edit(m)
-	changed, err := c.apply(next)
+	changed, err := next.apply(c)
 	if err != nil || !changed {
 		return m, err
 	}
@@ -191,12 +191,11 @@ func Restore(r io.Reader) (*Machine, error) {
 	return machine, nil
 }
 
-// marshal encodes a map or command deterministically.
-func marshal(m proto.Message) []byte {
+// marshal encodes a map deterministically.
+func marshal(m *placementv1.Map) []byte {
 	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {
-		// Only invalid UTF-8 makes Marshal fail. Validate keeps it out of maps, and command.proto disables
-		// the check for commands.
+		// Only invalid UTF-8 makes Marshal fail. Validate keeps it out of maps.
 		panic(fmt.Sprintf("placement: marshal %T: %v", m, err))
 	}
 	return b

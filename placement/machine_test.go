@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
-	"reflect"
 	"strings"
 	"testing"
 
@@ -28,10 +27,38 @@ func testMachine(t testing.TB) *Machine {
 	return machine
 }
 
+func encode(t testing.TB, c Command) []byte {
+	t.Helper()
+	data, err := EncodeCommand(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return data
+}
+
+// TestEveryCommandApplies checks that each kind in command.proto has a case, which accepts even an empty message.
+func TestEveryCommandApplies(t *testing.T) {
+	entry := new(placementv1.Command).ProtoReflect()
+	kinds := entry.Descriptor().Oneofs().ByName("kind").Fields()
+	for i := range kinds.Len() {
+		c := entry.NewField(kinds.Get(i)).Message().Interface()
+		if rule, ok := errors.AsType[*RuleError](apply(t, testMachine(t), c).Rejected); ok && rule.Field == "command" {
+			t.Error(rule)
+		}
+	}
+	for _, c := range []Command{new(placementv1.Node), &placementv1.SetPinRequest{Prefix: "\xff"}} {
+		if _, err := EncodeCommand(c); err == nil {
+			t.Errorf("%T was encoded", c)
+		}
+	}
+}
+
 func TestUpdateNode(t *testing.T) {
 	m := testMachine(t)
 	before, copied := m.Map(), proto.CloneOf(m.Map())
-	res, err := m.Apply(11, 6, EncodeCommand(UpdateNode{Node: 2, Address: new("10.9.9.9:1"), Zone: new("d")}))
+	res, err := m.Apply(11, 6, encode(t, &placementv1.UpdateNodeCommand{
+		Node: 2, Address: new("10.9.9.9:1"), Zone: new("d"),
+	}))
 	if err != nil || !res.Changed || res.Rejected != nil || res.Map != m.Map() {
 		t.Fatalf("got %+v, %v", res, err)
 	}
@@ -43,7 +70,7 @@ func TestUpdateNode(t *testing.T) {
 		t.Error("a published map was modified")
 	}
 	present := m.Map()
-	res, err = m.Apply(12, 6, EncodeCommand(UpdateNode{Node: 2, Zone: new("d")}))
+	res, err = m.Apply(12, 6, encode(t, &placementv1.UpdateNodeCommand{Node: 2, Zone: new("d")}))
 	if err != nil || res.Changed || res.Rejected != nil || m.Map() != present {
 		t.Errorf("repeated command: got %+v, %v; want a no-op", res, err)
 	}
@@ -56,21 +83,24 @@ func TestUpdateNode(t *testing.T) {
 func TestUpdateNodeRejected(t *testing.T) {
 	for _, c := range []struct {
 		name, want string
-		cmd        UpdateNode
+		cmd        *placementv1.UpdateNodeCommand
 	}{
-		{"unknown node", "node must be a node of the cluster", UpdateNode{Node: 9, Zone: new("a")}},
+		{"unknown node", "node must be a node of the cluster", &placementv1.UpdateNodeCommand{Node: 9, Zone: new("a")}},
 		{"another's address", "address must be unique; 10.0.2.1:7422 is used by node eu-n1",
-			UpdateNode{Node: 2, Address: new("10.0.2.1:7422")}},
-		{"empty address", "address must be host:port", UpdateNode{Node: 2, Address: new("")}},
-		{"port 0", "port from 1 to 65535", UpdateNode{Node: 2, Address: new("h:0")}},
-		{"unspecified", "others can reach", UpdateNode{Node: 2, HTTPAddress: new("[::]:1")}},
-		{"zone", "zone may have letters", UpdateNode{Node: 2, Zone: new("a/b")}},
-		{"long zone", "zone must have 1 to 64 bytes", UpdateNode{Node: 2, Zone: new(strings.Repeat("z", 65))}},
+			&placementv1.UpdateNodeCommand{Node: 2, Address: new("10.0.2.1:7422")}},
+		{"empty address", "address must be host:port", &placementv1.UpdateNodeCommand{Node: 2, Address: new("")}},
+		{"port 0", "port from 1 to 65535", &placementv1.UpdateNodeCommand{Node: 2, Address: new("h:0")}},
+		{"unspecified", "others can reach", &placementv1.UpdateNodeCommand{Node: 2, HttpAddress: new("[::]:1")}},
+		{"zone", "zone may have letters", &placementv1.UpdateNodeCommand{Node: 2, Zone: new("a/b")}},
+		{
+			"long zone", "zone must have 1 to 64 bytes",
+			&placementv1.UpdateNodeCommand{Node: 2, Zone: new(strings.Repeat("z", 65))},
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := testMachine(t)
 			before := m.Map()
-			res, err := m.Apply(11, 6, EncodeCommand(c.cmd))
+			res, err := m.Apply(11, 6, encode(t, c.cmd))
 			var rule *RuleError
 			if err != nil || !errors.As(res.Rejected, &rule) || !strings.Contains(res.Rejected.Error(), c.want) {
 				t.Fatalf("got %+v, %v; want %q", res, err, c.want)
@@ -84,7 +114,7 @@ func TestUpdateNodeRejected(t *testing.T) {
 
 // An entry that this build cannot fully decode must return an error and leave the state unchanged.
 func TestApplyUndecodableEntry(t *testing.T) {
-	good := EncodeCommand(UpdateNode{Node: 2, Zone: new("d")})
+	good := encode(t, &placementv1.UpdateNodeCommand{Node: 2, Zone: new("d")})
 	for name, data := range map[string][]byte{
 		"one byte":             {1},
 		"unknown command":      {0xfa, 0x07, 0},
@@ -92,7 +122,7 @@ func TestApplyUndecodableEntry(t *testing.T) {
 		"cut":                  good[:len(good)-1],
 		"trailing":             append(bytes.Clone(good), 0),
 		"unknown nested field": {0x0a, 3, 0xf8, 0x07, 1},
-		"two commands":         append(EncodeCommand(RemoveNode{1}), good...),
+		"two commands":         append(encode(t, &placementv1.RemoveNodeCommand{Node: 1}), good...),
 		"length too large":     {0x0a, 100, 0x08, 2},
 		"padded integer":       {0x0a, 3, 0x08, 0x82, 0},
 		"too long":             make([]byte, MaxCommandBytes+1),
@@ -111,7 +141,7 @@ func TestSnapshotRoundTrip(t *testing.T) {
 	m := testMachine(t)
 	snapshot := m.Snapshot()
 	hash := m.Hash()
-	if _, err := m.Apply(11, 6, EncodeCommand(UpdateNode{Node: 1, Zone: new("z")})); err != nil {
+	if _, err := m.Apply(11, 6, encode(t, &placementv1.UpdateNodeCommand{Node: 1, Zone: new("z")})); err != nil {
 		t.Fatal(err)
 	}
 	if m.Hash() == hash {
@@ -124,7 +154,7 @@ func TestSnapshotRoundTrip(t *testing.T) {
 	if back.Hash() != hash || back.Applied() != 10 || snapshot.Index() != 10 {
 		t.Errorf("restored hash %x applied %d", back.Hash(), back.Applied())
 	}
-	if _, err := back.Apply(11, 6, EncodeCommand(UpdateNode{Node: 1, Zone: new("z")})); err != nil ||
+	if _, err := back.Apply(11, 6, encode(t, &placementv1.UpdateNodeCommand{Node: 1, Zone: new("z")})); err != nil ||
 		back.Hash() != m.Hash() {
 		t.Errorf("replicas differ after a restore (%v)", err)
 	}
@@ -159,9 +189,9 @@ func TestReplicasAgree(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		a, b := testMachine(t), testMachine(t)
 		for i := range rapid.IntRange(1, 20).Draw(rt, "entries") {
-			data := EncodeCommand(UpdateNode{
+			data := encode(t, &placementv1.UpdateNodeCommand{
 				Node: rapid.Uint64Range(0, 4).Draw(rt, "node"), Address: str.Draw(rt, "address"),
-				HTTPAddress: str.Draw(rt, "http"), GatewayAddress: str.Draw(rt, "gateway"), Zone: str.Draw(rt, "zone"),
+				HttpAddress: str.Draw(rt, "http"), GatewayAddress: str.Draw(rt, "gateway"), Zone: str.Draw(rt, "zone"),
 			})
 			ra, ea := a.Apply(uint64(11+i), 6, data)
 			rb, eb := b.Apply(uint64(11+i), 6, data)
@@ -181,23 +211,51 @@ func TestReplicasAgree(t *testing.T) {
 
 func FuzzDecodeCommand(f *testing.F) {
 	for _, c := range []Command{
-		UpdateNode{2, new("h:1"), new("h:2"), new("h:3"), new("")}, AddNode{1, "n", "h:1", "h:2", "h:3", "eu", "a", 2},
-		RemoveNode{300}, SetNodeState{2, placementv1.NodeState_NODE_STATE_DRAINING},
-		RecoverShard{1, 2}, EndAssignment{1, 2}, RemovePin{}, PromotePin{"a", "eu", []uint32{1}, "ann", "why"},
-		SetPin{"\xff", "eu", []string{"us"}, new(false), "ann", "why"}, SetPin{}, SetPin{Fallbacks: []string{}},
-		UpdateBalance{new(""), new("why"), new(uint64(0)), new(uint64(1)), new(uint64(2)), new(uint64(3))},
-		BeginMove{Shard: 3, Leave: []uint64{4}, Join: []uint64{5}, Reason: "why", Actor: "ann", StartedUnixMS: 1 << 40},
-		EndMove{1, []uint64{2, 3}}, CancelOperator{1, "why"}, UpdateBalance{
-			PausedBy: new("ann"), MaxOperators: new(uint64(7)),
+		&placementv1.UpdateNodeCommand{
+			Node: 2, Address: new("h:1"), HttpAddress: new("h:2"), GatewayAddress: new("h:3"), Zone: new(""),
 		},
-		BeginMigration{
-			Kind: 1, From: 1, To: 2, Names: []shard.Selector{{Prefix: "a", Excluded: []string{"ab"},
-				HashLast: 1 << 63}}, BootstrapNode: 1, Reason: "why", Actor: "ann", StartedUnixMS: 1 << 40,
+		&placementv1.AddNodeCommand{
+			Node: &placementv1.Node{
+				JoinNonce: 1, Name: "n", Address: "h:1", HttpAddress: "h:2", GatewayAddress: "h:3",
+				Region: "eu", Zone: "a",
+			}, Replaces: 2,
 		},
-		RecordMigration{Migration: 1, Moved: []shard.Selector{{HashFirst: 7, HashLast: 9}}, Completed: true},
+		&placementv1.RemoveNodeCommand{Node: 300},
+		&placementv1.SetNodeStateRequest{Node: 2, State: placementv1.NodeState_NODE_STATE_DRAINING},
+		&placementv1.AddFirstShardCommand{Node: 1}, Request{1, 2}.Entry(&placementv1.RemovePinRequest{Prefix: "a"}),
+		&placementv1.RecoverShardCommand{Shard: 1, Replica: 2, UnixUs: 3},
+		&placementv1.EndAssignmentCommand{Shard: 1, Assignment: 2}, &placementv1.RemovePinRequest{},
+		&placementv1.PromotePinCommand{
+			Request:    &placementv1.PromotePinRequest{Prefix: "a", Region: "eu", Actor: "ann", Reason: "why"},
+			FromShards: []uint32{1}, UnixUs: 4,
+		},
+		&placementv1.SetPinRequest{
+			Prefix: "a", Region: "eu", Fallbacks: &placementv1.Fallbacks{Regions: []string{"us"}},
+			Automatic: new(false), Actor: "ann", Reason: "why",
+		}, &placementv1.SetPinRequest{},
+		&placementv1.SetPinRequest{Fallbacks: &placementv1.Fallbacks{Regions: []string{}}},
+		balanceUpdate(&placementv1.Balance{
+			PausedBy: "", PauseReason: "why", ReplaceAfterMs: 0, MaxIncomingPerNode: 1, MaxOperators: 2, Replicas: 3,
+		}),
+		&placementv1.BeginMoveCommand{
+			Shard: 3, Leave: []uint64{4}, Join: []uint64{5}, Reason: "why", Actor: "ann", StartedUnixMs: 1 << 40,
+		},
+		&placementv1.EndMoveCommand{
+			Operator: 1, Removed: []uint64{2, 3},
+		}, &placementv1.CancelOperatorRequest{Operator: 1, Reason: "why"}, balanceUpdate(&placementv1.Balance{
+			PausedBy: "ann", MaxOperators: 7,
+		}),
+		&placementv1.BeginMigrationCommand{
+			Kind: 1, FromShard: 1, ToShard: 2,
+			Names: EncodeSelectors([]shard.Selector{{Prefix: "a", Excluded: []string{"ab"},
+				HashLast: 1 << 63}}), BootstrapNode: 1, Reason: "why", Actor: "ann", StartedUnixMs: 1 << 40,
+		},
+		&placementv1.RecordMigrationCommand{
+			Migration: 1, Moved: EncodeSelectors([]shard.Selector{{HashFirst: 7, HashLast: 9}}), Completed: true,
+		},
 	} {
 		checkRoundTrip(f, c)
-		f.Add(EncodeCommand(c))
+		f.Add(encode(f, c))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if c, err := DecodeCommand(data); err == nil {
@@ -207,7 +265,7 @@ func FuzzDecodeCommand(f *testing.F) {
 }
 
 func checkRoundTrip(t testing.TB, c Command) {
-	if got, err := DecodeCommand(EncodeCommand(c)); err != nil || !reflect.DeepEqual(got, c) {
+	if got, err := DecodeCommand(encode(t, c)); err != nil || !proto.Equal(got, entryOf(c)) {
 		t.Errorf("round trip: got %#v, %v; want %#v", got, err, c)
 	}
 }
@@ -288,7 +346,9 @@ func TestValidate(t *testing.T) {
 		"migration of nothing": func(m *placementv1.Map) {
 			m.NextOperatorId, m.Migrations = 2, []*placementv1.Migration{{Id: 1, FromShard: 1, ToShard: 2}}
 		},
-		"pause":      func(m *placementv1.Map) { m.Balance = &placementv1.Balance{PausedBy: "a\x00"} },
+		"pause": func(m *placementv1.Map) {
+			m.Settings = balanceUpdate(&placementv1.Balance{PausedBy: "a\x00"}).Settings
+		},
 		"pin region": func(m *placementv1.Map) { m.Pins[0].Region = "us" },
 	} {
 		m := proto.CloneOf(testMachine(t).Map())

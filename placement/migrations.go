@@ -17,33 +17,6 @@ const (
 	MaxSelectors = 1024
 )
 
-// BeginMigration records the start of a migration.
-type BeginMigration struct {
-	Kind placementv1.MigrationKind
-	// From is the source shard, which must own all the names. To is the destination: another shard in the
-	// same region or, for a rehoming, in the names' home region. A destination of 0 selects a spare shard
-	// (see [SpareOf]) or creates a new one. Neither shard may be in another migration.
-	From, To uint32
-	// Names are at most MaxSelectors disjoint selectors.
-	Names []shard.Selector
-	// BootstrapNode hosts the bootstrap replica if a shard is created. The node must be active and, except in
-	// a rehoming, host a replica of the source shard. In a rehoming that names no destination shard, the
-	// node's region is the destination region.
-	BootstrapNode uint64
-	// Reason, Actor and StartedUnixMS are as in BeginMove.
-	Reason, Actor string
-	StartedUnixMS uint64
-}
-
-// RecordMigration records the progress that a migration's [LeadingShard] has reported.
-type RecordMigration struct {
-	Migration uint64
-	// Moved are the names that the source no longer owns. Names already recorded may be omitted.
-	Moved []shard.Selector
-	// Completed marks the final record, which removes the migration from the map.
-	Completed bool
-}
-
 // SpareOf returns the region's first lock shard that has no names, migration or assignment, or nil.
 func SpareOf(m *placementv1.Map, region string) *placementv1.Shard {
 	for _, s := range m.GetShards() {
@@ -74,43 +47,43 @@ func voters(s *placementv1.Shard) (n int) {
 	return n
 }
 
-func (c BeginMigration) apply(m *mutableMap) (bool, error) {
-	from := ShardByID(m.Map, c.From)
+func (m *mutableMap) beginMigration(c *placementv1.BeginMigrationCommand) (bool, error) {
+	from := ShardByID(m.Map, c.FromShard)
 	if from == nil || from.Id == 0 {
-		return false, ruleErrorf("from", "must be a lock shard of the cluster; %d is not", c.From)
+		return false, ruleErrorf("from", "must be a lock shard of the cluster; %d is not", c.FromShard)
 	}
-	if mig := MigrationOf(m.Map, c.From); mig != nil {
-		return false, errInMigration("from", c.From, mig)
+	if mig := MigrationOf(m.Map, c.FromShard); mig != nil {
+		return false, errInMigration("from", c.FromShard, mig)
 	}
 	if from.Assignment != nil {
-		return false, errAssignmentPending("from", c.From)
+		return false, errAssignmentPending("from", c.FromShard)
 	}
-	if err := checkSelectors("names", c.Names); err != nil {
+	if err := checkSelectors("names", DecodeSelectors(c.Names)); err != nil {
 		return false, err
 	}
 	if len(c.Names) == 0 {
 		return false, ruleErrorf("names", "must not be empty")
 	}
 	owned, names := Selectors(from), []shard.Selector(nil)
-	for _, s := range c.Names {
+	for _, s := range DecodeSelectors(c.Names) {
 		if !shard.Covers(owned, s) {
-			return false, ruleErrorf("names", "must all be owned by shard %d and must not overlap", c.From)
+			return false, ruleErrorf("names", "must all be owned by shard %d and must not overlap", c.FromShard)
 		}
 		owned, names = shard.Without(owned, s), shard.With(names, s)
 	}
 	if err := CheckActor(c.Actor, c.Reason); err != nil {
 		return false, err
 	}
-	if err := c.checkLimits(m.Map); err != nil {
+	if err := checkMigrationLimits(m.Map, c); err != nil {
 		return false, err
 	}
-	to, err := c.destination(m, from)
+	to, err := m.destination(c, from)
 	if err != nil {
 		return false, err
 	}
 	mig := &placementv1.Migration{
-		Id: max(1, m.NextOperatorId), Kind: c.Kind, FromShard: c.From, ToShard: to, Names: EncodeSelectors(names),
-		Reason: c.Reason, Actor: c.Actor, StartedUnixMs: c.StartedUnixMS,
+		Id: max(1, m.NextOperatorId), Kind: c.Kind, FromShard: c.FromShard, ToShard: to, Names: EncodeSelectors(names),
+		Reason: c.Reason, Actor: c.Actor, StartedUnixMs: c.StartedUnixMs,
 	}
 	m.Migrations = append(m.Migrations, mig)
 	m.NextOperatorId = mig.Id + 1
@@ -118,59 +91,66 @@ func (c BeginMigration) apply(m *mutableMap) (bool, error) {
 }
 
 // destination validates, chooses or creates the destination shard.
-func (c BeginMigration) destination(m *mutableMap, from *placementv1.Shard) (uint32, error) {
+func (m *mutableMap) destination(c *placementv1.BeginMigrationCommand, from *placementv1.Shard) (uint32, error) {
 	switch c.Kind {
 	case placementv1.MigrationKind_MIGRATION_KIND_SPLIT, placementv1.MigrationKind_MIGRATION_KIND_ISOLATE:
 	case placementv1.MigrationKind_MIGRATION_KIND_MERGE:
-		if c.To == 0 {
+		if c.ToShard == 0 {
 			return 0, ruleErrorf("to", "must name the destination shard of the merge")
 		}
 	case placementv1.MigrationKind_MIGRATION_KIND_HOME:
 	default:
 		return 0, ruleErrorf("kind", "must be split, merge, isolate or home, not %d", c.Kind)
 	}
-	n, to, region := NodeByID(m.Map, c.BootstrapNode), ShardByID(m.Map, c.To), from.Region
-	if c.To != 0 && (to == nil || c.To == c.From) {
-		return 0, ruleErrorf("to", "must be another shard of the cluster; %d is not", c.To)
+	n, to, region := NodeByID(m.Map, c.BootstrapNode), ShardByID(m.Map, c.ToShard), from.Region
+	if c.ToShard != 0 && (to == nil || c.ToShard == c.FromShard) {
+		return 0, ruleErrorf("to", "must be another shard of the cluster; %d is not", c.ToShard)
 	}
 	if c.Kind == placementv1.MigrationKind_MIGRATION_KIND_HOME {
-		if region = to.GetRegion(); c.To == 0 {
+		if region = to.GetRegion(); c.ToShard == 0 {
 			region = n.GetRegion()
 		}
-		if region == from.Region || !BelongTo(m.Map, region, c.Names) {
+		if region == from.Region || !BelongTo(m.Map, region, DecodeSelectors(c.Names)) {
 			return 0, ruleErrorf("names",
 				"must all be pinned to the destination region %q, which must differ from the source region", region)
 		}
 	}
-	if c.To != 0 {
+	if c.ToShard != 0 {
 		if to.Region != region {
 			return 0, ruleErrorf("to", "must be in the region of shard %d, %s; shard %d is in %s",
-				c.From, from.Region, c.To, to.Region)
+				c.FromShard, from.Region, c.ToShard, to.Region)
 		}
-		if mig := MigrationOf(m.Map, c.To); mig != nil {
-			return 0, errInMigration("to", c.To, mig)
+		if mig := MigrationOf(m.Map, c.ToShard); mig != nil {
+			return 0, errInMigration("to", c.ToShard, mig)
 		}
 		if to.Assignment != nil {
-			return 0, errAssignmentPending("to", c.To)
+			return 0, errAssignmentPending("to", c.ToShard)
 		}
-		return c.To, nil
+		return c.ToShard, nil
 	}
 	if s := SpareOf(m.Map, region); s != nil {
 		return s.Id, nil
 	}
+	if n != nil && region == from.Region &&
+		ReplicaOn(from, n.Id) == nil {
+		return 0, ruleErrorf("bootstrap_node", "must have a replica of shard %d; %s has none", c.FromShard, n.Name)
+	}
+	return m.addShard(c.BootstrapNode)
+}
+
+// addShard creates a shard without names whose only replica is on the given node, and returns its ID.
+func (m *mutableMap) addShard(node uint64) (uint32, error) {
+	n := NodeByID(m.Map, node)
 	switch {
 	case n == nil:
-		return 0, noSuchNode(c.BootstrapNode)
+		return 0, noSuchNode(node)
 	case !Active(n):
-		return 0, ruleErrorf("bootstrap_node", "must be active to receive a replica; %s is %s", n.Name, StateName(n))
-	case region == from.Region &&
-		!slices.ContainsFunc(from.Replicas, func(r *placementv1.Replica) bool { return r.Node == n.Id }):
-		return 0, ruleErrorf("bootstrap_node", "must have a replica of shard %d; %s has none", c.From, n.Name)
+		return 0, ruleErrorf("bootstrap_node", "must be up to receive a replica; %s is %s", n.Name, StateName(n))
 	case len(m.Shards) >= MaxShards:
 		return 0, ruleErrorf("shards", "must be at most %d: merge some", MaxShards)
 	}
 	s := &placementv1.Shard{
-		Id: m.NextShardId, Region: region, Generation: 1, BootstrapReplica: m.NextReplicaId,
+		Id: m.NextShardId, Region: n.Region, Generation: 1, BootstrapReplica: m.NextReplicaId,
 		Replicas: []*placementv1.Replica{{Id: m.NextReplicaId, Node: n.Id}},
 	}
 	m.Shards = append(m.Shards, s)
@@ -179,9 +159,9 @@ func (c BeginMigration) destination(m *mutableMap, from *placementv1.Shard) (uin
 	return s.Id, nil
 }
 
-// checkLimits enforces MaxMigrations. It also rejects an automatic migration while the balancer is paused or
+// checkMigrationLimits enforces MaxMigrations. It also rejects an automatic migration while the balancer is paused or
 // has reached MaxAutoMigrations.
-func (c BeginMigration) checkLimits(m *placementv1.Map) error {
+func checkMigrationLimits(m *placementv1.Map, c *placementv1.BeginMigrationCommand) error {
 	if len(m.Migrations) >= MaxMigrations {
 		return ruleErrorf("migrations", "in progress must not exceed %d: wait for one to finish or cancel one",
 			MaxMigrations)
@@ -209,22 +189,21 @@ func AutoMigrations(m *placementv1.Map) (n int) {
 	return n
 }
 
-func (c RecordMigration) apply(m *mutableMap) (bool, error) {
-	i := slices.IndexFunc(m.Migrations, func(mig *placementv1.Migration) bool { return mig.Id == c.Migration })
-	if i < 0 {
+func (m *mutableMap) recordMigration(c *placementv1.RecordMigrationCommand) (bool, error) {
+	mig := MigrationByID(m.Map, c.Migration)
+	if mig == nil {
 		if c.Migration != 0 && c.Migration < m.NextOperatorId {
 			return false, nil // already completed
 		}
 		return false, ruleErrorf("migration", "must be in progress; %d is not", c.Migration)
 	}
-	if err := checkSelectors("moved", c.Moved); err != nil {
+	if err := checkSelectors("moved", DecodeSelectors(c.Moved)); err != nil {
 		return false, err
 	}
-	mig := m.Migrations[i]
 	from, to := m.shard(mig.FromShard), m.shard(mig.ToShard)
 	names, sourceOwns, destOwns := DecodeSelectors(mig.Names), Selectors(from), Selectors(to)
 	moved := false
-	for _, s := range c.Moved {
+	for _, s := range DecodeSelectors(c.Moved) {
 		if !shard.Covers(names, s) {
 			return false, ruleErrorf("moved", "must lie within the names of migration %d", mig.Id)
 		}
@@ -299,8 +278,7 @@ func validateMigrations(m *placementv1.Map) error {
 	}
 	last, busy := uint64(0), make(map[uint32]bool, 2*len(m.Migrations))
 	for _, mig := range m.Migrations {
-		usedByOperator := func(o *placementv1.Operator) bool { return o.Id == mig.Id }
-		if mig.GetId() <= last || mig.GetId() >= m.NextOperatorId || slices.ContainsFunc(m.Operators, usedByOperator) {
+		if mig.GetId() <= last || mig.GetId() >= m.NextOperatorId || OperatorByID(m, mig.Id) != nil {
 			return ruleErrorf("migrations",
 				"must have increasing ids in [1, next_operator_id=%d) that no operator uses", m.NextOperatorId)
 		}

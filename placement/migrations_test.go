@@ -9,6 +9,7 @@ import (
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 )
 
@@ -38,14 +39,14 @@ func drawParts(t *rapid.T, of []shard.Selector) []shard.Selector {
 // drawBeginMigration draws a BeginMigration that is usually valid.
 func drawBeginMigration(t *rapid.T, m *placementv1.Map) Command {
 	from := m.Shards[rapid.IntRange(0, len(m.Shards)-1).Draw(t, "from")]
-	c := BeginMigration{
-		Kind: placementv1.MigrationKind(rapid.IntRange(1, 3).Draw(t, "kind")), From: from.Id,
-		Names:         drawParts(t, Selectors(from)),
+	c := &placementv1.BeginMigrationCommand{
+		Kind: placementv1.MigrationKind(rapid.IntRange(1, 3).Draw(t, "kind")), FromShard: from.Id,
+		Names:         EncodeSelectors(drawParts(t, Selectors(from))),
 		BootstrapNode: rapid.SampledFrom(from.Replicas).Draw(t, "bootstrap node").Node,
 		Actor:         rapid.SampledFrom([]string{"", "ann"}).Draw(t, "by"),
 	}
 	if rapid.Bool().Draw(t, "to one that exists") {
-		c.To = uint32(rapid.IntRange(0, int(m.NextShardId)).Draw(t, "to"))
+		c.ToShard = uint32(rapid.IntRange(0, int(m.NextShardId)).Draw(t, "to"))
 	}
 	return c
 }
@@ -61,9 +62,10 @@ func TestMigration(t *testing.T) {
 	first.HashLast = mid + 1000
 	rest.HashFirst = mid + 1001
 
-	must(t, m, BeginMigration{
-		Kind: split, From: 2, Names: []shard.Selector{rest, first}, BootstrapNode: 3, Reason: "a test",
-		StartedUnixMS: 5,
+	must(t, m, &placementv1.BeginMigrationCommand{
+		Kind: split, FromShard: 2, Names: EncodeSelectors([]shard.Selector{rest, first}), BootstrapNode: 3,
+		Reason:        "a test",
+		StartedUnixMs: 5,
 	})
 	h, s := MigrationOf(m.Map(), 2), ShardByID(m.Map(), 5)
 	if h == nil || h != MigrationOf(m.Map(), 5) || h.Id != 1 || h.ToShard != 5 || len(h.Names) != 1 ||
@@ -87,7 +89,7 @@ func TestMigration(t *testing.T) {
 		}
 		return owners
 	}
-	must(t, m, RecordMigration{Migration: 1, Moved: []shard.Selector{first}})
+	must(t, m, &placementv1.RecordMigrationCommand{Migration: 1, Moved: EncodeSelectors([]shard.Selector{first})})
 	if !slices.Equal(owner(mid), []uint32{5}) || !slices.Equal(owner(mid+1001), []uint32{2}) ||
 		!slices.Equal(owner(mid-1), []uint32{2}) {
 		t.Errorf("after a part has moved: %v", m.Map().Shards)
@@ -95,23 +97,28 @@ func TestMigration(t *testing.T) {
 	if g := [2]uint64{ShardByID(m.Map(), 2).Generation, ShardByID(m.Map(), 5).Generation}; g != [2]uint64{2, 2} {
 		t.Errorf("generations %v", g)
 	}
-	if res := apply(t, m, RecordMigration{Migration: 1, Moved: []shard.Selector{first}}); res.Changed ||
+	if res := apply(t, m, &placementv1.RecordMigrationCommand{
+		Migration: 1, Moved: EncodeSelectors([]shard.Selector{first}),
+	}); res.Changed ||
 		res.Rejected != nil {
 		t.Errorf("repeated command: got %+v, want a no-op", res)
 	}
-	must(t, m, CancelOperator{1, "no more"}, RecordMigration{
-		Migration: 1, Moved: []shard.Selector{upper}, Completed: true,
+	must(t, m, &placementv1.CancelOperatorRequest{Operator: 1, Reason: "no more"}, &placementv1.RecordMigrationCommand{
+		Migration: 1, Moved: EncodeSelectors([]shard.Selector{upper}), Completed: true,
 	})
 	if MigrationOf(m.Map(), 2) != nil || !slices.Equal(owner(math.MaxUint64/2), []uint32{5}) ||
 		len(ShardByID(m.Map(), 5).Owns) != 1 {
 		t.Errorf("after the end: %v", m.Map())
 	}
-	if res := apply(t, m, RecordMigration{Migration: 1, Completed: true}); res.Changed || res.Rejected != nil {
+	if res := apply(t, m, &placementv1.RecordMigrationCommand{Migration: 1, Completed: true}); res.Changed ||
+		res.Rejected != nil {
 		t.Errorf("repeated end: got %+v, want a no-op", res)
 	}
 
-	must(t, m, BeginMigration{Kind: merge, From: 5, To: 2, Names: []shard.Selector{upper}}, RecordMigration{
-		Migration: 2, Moved: []shard.Selector{upper}, Completed: true,
+	must(t, m, &placementv1.BeginMigrationCommand{
+		Kind: merge, FromShard: 5, ToShard: 2, Names: EncodeSelectors([]shard.Selector{upper}),
+	}, &placementv1.RecordMigrationCommand{
+		Migration: 2, Moved: EncodeSelectors([]shard.Selector{upper}), Completed: true,
 	})
 	if got := Selectors(ShardByID(m.Map(), 2)); len(got) != 1 || got[0].HashFirst != all.HashFirst ||
 		got[0].HashLast != all.HashLast {
@@ -121,8 +128,12 @@ func TestMigration(t *testing.T) {
 		t.Fatalf("the empty shard is not a spare: %v", m.Map().Shards)
 	}
 	one := shard.Selector{HashFirst: all.HashFirst + 7, HashLast: all.HashFirst + 7}
-	must(t, m, BeginMigration{Kind: isolate, From: 2, Names: []shard.Selector{one}, BootstrapNode: 77},
-		RecordMigration{Migration: 3, Moved: []shard.Selector{one}, Completed: true})
+	must(t, m, &placementv1.BeginMigrationCommand{
+		Kind: isolate, FromShard: 2, Names: EncodeSelectors([]shard.Selector{one}), BootstrapNode: 77,
+	},
+		&placementv1.RecordMigrationCommand{
+			Migration: 3, Moved: EncodeSelectors([]shard.Selector{one}), Completed: true,
+		})
 	if len(m.Map().Shards) != 6 || !slices.Equal(owner(one.HashFirst), []uint32{5}) ||
 		len(ShardByID(m.Map(), 2).Owns) != 2 {
 		t.Errorf("after the isolation: %v", m.Map().Shards)
@@ -132,23 +143,29 @@ func TestMigration(t *testing.T) {
 // TestUnusedShardIsDropped checks that a new shard without names or a second voter is dropped, with its operator, when
 // its migration ends, and that an up-replicated one is kept.
 func TestUnusedShardIsDropped(t *testing.T) {
-	begin := func(m *Machine) BeginMigration {
-		return BeginMigration{Kind: split, From: 1, Names: Selectors(m.Map().Shards[1]), BootstrapNode: 1}
+	begin := func(m *Machine) *placementv1.BeginMigrationCommand {
+		return &placementv1.BeginMigrationCommand{
+			Kind: split, FromShard: 1, Names: m.Map().Shards[1].Owns, BootstrapNode: 1,
+		}
 	}
 	m := testMachine(t)
-	must(t, m, begin(m), BeginMove{Shard: 5, Join: []uint64{2, 3}}, CancelOperator{1, "why"},
-		RecordMigration{Migration: 1, Completed: true})
+	must(t, m, begin(m), &placementv1.BeginMoveCommand{
+		Shard: 5, Join: []uint64{2, 3},
+	}, &placementv1.CancelOperatorRequest{Operator: 1, Reason: "why"},
+		&placementv1.RecordMigrationCommand{Migration: 1, Completed: true})
 	if ShardByID(m.Map(), 5) != nil || len(m.Map().Operators) != 0 {
 		t.Errorf("the shard or its operator was not dropped: %v", m.Map())
 	}
-	if res := apply(t, m, EndMove{2, nil}); res.Changed || res.Rejected != nil {
+	if res := apply(t, m, &placementv1.EndMoveCommand{Operator: 2, Removed: nil}); res.Changed || res.Rejected != nil {
 		t.Errorf("EndMove of the dropped operator: got %+v, want a no-op", res)
 	}
 	must(t, m, begin(m))
 	if ShardByID(m.Map(), 6) == nil {
 		t.Errorf("a shard ID was reused: %v", m.Map().Shards)
 	}
-	must(t, m, BeginMove{Shard: 6, Join: []uint64{2, 3}}, EndMove{4, nil}, RecordMigration{Migration: 3,
+	must(t, m, &placementv1.BeginMoveCommand{
+		Shard: 6, Join: []uint64{2, 3},
+	}, &placementv1.EndMoveCommand{Operator: 4, Removed: nil}, &placementv1.RecordMigrationCommand{Migration: 3,
 		Completed: true})
 	if SpareOf(m.Map(), "eu").GetId() != 6 {
 		t.Errorf("the up-replicated shard was not kept as a spare: %v", m.Map().Shards)
@@ -158,8 +175,11 @@ func TestUnusedShardIsDropped(t *testing.T) {
 	from := m.Map().Shards[1].Replicas[0]
 	alone := begin(m)
 	alone.BootstrapNode = from.Node
-	must(t, m, RecoverShard{Shard: 1, Replica: from.Id}, alone, CancelOperator{1, "why"}, RecordMigration{Migration: 1,
-		Completed: true})
+	must(t, m, &placementv1.RecoverShardCommand{
+		Shard: 1, Replica: from.Id,
+	}, alone, &placementv1.CancelOperatorRequest{Operator: 1, Reason: "why"},
+		&placementv1.RecordMigrationCommand{Migration: 1,
+			Completed: true})
 	if ShardByID(m.Map(), 5) == nil {
 		t.Errorf("dropped a shard that may have registrations: %v", m.Map().Shards)
 	}
@@ -169,66 +189,92 @@ func TestMigrationRejected(t *testing.T) {
 	whole := Selectors(testMachine(t).Map().Shards[1])
 	half := slices.Clone(whole)
 	half[0].HashLast /= 2
-	ok := BeginMigration{Kind: split, From: 1, Names: whole, BootstrapNode: 1}
-	with := func(change func(*BeginMigration)) BeginMigration {
-		c := ok
-		change(&c)
+	ok := &placementv1.BeginMigrationCommand{Kind: split, FromShard: 1, Names: EncodeSelectors(whole), BootstrapNode: 1}
+	with := func(change func(*placementv1.BeginMigrationCommand)) *placementv1.BeginMigrationCommand {
+		c := proto.CloneOf(ok)
+		change(c)
 		return c
 	}
-	other := AddNode{Nonce: 1, Name: "x", Address: "x:1", Region: "eu", Zone: "a"}
+	other := &placementv1.AddNodeCommand{
+		Node: &placementv1.Node{JoinNonce: 1, Name: "x", Address: "x:1", Region: "eu", Zone: "a"},
+	}
 	for _, c := range []struct {
 		name, want string
 		before     []Command
 		cmd        Command
 	}{
-		{"no source", "from must be a lock shard", nil, with(func(c *BeginMigration) { c.From = 9 })},
-		{"meta shard", "from must be a lock shard", nil, with(func(c *BeginMigration) { c.From = 0 })},
-		{"no names", "names must not be empty", nil, with(func(c *BeginMigration) { c.Names = nil })},
-		{"others' names", "names must all be owned by shard 2", nil, with(func(c *BeginMigration) { c.From = 2 })},
-		{"names twice", "must not overlap", nil, with(func(c *BeginMigration) { c.Names = append(half, whole...) })},
-		{"malformed", "names must be well formed", nil, with(func(c *BeginMigration) {
-			c.Names = []shard.Selector{{HashFirst: 1}}
+		{
+			"no source", "from must be a lock shard", nil,
+			with(func(c *placementv1.BeginMigrationCommand) { c.FromShard = 9 }),
+		},
+		{
+			"meta shard", "from must be a lock shard", nil,
+			with(func(c *placementv1.BeginMigrationCommand) { c.FromShard = 0 }),
+		},
+		{
+			"no names", "names must not be empty", nil,
+			with(func(c *placementv1.BeginMigrationCommand) { c.Names = nil }),
+		},
+		{
+			"others' names", "names must all be owned by shard 2", nil,
+			with(func(c *placementv1.BeginMigrationCommand) { c.FromShard = 2 }),
+		},
+		{
+			"names twice", "must not overlap", nil,
+			with(func(c *placementv1.BeginMigrationCommand) { c.Names = EncodeSelectors(append(half, whole...)) }),
+		},
+		{"malformed", "names must be well formed", nil, with(func(c *placementv1.BeginMigrationCommand) {
+			c.Names = []*placementv1.Selector{{HashFirst: 1}}
 		})},
-		{"no text", "must have prefixes that are UTF-8", nil, with(func(c *BeginMigration) {
-			c.Names = []shard.Selector{{Prefix: "\xff"}}
+		{"too many", "at most 1024 selectors", nil, with(func(c *placementv1.BeginMigrationCommand) {
+			c.Names = EncodeSelectors(make([]shard.Selector, 1025))
 		})},
-		{"too many", "at most 1024 selectors", nil, with(func(c *BeginMigration) {
-			c.Names = make([]shard.Selector, 1025)
-		})},
-		{"kind", "kind must be", nil, with(func(c *BeginMigration) { c.Kind = 5 })},
-		{"merge without destination", "to must name the destination shard", nil, with(func(c *BeginMigration) {
-			c.Kind = merge
-		})},
-		{"to itself", "to must be another shard", nil, with(func(c *BeginMigration) { c.To = 1 })},
-		{"to nowhere", "to must be another shard", nil, with(func(c *BeginMigration) { c.To = 9 })},
-		{"unknown bootstrap node", "node must be a node", nil, with(func(c *BeginMigration) { c.BootstrapNode = 9 })},
+		{"kind", "kind must be", nil, with(func(c *placementv1.BeginMigrationCommand) { c.Kind = 5 })},
+		{"merge without destination", "to must name the destination shard", nil,
+			with(func(c *placementv1.BeginMigrationCommand) {
+				c.Kind = merge
+			})},
+		{
+			"to itself", "to must be another shard", nil,
+			with(func(c *placementv1.BeginMigrationCommand) { c.ToShard = 1 }),
+		},
+		{
+			"to nowhere", "to must be another shard", nil,
+			with(func(c *placementv1.BeginMigrationCommand) { c.ToShard = 9 }),
+		},
+		{
+			"unknown bootstrap node", "node must be a node", nil,
+			with(func(c *placementv1.BeginMigrationCommand) { c.BootstrapNode = 9 }),
+		},
 		{"bootstrap node without a replica", "bootstrap_node must have a replica of shard 1; x has none",
-			[]Command{other}, with(func(c *BeginMigration) {
+			[]Command{other}, with(func(c *placementv1.BeginMigrationCommand) {
 				c.BootstrapNode = 4
 			})},
 		{
-			"bootstrap node drains", "bootstrap_node must be active",
-			[]Command{SetNodeState{1, placementv1.NodeState_NODE_STATE_DRAINING}}, ok,
+			"bootstrap node drains", "bootstrap_node must be up",
+			[]Command{&placementv1.SetNodeStateRequest{Node: 1, State: placementv1.NodeState_NODE_STATE_DRAINING}}, ok,
 		},
-		{"source is busy", "shard 1 is in migration 1", []Command{with(func(c *BeginMigration) {
-			c.Names = half
+		{"source is busy", "shard 1 is in migration 1", []Command{with(func(c *placementv1.BeginMigrationCommand) {
+			c.Names = EncodeSelectors(half)
 		})}, ok},
 		{
-			"destination is busy", "to must not be in another migration", []Command{ok}, BeginMigration{
-				Kind: merge, From: 2, To: 5, Names: Selectors(testMachine(t).Map().Shards[2]),
+			"destination is busy", "to must not be in another migration", []Command{ok},
+			&placementv1.BeginMigrationCommand{
+				Kind: merge, FromShard: 2, ToShard: 5, Names: testMachine(t).Map().Shards[2].Owns,
 			},
 		},
-		{"paused", "ann paused it", []Command{UpdateBalance{PausedBy: new("ann")}}, ok},
-		{"long reason", "reason must be text", nil, with(func(c *BeginMigration) {
+		{"paused", "ann paused it", []Command{balanceUpdate(&placementv1.Balance{PausedBy: "ann"})}, ok},
+		{"long reason", "reason must be text", nil, with(func(c *placementv1.BeginMigrationCommand) {
 			c.Reason = strings.Repeat("x", 257)
 		})},
-		{"record of nothing", "migration must be in progress", nil, RecordMigration{Migration: 1}},
-		{"record of others' names", "moved must lie within", []Command{with(func(c *BeginMigration) {
-			c.Names = half
-		})}, RecordMigration{Migration: 1, Moved: whole}},
+		{"record of nothing", "migration must be in progress", nil, &placementv1.RecordMigrationCommand{Migration: 1}},
+		{"record of others' names", "moved must lie within", []Command{with(func(c *placementv1.BeginMigrationCommand) {
+			c.Names = EncodeSelectors(half)
+		})}, &placementv1.RecordMigrationCommand{Migration: 1, Moved: EncodeSelectors(whole)}},
 		{
 			"malformed record", "moved must be well formed",
-			[]Command{ok}, RecordMigration{Migration: 1, Moved: []shard.Selector{{HashFirst: 1}}},
+			[]Command{ok},
+			&placementv1.RecordMigrationCommand{Migration: 1, Moved: EncodeSelectors([]shard.Selector{{HashFirst: 1}})},
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -256,8 +302,8 @@ func TestMigrationLimits(t *testing.T) {
 		t.Fatal(err)
 	}
 	begin := func(shard uint32, by string) Result {
-		return apply(t, m, BeginMigration{
-			Kind: split, From: shard, Names: Selectors(ShardByID(m.Map(), shard)), BootstrapNode: 1, Actor: by,
+		return apply(t, m, &placementv1.BeginMigrationCommand{
+			Kind: split, FromShard: shard, Names: ShardByID(m.Map(), shard).Owns, BootstrapNode: 1, Actor: by,
 		})
 	}
 	for i := range uint32(MaxMigrations) {
@@ -270,7 +316,7 @@ func TestMigrationLimits(t *testing.T) {
 				!strings.Contains(res.Rejected.Error(), "started by the balancer must not exceed 8") {
 				t.Errorf("above MaxAutoMigrations: got %+v, want a rejection", res)
 			}
-			must(t, m, CancelOperator{1, "why"})
+			must(t, m, &placementv1.CancelOperatorRequest{Operator: 1, Reason: "why"})
 			by = ""
 		}
 		if res := begin(i+1, by); !res.Changed {

@@ -13,24 +13,12 @@ import (
 type mutableMap struct{ *placementv1.Map }
 
 func edit(m *placementv1.Map) *mutableMap {
-	next := &placementv1.Map{
-		ClusterId:      m.ClusterId,
-		Generation:     m.Generation,
-		Nodes:          slices.Clone(m.Nodes),
-		Shards:         slices.Clone(m.Shards),
-		Pins:           slices.Clone(m.Pins),
-		NextNodeId:     m.NextNodeId,
-		NextShardId:    m.NextShardId,
-		NextReplicaId:  m.NextReplicaId,
-		Operators:      slices.Clone(m.Operators),
-		NextOperatorId: m.NextOperatorId,
-		Balance:        m.Balance,
-		Migrations:     slices.Clone(m.Migrations),
-		Settings:       m.Settings,
-		ClusterVersion: m.ClusterVersion,
-		TokenLead:      m.TokenLead,
-		PredecessorId:  m.PredecessorId,
+	next := new(placementv1.Map)
+	for field, value := range m.ProtoReflect().Range {
+		next.ProtoReflect().Set(field, value)
 	}
+	next.Nodes, next.Shards, next.Pins = slices.Clone(m.Nodes), slices.Clone(m.Shards), slices.Clone(m.Pins)
+	next.Operators, next.Migrations = slices.Clone(m.Operators), slices.Clone(m.Migrations)
 	next.ProtoReflect().SetUnknown(m.ProtoReflect().GetUnknown())
 	return &mutableMap{next}
 }
@@ -58,16 +46,6 @@ func (m *mutableMap) operator(id uint64) *placementv1.Operator {
 // migration returns a mutable copy of the migration, or nil.
 func (m *mutableMap) migration(id uint64) *placementv1.Migration {
 	return cloneElement(m.Migrations, func(h *placementv1.Migration) bool { return h.Id == id })
-}
-
-// balance returns a mutable copy of the balancer settings.
-func (m *mutableMap) balance() *placementv1.Balance {
-	if m.Balance == nil {
-		m.Balance = new(placementv1.Balance)
-	} else {
-		m.Balance = proto.CloneOf(m.Balance)
-	}
-	return m.Balance
 }
 
 // cloneElement replaces the first matching element with a clone and returns the clone, or nil if none matches.

@@ -1,46 +1,20 @@
 package placement
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/proto"
 )
 
-// AddNode adds a node to a running cluster and assigns it the next ID; use [NodeByNonce] to look that up. It
-// is idempotent per Nonce. A different nonce means a different node, so a node with a wiped disk never gets its old
-// ID. The name and the address must be unused.
-type AddNode struct {
-	// Nonce is a random number that the node keeps on its disk; never 0.
-	Nonce uint64
-	Name  string
-	// Address, HTTPAddress and GatewayAddress are as in [UpdateNode].
-	Address        string
-	HTTPAddress    string
-	GatewayAddress string
-	Region         string
-	Zone           string
-	// Replaces is the ID of the node that has Name now, or 0. That node is renamed and decommissioned.
-	Replaces uint64
-}
-
-// RemoveNode removes a decommissioning node that has no replicas left.
-type RemoveNode struct {
-	Node uint64
-}
-
-// SetNodeState marks a node as active, draining or decommissioning.
-type SetNodeState struct {
-	Node  uint64
-	State placementv1.NodeState
-}
-
-// StateName returns "active", "draining" or "decommissioning".
+// StateName returns the state that an admin has set: "up", "draining" or "decommissioning".
 func StateName(n *placementv1.Node) string {
-	return strings.ToLower(strings.TrimPrefix(cmp.Or(n.State, placementv1.NodeState_NODE_STATE_ACTIVE).String(),
-		"NODE_STATE_"))
+	if Active(n) {
+		return "up"
+	}
+	return strings.ToLower(strings.TrimPrefix(n.State.String(), "NODE_STATE_"))
 }
 
 // Active reports whether n may receive replicas and leaders.
@@ -49,29 +23,30 @@ func Active(n *placementv1.Node) bool {
 		n.State == placementv1.NodeState_NODE_STATE_ACTIVE)
 }
 
-func (c AddNode) apply(m *mutableMap) (bool, error) {
-	if c.Nonce == 0 {
+func (m *mutableMap) addNode(c *placementv1.AddNodeCommand) (bool, error) {
+	n := c.Node
+	if n.GetJoinNonce() == 0 {
 		return false, &RuleError{"join_nonce", "must be a random number other than 0"}
 	}
-	if NodeByNonce(m.Map, c.Nonce) != nil {
+	if NodeByNonce(m.Map, n.JoinNonce) != nil {
 		return false, nil
 	}
-	if err := checkNode(c.Name, c.Address, c.HTTPAddress, c.GatewayAddress, c.Region, c.Zone); err != nil {
+	if err := checkNode(n); err != nil {
 		return false, err
 	}
 	old := m.node(c.Replaces)
 	if c.Replaces != 0 {
-		if err := c.retire(m, old); err != nil {
+		if err := m.retire(c, old); err != nil {
 			return false, err
 		}
 	}
 	for _, o := range m.Nodes {
-		if o.Name == c.Name || o.Address == c.Address {
+		if o.Name == n.Name || o.Address == n.Address {
 			return false, ruleErrorf("nodes",
 				"must have unique names and addresses; %s at %s is already in the cluster: decommission and remove "+
 					"that one first, or give this one another name and address", o.Name, o.Address)
 		}
-		if o.Region == c.Region && (o.Zone == "") != (c.Zone == "") {
+		if o.Region == n.Region && (o.Zone == "") != (n.Zone == "") {
 			// Zone spread is undefined if only some nodes have a zone.
 			return false, ruleErrorf("zone", "must be set on every node of region %q or on none; %s has zone %q",
 				o.Region, o.Name, o.Zone)
@@ -80,27 +55,25 @@ func (c AddNode) apply(m *mutableMap) (bool, error) {
 	if len(m.Nodes) >= MaxNodes {
 		return false, ruleErrorf("nodes", "must be at most %d", MaxNodes)
 	}
-	m.Nodes = append(m.Nodes, &placementv1.Node{
-		Id: m.NextNodeId, Name: c.Name, Address: c.Address, HttpAddress: c.HTTPAddress,
-		GatewayAddress: c.GatewayAddress,
-		Region:         c.Region, Zone: c.Zone, JoinNonce: c.Nonce,
-	})
+	n = proto.CloneOf(n)
+	n.Id, n.State, n.ReplacedBy = m.NextNodeId, 0, 0
+	m.Nodes = append(m.Nodes, n)
 	m.NextNodeId++
 	if old != nil {
 		if err := checkCapacityWithout(m.Map, old); err != nil {
-			return false, fmt.Errorf("%s cannot rejoin in zone %q: %w", c.Name, c.Zone, err)
+			return false, fmt.Errorf("%s cannot rejoin in zone %q: %w", n.Name, n.Zone, err)
 		}
 	}
 	return true, nil
 }
 
 // retire frees the name of the node that c replaces, and starts its decommissioning.
-func (c AddNode) retire(m *mutableMap, old *placementv1.Node) error {
-	switch {
-	case old.GetName() != c.Name:
-		return ruleErrorf("replaces", "must be the node named %s; node %d is not", c.Name, c.Replaces)
-	case old.Region != c.Region:
-		return ruleErrorf("region", "must be %s, that of the lost node %s, not %s", old.Region, c.Name, c.Region)
+func (m *mutableMap) retire(c *placementv1.AddNodeCommand, old *placementv1.Node) error {
+	switch n := c.Node; {
+	case old.GetName() != n.Name:
+		return ruleErrorf("replaces", "must be the node named %s; node %d is not", n.Name, c.Replaces)
+	case old.Region != n.Region:
+		return ruleErrorf("region", "must be %s, that of the lost node %s, not %s", old.Region, n.Name, n.Region)
 	}
 	suffix := fmt.Sprint(".lost-", old.Id)
 	old.Name = old.Name[:min(len(old.Name), MaxLabelBytes-len(suffix))] + suffix
@@ -117,7 +90,7 @@ func (c AddNode) retire(m *mutableMap, old *placementv1.Node) error {
 // It never resolves.
 func PlaceholderAddress(node uint64) string { return fmt.Sprintf("node-%d.invalid:1", node) }
 
-func (c RemoveNode) apply(m *mutableMap) (bool, error) {
+func (m *mutableMap) removeNode(c *placementv1.RemoveNodeCommand) (bool, error) {
 	n := NodeByID(m.Map, c.Node)
 	if n == nil {
 		// IDs are never reused, so an ID below NextNodeId was already removed.
@@ -129,15 +102,7 @@ func (c RemoveNode) apply(m *mutableMap) (bool, error) {
 	if n.State != placementv1.NodeState_NODE_STATE_DECOMMISSIONING {
 		return false, ruleErrorf("node", "must be decommissioned before it is removed; %s is not", n.Name)
 	}
-	replicas := 0
-	for _, s := range m.Shards {
-		for _, r := range s.Replicas {
-			if r.Node == c.Node {
-				replicas++
-			}
-		}
-	}
-	if replicas > 0 {
+	if replicas := ReplicaCounts(m.Map)[c.Node]; replicas > 0 {
 		return false, ruleErrorf("node", "must have no replicas when it is removed; %s has %d: decommission it and "+
 			"wait until they have moved", n.Name, replicas)
 	}
@@ -145,7 +110,7 @@ func (c RemoveNode) apply(m *mutableMap) (bool, error) {
 	return true, nil
 }
 
-func (c SetNodeState) apply(m *mutableMap) (bool, error) {
+func (m *mutableMap) setNodeState(c *placementv1.SetNodeStateRequest) (bool, error) {
 	n := m.node(c.Node)
 	if n == nil {
 		return false, noSuchNode(c.Node)
@@ -172,7 +137,7 @@ func (c SetNodeState) apply(m *mutableMap) (bool, error) {
 // node n.
 func checkCapacityWithout(m *placementv1.Map, n *placementv1.Node) error {
 	for _, s := range m.Shards {
-		if !slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == n.Id }) {
+		if ReplicaOn(s, n.Id) == nil {
 			continue
 		}
 		if want := SpreadOf(m, s.Region, s.Id == 0).Replicas; want == 0 || (want < 3 && len(s.Replicas) >= 3) {
@@ -191,60 +156,25 @@ func noSuchNode(id uint64) error {
 	return ruleErrorf("node", "must be a node of the cluster; %d is not", id)
 }
 
-// UpdateNode changes a node's addresses or zone. A nil field is left unchanged. It is idempotent.
-type UpdateNode struct {
-	Node uint64
-	// Address is host:port of the node's internal listener; never empty.
-	Address *string
-	// HTTPAddress is host:port of the HTTP listener of the node's embedded gateway, or empty if it has none.
-	HTTPAddress *string
-	// GatewayAddress is host:port of that gateway's gRPC listener.
-	GatewayAddress *string
-	// Zone is 1 to 64 bytes, or empty. A change may violate zone spread, which the planner then restores.
-	Zone *string
-}
-
-func (c UpdateNode) apply(m *mutableMap) (bool, error) {
+func (m *mutableMap) updateNode(c *placementv1.UpdateNodeCommand) (bool, error) {
 	n := m.node(c.Node)
 	if n == nil {
 		return false, noSuchNode(c.Node)
 	}
 	changed := false
-	set := func(dst *string, v *string) {
-		if v != nil && *v != *dst {
-			*dst, changed = *v, true
-		}
-	}
-	if c.Address != nil {
-		if err := checkAddress("address", *c.Address, false); err != nil {
-			return false, err
-		}
-		for _, o := range m.Nodes {
-			if o.Id != c.Node && o.Address == *c.Address {
-				return false, &RuleError{
-					Field: "address", Rule: fmt.Sprintf("must be unique; %s is used by node %s", *c.Address, o.Name),
-				}
-			}
-		}
-	}
-	if c.HTTPAddress != nil {
-		if err := checkAddress("http_address", *c.HTTPAddress, true); err != nil {
-			return false, err
-		}
-	}
-	if c.GatewayAddress != nil {
-		if err := checkAddress("gateway_address", *c.GatewayAddress, true); err != nil {
-			return false, err
-		}
-	}
-	if c.Zone != nil {
-		if err := checkLabel("zone", *c.Zone, true); err != nil {
-			return false, err
+	set := func(to, from *string) {
+		if from != nil && *from != *to {
+			*to, changed = *from, true
 		}
 	}
 	set(&n.Address, c.Address)
-	set(&n.HttpAddress, c.HTTPAddress)
+	set(&n.HttpAddress, c.HttpAddress)
 	set(&n.GatewayAddress, c.GatewayAddress)
 	set(&n.Zone, c.Zone)
-	return changed, nil
+	for _, o := range m.Nodes {
+		if o.Id != n.Id && o.Address == n.Address {
+			return false, ruleErrorf("address", "must be unique; %s is used by node %s", n.Address, o.Name)
+		}
+	}
+	return changed, checkNode(n)
 }

@@ -7,40 +7,7 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// BeginMove records an operator and lists its new replicas as learners. It is validated at apply time, so it
-// is rejected if the map has changed in a conflicting way since it was planned.
-type BeginMove struct {
-	Shard uint32
-	// Leave lists the replica IDs to remove and Join the node IDs that receive a replica. A change swaps one
-	// replica, adds up to two or removes up to two, and must leave an odd count.
-	Leave []uint64
-	Join  []uint64
-	// Reason is shown to admins. It has at most MaxReasonBytes.
-	Reason string
-	// Actor names the requesting admin, in at most MaxLabelBytes. It is empty for automatic changes, which
-	// are subject to the settings in [Balance].
-	Actor string
-	// StartedUnixMS is wall-clock time, for display only.
-	StartedUnixMS uint64
-}
-
-// EndMove completes an operator once the Raft group has reached its final configuration. It removes the
-// replicas in Removed from the map and marks all others as voters.
-type EndMove struct {
-	Operator uint64
-	// Removed lists the replicas removed from the group: the old ones after success, the new ones after a
-	// rollback.
-	Removed []uint64
-}
-
-// CancelOperator requests the cancellation of an operator or migration.
-type CancelOperator struct {
-	Operator uint64
-	// Reason is shown to admins. It has 1 to MaxReasonBytes.
-	Reason string
-}
-
-func (c BeginMove) apply(m *mutableMap) (bool, error) {
+func (m *mutableMap) beginMove(c *placementv1.BeginMoveCommand) (bool, error) {
 	s := ShardByID(m.Map, c.Shard)
 	if s == nil {
 		return false, ruleErrorf("shard", "must be a shard of the cluster; %d is not", c.Shard)
@@ -75,11 +42,11 @@ func (c BeginMove) apply(m *mutableMap) (bool, error) {
 		case n == nil:
 			return false, noSuchNode(id)
 		case !Active(n):
-			return false, ruleErrorf("node", "must be active to receive a replica; %s is %s", n.Name, StateName(n))
+			return false, ruleErrorf("node", "must be up to receive a replica; %s is %s", n.Name, StateName(n))
 		case s.Id != 0 && n.Region != s.Region:
 			return false, ruleErrorf("node", "must be in the shard's region %s; %s is in %s",
 				s.Region, n.Name, n.Region)
-		case slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == id }),
+		case ReplicaOn(s, id) != nil,
 			slices.Contains(after[len(before)-len(c.Leave):], n):
 			return false, ruleErrorf("node", "must not have a replica of shard %d; %s has one", s.Id, n.Name)
 		}
@@ -90,17 +57,17 @@ func (c BeginMove) apply(m *mutableMap) (bool, error) {
 			"must be an odd number after the change, not %d: an even count adds no fault tolerance", len(after))
 	}
 	spread := SpreadOf(m.Map, s.Region, s.Id == 0)
-	if e := spread.Excess(after); e > 0 && e > spread.Excess(before) {
+	if e := spread.Excess(after); e > spread.Excess(before) && !c.Degraded {
 		return false, ruleErrorf("node", "must preserve zone spread: after this change, shard %d would lose quorum "+
 			"if one zone or region failed", s.Id)
 	}
-	if err := c.checkLimits(m.Map); err != nil {
+	if err := checkOperatorLimits(m.Map, c); err != nil {
 		return false, err
 	}
 
 	o := &placementv1.Operator{
 		Id: max(1, m.NextOperatorId), Kind: kind, Shard: c.Shard, OldReplicas: slices.Clone(c.Leave),
-		Reason: c.Reason, Actor: c.Actor, StartedUnixMs: c.StartedUnixMS,
+		Reason: c.Reason, Actor: c.Actor, StartedUnixMs: c.StartedUnixMs,
 	}
 	s = m.shard(c.Shard)
 	for _, id := range c.Join {
@@ -127,9 +94,9 @@ func kindOfMove(leave, join int) placementv1.OperatorKind {
 	return placementv1.OperatorKind_OPERATOR_KIND_UNSPECIFIED
 }
 
-// checkLimits enforces MaxOperators. It also rejects an automatic operator while the balancer is paused or
-// has reached a limit in [Balance].
-func (c BeginMove) checkLimits(m *placementv1.Map) error {
+// checkOperatorLimits enforces MaxOperators. It also rejects an automatic operator while the balancer is paused or
+// has reached a limit of its settings.
+func checkOperatorLimits(m *placementv1.Map, c *placementv1.BeginMoveCommand) error {
 	if len(m.Operators) >= MaxOperators {
 		return ruleErrorf("operators", "in progress must not exceed %d: wait for one to finish or cancel one",
 			MaxOperators)
@@ -141,12 +108,12 @@ func (c BeginMove) checkLimits(m *placementv1.Map) error {
 	if b.PausedBy != "" {
 		return ruleErrorf("balance", "must not be paused; %s paused it: %s", b.PausedBy, b.PauseReason)
 	}
-	if RunningOperators(m) >= b.MaxOperators {
+	if RunningOperators(m) >= int(b.MaxOperators) {
 		return ruleErrorf("operators", "in progress must not exceed max_operators (%d)", b.MaxOperators)
 	}
 	incoming := incomingReplicas(m)
 	for _, id := range c.Join {
-		if incoming[id] >= b.MaxIncomingPerNode {
+		if incoming[id] >= int(b.MaxIncomingPerNode) {
 			return ruleErrorf("operators", "must add at most %d replicas to a node at a time; %s is at that limit",
 				b.MaxIncomingPerNode, NodeByID(m, id).Name)
 		}
@@ -172,23 +139,21 @@ func incomingReplicas(m *placementv1.Map) map[uint64]int {
 		if o.CancelReason != "" {
 			continue
 		}
-		s := ShardByID(m, o.Shard)
-		for _, id := range o.NewReplicas {
-			incoming[ReplicaByID(s, id).GetNode()]++
+		for _, node := range NodesOf(ShardByID(m, o.Shard), o.NewReplicas) {
+			incoming[node]++
 		}
 	}
 	return incoming
 }
 
-func (c EndMove) apply(m *mutableMap) (bool, error) {
-	i := slices.IndexFunc(m.Operators, func(o *placementv1.Operator) bool { return o.Id == c.Operator })
-	if i < 0 {
+func (m *mutableMap) endMove(c *placementv1.EndMoveCommand) (bool, error) {
+	o := OperatorByID(m.Map, c.Operator)
+	if o == nil {
 		if c.Operator != 0 && c.Operator < m.NextOperatorId {
 			return false, nil // already completed
 		}
 		return false, noSuchOperator(c.Operator)
 	}
-	o := m.Operators[i]
 	s := m.shard(o.Shard)
 	for _, id := range c.Removed {
 		if !slices.Contains(o.NewReplicas, id) && !slices.Contains(o.OldReplicas, id) {
@@ -202,11 +167,11 @@ func (c EndMove) apply(m *mutableMap) (bool, error) {
 	for _, r := range s.Replicas {
 		r.Learner = false
 	}
-	m.Operators = slices.Delete(m.Operators, i, i+1)
+	m.dropOperatorOf(o.Shard)
 	return true, nil
 }
 
-func (c CancelOperator) apply(m *mutableMap) (bool, error) {
+func (m *mutableMap) cancelOperator(c *placementv1.CancelOperatorRequest) (bool, error) {
 	var cancel *string
 	if o := m.operator(c.Operator); o != nil {
 		cancel = &o.CancelReason

@@ -1,28 +1,13 @@
 package placement
 
 import (
+	"cmp"
 	"slices"
+	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
-
-// PromotePin reassigns a pin's names to another region after their shards were permanently lost. The lost
-// shards are not consulted, and their holds and waits on these names are discarded. Each affected shard gets
-// an Assignment, which it must apply before it serves requests again.
-//
-// The proposer must verify that the shards are lost; the state machine cannot.
-type PromotePin struct {
-	// Prefix identifies an existing pin.
-	Prefix string
-	// Region is the new home region. At least one of its shards must be free to receive the names: in no
-	// migration, or only in one with a lost shard.
-	Region string
-	// From lists the lost shards, which must be outside Region.
-	From []uint32
-	// Actor and Reason are as in SetPin.
-	Actor, Reason string
-}
 
 // OwnsOrMigrates reports whether shard s owns, or takes part in a migration of, any of the given names.
 func OwnsOrMigrates(m *placementv1.Map, s *placementv1.Shard, names shard.Selector) bool {
@@ -31,28 +16,42 @@ func OwnsOrMigrates(m *placementv1.Map, s *placementv1.Shard, names shard.Select
 		mig != nil && slices.ContainsFunc(DecodeSelectors(mig.Names), names.Overlaps)
 }
 
-// EndAssignment records that a shard has applied its assignment.
-type EndAssignment struct {
-	Shard      uint32
-	Assignment uint64
+func (m *mutableMap) addFirstShard(c *placementv1.AddFirstShardCommand) (bool, error) {
+	if n := NodeByID(m.Map, c.Node); n != nil && len(Destinations(m.Map, n.Region)) > 0 {
+		return false, nil
+	}
+	_, err := m.addShard(c.Node)
+	return err == nil, err
 }
 
-func (c PromotePin) apply(m *mutableMap) (bool, error) {
-	names, known := PinnedNames(m.Map, c.Prefix)
+// ReadyForPromotion reports whether the region has a shard that owns names, or that has enough voters to receive some.
+func ReadyForPromotion(m *placementv1.Map, region string) bool {
+	return slices.ContainsFunc(m.Shards[1:], func(s *placementv1.Shard) bool {
+		return s.Region == region && (len(s.Owns) > 0 || voters(s) >= min(3, SpreadOf(m, region, false).Replicas))
+	})
+}
+
+// promotePin reassigns a pin's names to another region after their shards were permanently lost. The lost
+// shards are not consulted, and their holds and waits on these names are discarded. Each affected shard gets
+// an Assignment, which it must apply before it serves requests again.
+func (m *mutableMap) promotePin(c *placementv1.PromotePinCommand) (bool, error) {
+	q := cmp.Or(c.Request, new(placementv1.PromotePinRequest))
+	names, known := PinnedNames(m.Map, q.Prefix)
 	if !known {
-		return false, ruleErrorf("prefix", "must match an existing pin; there is none for %.64q", c.Prefix)
+		return false, ruleErrorf("prefix", "must match an existing pin; there is none for %.64q", q.Prefix)
 	}
-	for _, id := range c.From {
-		if s := ShardByID(m.Map, id); s == nil || id == 0 || s.Region == c.Region {
-			return false, ruleErrorf("from", "must be lock shards of other regions than %.64q; %d is not", c.Region, id)
+	for _, id := range c.FromShards {
+		if s := ShardByID(m.Map, id); s == nil || id == 0 || s.Region == q.Region {
+			return false, ruleErrorf("from", "must be lock shards of other regions than %.64q; %d is not", q.Region, id)
 		}
 	}
-	if _, err := (SetPin{Prefix: c.Prefix, Region: c.Region, Actor: c.Actor, Reason: c.Reason}).apply(m); err != nil {
+	pin := &placementv1.SetPinRequest{Prefix: q.Prefix, Region: q.Region, Actor: q.Actor, Reason: q.Reason}
+	if _, err := m.setPin(pin); err != nil {
 		return false, err
 	}
 	id := max(1, m.NextOperatorId)
 	m.NextOperatorId = id + 1
-	m.TokenLead += shard.AssignTokenJump
+	m.TokenMark = tokenBound(m.Map, time.UnixMicro(c.UnixUs), blindPromotionJump)
 	assign := func(s, peer uint32) {
 		m.shard(s).Assignment = &placementv1.Assignment{Id: id, Peer: peer}
 		m.shard(s).Generation++
@@ -61,10 +60,10 @@ func (c PromotePin) apply(m *mutableMap) (bool, error) {
 	// records it. A surviving destination, however, receives all names of the migration: it may have imported
 	// more than the map shows, and still be renewing the leases of their holders.
 	for _, mig := range slices.Clone(m.Migrations) {
-		if !slices.Contains(c.From, mig.FromShard) && !slices.Contains(c.From, mig.ToShard) {
+		if !slices.Contains(c.FromShards, mig.FromShard) && !slices.Contains(c.FromShards, mig.ToShard) {
 			continue
 		}
-		if !slices.Contains(c.From, mig.ToShard) {
+		if !slices.Contains(c.FromShards, mig.ToShard) {
 			if _, err := m.reassign(mig.FromShard, mig.ToShard, DecodeSelectors(mig.Names)); err != nil {
 				return false, err
 			}
@@ -73,28 +72,30 @@ func (c PromotePin) apply(m *mutableMap) (bool, error) {
 		assign(mig.ToShard, mig.FromShard)
 		m.endMigration(mig)
 	}
-	homes := slices.DeleteFunc(Homes(m.Map, c.Region), func(h Home) bool { return MigrationOf(m.Map, h.Shard) != nil })
-	if len(homes) == 0 {
+	dests := slices.DeleteFunc(Destinations(m.Map, q.Region), func(h Destination) bool {
+		return MigrationOf(m.Map, h.Shard) != nil
+	})
+	if len(dests) == 0 {
 		return false, ruleErrorf("region", "must have a shard that takes part in no migration; %s has none: wait "+
-			"for a migration to finish, or pin other names there first", c.Region)
+			"for a migration to finish, or cancel one", q.Region)
 	}
 	// A map that was recovered after the loss can lack migrations within the region. Any of its shards may then have
 	// the names, and must drop them if it returns.
 	for _, s := range m.Shards[1:] {
 		inLostRegion := func(id uint32) bool { return ShardByID(m.Map, id).Region == s.Region }
-		if slices.ContainsFunc(c.From, inLostRegion) && MigrationOf(m.Map, s.Id) == nil {
-			assign(s.Id, homes[0].Shard)
+		if slices.ContainsFunc(c.FromShards, inLostRegion) && MigrationOf(m.Map, s.Id) == nil {
+			assign(s.Id, dests[0].Shard)
 		}
 	}
-	for _, lost := range c.From {
-		for i, home := range homes {
-			first, last := hashRange(i, len(homes))
-			given, err := m.reassign(lost, home.Shard, SelectBetween([]shard.Selector{names}, first, last))
+	for _, lost := range c.FromShards {
+		for i, dest := range dests {
+			first, last := hashRange(i, len(dests))
+			given, err := m.reassign(lost, dest.Shard, SelectBetween([]shard.Selector{names}, first, last))
 			if err != nil {
 				return false, err
 			}
 			if given {
-				assign(home.Shard, lost)
+				assign(dest.Shard, lost)
 			}
 		}
 	}
@@ -124,7 +125,7 @@ func (m *mutableMap) reassign(from, to uint32, names []shard.Selector) (bool, er
 	return len(gone) > 0, nil
 }
 
-func (c EndAssignment) apply(m *mutableMap) (bool, error) {
+func (m *mutableMap) endAssignment(c *placementv1.EndAssignmentCommand) (bool, error) {
 	s := m.shard(c.Shard)
 	if s == nil {
 		return false, ruleErrorf("shard", "must be a shard of the cluster; %d is not", c.Shard)

@@ -15,25 +15,31 @@ import (
 func TestPromotePin(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		m := threeRegions(t, rapid.IntRange(1, 4).Draw(rt, "shards"))
-		must(t, m, SetPin{Prefix: "pay/", Region: "eu"}, SetPin{Prefix: "pay/us/", Region: "us"})
+		must(t, m, &placementv1.SetPinRequest{Prefix: "pay/", Region: "eu"}, &placementv1.SetPinRequest{
+			Prefix: "pay/us/", Region: "us",
+		})
 		for _, x := range MisplacedNames(m.Map()) {
-			h := BeginMigration{
-				Kind: home, From: x.Shard, To: Homes(m.Map(), x.Region)[0].Shard, Names: x.Names, Actor: "ann",
+			h := &placementv1.BeginMigrationCommand{
+				Kind: home, FromShard: x.Shard, ToShard: Destinations(m.Map(), x.Region)[0].Shard,
+				Names: EncodeSelectors(x.Names), Actor: "ann",
 			}
 			if rapid.Bool().Draw(rt, "moves") && apply(t, m, h).Changed {
 				over := rapid.Bool().Draw(rt, "over")
-				apply(t, m, RecordMigration{
-					Migration: m.Map().Migrations[len(m.Map().Migrations)-1].Id, Moved: drawParts(rt, x.Names),
+				apply(t, m, &placementv1.RecordMigrationCommand{
+					Migration: m.Map().Migrations[len(m.Map().Migrations)-1].Id,
+					Moved:     EncodeSelectors(drawParts(rt, x.Names)),
 					Completed: over,
 				})
 			}
 		}
 		before := m.Map()
 		prefix := rapid.SampledFrom([]string{"", "pay/", "pay/us/"}).Draw(rt, "prefix")
-		c := PromotePin{Prefix: prefix, Region: "us", Actor: "ann"}
+		c := &placementv1.PromotePinCommand{
+			Request: &placementv1.PromotePinRequest{Prefix: prefix, Region: "us", Actor: "ann"},
+		}
 		for _, s := range before.Shards[1:] {
 			if s.Region == "ap" {
-				c.From = append(c.From, s.Id)
+				c.FromShards = append(c.FromShards, s.Id)
 			}
 		}
 		res := apply(t, m, c)
@@ -54,8 +60,8 @@ func TestPromotePin(t *testing.T) {
 		for _, name := range []string{"a", "b1", "pay/", "pay/1", "pay/2", "pay/us/1", "pay/us/2", "x"} {
 			old, _ := old.Route(name)
 			now, _ := r.Route(name)
-			lost := slices.Contains(c.From, uint32(old))
-			if h := MigrationOf(before, uint32(old)); lost && h != nil && !slices.Contains(c.From, h.ToShard) &&
+			lost := slices.Contains(c.FromShards, uint32(old))
+			if h := MigrationOf(before, uint32(old)); lost && h != nil && !slices.Contains(c.FromShards, h.ToShard) &&
 				slices.ContainsFunc(DecodeSelectors(h.Names), func(s shard.Selector) bool {
 					return s.Contains(name)
 				}) {
@@ -73,7 +79,7 @@ func TestPromotePin(t *testing.T) {
 			changed := !slices.EqualFunc(s.Owns, before.Shards[i].Owns, func(a, b *placementv1.Selector) bool {
 				return a.String() == b.String()
 			})
-			if (changed || slices.Contains(c.From, s.Id)) && s.Assignment == nil ||
+			if (changed || slices.Contains(c.FromShards, s.Id)) && s.Assignment == nil ||
 				s.Assignment != nil && s.Assignment.Peer == s.Id {
 				rt.Fatalf("shard %d changed: %v, %v", s.Id, changed, s)
 			}
@@ -84,8 +90,8 @@ func TestPromotePin(t *testing.T) {
 				rt.Fatalf("shard %d is still in a migration", s.Id)
 			}
 			if len(s.Owns) > 0 {
-				split := BeginMigration{
-					Kind: split, From: s.Id, Names: []shard.Selector{Selectors(s)[0]},
+				split := &placementv1.BeginMigrationCommand{
+					Kind: split, FromShard: s.Id, Names: EncodeSelectors([]shard.Selector{Selectors(s)[0]}),
 					BootstrapNode: s.Replicas[0].Node, Actor: "ann",
 				}
 				if res := apply(t, m, split); res.Rejected == nil ||
@@ -93,19 +99,27 @@ func TestPromotePin(t *testing.T) {
 					rt.Fatalf("migration with a pending assignment: got %+v, want a rejection", res)
 				}
 			}
-			must(t, m, EndAssignment{Shard: s.Id, Assignment: s.Assignment.Id})
-			if res := apply(t, m, EndAssignment{Shard: s.Id, Assignment: s.Assignment.Id}); res.Changed ||
+			must(t, m, &placementv1.EndAssignmentCommand{Shard: s.Id, Assignment: s.Assignment.Id})
+			if res := apply(t, m, &placementv1.EndAssignmentCommand{
+				Shard: s.Id, Assignment: s.Assignment.Id,
+			}); res.Changed ||
 				res.Rejected != nil {
 				rt.Fatalf("repeated command: got %+v, want a no-op", res)
 			}
 		}
 	})
 	m := threeRegions(t, 1)
-	for want, c := range map[string]PromotePin{
-		"prefix must match an existing pin":       {Prefix: "x", Region: "us"},
-		"from must be lock shards":                {Region: "us", From: []uint32{0}},
-		"from must be lock shards of other":       {Region: "us", From: []uint32{3}},
-		"region must be a region that has nodes;": {Region: "mars", From: []uint32{1}},
+	for want, c := range map[string]*placementv1.PromotePinCommand{
+		"prefix must match an existing pin": {Request: &placementv1.PromotePinRequest{Prefix: "x", Region: "us"}},
+		"from must be lock shards": {
+			Request: &placementv1.PromotePinRequest{Region: "us"}, FromShards: []uint32{0},
+		},
+		"from must be lock shards of other": {
+			Request: &placementv1.PromotePinRequest{Region: "us"}, FromShards: []uint32{3},
+		},
+		"region must be a region that has nodes;": {
+			Request: &placementv1.PromotePinRequest{Region: "mars"}, FromShards: []uint32{1},
+		},
 	} {
 		if res := apply(t, m, c); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), want) {
 			t.Errorf("%+v; want %q", res, want)
@@ -117,24 +131,34 @@ func TestPromotePin(t *testing.T) {
 // shard, because it may already have imported them.
 func TestPromoteDuringMigration(t *testing.T) {
 	m := threeRegions(t, 4)
-	must(t, m, SetPin{Prefix: "pay/", Region: "us", Actor: "ann"})
-	homes := Homes(m.Map(), "us")
+	must(t, m, &placementv1.SetPinRequest{Prefix: "pay/", Region: "us", Actor: "ann"})
+	dests := Destinations(m.Map(), "us")
 	st := MisplacedNames(m.Map())
 	// One shard's names have been rehomed and will be split into a spare shard.
 	last := st[3]
-	must(t, m, BeginMigration{Kind: home, From: last.Shard, To: homes[3].Shard, Names: last.Names, Actor: "ann"})
-	must(t, m, RecordMigration{Migration: m.Map().Migrations[0].Id, Moved: last.Names, Completed: true})
+	must(t, m, &placementv1.BeginMigrationCommand{
+		Kind: home, FromShard: last.Shard, ToShard: dests[3].Shard, Names: EncodeSelectors(last.Names), Actor: "ann",
+	})
+	must(t, m, &placementv1.RecordMigrationCommand{
+		Migration: m.Map().Migrations[0].Id, Moved: EncodeSelectors(last.Names), Completed: true,
+	})
 	// Two more rehomings are in flight.
 	for i := range 2 {
-		must(t, m, BeginMigration{Kind: home, From: st[i].Shard, To: homes[i].Shard, Names: st[i].Names, Actor: "ann"})
+		must(t, m, &placementv1.BeginMigrationCommand{
+			Kind: home, FromShard: st[i].Shard, ToShard: dests[i].Shard, Names: EncodeSelectors(st[i].Names),
+			Actor: "ann",
+		})
 	}
-	s := ShardByID(m.Map(), homes[3].Shard)
+	s := ShardByID(m.Map(), dests[3].Shard)
 	own := Selectors(s)[0]
-	must(t, m, BeginMigration{Kind: split, From: s.Id, Names: []shard.Selector{
+	must(t, m, &placementv1.BeginMigrationCommand{Kind: split, FromShard: s.Id, Names: EncodeSelectors([]shard.Selector{
 		{Prefix: own.Prefix, Excluded: own.Excluded, HashFirst: own.HashFirst + 1<<60, HashLast: own.HashLast},
-	},
+	}),
 		BootstrapNode: s.Replicas[0].Node, Actor: "ann"})
-	c := PromotePin{Prefix: "pay/", Region: "us", Actor: "ann", From: []uint32{1, 2, 3, 4}}
+	c := &placementv1.PromotePinCommand{
+		Request:    &placementv1.PromotePinRequest{Prefix: "pay/", Region: "us", Actor: "ann"},
+		FromShards: []uint32{1, 2, 3, 4},
+	}
 	before, _ := RouterFromMap(m.Map())
 	hs := m.Map().Migrations
 	must(t, m, c)

@@ -9,30 +9,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// SetPin sets the home region of a prefix. The planner then migrates the names there, even if an earlier attempt
-// was blocked.
-type SetPin struct {
-	// Prefix is empty or a valid lock name.
-	Prefix string
-	// Region must have nodes.
-	Region string
-	// Fallbacks lists the regions to promote if the home region is lost: at most MaxFallbacks other regions
-	// with nodes. If it is nil, an existing pin keeps its fallbacks; should one of them become the home, the
-	// old home takes its place.
-	Fallbacks []string
-	// Automatic lets the balancer change the home region. If it is nil, the setting is unchanged.
-	Automatic *bool
-	// Actor and Reason are as in BeginMove.
-	Actor, Reason string
-}
-
-// RemovePin removes a pin. Its names then follow the next shorter matching pin.
-type RemovePin struct {
-	Prefix string
-}
-
-func (c SetPin) apply(m *mutableMap) (bool, error) {
-	for i, region := range append([]string{c.Region}, c.Fallbacks...) {
+// setPin sets the home region of a prefix. The planner then migrates the names there, even if an earlier attempt was
+// blocked.
+func (m *mutableMap) setPin(c *placementv1.SetPinRequest) (bool, error) {
+	for i, region := range append([]string{c.Region}, c.Fallbacks.GetRegions()...) {
 		if field := [...]string{"region", "fallbacks"}[min(i, 1)]; !hasNodes(m.Map, region) {
 			return false, ruleErrorf(field, "must be a region that has nodes; %.64q has none", region)
 		}
@@ -54,7 +34,7 @@ func (c SetPin) apply(m *mutableMap) (bool, error) {
 		p.Fallbacks[i] = p.Region
 	}
 	if c.Fallbacks != nil {
-		p.Fallbacks = slices.Clone(c.Fallbacks)
+		p.Fallbacks = slices.Clone(c.Fallbacks.Regions)
 	}
 	if c.Automatic != nil {
 		p.Automatic = *c.Automatic
@@ -63,7 +43,7 @@ func (c SetPin) apply(m *mutableMap) (bool, error) {
 	return !known || !proto.Equal(old, p), validatePins(m.Map, nil)
 }
 
-func (c RemovePin) apply(m *mutableMap) (bool, error) {
+func (m *mutableMap) removePin(c *placementv1.RemovePinRequest) (bool, error) {
 	if c.Prefix == "" {
 		return false, &RuleError{
 			"prefix", "must not be empty: the default pin cannot be removed; set it to another region instead",

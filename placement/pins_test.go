@@ -32,10 +32,11 @@ func threeRegions(t testing.TB, shards int) *Machine {
 
 func TestPins(t *testing.T) {
 	m := threeRegions(t, 2)
-	must(t, m, SetPin{
-		Prefix: "pay/", Region: "eu", Fallbacks: []string{"us", "ap"}, Actor: "ann", Reason: "they are there",
+	must(t, m, &placementv1.SetPinRequest{
+		Prefix: "pay/", Region: "eu", Fallbacks: &placementv1.Fallbacks{Regions: []string{"us", "ap"}}, Actor: "ann",
+		Reason: "they are there",
 	},
-		SetPin{Prefix: "pay/us/", Region: "us", Automatic: new(true)})
+		&placementv1.SetPinRequest{Prefix: "pay/us/", Region: "us", Automatic: new(true)})
 	for name, want := range map[string]string{"x": "ap", "pay": "ap", "pay/1": "eu", "pay/us": "eu", "pay/us/1": "us"} {
 		if got := HomeOf(m.Map(), name); got != want {
 			t.Errorf("HomeOf(%q) = %s, want %s", name, got, want)
@@ -44,16 +45,19 @@ func TestPins(t *testing.T) {
 	if HomeOf(nil, "x") != "" {
 		t.Error("HomeOf returned a region for a nil map")
 	}
-	if res := apply(t, m, SetPin{Prefix: "pay/us/", Region: "us"}); res.Changed || res.Rejected != nil {
+	if res := apply(t, m, &placementv1.SetPinRequest{Prefix: "pay/us/", Region: "us"}); res.Changed ||
+		res.Rejected != nil {
 		t.Errorf("repeated command: got %+v, want a no-op", res)
 	}
-	must(t, m, SetPin{Prefix: "pay/", Region: "us", Actor: "bob"})
+	must(t, m, &placementv1.SetPinRequest{Prefix: "pay/", Region: "us", Actor: "bob"})
 	if p := PinOf(m.Map(), "pay/1"); p.Region != "us" || !slices.Equal(p.Fallbacks, []string{"eu", "ap"}) ||
 		p.Actor != "bob" || p.Reason != "" {
 		t.Errorf("unexpected pin after changing its region: %v", p)
 	}
-	must(t, m, SetPin{Prefix: "pay/", Region: "us", Actor: "bob", Fallbacks: []string{}}, RemovePin{"pay/us/"},
-		SetPin{Region: "eu"})
+	must(t, m, &placementv1.SetPinRequest{
+		Prefix: "pay/", Region: "us", Actor: "bob", Fallbacks: &placementv1.Fallbacks{Regions: []string{}},
+	}, &placementv1.RemovePinRequest{Prefix: "pay/us/"},
+		&placementv1.SetPinRequest{Region: "eu"})
 	if p := PinOf(m.Map(), "pay/us/1"); len(m.Map().Pins) != 2 || p.Prefix != "pay/" || len(p.Fallbacks) != 0 ||
 		HomeOf(m.Map(), "x") != "eu" {
 		t.Errorf("unexpected pins after the removal: %v", m.Map().Pins)
@@ -65,16 +69,45 @@ func TestPinsRejected(t *testing.T) {
 		want string
 		cmd  Command
 	}{
-		{"region must be a region that has nodes; \"mars\" has none", SetPin{Prefix: "a", Region: "mars"}},
-		{"fallbacks must be a region that has nodes", SetPin{Prefix: "a", Region: "eu", Fallbacks: []string{"mars"}}},
-		{"fallbacks must be different regions", SetPin{Prefix: "a", Region: "eu", Fallbacks: []string{"us", "us"}}},
-		{"and not the home", SetPin{Prefix: "a", Region: "eu", Fallbacks: []string{"eu"}}},
-		{"fallbacks must be at most 8", SetPin{Prefix: "a", Region: "eu", Fallbacks: slices.Repeat([]string{"us"}, 9)}},
-		{"prefix must be empty, or at most 512 bytes", SetPin{Prefix: strings.Repeat("a", 513), Region: "eu"}},
-		{"prefix must be empty, or at most 512 bytes", SetPin{Prefix: "\xff", Region: "eu"}},
-		{"reason must be text of at most 256 bytes", SetPin{Region: "eu", Reason: strings.Repeat("a", 257)}},
-		{"prefix must not be empty", RemovePin{}},
-		{"there is none for \"a\"", RemovePin{"a"}},
+		{
+			"region must be a region that has nodes; \"mars\" has none",
+			&placementv1.SetPinRequest{Prefix: "a", Region: "mars"},
+		},
+		{
+			"fallbacks must be a region that has nodes",
+			&placementv1.SetPinRequest{
+				Prefix: "a", Region: "eu", Fallbacks: &placementv1.Fallbacks{Regions: []string{"mars"}},
+			},
+		},
+		{
+			"fallbacks must be different regions",
+			&placementv1.SetPinRequest{
+				Prefix: "a", Region: "eu", Fallbacks: &placementv1.Fallbacks{Regions: []string{"us", "us"}},
+			},
+		},
+		{
+			"and not the home",
+			&placementv1.SetPinRequest{
+				Prefix: "a", Region: "eu", Fallbacks: &placementv1.Fallbacks{Regions: []string{"eu"}},
+			},
+		},
+		{
+			"fallbacks must be at most 8",
+			&placementv1.SetPinRequest{
+				Prefix: "a", Region: "eu", Fallbacks: &placementv1.Fallbacks{Regions: slices.Repeat([]string{"us"}, 9)},
+			},
+		},
+		{
+			"prefix must be empty, or at most 512 bytes",
+			&placementv1.SetPinRequest{Prefix: strings.Repeat("a", 513), Region: "eu"},
+		},
+		{"prefix must be empty, or at most 512 bytes", &placementv1.SetPinRequest{Prefix: "a\n", Region: "eu"}},
+		{
+			"reason must be text of at most 256 bytes",
+			&placementv1.SetPinRequest{Region: "eu", Reason: strings.Repeat("a", 257)},
+		},
+		{"prefix must not be empty", &placementv1.RemovePinRequest{}},
+		{"there is none for \"a\"", &placementv1.RemovePinRequest{Prefix: "a"}},
 	} {
 		m := threeRegions(t, 1)
 		before := m.Map()
@@ -86,15 +119,17 @@ func TestPinsRejected(t *testing.T) {
 	}
 	m := threeRegions(t, 1)
 	for i := range MaxPins - 1 {
-		must(t, m, SetPin{Prefix: string(rune(0x100 + i)), Region: "eu"})
+		must(t, m, &placementv1.SetPinRequest{Prefix: string(rune(0x100 + i)), Region: "eu"})
 	}
-	if res := apply(t, m, SetPin{Prefix: "a", Region: "eu"}); res.Rejected == nil ||
+	if res := apply(t, m, &placementv1.SetPinRequest{Prefix: "a", Region: "eu"}); res.Rejected == nil ||
 		!strings.Contains(res.Rejected.Error(), "pins must be at most 1024") {
 		t.Errorf("above MaxPins: got %+v, want a rejection", res)
 	}
 	m = threeRegions(t, 1)
 	for i := range MaxPinBytes / 512 {
-		res := apply(t, m, SetPin{Prefix: string(rune('a'+i)) + strings.Repeat("x", 511), Region: "eu"})
+		res := apply(t, m, &placementv1.SetPinRequest{
+			Prefix: string(rune('a'+i)) + strings.Repeat("x", 511), Region: "eu",
+		})
 		if full := i == MaxPinBytes/512-1; full != (res.Rejected != nil) {
 			t.Errorf("long pin %d: %v", i, res.Rejected)
 		}
@@ -107,24 +142,30 @@ func TestRehomingValidation(t *testing.T) {
 	m := threeRegions(t, 2)
 	all := Selectors(m.Map().Shards[1])
 	pay := []shard.Selector{{Prefix: "pay/", HashLast: all[0].HashLast}}
-	begin := BeginMigration{Kind: home, From: 1, To: 3, Names: pay, BootstrapNode: 4, Actor: "ann"}
-	rejected := func(c BeginMigration, want string) {
+	begin := &placementv1.BeginMigrationCommand{
+		Kind: home, FromShard: 1, ToShard: 3, Names: EncodeSelectors(pay), BootstrapNode: 4, Actor: "ann",
+	}
+	rejected := func(c *placementv1.BeginMigrationCommand, want string) {
 		t.Helper()
 		if res := apply(t, m, c); res.Rejected == nil || !strings.Contains(res.Rejected.Error(), want) {
 			t.Errorf("got %+v; want %q", res, want)
 		}
 	}
 	rejected(begin, "names must all be pinned to the destination region")
-	must(t, m, SetPin{Prefix: "pay/", Region: "eu"})
-	for _, c := range []BeginMigration{
-		{Kind: home, From: 1, To: 5, Names: pay}, {Kind: home, From: 1, To: 2, Names: pay}, {Kind: home, From: 1, To: 3,
-			Names: all}, {Kind: home, From: 1, Names: pay},
+	must(t, m, &placementv1.SetPinRequest{Prefix: "pay/", Region: "eu"})
+	for _, c := range []*placementv1.BeginMigrationCommand{
+		{Kind: home, FromShard: 1, ToShard: 5, Names: EncodeSelectors(pay)},
+		{Kind: home, FromShard: 1, ToShard: 2, Names: EncodeSelectors(pay)},
+		{Kind: home, FromShard: 1, ToShard: 3, Names: EncodeSelectors(all)},
+		{Kind: home, FromShard: 1, Names: EncodeSelectors(pay)},
 	} {
 		rejected(c, "names must all be pinned to the destination region")
 	}
-	rejected(BeginMigration{Kind: split, From: 1, To: 3, Names: pay}, "to must be in the region of shard 1")
-	begin.To = 0
-	must(t, m, begin, RecordMigration{Migration: 1, Moved: pay, Completed: true})
+	rejected(&placementv1.BeginMigrationCommand{
+		Kind: split, FromShard: 1, ToShard: 3, Names: EncodeSelectors(pay),
+	}, "to must be in the region of shard 1")
+	begin.ToShard = 0
+	must(t, m, begin, &placementv1.RecordMigrationCommand{Migration: 1, Moved: EncodeSelectors(pay), Completed: true})
 	if s := ShardByID(m.Map(), 3); !slices.Equal([]string{s.Owns[0].Prefix}, []string{"pay/"}) ||
 		ShardByID(m.Map(), 1).Owns[0].Excluded[0] != "pay/" {
 		t.Errorf("after the migration: %v", m.Map().Shards)
@@ -138,9 +179,12 @@ func TestRehomingValidation(t *testing.T) {
 	if m, err = NewMachine(initial, 0); err != nil {
 		t.Fatal(err)
 	}
-	must(t, m, AddNode{Nonce: 1, Name: "x", Address: "x:1", Region: "us"}, SetPin{Prefix: "pay/", Region: "us"},
-		BeginMigration{
-			Kind: home, From: 1, Names: []shard.Selector{{Prefix: "pay/", HashLast: math.MaxUint64}}, BootstrapNode: 4,
+	must(t, m, &placementv1.AddNodeCommand{
+		Node: &placementv1.Node{JoinNonce: 1, Name: "x", Address: "x:1", Region: "us"},
+	}, &placementv1.SetPinRequest{Prefix: "pay/", Region: "us"},
+		&placementv1.BeginMigrationCommand{
+			Kind: home, FromShard: 1,
+			Names: EncodeSelectors([]shard.Selector{{Prefix: "pay/", HashLast: math.MaxUint64}}), BootstrapNode: 4,
 		})
 	if s := ShardByID(m.Map(), 2); s.Region != "us" || len(s.Replicas) != 1 || s.Replicas[0].Node != 4 ||
 		s.BootstrapReplica == 0 {
@@ -163,9 +207,11 @@ func TestMisplacedNames(t *testing.T) {
 			for range rapid.IntRange(0, 5).Draw(rt, "pins") {
 				prefix := rapid.SampledFrom(prefixes).Draw(rt, "prefix")
 				if rapid.IntRange(0, 3).Draw(rt, "remove") == 0 {
-					apply(t, m, RemovePin{prefix})
+					apply(t, m, &placementv1.RemovePinRequest{Prefix: prefix})
 				} else {
-					apply(t, m, SetPin{Prefix: prefix, Region: rapid.SampledFrom(regions).Draw(rt, "region")})
+					apply(t, m, &placementv1.SetPinRequest{
+						Prefix: prefix, Region: rapid.SampledFrom(regions).Draw(rt, "region"),
+					})
 				}
 			}
 			left := rapid.IntRange(0, 10).Draw(rt, "moves")
@@ -177,21 +223,27 @@ func TestMisplacedNames(t *testing.T) {
 				i := slices.IndexFunc(m.Map().Shards, func(s *placementv1.Shard) bool {
 					return s.Id != 0 && s.Region == x.Region
 				})
-				must(t, m, BeginMigration{
-					Kind: home, From: x.Shard, To: m.Map().Shards[i].Id, Names: x.Names, Actor: "ann",
+				must(t, m, &placementv1.BeginMigrationCommand{
+					Kind: home, FromShard: x.Shard, ToShard: m.Map().Shards[i].Id, Names: EncodeSelectors(x.Names),
+					Actor: "ann",
 				})
 				h := m.Map().Migrations[0]
-				must(t, m, RecordMigration{Migration: h.Id, Moved: drawParts(rt, x.Names), Completed: true})
+				must(t, m, &placementv1.RecordMigrationCommand{
+					Migration: h.Id, Moved: EncodeSelectors(drawParts(rt, x.Names)), Completed: true,
+				})
 			}
 		}
 		for misplaced := MisplacedNames(m.Map()); len(misplaced) > 0; misplaced = MisplacedNames(m.Map()) {
 			i := slices.IndexFunc(m.Map().Shards, func(s *placementv1.Shard) bool {
 				return s.Id != 0 && s.Region == misplaced[0].Region
 			})
-			must(t, m, BeginMigration{
-				Kind: home, From: misplaced[0].Shard, To: m.Map().Shards[i].Id, Names: misplaced[0].Names, Actor: "ann",
+			must(t, m, &placementv1.BeginMigrationCommand{
+				Kind: home, FromShard: misplaced[0].Shard, ToShard: m.Map().Shards[i].Id,
+				Names: EncodeSelectors(misplaced[0].Names), Actor: "ann",
 			})
-			must(t, m, RecordMigration{Migration: m.Map().Migrations[0].Id, Moved: misplaced[0].Names, Completed: true})
+			must(t, m, &placementv1.RecordMigrationCommand{
+				Migration: m.Map().Migrations[0].Id, Moved: EncodeSelectors(misplaced[0].Names), Completed: true,
+			})
 		}
 		checkMisplaced(rt, m.Map(), nil, names)
 	})
@@ -228,8 +280,10 @@ func checkMisplaced(t *rapid.T, m *placementv1.Map, misplaced []Misplaced, names
 func TestBalancerRespectsAdminPin(t *testing.T) {
 	for _, automatic := range []bool{false, true} {
 		m := threeRegions(t, 2)
-		must(t, m, SetPin{Prefix: "pay/", Region: "eu", Actor: "ana", Automatic: new(automatic)})
-		if res := apply(t, m, SetPin{Prefix: "pay/", Region: "us"}); (res.Rejected == nil) != automatic {
+		must(t, m, &placementv1.SetPinRequest{Prefix: "pay/", Region: "eu", Actor: "ana", Automatic: new(automatic)})
+		if res := apply(t, m, &placementv1.SetPinRequest{
+			Prefix: "pay/", Region: "us",
+		}); (res.Rejected == nil) != automatic {
 			t.Errorf("automatic %t: %v", automatic, res.Rejected)
 		}
 	}

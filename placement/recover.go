@@ -6,37 +6,35 @@ import (
 	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/shard"
 )
 
 // QuorumLostAfter is how long a shard's replicas must have had no leader to count as without a quorum although a
 // majority of the map's voters is reachable. During a replica move, the Raft group has other voters than the map.
 const QuorumLostAfter = 30 * time.Second
 
-// RecoverShard restarts a shard from one surviving replica after permanent quorum loss. The survivor becomes
+// Recovered reports whether the shard has been restarted from the given survivor.
+func Recovered(m *placementv1.Map, shard uint32, survivor uint64) bool {
+	return survivor != 0 && slices.ContainsFunc(ShardByID(m, shard).GetReplicas(), func(r *placementv1.Replica) bool {
+		return r.RecoveredFrom == survivor
+	})
+}
+
+// recoverShard restarts a shard from one surviving replica after permanent quorum loss. The survivor becomes
 // the only replica, under a new ID, so remnants of the old group cannot form a quorum with it and are
 // destroyed once their nodes see this map.
 //
 // If the shard is in a migration, neither the survivor nor the map knows which names have moved. The restart then waits
 // until the other shard has ended the migration and reported the names that it owns (M17). If that shard is recovered
 // too, it restarts at once and reports what its survivor owned.
-//
-// The proposer must verify that the quorum is lost; the state machine cannot.
-type RecoverShard struct {
-	Shard uint32
-	// Replica is the survivor's old ID.
-	Replica uint64
-}
-
-func (c RecoverShard) apply(m *mutableMap) (bool, error) {
+func (m *mutableMap) recoverShard(c *placementv1.RecoverShardCommand) (bool, error) {
 	s, mig := ShardByID(m.Map, c.Shard), MigrationOf(m.Map, c.Shard)
 	if s == nil {
 		return false, ruleErrorf("shard", "must be a shard of the cluster; %d is not", c.Shard)
 	}
 	r := ReplicaByID(s, c.Replica)
 	switch {
-	case len(s.Replicas) == 1 && c.Replica != 0 && s.Replicas[0].RecoveredFrom == c.Replica:
-		return false, nil // already recovered
+	case Recovered(m.Map, c.Shard, c.Replica):
+		return false, nil
 	case r == nil:
 		return false, ruleErrorf("replica", "must belong to shard %d; %d does not", c.Shard, c.Replica)
 	case mig != nil && mig.RecoveringShard == c.Shard:
@@ -46,6 +44,7 @@ func (c RecoverShard) apply(m *mutableMap) (bool, error) {
 		m.endMigration(mig)
 		mig = nil
 	}
+	m.TokenMark = TokenBound(m.Map, time.UnixMicro(c.UnixUs))
 	s = m.shard(c.Shard)
 	s.Replicas = []*placementv1.Replica{r}
 	s.BootstrapReplica = 0 // the group must not be bootstrapped empty
@@ -70,7 +69,6 @@ func (m *mutableMap) restart(id uint32) {
 	survivor := s.Replicas[0]
 	s.Replicas = []*placementv1.Replica{{Id: m.NextReplicaId, Node: survivor.Node, RecoveredFrom: survivor.Id}}
 	m.NextReplicaId++
-	m.TokenLead += shard.RecoveryJump
 	m.dropOperatorOf(id)
 }
 
@@ -96,7 +94,7 @@ const (
 
 // RecoverMeta returns the map with which one surviving replica restarts the meta shard. Without a quorum it
 // cannot be proposed: the survivor's node computes it from the newest map that any node has.
-func RecoverMeta(m *placementv1.Map, replica uint64) (*placementv1.Map, error) {
+func RecoverMeta(m *placementv1.Map, replica uint64, now time.Time) (*placementv1.Map, error) {
 	if err := CheckVersion(m); err != nil {
 		return nil, err
 	}
@@ -106,7 +104,8 @@ func RecoverMeta(m *placementv1.Map, replica uint64) (*placementv1.Map, error) {
 	next.NextShardId += recoveryIDGap
 	next.NextOperatorId += recoveryCounterGap
 	next.NextReplicaId += recoveryCounterGap
-	if _, err := (RecoverShard{Replica: replica}).apply(next); err != nil {
+	c := &placementv1.RecoverShardCommand{Replica: replica, UnixUs: now.UnixMicro()}
+	if _, err := next.recoverShard(c); err != nil {
 		return nil, err
 	}
 	return next.Map, Validate(next.Map)

@@ -2,6 +2,7 @@ package placement
 
 import (
 	"testing"
+	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
@@ -9,7 +10,7 @@ import (
 // TestRecoverShard checks that the survivor becomes the only replica under a new ID, that the shard's
 // operator is stopped, and that recovering the meta shard advances the map's counters.
 func TestRecoverShard(t *testing.T) {
-	nodes := []NodeInfo{{Name: "n1", Address: "h1:1", Region: "eu", Zone: "a"}, {
+	nodes := []*placementv1.Node{{Name: "n1", Address: "h1:1", Region: "eu", Zone: "a"}, {
 		Name: "n2", Address: "h2:1", Region: "eu", Zone: "b",
 	},
 		{Name: "n3", Address: "h3:1", Region: "eu", Zone: "c"}, {Name: "n4", Address: "h4:1", Region: "eu", Zone: "a"}}
@@ -23,7 +24,7 @@ func TestRecoverShard(t *testing.T) {
 	}
 	apply := func(c Command) Result {
 		t.Helper()
-		r, err := machine.Apply(machine.Applied()+1, 1, EncodeCommand(c))
+		r, err := machine.Apply(machine.Applied()+1, 1, encode(t, c))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -46,13 +47,13 @@ func TestRecoverShard(t *testing.T) {
 			leaves = r
 		}
 	}
-	if r := apply(BeginMove{Shard: 1, Leave: []uint64{leaves.Id}, Join: []uint64{free},
+	if r := apply(&placementv1.BeginMoveCommand{Shard: 1, Leave: []uint64{leaves.Id}, Join: []uint64{free},
 		Actor: "ops"}); r.Rejected != nil {
 		t.Fatal(r.Rejected)
 	}
 	chosen := s.Replicas[1]
 	before := machine.Map()
-	r := apply(RecoverShard{Shard: 1, Replica: chosen.Id})
+	r := apply(&placementv1.RecoverShardCommand{Shard: 1, Replica: chosen.Id})
 	if r.Rejected != nil || !r.Changed {
 		t.Fatalf("RecoverShard: got %+v, want a change", r)
 	}
@@ -61,10 +62,12 @@ func TestRecoverShard(t *testing.T) {
 		got[0].RecoveredFrom != chosen.Id || OperatorOf(r.Map, 1) != nil {
 		t.Errorf("got replicas %v and operators %v, want only the survivor under a new ID", got, r.Map.Operators)
 	}
-	if r := apply(RecoverShard{Shard: 1, Replica: chosen.Id}); r.Rejected != nil || r.Changed {
+	if r := apply(&placementv1.RecoverShardCommand{Shard: 1, Replica: chosen.Id}); r.Rejected != nil || r.Changed {
 		t.Errorf("repeated command: got %+v, want a no-op", r)
 	}
-	for _, c := range []RecoverShard{{Shard: 9, Replica: 1}, {Shard: 2, Replica: chosen.Id}, {Shard: 1}} {
+	for _, c := range []*placementv1.RecoverShardCommand{
+		{Shard: 9, Replica: 1}, {Shard: 2, Replica: chosen.Id}, {Shard: 1},
+	} {
 		if r := apply(c); r.Rejected == nil {
 			t.Errorf("%+v was not rejected", c)
 		}
@@ -72,7 +75,7 @@ func TestRecoverShard(t *testing.T) {
 
 	m := machine.Map()
 	own := m.Shards[0].Replicas[2]
-	next, err := RecoverMeta(m, own.Id)
+	next, err := RecoverMeta(m, own.Id, time.Time{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +87,7 @@ func TestRecoverShard(t *testing.T) {
 		len(m.Shards[0].Replicas) != 3 {
 		t.Errorf("got %v, want counters far above those of the unmodified %v", next, m)
 	}
-	if _, err := RecoverMeta(m, 12345); err == nil {
+	if _, err := RecoverMeta(m, 12345, time.Time{}); err == nil {
 		t.Error("RecoverMeta accepted an unknown replica")
 	}
 }
@@ -94,13 +97,13 @@ func TestRecoverDuringMigration(t *testing.T) {
 	var machine *Machine
 	apply := func(c Command) *placementv1.Map {
 		t.Helper()
-		if r, err := machine.Apply(machine.Applied()+1, 1, EncodeCommand(c)); err != nil || r.Rejected != nil {
+		if r, err := machine.Apply(machine.Applied()+1, 1, encode(t, c)); err != nil || r.Rejected != nil {
 			t.Fatalf("%+v: %v, %v", c, err, r.Rejected)
 		}
 		return machine.Map()
 	}
 	begin := func(to uint32) *placementv1.Migration {
-		first, err := InitialMap("00112233445566778899aabbccddeeff", []NodeInfo{
+		first, err := InitialMap("00112233445566778899aabbccddeeff", []*placementv1.Node{
 			{Name: "n1", Address: "h1:1", Region: "eu"}, {Name: "n2", Address: "h2:1", Region: "eu"},
 			{Name: "n3", Address: "h3:1", Region: "eu"},
 		}, 2, 0)
@@ -108,13 +111,13 @@ func TestRecoverDuringMigration(t *testing.T) {
 			t.Fatal(err)
 		}
 		machine, _ = NewMachine(first, 1)
-		return apply(BeginMigration{
-			Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, To: to, BootstrapNode: 1,
-			Names: Selectors(first.Shards[1]), Actor: "ops",
+		return apply(&placementv1.BeginMigrationCommand{
+			Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, FromShard: 1, ToShard: to, BootstrapNode: 1,
+			Names: first.Shards[1].Owns, Actor: "ops",
 		}).Migrations[0]
 	}
 	lose := func(id uint32) *placementv1.Map {
-		return apply(RecoverShard{Shard: id, Replica: ShardByID(machine.Map(), id).Replicas[0].Id})
+		return apply(&placementv1.RecoverShardCommand{Shard: id, Replica: ShardByID(machine.Map(), id).Replicas[0].Id})
 	}
 	restarted := func(id uint32) bool { return ShardByID(machine.Map(), id).Replicas[0].RecoveredFrom != 0 }
 
@@ -123,7 +126,9 @@ func TestRecoverDuringMigration(t *testing.T) {
 		for _, id := range order {
 			lose(id)
 			// A report from before the recovery has no effect.
-			m := apply(RecordMigration{Migration: mig.Id, Moved: DecodeSelectors(mig.Names), Completed: true})
+			m := apply(&placementv1.RecordMigrationCommand{
+				Migration: mig.Id, Moved: EncodeSelectors(DecodeSelectors(mig.Names)), Completed: true,
+			})
 			if len(m.Migrations) == 0 || len(ShardByID(m, id).Replicas) != 1 || restarted(id) != (id != order[0]) {
 				t.Fatalf("order %v, after the recovery of shard %d: %v", order, id, m)
 			}
@@ -135,7 +140,7 @@ func TestRecoverDuringMigration(t *testing.T) {
 		if before := machine.Map(); lose(order[0]).Generation != before.Generation {
 			t.Errorf("order %v: a repeated command changed the map", order)
 		}
-		if apply(RecordMigration{Migration: mig.Id, Completed: true}); !restarted(order[0]) {
+		if apply(&placementv1.RecordMigrationCommand{Migration: mig.Id, Completed: true}); !restarted(order[0]) {
 			t.Errorf("order %v: the end of the migration did not restart shard %d", order, order[0])
 		}
 	}

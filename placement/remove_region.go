@@ -6,15 +6,6 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// RemoveRegion deletes the lock shards of a permanently lost region and decommissions its nodes. The shards must own no
-// names, so no lock is affected. The planner then moves the meta shard's replicas out of the region, after which its
-// nodes leave the map.
-//
-// The proposer must verify that the region is lost; the state machine cannot.
-type RemoveRegion struct {
-	Region string
-}
-
 // PinsIn returns the prefixes of the pins that are homed in the region, or have names that its shards own or migrate.
 func PinsIn(m *placementv1.Map, region string) (prefixes []string) {
 	for _, p := range m.Pins {
@@ -28,7 +19,10 @@ func PinsIn(m *placementv1.Map, region string) (prefixes []string) {
 	return prefixes
 }
 
-func (c RemoveRegion) apply(m *mutableMap) (bool, error) {
+// removeRegion deletes the lock shards of a permanently lost region and decommissions its nodes. The shards must own no
+// names, so no lock is affected. The planner then moves the meta shard's replicas out of the region, after which its
+// nodes leave the map. The proposer must verify that the region is lost; the state machine cannot.
+func (m *mutableMap) removeRegion(c *placementv1.RemoveRegionRequest) (bool, error) {
 	if !hasNodes(m.Map, c.Region) {
 		return false, ruleErrorf("region", "must have nodes; %.64q has none", c.Region)
 	}
@@ -64,10 +58,4 @@ func (c RemoveRegion) apply(m *mutableMap) (bool, error) {
 	}
 	return !slices.Equal(before.Shards, m.Shards) || !slices.Equal(before.Nodes, m.Nodes) ||
 		!slices.Equal(before.Pins, m.Pins), nil
-}
-
-func (c RemoveRegion) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_RemoveRegion{RemoveRegion: &placementv1.RemoveRegionCommand{Region: c.Region}},
-	}
 }

@@ -5,12 +5,13 @@ import (
 	"strings"
 	"testing"
 
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/protobuf/proto"
 )
 
 func TestRemoveRegion(t *testing.T) {
 	m := threeRegions(t, 1) // shards 1, 2 and 3 are in ap, eu and us
-	remove := RemoveRegion{"ap"}
+	remove := &placementv1.RemoveRegionRequest{Region: "ap"}
 	checkRoundTrip(t, remove)
 	rejected := func(c Command, want string) {
 		t.Helper()
@@ -18,13 +19,21 @@ func TestRemoveRegion(t *testing.T) {
 			t.Fatalf("%+v: got %v, want %q", c, res.Rejected, want)
 		}
 	}
-	rejected(RemoveRegion{"mars"}, "must have nodes")
-	must(t, m, SetPin{Prefix: "pay/", Region: "us", Fallbacks: []string{"ap", "eu"}, Actor: "ann"})
+	rejected(&placementv1.RemoveRegionRequest{Region: "mars"}, "must have nodes")
+	must(t, m, &placementv1.SetPinRequest{
+		Prefix: "pay/", Region: "us", Fallbacks: &placementv1.Fallbacks{Regions: []string{"ap", "eu"}}, Actor: "ann",
+	})
 	rejected(remove, "2 of the pins")
-	must(t, m, PromotePin{Region: "eu", From: []uint32{1}, Actor: "ann"})
+	must(t, m, &placementv1.PromotePinCommand{
+		Request: &placementv1.PromotePinRequest{Region: "eu", Actor: "ann"}, FromShards: []uint32{1},
+	})
 	rejected(remove, `such as "pay/"`) // pinned elsewhere, but not migrated
-	must(t, m, PromotePin{Prefix: "pay/", Region: "us", From: []uint32{1}, Actor: "ann"},
-		BeginMove{Shard: 1, Leave: []uint64{m.Map().Shards[1].Replicas[0].Id, m.Map().Shards[1].Replicas[1].Id},
+	must(t, m, &placementv1.PromotePinCommand{
+		Request: &placementv1.PromotePinRequest{Prefix: "pay/", Region: "us", Actor: "ann"}, FromShards: []uint32{1},
+	},
+		&placementv1.BeginMoveCommand{Shard: 1, Leave: []uint64{
+			m.Map().Shards[1].Replicas[0].Id, m.Map().Shards[1].Replicas[1].Id,
+		},
 			Actor: "ann"})
 
 	before, copied := m.Map(), proto.CloneOf(m.Map())

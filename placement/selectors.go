@@ -66,10 +66,9 @@ func SelectBetween(list []shard.Selector, first, last uint64) []shard.Selector {
 // maxCommandPrefixBytes bounds the total size of the prefixes in one command, well below MaxCommandBytes.
 const maxCommandPrefixBytes = 16 << 10
 
-// FitInCommand returns how many leading selectors of list fit in one command. It is at least 1 unless list is
-// empty.
-func FitInCommand(list []shard.Selector) (n int) {
-	bytes := 0
+// FitInCommand encodes as many leading selectors of list as fit in one command: at least one, unless list is empty.
+func FitInCommand(list []shard.Selector) []*placementv1.Selector {
+	n, bytes := 0, 0
 	for _, s := range list[:min(len(list), MaxSelectors)] {
 		bytes += len(s.Prefix)
 		for _, x := range s.Excluded {
@@ -80,7 +79,7 @@ func FitInCommand(list []shard.Selector) (n int) {
 		}
 		n++
 	}
-	return n
+	return EncodeSelectors(list[:n])
 }
 
 // SelectName returns the selector that contains name, narrowed to the name's hash, or false if there is none.

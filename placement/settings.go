@@ -2,129 +2,127 @@ package placement
 
 import (
 	"cmp"
-	"time"
+	"errors"
+	"fmt"
+	"slices"
 
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
+	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Defaults and bounds of Balance.
+// Limits of the cluster-wide settings.
 const (
-	DefaultReplaceAfter    = 10 * time.Minute
-	MinReplaceAfter        = 10 * time.Second
-	MaxReplaceAfter        = 7 * 24 * time.Hour
-	DefaultIncomingPerNode = 2
-	MaxIncomingPerNode     = 64
-	DefaultMaxOperators    = 32
-	DefaultReplicas        = 5
+	// MaxSettingsUpdateBytes bounds the encoded sections of one UpdateSettings, so that it fits in a command.
+	MaxSettingsUpdateBytes = MaxCommandBytes - 4<<10
+	// MaxStrictOnlyPatterns bounds the patterns, because every fast acquire is matched against all of them.
+	MaxStrictOnlyPatterns = 256
+	// maxClusterNameBytes allows for the name of a Kubernetes object.
+	maxClusterNameBytes = 63
 )
 
-// Balance holds the balancer's settings, with defaults filled in.
-type Balance struct {
-	// PausedBy is the admin that paused the balancer, or empty if it is running.
-	PausedBy, PauseReason string
-	// ReplaceAfter is how long a node must be down before its replicas are replaced.
-	ReplaceAfter time.Duration
-	// MaxIncomingPerNode bounds the replicas that the balancer adds to one node concurrently.
-	MaxIncomingPerNode int
-	// MaxOperators is the number of running operators at which the balancer stops starting new ones.
-	MaxOperators int
-	// Replicas is the replica count of lock shards in regions with enough nodes and zones.
-	Replicas int
+// ErrSettingsChanged rejects an UpdateSettings whose ExpectedVersion is not the current version.
+var ErrSettingsChanged error = &RuleError{
+	Field: "expected_version", Rule: "is not the current version: the settings were changed concurrently",
 }
 
-// BalanceOf returns the balancer settings of m.
-func BalanceOf(m *placementv1.Map) Balance {
-	b := m.GetBalance()
-	return Balance{
-		PausedBy: b.GetPausedBy(), PauseReason: b.GetPauseReason(),
-		ReplaceAfter:       cmp.Or(time.Duration(b.GetReplaceAfterMs())*time.Millisecond, DefaultReplaceAfter),
-		MaxIncomingPerNode: cmp.Or(int(b.GetMaxIncomingPerNode()), DefaultIncomingPerNode),
-		MaxOperators:       cmp.Or(int(b.GetMaxOperators()), DefaultMaxOperators),
-		Replicas:           cmp.Or(int(b.GetReplicas()), DefaultReplicas),
+// updateSettings handles any section: a new one needs only a field in placementv1.Settings and a check in
+// validateSettings. An update that changes nothing succeeds whatever its expected version, so that it can be retried
+// after an ambiguous result.
+func (m *mutableMap) updateSettings(c *placementv1.UpdateSettingsRequest) (bool, error) {
+	if size := proto.Size(c.Settings); size > MaxSettingsUpdateBytes {
+		return false, ruleErrorf("settings", "must have at most %d bytes, got %d", MaxSettingsUpdateBytes, size)
 	}
-}
-
-// UpdateBalance changes the balancer's settings. A nil field is left unchanged, and 0 selects the default.
-type UpdateBalance struct {
-	// PausedBy pauses the balancer in the name of that admin. An empty string resumes it.
-	PausedBy           *string
-	PauseReason        *string
-	ReplaceAfterMS     *uint64
-	MaxIncomingPerNode *uint64
-	MaxOperators       *uint64
-	Replicas           *uint64
-}
-
-func (c UpdateBalance) apply(m *mutableMap) (bool, error) {
-	b := m.balance()
-	old := proto.Clone(b)
-	if c.PausedBy != nil {
-		b.PausedBy = *c.PausedBy
+	if hasUnknownFields(c.Settings) {
+		return false, ruleErrorf("settings", "has fields that this server does not know; upgrade the cluster first")
 	}
-	if c.PauseReason != nil {
-		b.PauseReason = *c.PauseReason
-	}
-	if b.PausedBy == "" {
-		b.PauseReason = ""
-	}
-	if c.ReplaceAfterMS != nil {
-		b.ReplaceAfterMs = *c.ReplaceAfterMS
-	}
-	if c.Replicas != nil {
-		if err := CheckReplicas(*c.Replicas); err != nil {
-			return false, err
+	old := cmp.Or(m.Settings, new(placementv1.Settings))
+	next := proto.CloneOf(old)
+	sections := proto.CloneOf(c.Settings)
+	attributePause(old.Balance, sections.GetBalance(), c.Actor)
+	for field, section := range sections.ProtoReflect().Range {
+		switch {
+		case field.Kind() != protoreflect.MessageKind: // the version
+		case proto.Size(section.Message().Interface()) == 0:
+			next.ProtoReflect().Clear(field)
+		default:
+			next.ProtoReflect().Set(field, section)
 		}
-		b.Replicas = uint32(*c.Replicas)
 	}
-	for _, v := range []struct {
-		to   *uint32
-		from *uint64
-		max  uint64
-		name string
-	}{
-		{&b.MaxIncomingPerNode, c.MaxIncomingPerNode, MaxIncomingPerNode, "max_incoming_per_node"},
-		{&b.MaxOperators, c.MaxOperators, MaxOperators, "max_operators"},
-	} {
-		if v.from == nil {
-			continue
-		}
-		if *v.from > v.max {
-			return false, ruleErrorf(v.name, "must be 1 to %d, or 0 for the default, not %d", v.max, *v.from)
-		}
-		*v.to = uint32(*v.from)
+	if proto.Equal(old, next) {
+		return false, nil
 	}
-	if err := validateBalance(b); err != nil {
-		return false, err
+	if c.ExpectedVersion != nil && *c.ExpectedVersion != old.Version {
+		return false, ErrSettingsChanged
 	}
-	return !proto.Equal(old, b), nil
+	next.Version++
+	m.Settings = next
+	return true, nil
 }
 
-func validateBalance(b *placementv1.Balance) error {
-	if err := checkText("paused_by", b.GetPausedBy(), MaxLabelBytes); err != nil {
-		return err
-	}
-	if err := checkText("pause_reason", b.GetPauseReason(), MaxReasonBytes); err != nil {
-		return err
-	}
-	lo, hi := uint64(MinReplaceAfter.Milliseconds()), uint64(MaxReplaceAfter.Milliseconds())
-	if ms := b.GetReplaceAfterMs(); ms != 0 && (ms < lo || ms > hi) {
-		return ruleErrorf("replace_after_ms", "must be %d to %d, or 0 for the default, not %d", lo, hi, ms)
-	}
-	if n := b.GetMaxIncomingPerNode(); n > MaxIncomingPerNode {
-		return ruleErrorf("max_incoming_per_node", "must be 1 to %d, or 0 for the default, not %d",
-			MaxIncomingPerNode, n)
-	}
-	if n := b.GetMaxOperators(); n > MaxOperators {
-		return ruleErrorf("max_operators", "must be 1 to %d, or 0 for the default, not %d", MaxOperators, n)
-	}
-	return CheckReplicas(uint64(b.GetReplicas()))
+// validateSettings checks every section. s and its sections may be nil.
+func validateSettings(s *placementv1.Settings) error {
+	return cmp.Or(
+		CheckStrictOnly(s.GetStrictOnly().GetPatterns()),
+		checkPolicy(s.GetPolicy()),
+		checkQuotas(s.GetQuotas()),
+		checkDisplay(s.GetDisplay()),
+		checkBalance(s.GetBalance()),
+	)
 }
 
-// CheckReplicas returns a *RuleError unless n is a valid replica count setting: 3, 5, or 0 for the default.
-func CheckReplicas(n uint64) error {
-	if n != 0 && n != 3 && n != 5 {
-		return ruleErrorf("replicas", "must be 3 or 5, or 0 for the default, not %d", n)
+func checkPolicy(doc *placementv1.Policy) error {
+	if doc == nil {
+		return nil
+	}
+	if _, err := policy.Compile(doc); err != nil {
+		return ruleErrorf("policy", "is invalid: %v", err)
+	}
+	return nil
+}
+
+func checkQuotas(quotas *placementv1.Quotas) error {
+	if err := quota.Validate(quotas); err != nil {
+		return ruleErrorf("quotas", "must be valid: %v", err)
+	}
+	return nil
+}
+
+func checkDisplay(d *placementv1.Display) error {
+	if d == nil {
+		return nil
+	}
+	return CheckClusterName(d.Name)
+}
+
+// CheckClusterName returns a *RuleError unless name is a valid name of a cluster.
+func CheckClusterName(name string) error {
+	if len(name) > maxClusterNameBytes || shard.ValidateName(name) != nil {
+		return ruleErrorf("name", "must be 1 to %d bytes of UTF-8 without control characters", maxClusterNameBytes)
+	}
+	return nil
+}
+
+// ClusterName returns the name that an admin has given the cluster, or else the start of its ID. m may be nil.
+func ClusterName(m *placementv1.Map) string {
+	return cmp.Or(m.GetSettings().GetDisplay().GetName(), fmt.Sprintf("%.8s", m.GetClusterId()))
+}
+
+// CheckStrictOnly returns a *RuleError unless patterns is a valid list of strict-only patterns.
+func CheckStrictOnly(patterns []string) error {
+	if len(patterns) > MaxStrictOnlyPatterns {
+		return ruleErrorf("strict_only", "must have at most %d patterns, got %d", MaxStrictOnlyPatterns, len(patterns))
+	}
+	for i, pattern := range patterns {
+		if bad, ok := errors.AsType[*shard.RuleError](shard.ValidateName(pattern)); ok {
+			return ruleErrorf("strict_only", "pattern %.64q %s", pattern, bad.Rule)
+		}
+		if slices.Contains(patterns[:i], pattern) {
+			return ruleErrorf("strict_only", "must have distinct patterns; %q appears twice", pattern)
+		}
 	}
 	return nil
 }

@@ -1,31 +1,60 @@
 package placement
 
 import (
+	"cmp"
+	"slices"
+
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// Spread holds the constraints on a shard's replicas. It is derived from the map alone, so the planner and
-// command validation agree on it.
+// Spread holds the constraints on a shard's replicas. While no node is dead it is derived from the map alone, so the
+// planner and command validation agree on it.
 type Spread struct {
 	// Replicas is the target count. It is 0 if the topology supports none, in which case shards keep their
 	// current count.
 	Replicas int
 	// Zones and Regions require that a quorum survive the loss of any one zone or region.
 	Zones, Regions bool
+	// Degraded is set if dead nodes were left out, and BestEffort if no layout on the others satisfies Zones.
+	Degraded, BestEffort bool
 }
 
 // SpreadOf returns the constraints for a region's lock shards or for the meta shard. Decommissioning nodes
-// are ignored. Nodes that are down count, because they may return and their replicas can be replaced without
-// changing the target count.
+// are ignored. Nodes that are down count, because they may return.
 func SpreadOf(m *placementv1.Map, region string, meta bool) Spread {
-	var nodes []NodeInfo
-	zones := make(map[string]bool)
+	return spreadOver(m, hostsOf(m, region, meta), meta)
+}
+
+// LiveSpreadOf is like SpreadOf, but for the nodes that are not dead. It equals SpreadOf if fewer than three of them
+// remain: a single voter would not survive the loss of its disk, and two tolerate no more failures than three.
+func LiveSpreadOf(m *placementv1.Map, region string, meta bool, dead func(node uint64) bool) Spread {
+	all := hostsOf(m, region, meta)
+	live := slices.DeleteFunc(slices.Clone(all), func(n *placementv1.Node) bool { return dead(n.Id) })
+	if len(live) == len(all) || len(live) < 3 {
+		return spreadOver(m, all, meta)
+	}
+	s := spreadOver(m, live, meta)
+	if s.Degraded = true; s.Replicas == 0 { // two zones remain
+		limit := int(BalanceOf(m).Replicas)
+		if meta {
+			limit = DefaultReplicas
+		}
+		s.Replicas, s.BestEffort = min(limit, (len(live)-1)|1, cmp.Or(spreadOver(m, all, meta).Replicas, limit)), true
+	}
+	return s
+}
+
+// hostsOf returns the nodes that may host a region's lock shards or the meta shard.
+func hostsOf(m *placementv1.Map, region string, meta bool) (nodes []*placementv1.Node) {
 	for _, n := range m.GetNodes() {
 		if n.State != placementv1.NodeState_NODE_STATE_DECOMMISSIONING && (meta || n.Region == region) {
-			nodes = append(nodes, NodeInfo{ID: n.Id, Name: n.Name, Region: n.Region, Zone: n.Zone})
-			zones[n.Region+"/"+n.Zone] = true
+			nodes = append(nodes, n)
 		}
 	}
+	return nodes
+}
+
+func spreadOver(m *placementv1.Map, nodes []*placementv1.Node, meta bool) Spread {
 	if len(nodes) == 0 {
 		return Spread{}
 	}
@@ -34,10 +63,12 @@ func SpreadOf(m *placementv1.Map, region string, meta bool) Spread {
 	if meta {
 		factor, rule, err = metaFactor(nodes)
 	} else {
-		factor, rule, err = replicationFactor(region, nodes, BalanceOf(m).Replicas)
+		factor, rule, err = replicationFactor(nodes[0].Region, nodes, int(BalanceOf(m).Replicas))
 	}
 	if err != nil {
-		return Spread{Zones: len(zones) > 1}
+		return Spread{Zones: slices.ContainsFunc(nodes, func(n *placementv1.Node) bool {
+			return zoneKey(n) != zoneKey(nodes[0])
+		})}
 	}
 	return Spread{Replicas: factor, Zones: rule.perZone < factor, Regions: rule.perRegion < factor}
 }
@@ -78,7 +109,7 @@ type spreadRule struct {
 
 // replicationFactor returns the replica count for a region's shards, capped by limit, and the bound on
 // replicas per zone.
-func replicationFactor(region string, nodes []NodeInfo, limit int) (int, spreadRule, error) {
+func replicationFactor(region string, nodes []*placementv1.Node, limit int) (int, spreadRule, error) {
 	zones := make(map[string]int)
 	for _, n := range nodes {
 		zones[n.Zone]++
@@ -117,7 +148,7 @@ func replicationFactor(region string, nodes []NodeInfo, limit int) (int, spreadR
 
 // metaFactor returns the replica count and bounds for the meta shard, which spans regions. A per-region bound
 // applies only with three or more regions, because no layout over two survives the loss of either.
-func metaFactor(nodes []NodeInfo) (int, spreadRule, error) {
+func metaFactor(nodes []*placementv1.Node) (int, spreadRule, error) {
 	regions := make(map[string]int)
 	for _, n := range nodes {
 		regions[n.Region]++
@@ -150,7 +181,7 @@ func metaFactor(nodes []NodeInfo) (int, spreadRule, error) {
 }
 
 // fits reports whether a shard with the given replication factor can be placed within the rule's bounds.
-func fits(nodes []NodeInfo, factor int, rule spreadRule) bool {
+func fits(nodes []*placementv1.Node, factor int, rule spreadRule) bool {
 	zones, regions := make(map[string]int), make(map[string]int)
 	fit := 0
 	for _, n := range nodes {
@@ -164,4 +195,4 @@ func fits(nodes []NodeInfo, factor int, rule spreadRule) bool {
 }
 
 // zoneKey distinguishes zones of the same name in different regions.
-func zoneKey(n NodeInfo) string { return n.Region + "/" + n.Zone }
+func zoneKey(n *placementv1.Node) string { return n.Region + "/" + n.Zone }

@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"slices"
@@ -112,7 +113,7 @@ func Validate(m *placementv1.Map) error {
 			return ruleErrorf("nodes", "must have increasing ids in [1, next_node_id=%d)", m.NextNodeId)
 		}
 		last = n.Id
-		if err := checkNode(n.Name, n.Address, n.HttpAddress, n.GatewayAddress, n.Region, n.Zone); err != nil {
+		if err := checkNode(n); err != nil {
 			return err
 		}
 		if names[n.Name] || addresses[n.Address] {
@@ -131,9 +132,6 @@ func Validate(m *placementv1.Map) error {
 		return err
 	}
 	if err := validateMigrations(m); err != nil {
-		return err
-	}
-	if err := validateBalance(m.Balance); err != nil {
 		return err
 	}
 	if err := validateSettings(m.Settings); err != nil {
@@ -227,18 +225,16 @@ func validateOperators(m *placementv1.Map) error {
 	return nil
 }
 
-func checkNode(name, address, httpAddress, gatewayAddress, region, zone string) error {
-	for _, err := range []error{
-		checkLabel("name", name, false),
-		checkAddress("address", address, false),
-		checkAddress("http_address", httpAddress, true),
-		checkAddress("gateway_address", gatewayAddress, true),
-		checkLabel("region", region, false),
-		checkLabel("zone", zone, true),
-	} {
-		if err != nil {
-			return fmt.Errorf("node %q: %w", name, err)
-		}
+func checkNode(n *placementv1.Node) error {
+	if err := cmp.Or(
+		checkLabel("name", n.Name, false),
+		checkAddress("address", n.Address, false),
+		checkAddress("http_address", n.HttpAddress, true),
+		checkAddress("gateway_address", n.GatewayAddress, true),
+		checkLabel("region", n.Region, false),
+		checkLabel("zone", n.Zone, true),
+	); err != nil {
+		return fmt.Errorf("node %q: %w", n.Name, err)
 	}
 	return nil
 }
@@ -246,10 +242,7 @@ func checkNode(name, address, httpAddress, gatewayAddress, region, zone string) 
 // CheckActor validates the actor and reason recorded with a change: printable text of at most MaxLabelBytes
 // and MaxReasonBytes. The error is a *RuleError.
 func CheckActor(actor, reason string) error {
-	if err := checkText("actor", actor, MaxLabelBytes); err != nil {
-		return err
-	}
-	return checkText("reason", reason, MaxReasonBytes)
+	return cmp.Or(checkText("actor", actor, MaxLabelBytes), checkText("reason", reason, MaxReasonBytes))
 }
 
 // checkText requires at most limit bytes of printable UTF-8.

@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/reflect/protopath"
+	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 // The range of cluster versions in which this build can run. CONTRIBUTING.md describes when to raise them.
@@ -36,51 +38,37 @@ func CheckVersion(m *placementv1.Map) error {
 	return nil
 }
 
-// gatedCommand is a Command that the builds of some cluster version cannot decode.
-type gatedCommand interface {
-	// clusterVersion returns the version that introduced the command, or the newest of the fields that it sets.
-	clusterVersion() uint32
-}
+// fieldVersions has the cluster version that introduced a field of placementv1.Command, or of a message within it, by
+// the field's full name. The fields of version 1 are not listed.
+var fieldVersions = map[protoreflect.FullName]uint32{}
 
 // CheckEnabled returns a *RuleError if c must not be proposed at the cluster version of m. The state machine cannot
 // make this check, because an older replica stops before it can reject the command.
 func CheckEnabled(m *placementv1.Map, c Command) error {
-	if g, ok := c.(gatedCommand); ok && g.clusterVersion() > VersionOf(m) {
+	var needed uint32
+	walk(entryOf(c), func(s protopath.Step) {
+		if f := s.FieldDescriptor(); f != nil {
+			needed = max(needed, fieldVersions[f.FullName()])
+		}
+	})
+	if needed > VersionOf(m) {
 		return ruleErrorf("cluster_version", "must be at least %d for this change, but is %d: see mortise cluster "+
-			"upgrade status", g.clusterVersion(), VersionOf(m))
+			"upgrade status", needed, VersionOf(m))
 	}
 	return nil
 }
 
-// FinalizeUpgrade raises the cluster version. Builds of every version decode it, and those that do not support the new
-// version stop at it.
-//
-// The proposer must verify with UpgradeBlockers that all nodes support the version; the state machine cannot.
-type FinalizeUpgrade struct {
-	Version uint32
-	// NextNodeID is that of the map whose nodes were verified. The command is rejected if a node has joined since.
-	NextNodeID uint64
-}
-
-func (c FinalizeUpgrade) apply(m *mutableMap) (bool, error) {
+func (m *mutableMap) finalizeUpgrade(c *placementv1.FinalizeUpgradeCommand) (bool, error) {
 	switch current := VersionOf(m.Map); {
 	case c.Version == current:
 		return false, nil
 	case c.Version < current:
 		return false, ruleErrorf("version", "must not be below the cluster version, %d", current)
-	case c.NextNodeID != m.NextNodeId:
+	case c.NextNodeId != m.NextNodeId:
 		return false, &RuleError{"nodes", "must not change while an upgrade is finalized; try again"}
 	}
 	m.ClusterVersion = c.Version
 	return true, nil
-}
-
-func (c FinalizeUpgrade) toProto() *placementv1.Command {
-	return &placementv1.Command{
-		Kind: &placementv1.Command_FinalizeUpgrade{
-			FinalizeUpgrade: &placementv1.FinalizeUpgradeCommand{Version: c.Version, NextNodeId: c.NextNodeID},
-		},
-	}
 }
 
 // UpgradeTarget returns the newest cluster version that any reachable node supports.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
@@ -13,9 +14,9 @@ import (
 // TestUnsupportedVersionStopsReplica checks that a replica neither adopts nor skips an upgrade beyond its build (M21).
 func TestUnsupportedVersionStopsReplica(t *testing.T) {
 	m := testMachine(t)
-	upgrade := FinalizeUpgrade{Version: MaxClusterVersion + 1, NextNodeID: m.Map().NextNodeId}
+	upgrade := &placementv1.FinalizeUpgradeCommand{Version: MaxClusterVersion + 1, NextNodeId: m.Map().NextNodeId}
 	checkRoundTrip(t, upgrade)
-	if _, err := m.Apply(11, 6, EncodeCommand(upgrade)); !errors.Is(err, ErrIncompatible) || m.Applied() != 10 ||
+	if _, err := m.Apply(11, 6, encode(t, upgrade)); !errors.Is(err, ErrIncompatible) || m.Applied() != 10 ||
 		VersionOf(m.Map()) != MaxClusterVersion {
 		t.Errorf("got %v, applied index %d and version %d", err, m.Applied(), VersionOf(m.Map()))
 	}
@@ -26,13 +27,15 @@ func TestUnsupportedVersionStopsReplica(t *testing.T) {
 	if _, err := Restore(bytes.NewReader((&Snapshot{11, newer}).Bytes())); !errors.Is(err, ErrIncompatible) {
 		t.Errorf("restoring a newer snapshot: %v", err)
 	}
-	if _, err := RecoverMeta(newer, newer.Shards[0].Replicas[0].Id); !errors.Is(err, ErrIncompatible) {
+	if _, err := RecoverMeta(newer, newer.Shards[0].Replicas[0].Id, time.Time{}); !errors.Is(err, ErrIncompatible) {
 		t.Errorf("recovering from a newer map: %v", err)
 	}
 	if same, err := Preview(newer, upgrade); same != newer || err != nil {
 		t.Errorf("repeated upgrade: %v, want a no-op", err)
 	}
-	if _, err := Preview(newer, FinalizeUpgrade{MaxClusterVersion, newer.NextNodeId}); err == nil {
+	if _, err := Preview(newer, &placementv1.FinalizeUpgradeCommand{
+		Version: MaxClusterVersion, NextNodeId: newer.NextNodeId,
+	}); err == nil {
 		t.Error("the version was lowered")
 	}
 	must(t, m, join("n4", "a"))
@@ -41,16 +44,19 @@ func TestUnsupportedVersionStopsReplica(t *testing.T) {
 	}
 }
 
-type futureCommand struct{ RemovePin }
-
-func (futureCommand) clusterVersion() uint32 { return 2 }
-
 func TestCheckEnabled(t *testing.T) {
+	fieldVersions["mortise.placement.v1.Command.remove_pin"], fieldVersions["mortise.placement.v1.Display.name"] = 2, 2
+	defer clear(fieldVersions)
 	v1, v2 := &placementv1.Map{ClusterVersion: 1}, &placementv1.Map{ClusterVersion: 2}
-	if CheckEnabled(v1, futureCommand{}) == nil {
-		t.Error("a command of version 2 is enabled at version 1")
+	for _, c := range []Command{
+		new(placementv1.RemovePinRequest),
+		&placementv1.UpdateSettingsRequest{Settings: &placementv1.Settings{Display: &placementv1.Display{Name: "a"}}},
+	} {
+		if CheckEnabled(v1, c) == nil || CheckEnabled(v2, c) != nil {
+			t.Errorf("%T %v must be enabled from version 2 on", c, c)
+		}
 	}
-	if err := errors.Join(CheckEnabled(v2, futureCommand{}), CheckEnabled(v1, RemovePin{})); err != nil {
+	if err := CheckEnabled(v1, &placementv1.UpdateSettingsRequest{Settings: strictOnly("a")}); err != nil {
 		t.Error(err)
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 )
@@ -100,7 +101,7 @@ func (c *Client) Close(ctx context.Context) error {
 	errs := make([]error, len(list))
 	var wg sync.WaitGroup
 	for i, s := range list {
-		wg.Go(func() { errs[i] = s.Close(ctx) })
+		compat.Go(&wg, func() { errs[i] = s.Close(ctx) })
 	}
 	wg.Wait()
 	if c.strictOnly != nil {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 )
@@ -25,17 +26,17 @@ import (
 // Limits and defaults.
 const (
 	// DefaultSessionTTL, MinSessionTTL and MaxSessionTTL apply to Config.SessionTTL.
-	DefaultSessionTTL = 10 * time.Second
-	MinSessionTTL     = time.Second
-	MaxSessionTTL     = 10 * time.Minute
+	DefaultSessionTTL = lockv1.DefaultTTL // 10 s
+	MinSessionTTL     = lockv1.MinTTL     // 1 s
+	MaxSessionTTL     = lockv1.MaxTTL     // 10 min
 	// MaxNameBytes is the maximum length of a lock name, including its namespace.
-	MaxNameBytes = 512
+	MaxNameBytes = lockv1.MaxNameBytes // 512
 	// MaxClientNameBytes is the maximum length of Config.ClientName.
-	MaxClientNameBytes = 256
+	MaxClientNameBytes = lockv1.MaxClientBytes // 256
 	// DefaultDriftPPM tolerates client and server clock rates that are each off by 1%.
 	DefaultDriftPPM = 21_000
 	// MaxPermits is the maximum capacity of a counted lock.
-	MaxPermits = 1 << 20
+	MaxPermits = lockv1.MaxPermits // 1,048,576
 )
 
 // Config configures a [Client]. Only Endpoints is required.
@@ -120,7 +121,7 @@ func (c Config) WithDefaults() Config {
 	c.Retry.Base = cmp.Or(c.Retry.Base, min(25*time.Millisecond, cmp.Or(c.Retry.Max, maxRetryDelay)))
 	c.Retry.Max = cmp.Or(c.Retry.Max, max(2*time.Second, c.Retry.Base))
 	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
+		c.Logger = slog.New(compat.DiscardHandler)
 	}
 	if c.rand == nil {
 		c.rand = rand.Uint64

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -80,7 +81,7 @@ func lockInfoFromProto(r *lockv1.DescribeResponse) LockInfo {
 func (c *clientState) describe(ctx context.Context, name, version string) (LockInfo, string, error) {
 	req, wait := &lockv1.DescribeRequest{Name: name}, time.Duration(0)
 	if version != "" {
-		req.Version, req.WaitMs, wait = version, new(uint64(watchWait.Milliseconds())), watchWait
+		req.Version, req.WaitMs, wait = version, compat.New(uint64(watchWait.Milliseconds())), watchWait
 	}
 	var r *lockv1.DescribeResponse
 	err := c.unary(ctx, wait, func(ctx context.Context, api lockv1.LockServiceClient) (err error) {
@@ -147,7 +148,7 @@ func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, er
 		prefix = strings.TrimSuffix(c.ns, "/") + "/" + prefix
 	}
 	return func(yield func(LockInfo, error) bool) {
-		req := &lockv1.ListRequest{Prefix: prefix, PageSize: new(uint32(listPageSize))}
+		req := &lockv1.ListRequest{Prefix: prefix, PageSize: compat.New(uint32(listPageSize))}
 		if err := checkText(prefix, MaxNameBytes); err != nil && prefix != "" {
 			yield(LockInfo{}, fmt.Errorf("%w: prefix including namespace %w", ErrInvalid, err))
 			return

@@ -23,7 +23,7 @@ import (
 // The error wraps [ErrInvalid] if MORTISE_TLS is not a boolean. [Open] validates the other values.
 func ConfigFromEnv() (Config, error) {
 	cfg := Config{ClusterID: os.Getenv("MORTISE_CLUSTER_ID")}
-	for e := range strings.SplitSeq(cmp.Or(os.Getenv("MORTISE_ENDPOINTS"), "127.0.0.1:7420"), ",") {
+	for _, e := range strings.Split(cmp.Or(os.Getenv("MORTISE_ENDPOINTS"), "127.0.0.1:7420"), ",") {
 		if e = strings.TrimSpace(e); e != "" {
 			cfg.Endpoints = append(cfg.Endpoints, e)
 		}

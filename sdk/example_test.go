@@ -38,7 +38,8 @@ func ExampleClient_Do() {
 		// ctx is cancelled if the lock is lost.
 		return makeReport(ctx, g.Token())
 	})
-	if lost, ok := errors.AsType[*mortise.LostError](err); ok {
+	var lost *mortise.LostError
+	if errors.As(err, &lost) {
 		log.Printf("lost the lock while working: %v", lost.Reason)
 	}
 }
@@ -52,7 +53,8 @@ func ExampleClient_TryLock() {
 	defer client.Close(ctx)
 
 	grant, err := client.TryLock(ctx, "cleanup", mortise.WithMaxHold(time.Minute))
-	if held, ok := errors.AsType[*mortise.HeldError](err); ok {
+	var held *mortise.HeldError
+	if errors.As(err, &held) {
 		fmt.Println("busy:", held.Holder.ClientName)
 		return
 	}

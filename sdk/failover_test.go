@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
+	"github.com/mortise-lock/mortise/sdk/internal/memservice"
 	"google.golang.org/grpc"
 )
 

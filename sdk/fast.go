@@ -14,6 +14,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
+	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
 
 const (
@@ -24,7 +25,7 @@ const (
 	maxBackgroundReleases = 256
 )
 
-// fastTier holds a session's fast grants and runs their operations on a backend. See docs/design/fast-tier.md.
+// fastTier holds a session's fast grants and runs their operations on a backend. See docs/internals/fast-tier.md.
 type fastTier struct {
 	s *Session
 	// external is Config.FastBackend. If it is nil, operations use the stream.
@@ -70,7 +71,7 @@ func (t *fastTier) do(ctx context.Context, op fast.Op) (fast.Result, error) {
 
 // retryAfter returns the backoff after a failed attempt, and whether the failure is transient.
 func (t *fastTier) retryAfter(err error, try int) (time.Duration, bool) {
-	e, ok := errors.AsType[*serviceError](err)
+	e, ok := compat.AsType[*serviceError](err)
 	if !ok {
 		return t.pollDelay(try), errors.Is(err, ErrUnavailable)
 	}
@@ -275,7 +276,7 @@ func (t *fastTier) close() {
 	defer cancel()
 	var wg sync.WaitGroup
 	for first := range min(len(ops), maxBackgroundReleases) {
-		wg.Go(func() {
+		compat.Go(&wg, func() {
 			for i := first; i < len(ops) && ctx.Err() == nil; i += maxBackgroundReleases {
 				_, _ = t.do(ctx, ops[i])
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/mortise-lock/mortise/proto/fast"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
+	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
 
 // noLease is the shared lease of all fast grants. It is never extended.
@@ -88,7 +89,7 @@ func (h *fastHold) renew() {
 	for try := 0; ; try++ {
 		sentAt := s.clock()
 		result, err := t.do(ctx, h.op(fast.Extend))
-		if e, _ := errors.AsType[*serviceError](err); err == nil || errors.Is(err, ErrDenied) {
+		if e, _ := compat.AsType[*serviceError](err); err == nil || errors.Is(err, ErrDenied) {
 			h.denial.Store(e)
 		}
 		switch {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -70,8 +71,8 @@ func (c *Client) Lock(ctx context.Context, name string, opts ...AcquireOption) (
 }
 
 // TryLock is like [Client.Lock], but returns a [*HeldError] instead of queueing, and [ErrQuota] if the
-// cluster is overloaded or a quota still rejects it after one retry delay. If the cluster is unreachable, it returns
-// [ErrUnavailable] after at most [TryLimit].
+// cluster is overloaded, or a quota or a shortage of memory still rejects it after one retry delay. If the cluster is
+// unreachable, it returns [ErrUnavailable] after at most [TryLimit].
 func (c *Client) TryLock(ctx context.Context, name string, opts ...AcquireOption) (*Grant, error) {
 	return c.acquire(ctx, name, acquireKind{mode: Exclusive}, opts)
 }
@@ -293,8 +294,9 @@ func (g *Grant) acquireError(r *core.Result) error {
 }
 
 func (g *Grant) heldError(r *core.Result) *HeldError {
-	e := &HeldError{Name: g.name, Holder: firstHolder(r.Holders), Position: int(r.Position)}
-	e.SameClient = e.Holder.ClientName == g.s.c.cfg.ClientName
+	own := slices.IndexFunc(r.Holders, func(h *lockv1.Holder) bool { return h.GetClient() == g.s.c.cfg.ClientName })
+	e := &HeldError{Name: g.name, Position: int(r.Position), Stale: r.Kind == core.ResultQueued, SameClient: own >= 0}
+	e.Holder = firstHolder(r.Holders[max(own, 0):])
 	return e
 }
 
@@ -307,7 +309,7 @@ func (g *Grant) cancelAcquire(ctx context.Context, call *acquireCall) error {
 	var last error
 	live := false
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		queued, rejected, last, live = call.queued, cmp.Or(call.rejection, c.OverQuota()), s.streamErr, c.Live()
+		queued, rejected, last, live = call.queued, cmp.Or(call.rejection, c.Rejection()), s.streamErr, c.Live()
 		g.settled = true
 		c.Cancel(now, g.id, out)
 	})

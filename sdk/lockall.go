@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+
+	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
 
 // LockAll acquires exclusive locks on all names, or on none. It takes them one at a time in byte order, as by
@@ -99,7 +101,7 @@ func (gs *Grants) Release(ctx context.Context) error {
 	errs := make([]error, len(gs.grants))
 	var wg sync.WaitGroup
 	for i, g := range gs.grants {
-		wg.Go(func() { errs[i] = g.Release(ctx) })
+		compat.Go(&wg, func() { errs[i] = g.Release(ctx) })
 	}
 	wg.Wait()
 	return errors.Join(errs...)

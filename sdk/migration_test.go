@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
+	"github.com/mortise-lock/mortise/sdk/internal/memservice"
 )
 
 // A migrated grant is renewed at the destination. A grant frozen for longer than its lease is lost on time,

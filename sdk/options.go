@@ -5,7 +5,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/mortise-lock/mortise/sdk/core"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
 // AcquireOption configures one acquire. A nil or out-of-range option makes the acquire fail with
@@ -36,9 +36,9 @@ func (f acquireOption) applyAcquire(s *acquireSettings) { f(s) }
 // delay, so call [Grant.Release] only after work has stopped.
 func WithLockDelay(d time.Duration) AcquireOption {
 	return acquireOption(func(s *acquireSettings) {
-		if d < 0 || d > core.MaxLockDelay {
+		if d < 0 || d > lockv1.MaxLockDelay {
 			s.errs = append(s.errs, fmt.Errorf("%w: lock delay must be 0 to %v (got %v)",
-				ErrInvalid, core.MaxLockDelay, d))
+				ErrInvalid, lockv1.MaxLockDelay, d))
 		}
 		s.lockDelay = d
 	})
@@ -58,8 +58,8 @@ func WithMaxHold(d time.Duration) AcquireOption {
 
 // Bounds of [WithMinHold] and [WithValue].
 const (
-	MaxMinHold    = time.Hour
-	MaxValueBytes = 1024
+	MaxMinHold    = lockv1.MaxMinHold    // 7 days
+	MaxValueBytes = lockv1.MaxValueBytes // 1,024
 )
 
 // WithMinHold keeps the lock unavailable until d after the grant, even if it is released or lost earlier. With

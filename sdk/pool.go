@@ -7,6 +7,7 @@ import (
 
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/proto/rpc"
+	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 )
@@ -40,7 +41,7 @@ func newPool(cfg Config) *pool {
 		r := newHostResolver(endpoint, cfg.lookup)
 		p.resolvers = append(p.resolvers, r)
 		if r != nil {
-			p.lookups.Go(func() { r.run(ctx) })
+			compat.Go(&p.lookups, func() { r.run(ctx) })
 		}
 	}
 	return p
@@ -90,7 +91,7 @@ func (p *pool) get(endpoint int, forceNew bool) (*conn, error) {
 	case (*cur).is(connectivity.Ready) && (*cur).abandoned:
 		// The handshake finished after its dial timed out, so this connection is as good as new. Replacing it
 		// would add handshakes just when they are slow.
-	case forceNew:
+	case forceNew, (*cur).is(connectivity.TransientFailure):
 		p.retire(cur)
 	}
 	c := *cur
@@ -101,9 +102,6 @@ func (p *pool) get(endpoint int, forceNew bool) (*conn, error) {
 		}
 		c = &conn{endpoint: endpoint, cc: cc}
 		p.conns[endpoint] = c
-	}
-	if c.cc.GetState() == connectivity.TransientFailure {
-		c.cc.ResetConnectBackoff()
 	}
 	c.users++
 	c.abandoned = false
@@ -131,16 +129,34 @@ func (p *pool) retire(slot **conn) {
 func (p *pool) put(c *conn, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	switch reason.Of(failureOf(err)) {
+	retire := false
+	switch f := failureOf(err); reason.Of(f) {
 	case reason.WrongCluster, reason.CredentialMissing, reason.CredentialInvalid, reason.CredentialExpired,
 		reason.CredentialRevoked:
-		if p.conns[c.endpoint] == c {
-			p.retire(&p.conns[c.endpoint]) // the address or the client certificate may be outdated
-		}
+		retire = true // the address or the client certificate may be outdated
+	case reason.Overloaded: // the connection would cost the gateway memory and pings, and time out before the retry
+		retire = c.users == 1 && f.Detail.RetryAfterMs > uint64(rpc.SDKIdleTimeout.Milliseconds())
+	}
+	if retire && p.conns[c.endpoint] == c {
+		p.retire(&p.conns[c.endpoint])
 	}
 	c.users--
 	c.abandoned = !c.is(connectivity.Ready)
 	p.closeIfUnused(c)
+}
+
+// closeSpares closes the connections that have no users. It is called when a new session has found a gateway, so that
+// the attempts at other gateways end.
+func (p *pool) closeSpares() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, conns := range [][]*conn{p.conns, p.slow} {
+		for i, c := range conns {
+			if c != nil && c.users == 0 {
+				p.retire(&conns[i])
+			}
+		}
+	}
 }
 
 // closeIfUnused closes a retired connection that has no users. It requires mu.

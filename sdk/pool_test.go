@@ -3,9 +3,13 @@ package mortise
 import (
 	"context"
 	"net"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
+	"github.com/mortise-lock/mortise/proto/await"
 	"google.golang.org/grpc"
 )
 
@@ -45,4 +49,39 @@ func TestPoolReusesLateHandshake(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Gateways that are slow to complete handshakes get one from each client, and keep only the one that is used.
+func TestSlowGatewaysGetNoFurtherHandshakes(t *testing.T) {
+	endpoints := []string{"g1:1", "g2:1", "g3:1"}
+	withCluster(t, endpoints, func(t *testing.T, b *testCluster) {
+		var dials, open atomic.Int32
+		dialer := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+			dials.Add(1)
+			if !await.Sleep(ctx, 15*time.Second) {
+				return nil, ctx.Err()
+			}
+			c, err := b.dial(ctx, addr)
+			open.Add(1)
+			return &countedConn{Conn: c, open: &open}, err
+		})
+		c := b.open(Config{Endpoints: endpoints, DialOptions: []grpc.DialOption{dialer}})
+		g, err := c.Lock(t.Context(), "job")
+		must(t, g, err)
+		time.Sleep(5 * time.Second)
+		if dials.Load() != 3 || open.Load() != 1 {
+			t.Errorf("got %d dials and %d open connections, want 3 and 1", dials.Load(), open.Load())
+		}
+	})
+}
+
+type countedConn struct {
+	net.Conn
+	open   *atomic.Int32
+	closed sync.Once
+}
+
+func (c *countedConn) Close() error {
+	c.closed.Do(func() { c.open.Add(-1) })
+	return c.Conn.Close()
 }

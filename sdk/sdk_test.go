@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
+	"github.com/mortise-lock/mortise/sdk/internal/memservice"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
 )

@@ -4,12 +4,14 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
+	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
 
 // State is the health of a [Session]. Use [Grant.Err] to check an individual lock.
@@ -167,6 +169,14 @@ func (s *Session) arm(wake, now core.Time) {
 }
 
 func (s *Session) tick() {
+	s.mu.Lock()
+	connecting := !s.core.Live()
+	s.mu.Unlock()
+	if connecting {
+		// Timers overtake the queue of runnable goroutines in which a handshake waits. Yielding makes the tick as late
+		// as that queue is long, so that the session does not blame the gateway.
+		runtime.Gosched()
+	}
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		s.timerAt = 0
 		c.Tick(now, out)
@@ -206,11 +216,11 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		}
 		g.call = nil
 	case core.ResultFailed:
-		g.call.failed = new(*r)
+		g.call.failed = compat.New(*r)
 		g.settled = true
 		close(g.call.ready)
 	case core.ResultQueued:
-		g.call.queued = new(*r)
+		g.call.queued = compat.New(*r)
 		select {
 		case g.call.queuedChanged <- struct{}{}:
 		default:

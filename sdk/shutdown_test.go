@@ -9,7 +9,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
+	"github.com/mortise-lock/mortise/sdk/internal/memservice"
 	"google.golang.org/grpc/codes"
 )
 

@@ -11,7 +11,9 @@ import (
 	"sync/atomic"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
+	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc/status"
 )
 
@@ -40,7 +42,7 @@ func (s *Session) dial(d core.Dial) {
 	st := &stream{s: s, id: d.Stream, ctx: ctx, cancel: cancel, wake: make(chan bool, 1),
 		fastCalls: map[uint64]*fastCall{}}
 	s.streams[d.Stream] = st
-	s.wg.Go(func() { st.run(d) })
+	compat.Go(&s.wg, func() { st.run(d) })
 }
 
 // push queues operations for sending. It requires Session.mu.
@@ -86,7 +88,7 @@ func (st *stream) receive(d core.Dial) (err error) {
 	}
 	st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Connected(now, st.id, out) })
 	var sender sync.WaitGroup
-	sender.Go(func() { st.send(rpc) })
+	compat.Go(&sender, func() { st.send(rpc) })
 	defer sender.Wait()
 	defer st.cancel()
 	if err := st.awaitHeader(rpc, d); err != nil {
@@ -94,10 +96,13 @@ func (st *stream) receive(d core.Dial) (err error) {
 	}
 	st.s.c.setPreferred(d.Endpoint)
 	st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.HeaderReceived(now, st.id, out) })
-	for {
+	for first := true; ; first = false {
 		f, err := rpc.Recv()
 		if err != nil {
 			return err
+		}
+		if first && slices.ContainsFunc(f.Events, endsSearch) {
+			st.s.c.pool.closeSpares()
 		}
 		st.echo.Store(max(st.echo.Load(), f.ServerTimeMs))
 		st.s.step(func(c *core.Session, now core.Time, out *core.Output) {
@@ -105,6 +110,12 @@ func (st *stream) receive(d core.Dial) (err error) {
 			c.Frame(now, st.id, f, out)
 		})
 	}
+}
+
+// endsSearch reports whether e shows that a new session has found a gateway. A resume does not count: a session that
+// fails over once may need the other connections again.
+func endsSearch(e *lockv1.SessionEvent) bool {
+	return e.GetOpened() != nil || reason.Of(e.GetFailed().GetFailure()) == reason.Overloaded
 }
 
 // awaitHeader waits for the response header and checks that the gateway may carry the session.

@@ -1,7 +1,11 @@
 package mortise
 
 import (
+	"crypto/ed25519"
+	"crypto/rand"
 	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"log/slog"
 	"net"
@@ -12,6 +16,21 @@ import (
 
 	"github.com/mortise-lock/mortise/proto/pki"
 )
+
+// selfSigned returns a certificate that serves as a CA, a gateway's certificate and a client's.
+func selfSigned(t *testing.T, host net.IP) pki.Pair {
+	public, private, keyErr := ed25519.GenerateKey(nil)
+	template := &x509.Certificate{NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{host}}
+	cert, certErr := x509.CreateCertificate(rand.Reader, template, template, public, private)
+	key, err := x509.MarshalPKCS8PrivateKey(private)
+	if err := errors.Join(keyErr, certErr, err); err != nil {
+		t.Fatal(err)
+	}
+	return pki.Pair{
+		Cert: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}),
+		Key:  pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}),
+	}
+}
 
 func TestTLSFilesReload(t *testing.T) {
 	check := func(err error) {
@@ -27,18 +46,13 @@ func TestTLSFilesReload(t *testing.T) {
 	}
 	// rotate writes the files of a new CA, and returns the configuration of a gateway under it.
 	rotate := func() *tls.Config {
-		ca, err := pki.NewCA("test", time.Hour)
-		check(err)
-		client, err := ca.IssueClient("alice", time.Hour)
-		check(err)
-		check(errors.Join(client.Write(files.Cert, files.Key), os.WriteFile(files.CA, ca.Cert, 0o600)))
-		node, err := ca.IssueNode("n1", []string{"10.0.0.1"}, time.Hour)
-		check(err)
-		cert, err := node.TLS()
+		pair := selfSigned(t, net.IPv4(10, 0, 0, 1))
+		check(errors.Join(pair.Write(files.Cert, files.Key), os.WriteFile(files.CA, pair.Cert, 0o600)))
+		cert, chain, err := pair.Parse(time.Now())
 		check(err)
 		return &tls.Config{
 			Certificates: []tls.Certificate{cert}, NextProtos: []string{"h2"},
-			ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: ca.Pool(),
+			ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: pki.NewPool(chain),
 		}
 	}
 	old := rotate()

@@ -2,11 +2,11 @@ package mortise
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"time"
 
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
 
 // windowRecovery is the time without a rejection after which a window regains its full size.
@@ -44,7 +44,7 @@ func (w *window) take(ctx context.Context) error {
 // isCongestion reports whether err rejects an operation for overload or for a limit of the gateway. Other failures,
 // such as a quota or a shard's limit, may concern only some names.
 func isCongestion(err error) bool {
-	e, ok := errors.AsType[*serviceError](err)
+	e, ok := compat.AsType[*serviceError](err)
 	if !ok {
 		return false
 	}

@@ -1,25 +1,7 @@
 package shard
 
-// validAcquire repeats the gateway's argument checks, because a malformed command must not corrupt the state.
-func validAcquire(c *Command) bool {
-	if ValidateName(c.Name) != nil || !validID(c.Acquire) || c.Poll && c.Acquire.Seq != 0 {
-		return false
-	}
-	if c.Wait < 0 || c.Wait > MaxWait || c.LockDelay < 0 || c.LockDelay > MaxLockDelay {
-		return false
-	}
-	return validModeArgs(c) && acquireOptions{c.Value, c.MinHold}.valid(c.Mode)
-}
-
-// validID reports whether exactly one of Seq and RequestID is set.
-func validID(id AcquireID) bool { return (id.Seq != 0) != (id.RequestID != [16]byte{}) }
-
 // acquire grants, enqueues or rejects an acquire. A retry returns the current state of the original.
 func (m *Machine) acquire(c *Command, res *Result) {
-	if !validAcquire(c) {
-		res.Status = StatusInvalid
-		return
-	}
 	slot, ok := m.useRegistration(c, res)
 	if !ok {
 		return

@@ -1,6 +1,9 @@
 package shard
 
-import "strings"
+import (
+	"cmp"
+	"strings"
+)
 
 // acquireOptions holds the parameters of a hold or wait that most acquires do not use. They are stored outside the
 // acqRec, so that they cost no memory when unused.
@@ -30,11 +33,11 @@ func (m *Machine) setOptions(h uint32, o acquireOptions) {
 	}
 }
 
-// valid reports whether the options are in range for an acquire of the given mode. A minimum hold delays every grant of
-// the lock, which would be wrong for the permits that a shared or counted hold does not use.
-func (o acquireOptions) valid(mode Mode) bool {
-	return len(o.value) <= MaxValue && o.minHold >= 0 && o.minHold <= MaxMinHold &&
-		(o.minHold == 0 || mode == Exclusive)
+// validate checks the options of an acquire of the given mode. A minimum hold delays every grant of the lock, which
+// would be wrong for the permits that a shared or counted hold does not use.
+func (o acquireOptions) validate(mode Mode) error {
+	return cmp.Or(atMost("value", o.value, MaxValue), inRange("min_hold_ms", o.minHold, 0, MaxMinHold),
+		require(o.minHold == 0 || mode == Exclusive, "min_hold_ms", "is for exclusive locks only"))
 }
 
 // countOptions accounts for the options of acquire h, which is being linked to registration r (sign 1) or unlinked from

@@ -122,21 +122,14 @@ func (m *Machine) linkToRegistration(h uint32) {
 	}
 	r.checksum += a.checksum()
 	r.unaryHolds = r.unaryHolds.Plus(m.sumOf(a))
-	m.countAcquire(a, 1)
+	m.countAcquire(h, 1)
 	m.countOptions(r, h, 1)
-	a.prev, a.next = l.tail, none
-	if l.tail != none {
-		m.acqs.Mut(&m.cow, l.tail).next = h
-	} else {
-		l.head = h
-	}
-	l.tail = h
+	acquireChain.push(&m.acqs, &m.cow, &l.head, &l.tail, h)
 }
 
 // unlinkFromRegistration reverses linkToRegistration.
 func (m *Machine) unlinkFromRegistration(h uint32) {
 	a := m.acqs.At(h)
-	prev, next := a.prev, a.next
 	r := m.regs.Mut(&m.cow, a.reg)
 	l, n := listOf(r, a)
 	if n != nil {
@@ -148,18 +141,9 @@ func (m *Machine) unlinkFromRegistration(h uint32) {
 	}
 	r.checksum -= a.checksum()
 	r.unaryHolds = r.unaryHolds.minus(m.sumOf(a))
-	m.countAcquire(a, -1)
+	m.countAcquire(h, -1)
 	m.countOptions(r, h, -1)
-	if prev != none {
-		m.acqs.Mut(&m.cow, prev).next = next
-	} else {
-		l.head = next
-	}
-	if next != none {
-		m.acqs.Mut(&m.cow, next).prev = prev
-	} else {
-		l.tail = prev
-	}
+	acquireChain.remove(&m.acqs, &m.cow, &l.head, &l.tail, h)
 }
 
 // setContended moves a hold between its registration's contended and uncontended lists.

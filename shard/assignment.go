@@ -1,14 +1,10 @@
 package shard
 
-// AssignTokenJump is added to the token counter when the shard takes over names from a lost shard, whose last
-// token is unknown. It exceeds the number of grants that a shard makes in years.
-const AssignTokenJump = 1 << 40
-
 // assign sets the shard's ownership to h.Owns without a migration, after the permanent loss of a region.
 //
 // Earlier migrations end first, which unfreezes their spans. Holds and waits on names that the shard loses are
-// discarded, and their sessions are redirected to h.Peer. Names that it gains start out free. An assignment with an ID
-// below CompletedBelow has no effect, which makes the command idempotent.
+// discarded, and their sessions are redirected to h.Peer. Names that it gains start out free, with tokens from
+// h.Floor. An assignment with an ID below CompletedBelow has no effect, which makes the command idempotent.
 func (m *Machine) assign(h *Migration, res *Result) {
 	defer func() { res.Migration = &MigrationResult{Generation: m.generation} }()
 	switch {
@@ -33,7 +29,7 @@ func (m *Machine) assign(h *Migration, res *Result) {
 			m.owns = With(m.owns, s)
 			m.recordOwnershipChange(s)
 		}
-		m.nextToken = min(max(m.nextToken, h.Floor)+AssignTokenJump, MaxCounter)
+		m.nextToken = min(max(m.nextToken, h.Floor), MaxCounter)
 	}
 }
 

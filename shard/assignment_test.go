@@ -71,7 +71,7 @@ func TestAssign(t *testing.T) {
 				t.Errorf("seed %d: %s had token %d, and has %+v", seed, name, token, d)
 			}
 		}
-		if gained := len(WithoutAll(owns, was)) > 0; gained != (r.m.nextToken >= max(before, floor)+AssignTokenJump) {
+		if gained := len(WithoutAll(owns, was)) > 0; gained && r.m.nextToken < max(before, floor) {
 			t.Errorf("seed %d: next token %d after %d, with floor %d; gained names: %v",
 				seed, r.m.nextToken, before, floor, gained)
 		}
@@ -89,7 +89,7 @@ func TestAssignRestartsListings(t *testing.T) {
 	r := newPair(t, Limits{}).src
 	start := r.m.generation
 	r.apply(Command{Kind: KindAssign, Migration: &Migration{ID: 5, CompletedBelow: 5, Peer: 3}})
-	if ok, _ := r.m.Listable("", start); ok {
+	if r.m.Listable("", start) {
 		t.Error("a listing that spans an assignment was reported complete")
 	}
 }

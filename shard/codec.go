@@ -95,7 +95,7 @@ func (c *coder) command(x *Command) {
 		c.varint(&x.TTL)
 		c.uvarint(&x.StreamGen)
 		c.uvarint(&x.FirstIncompleteSeq)
-		c.flag(&x.Home)
+		c.flag(&x.Root)
 	case KindUpdateLinks:
 		c.raw16((*[16]byte)(&x.Session))
 		c.uvarint((*uint64)(&x.Registration))

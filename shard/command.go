@@ -28,13 +28,13 @@ type Command struct {
 	// Owner, if not 0, restricts a KindRelease by token to the holds of that owner's sessions.
 	Owner Owner
 
-	// Parameters of KindRegister, and except for Home of a KindClose without a Registration.
+	// Parameters of KindRegister, and except for Root of a KindClose without a Registration.
 	Session SessionID
 	Client  string
 	TTL     int64 // ns
-	Home    bool  // create the home registration of a unary session
+	Root    bool  // create the root registration of a unary session
 
-	// Links are the changes that KindUpdateLinks makes to the home registration of Session.
+	// Links are the changes that KindUpdateLinks makes to the root registration of Session.
 	Links []LinkUpdate
 
 	// Epoch and Term fence KindExpire: it has no effect unless they equal the registration's epoch and the
@@ -157,7 +157,8 @@ type Event struct {
 	Reason          Reason
 	Actor, Comment  string // audit fields of a forced release or a revocation
 	TTL             int64  // ns; set for EventRegistered
-	Client          string // set for EventRegistrationEnded and the events that raise the epoch
+	MinHold         int64  // ns; set for EventGranted
+	Client          string // set for EventRegistrationEnded, EventGranted and the events that raise the epoch
 	Holders         []HolderView
 	LeaseCheckpoint []LeaseRemainder
 	Selector        *Selector // read-only
@@ -172,6 +173,7 @@ type Event struct {
 type ApplyResult struct {
 	Results []Result
 	Events  []Event
+	Losses  []Loss
 }
 
 // MaxHoldersShown is the maximum number of holders listed in a Result or Event.

@@ -27,13 +27,7 @@ func (m *Machine) cacheResult(h uint32, hash uint64, reason Reason, status Statu
 	a.at, a.aux = m.time, int64(hash)
 	a.lock, a.delay = none, 0
 	a.permits = uint32(reason) | uint32(status)<<8 | uint32(code)<<16
-	a.lprev, a.lnext = m.results.tail, none
-	if m.results.tail != none {
-		m.acqs.Mut(&m.cow, m.results.tail).lnext = h
-	} else {
-		m.results.head = h
-	}
-	m.results.tail = h
+	lockChain.push(&m.acqs, &m.cow, &m.results.head, &m.results.tail, h)
 	m.linkToRegistration(h)
 	if resultIndexedByToken(m.acqs.At(h)) {
 		m.byToken.Insert(m.tokenHash(Token(m.acqs.At(h).token)), h)
@@ -56,18 +50,8 @@ func resultIndexedByToken(a *acqRec) bool {
 
 // dropResult frees a cached result.
 func (m *Machine) dropResult(h uint32) {
-	a := m.acqs.At(h)
-	prev, next, slot := a.lprev, a.lnext, a.reg
-	if prev != none {
-		m.acqs.Mut(&m.cow, prev).lnext = next
-	} else {
-		m.results.head = next
-	}
-	if next != none {
-		m.acqs.Mut(&m.cow, next).lprev = prev
-	} else {
-		m.results.tail = prev
-	}
+	slot := m.acqs.At(h).reg
+	lockChain.remove(&m.acqs, &m.cow, &m.results.head, &m.results.tail, h)
 	m.dropAcquire(h)
 	m.freeIfEmpty(slot)
 }

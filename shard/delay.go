@@ -1,7 +1,7 @@
 package shard
 
 // delay keeps a lock from being granted after a hold has ended. It enforces the hold's lock-delay and its minimum hold,
-// whichever ends later. docs/design/minimum-hold.md explains why failovers and migrations cannot shorten it.
+// whichever ends later. docs/internals/minimum-hold.md explains why failovers and migrations cannot shorten it.
 type delay struct {
 	until int64 // leader time; 0: no delay
 	token Token // of the ended hold

@@ -376,6 +376,9 @@ func (k *checker) usage() {
 		r := m.regs.At(slot)
 		u := accounts[AccountOf(r.session, r.client)]
 		u.add(r.usage(), 1)
+		u.Bytes += resultBytes * int(r.numResults[bySeqList]+r.numResults[byRequestList])
+		u.Bytes += r.valueBytes
+		m.eachHoldAndWait(r, func(a *acqRec) { u.Bytes += holdOrWaitBytes + len(m.nameOf(m.locks.At(a.lock))) })
 		accounts[AccountOf(r.session, r.client)] = u
 		if len(prefixes) == 0 {
 			continue
@@ -404,7 +407,7 @@ func (k *checker) usage() {
 	if minHolds != m.MinHolds() {
 		k.fail(6, "%d minimum holds, counted %d", minHolds, m.MinHolds())
 	}
-	if !maps.EqualFunc(accounts, m.usage.accounts, func(want Usage, got *Usage) bool { return want == *got }) {
+	if !maps.EqualFunc(accounts, m.usage.accounts, func(u Usage, got *accountUsage) bool { return u == got.Usage }) {
 		k.fail(6, "the usage of accounts differs from their registrations")
 	}
 	if !slices.Equal(prefixes, m.usage.byPrefix) {

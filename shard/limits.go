@@ -31,7 +31,7 @@ type Limits struct {
 	// EventsPerRegistration bounds a registration's epoch events. The oldest are evicted.
 	EventsPerRegistration uint32
 	// Tombstones bounds the tombstones of ended registrations, and LostHolds the holds listed in all
-	// of them. The oldest tombstones are evicted.
+	// of them. The oldest tombstones of the owner that has most are evicted.
 	Tombstones uint32
 	LostHolds  uint32
 	// Holds and Waits bound the whole shard ("holds", "waits"). A wait also counts against Holds, since it
@@ -191,7 +191,9 @@ func (l *Limits) name(c limitCode) (string, uint64) {
 	return "", 0
 }
 
-// Fixed bounds. Durations are in nanoseconds of leader time.
+// Fixed bounds. Durations are in nanoseconds of leader time. Those of the API repeat the ones in package lockv1,
+// because they determine the effect of a log entry and must not change with the API. TestBoundsMatchShard compares
+// them.
 const (
 	// MaxName is the longest lock name, 512 bytes.
 	MaxName = slab.MaxString
@@ -204,7 +206,7 @@ const (
 	// MaxLockDelay is the longest lock-delay. Lock-delays are rounded up to milliseconds.
 	MaxLockDelay = int64(time.Minute)
 	// MaxMinHold is the longest minimum hold.
-	MaxMinHold = int64(time.Hour)
+	MaxMinHold = int64(7 * 24 * time.Hour)
 	// MaxValue is the longest value of a hold in bytes.
 	MaxValue = 1024
 	// MinTTL and MaxTTL bound the TTL of a session.

@@ -109,16 +109,9 @@ func (m *Machine) grant(lock, h uint32, permits uint32) {
 
 // appendHolder appends h to the lock's list of holds.
 func (m *Machine) appendHolder(l *lockRec, x *lockExt, h uint32) {
-	a := m.acqs.Mut(&m.cow, h)
-	a.lprev, a.lnext = x.lastHolder, none
-	if x.lastHolder != none {
-		m.acqs.Mut(&m.cow, x.lastHolder).lnext = h
-	} else {
-		l.holder = h
-	}
-	x.lastHolder = h
+	lockChain.push(&m.acqs, &m.cow, &l.holder, &x.lastHolder, h)
 	x.holders++
-	x.used += a.permits
+	x.used += m.acqs.At(h).permits
 }
 
 // removeHolder unlinks a hold from its lock but not from its registration. The caller must settle the lock.
@@ -133,19 +126,9 @@ func (m *Machine) removeHolder(h uint32) {
 		return
 	}
 	x := m.exts.Mut(&m.cow, l.ext)
-	prev, next := a.lprev, a.lnext
 	x.holders--
 	x.used -= a.permits
-	if prev != none {
-		m.acqs.Mut(&m.cow, prev).lnext = next
-	} else {
-		l.holder = next
-	}
-	if next != none {
-		m.acqs.Mut(&m.cow, next).lprev = prev
-	} else {
-		x.lastHolder = prev
-	}
+	lockChain.remove(&m.acqs, &m.cow, &l.holder, &x.lastHolder, h)
 }
 
 // enqueue turns the unlinked acquire h into a wait and starts its timer.
@@ -168,14 +151,7 @@ func (m *Machine) enqueue(lock, h uint32, permits uint32, deadline int64) {
 
 // appendWaiter appends h to the lock's queue.
 func (m *Machine) appendWaiter(x *lockExt, h uint32) {
-	a := m.acqs.Mut(&m.cow, h)
-	a.lprev, a.lnext = x.lastWaiter, none
-	if x.lastWaiter != none {
-		m.acqs.Mut(&m.cow, x.lastWaiter).lnext = h
-	} else {
-		x.firstWaiter = h
-	}
-	x.lastWaiter = h
+	lockChain.push(&m.acqs, &m.cow, &x.firstWaiter, &x.lastWaiter, h)
 	x.waiters++
 }
 
@@ -184,17 +160,7 @@ func (m *Machine) dequeue(h uint32) {
 	a := m.acqs.At(h)
 	w := uint32(a.aux)
 	x := m.exts.Mut(&m.cow, m.locks.At(a.lock).ext)
-	prev, next := a.lprev, a.lnext
-	if prev != none {
-		m.acqs.Mut(&m.cow, prev).lnext = next
-	} else {
-		x.firstWaiter = next
-	}
-	if next != none {
-		m.acqs.Mut(&m.cow, next).lprev = prev
-	} else {
-		x.lastWaiter = prev
-	}
+	lockChain.remove(&m.acqs, &m.cow, &x.firstWaiter, &x.lastWaiter, h)
 	x.waiters--
 	if x.waiters == 0 {
 		x.enqueued = 0
@@ -258,6 +224,7 @@ func (m *Machine) grantWaiter(lock, h uint32) {
 	m.emit(Event{
 		Kind: EventGranted, Session: r.session, Registration: r.number, Epoch: r.epoch,
 		Acquire: m.acquireID(a), Name: string(m.nameOf(m.locks.At(lock))), Token: Token(a.token),
+		MinHold: m.optionsOf(h).minHold, Client: r.client,
 	})
 }
 

@@ -23,6 +23,7 @@ type Machine struct {
 	regBySession map[SessionID]uint32
 	regByNumber  map[Registration]uint32
 	tombstoneOf  map[SessionID]uint32
+	tombstonesBy tombstoneIndex
 	usage        usageIndex
 
 	waitTimers    timerHeap // waits, by deadline
@@ -78,7 +79,7 @@ func newMachine() *Machine {
 		regBySession: make(map[SessionID]uint32),
 		regByNumber:  make(map[Registration]uint32),
 		tombstoneOf:  make(map[SessionID]uint32),
-		usage:        usageIndex{accounts: make(map[Account]*Usage)},
+		usage:        usageIndex{accounts: make(map[Account]*accountUsage)},
 	}
 	m.names = new(slab.Strings)
 	m.byName, m.byID, m.byToken = slab.NewIndex(), slab.NewIndex(), slab.NewIndex()
@@ -126,7 +127,8 @@ func (m *Machine) Selectors() []Selector { return m.owns }
 func (m *Machine) Apply(index, term uint64, data []byte, out *ApplyResult) error {
 	clear(out.Results)
 	clear(out.Events)
-	out.Results, out.Events = out.Results[:0], out.Events[:0]
+	clear(out.Losses)
+	out.Results, out.Events, out.Losses = out.Results[:0], out.Events[:0], out.Losses[:0]
 	if index != m.index+1 {
 		return fmt.Errorf("shard %d: entry %d can't follow entry %d", m.id, index, m.index)
 	}
@@ -158,6 +160,10 @@ func (m *Machine) Apply(index, term uint64, data []byte, out *ApplyResult) error
 }
 
 func (m *Machine) applyCommand(c *Command, res *Result) {
+	if c.Validate() != nil {
+		res.Status = StatusInvalid
+		return
+	}
 	switch c.Kind {
 	case KindRegister:
 		m.register(c, res)

@@ -11,12 +11,11 @@ import (
 // Exports at the same index are identical on all replicas. At the destination, an export at a higher index
 // replaces a partial earlier one. Only a leader that has applied an entry of its own term should export.
 type Export struct {
-	s            *Snapshot
-	ownsSnapshot bool // Export.Close also closes the snapshot
-	f            *frozenSpan
-	c            coder
-	n            endRecord
-	chunkSize    int // target bytes per chunk
+	s         *Snapshot
+	f         *frozenSpan
+	c         coder
+	n         endRecord
+	chunkSize int // target bytes per chunk
 
 	stage   int
 	next    int    // index of the next record within the stage
@@ -41,19 +40,9 @@ func (m *Machine) Export(migration uint64, span uint32) *Export {
 		return nil
 	}
 	s := m.Snapshot()
-	x := s.Export(migration, span)
-	x.ownsSnapshot = true
-	return x
-}
-
-// Export starts an export from s, or returns nil if the span is not frozen in s.
-func (s *Snapshot) Export(migration uint64, span uint32) *Export {
-	i := s.frozenIndex(migration, span)
-	if i < 0 || s.frozen[i].incoming {
-		return nil
-	}
 	x := &Export{
-		s: s, f: &s.frozen[i], known: make(map[uint32]bool), scan: s.results.head, chunkSize: int(s.limits.ChunkBytes),
+		s: s, f: &s.frozen[s.frozenIndex(migration, span)],
+		known: make(map[uint32]bool), scan: s.results.head, chunkSize: int(s.limits.ChunkBytes),
 	}
 	for _, m := range x.f.members {
 		x.addRegistration(s.acqs.At(m.acq).reg)
@@ -61,12 +50,8 @@ func (s *Snapshot) Export(migration uint64, span uint32) *Export {
 	return x
 }
 
-// Close releases the snapshot if Machine.Export took it. It is idempotent.
-func (x *Export) Close() {
-	if x.ownsSnapshot {
-		x.s.Close()
-	}
-}
+// Close releases the snapshot of the export. It is idempotent.
+func (x *Export) Close() { x.s.Close() }
 
 func (x *Export) addRegistration(slot uint32) {
 	if !x.known[slot] {
@@ -111,7 +96,7 @@ func (x *Export) step() {
 	case exportHeader:
 		x.sortRecords()
 		c.kind(recHeader)
-		h := s.headerRecord()
+		h := s.headerRecord
 		h.owns = []Selector{x.f.sel}
 		c.header(&h)
 		writeFrozen(c, x.f, &x.n)

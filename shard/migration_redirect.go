@@ -52,21 +52,19 @@ func (m *Machine) recordOwnershipChange(sel Selector) {
 }
 
 // Listable reports whether a listing of the prefix that started at shard generation startGen is complete: no
-// matching name is frozen or has changed owner. If it is incomplete, mustWait tells the caller whether to
-// wait for a frozen span or to restart the listing.
-func (m *Machine) Listable(prefix string, startGen uint64) (ok, mustWait bool) {
+// matching name is frozen or has changed owner.
+func (m *Machine) Listable(prefix string, startGen uint64) bool {
 	all := Selector{Prefix: prefix, HashLast: math.MaxUint64}
 	for _, c := range m.ownershipChanges {
 		if c.generation > startGen && c.sel.Overlaps(all) {
-			return false, false
+			return false
 		}
 	}
 	if len(m.ownershipChanges) == maxOwnershipChanges && m.ownershipChanges[0].generation > startGen+1 ||
 		m.restoredGen > startGen {
-		return false, false // ownership changes after startGen may be missing from the history
+		return false // ownership changes after startGen may be missing from the history
 	}
-	mustWait = slices.ContainsFunc(m.frozen, func(f frozenSpan) bool { return f.sel.Overlaps(all) })
-	return !mustWait, mustWait
+	return !slices.ContainsFunc(m.frozen, func(f frozenSpan) bool { return f.sel.Overlaps(all) })
 }
 
 // frozenSpanOf returns the frozen span that contains name, or nil.

@@ -93,13 +93,10 @@ func (m *Machine) collectMembers(f *frozenSpan) {
 		switch {
 		case a.reg != b.reg:
 			return cmp.Compare(a.reg, b.reg)
-		case a.waits != b.waits:
-			if b.waits {
-				return -1
-			}
+		case a.waits && !b.waits:
 			return 1
-		case a.token != b.token:
-			return cmp.Compare(a.token, b.token)
+		case b.waits && !a.waits:
+			return -1
 		}
 		return m.compareAcquires(m.acqs.At(a.acq), m.acqs.At(b.acq))
 	})

@@ -132,38 +132,38 @@ func TestMigrationLimits(t *testing.T) {
 func TestListable(t *testing.T) {
 	p := newPair(t, Limits{})
 	at := p.src.m.Generation()
-	expect := func(r *rig, prefix string, since uint64, ok, wait bool) {
+	expect := func(r *rig, prefix string, since uint64, want bool) {
 		t.Helper()
-		if a, b := r.m.Listable(prefix, since); a != ok || b != wait {
-			t.Errorf("Listable(%q, %d) = %v, %v, want %v, %v", prefix, since, a, b, ok, wait)
+		if got := r.m.Listable(prefix, since); got != want {
+			t.Errorf("Listable(%q, %d) = %v, want %v", prefix, since, got, want)
 		}
 	}
 	p.dst.step(KindBeginMigration, Migration{ID: 1, Peer: 1})
 	here := p.dst.m.Generation()
 	h := Migration{ID: 1, Span: 1, Peer: 2, Selector: Selector{Prefix: "x/", HashLast: maxHash}}
 	p.src.step(KindFreeze, h)
-	expect(p.src, "", at, false, true)
-	expect(p.src, "x", at, false, true)
-	expect(p.src, "y", at, true, false)
-	expect(p.dst, "x/1", here, true, false)
+	expect(p.src, "", at, false)
+	expect(p.src, "x", at, false)
+	expect(p.src, "y", at, true)
+	expect(p.dst, "x/1", here, true)
 	p.transfer(1, 1)
-	expect(p.dst, "x/1", here, false, false)
-	expect(p.dst, "y", here, true, false)
+	expect(p.dst, "x/1", here, false)
+	expect(p.dst, "y", here, true)
 	here = p.dst.m.Generation()
-	expect(p.dst, "x/1", here, false, true)
+	expect(p.dst, "x/1", here, false)
 	p.src.step(KindPurge, h)
 	p.activate(1, 1)
-	expect(p.dst, "x/1", here, true, false)
-	expect(p.src, "", at, false, false)
-	expect(p.src, "y", at, true, false)
-	expect(p.src, "x", p.src.m.Generation(), true, false)
+	expect(p.dst, "x/1", here, true)
+	expect(p.src, "", at, false)
+	expect(p.src, "y", at, true)
+	expect(p.src, "x", p.src.m.Generation(), true)
 	for i := range maxOwnershipChanges {
 		h.Span, h.Selector.Prefix = uint32(i+2), fmt.Sprintf("%c/", 'A'+i)
 		p.src.step(KindFreeze, h)
 		p.src.step(KindPurge, h)
 	}
-	expect(p.src, "y", at, false, false)
-	expect(p.src, "y", p.src.m.Generation(), true, false)
+	expect(p.src, "y", at, false)
+	expect(p.src, "y", p.src.m.Generation(), true)
 }
 
 // TestMovedTo checks that redirects last for Retention.Redirects for registrations, and until eviction for names.

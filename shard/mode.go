@@ -6,12 +6,12 @@ package shard
 //   - This file: a constant, maxMode, validModeArgs, modesConflict and grantable.
 //   - This package: the validation in snapshot_restore.go and invariants.go, and the reference model in
 //     model_test.go.
-//   - The API: the Mode enum in proto/mortise/lock/v1/lock.proto, which must use the same number.
+//   - The API: the Mode enum in proto/mortise/lock/v1/lock.proto, which must use the same number, and mode.go
+//     beside it.
 //   - The gateway: gateway/core/validate.go, and the mode names in gateway/httpjson/fields.go.
-//   - The node: the validation in node/worker/requests.go, and the mode names in node/worker/convert.go.
 //   - The SDK: Mode and ParseSequencer in sdk/grant.go, the methods in sdk/lock.go, and
-//     sdk/mortisetest/memservice.
-//   - The CLI: the lock commands in ops/internal/cli.
+//     sdk/internal/memservice.
+//   - The CLI: the lock commands in ops/internal/cli/lockcmd.
 //   - The simulator: ops/test/history, ops/test/checker and the workload in ops/test/sim.
 type Mode uint8
 

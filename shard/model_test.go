@@ -448,6 +448,9 @@ func (m *model) emit(k EventKind, a *mAcq, reason Reason) {
 	if k == EventLost {
 		e.Client = a.reg.view.Client
 	}
+	if k == EventGranted {
+		e.MinHold, e.Client = a.request.MinHold, a.reg.view.Client
+	}
 	if k != EventWaitEnded {
 		e.Token = a.token
 	} else if reason == ReasonWaitTimeout {

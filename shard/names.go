@@ -38,30 +38,13 @@ func validateText(field, s string, limit int) error {
 			Field: field, Rule: fmt.Sprintf("must have 1 to %d bytes", limit), Got: fmt.Sprintf("%d bytes", len(s)),
 		}
 	}
-	for i := 0; i < len(s); {
-		c := s[i]
-		if c < utf8.RuneSelf {
-			if c < 0x20 || c == 0x7f {
-				return &RuleError{
-					Field: field, Rule: "must not contain control characters",
-					Got: fmt.Sprintf("U+%04X at byte %d", c, i),
-				}
-			}
-			i++
-			continue
+	for i, r := range s {
+		switch {
+		case unicode.IsControl(r):
+			return &RuleError{field, "must not contain control characters", fmt.Sprintf("U+%04X at byte %d", r, i)}
+		case r == utf8.RuneError && !hasPrefix(s[i:], string(utf8.RuneError)):
+			return &RuleError{field, "must be valid UTF-8", fmt.Sprintf("byte 0x%02x at byte %d", s[i], i)}
 		}
-		r, n := utf8.DecodeRuneInString(s[i:])
-		if r == utf8.RuneError && n <= 1 {
-			return &RuleError{
-				Field: field, Rule: "must be valid UTF-8", Got: fmt.Sprintf("byte 0x%02x at byte %d", c, i),
-			}
-		}
-		if unicode.IsControl(r) {
-			return &RuleError{
-				Field: field, Rule: "must not contain control characters", Got: fmt.Sprintf("U+%04X at byte %d", r, i),
-			}
-		}
-		i += n
 	}
 	return nil
 }

@@ -25,6 +25,11 @@ func (m *Machine) holderView(a *acqRec) HolderView {
 	}
 }
 
+func (m *Machine) waiterView(a *acqRec) WaiterView {
+	g := m.regs.At(a.reg)
+	return WaiterView{Client: g.client, Session: g.session, Mode: a.mode, Permits: a.permits, Waiting: m.time - a.at}
+}
+
 // detail bounds the holders, the holders with a value, and the waiters in the description of a lock.
 type detail struct{ holders, values, waiters int }
 
@@ -77,10 +82,7 @@ func (m *Machine) describe(name string, l *lockRec, limit detail) LockView {
 	}
 	for h := v.waiter; h != none && len(out.Queue) < limit.waiters; {
 		a := m.acqs.At(h)
-		g := m.regs.At(a.reg)
-		out.Queue = append(out.Queue, WaiterView{
-			Client: g.client, Session: g.session, Mode: a.mode, Permits: a.permits, Waiting: m.time - a.at,
-		})
+		out.Queue = append(out.Queue, m.waiterView(a))
 		h = a.lnext
 	}
 	return out
@@ -144,6 +146,16 @@ func (m *Machine) Get(r Registration) (RegistrationView, bool) {
 		return RegistrationView{}, false
 	}
 	return m.registrationView(slot), true
+}
+
+// RecordsToEnd returns the number of holds and waits that the entry which ends a registration must visit.
+func (m *Machine) RecordsToEnd(r Registration) int {
+	slot, live := m.regByNumber[r]
+	if !live {
+		return 0
+	}
+	g := m.regs.At(slot)
+	return int(g.numContended + g.numWaits + min(g.numHolds, MaxLostListed))
 }
 
 // HasEnded reports whether registration number r has been issued and is no longer live.
@@ -210,10 +222,24 @@ func (m *Machine) Queue(name string) (waiters int, taken bool) {
 func (m *Machine) Stats() Stats {
 	b := m.locks.Bytes(20) + m.exts.Bytes(72) + m.acqs.Bytes(64) + m.waits.Bytes(24) + m.requests.Bytes(32) +
 		m.regs.Bytes(240) + m.tombstones.Bytes(136) + m.names.Bytes() + m.options.Bytes(24) + m.valueBytes +
-		int(m.numLostHolds)*96 + int(m.numTombstones)*32 + int(m.numRegs)*64 +
+		int(m.numLostHolds)*96 + int(m.numTombstones)*128 + int(m.numRegs)*64 +
 		m.byName.Bytes() + m.byID.Bytes() + m.byToken.Bytes() +
 		m.waitTimers.bytes() + m.delayTimers.bytes() + m.gcDelayTimers.bytes() + m.idleTimers.bytes()
 	return Stats{Holds: m.numHolds, Waits: m.numWaits, Registrations: m.numRegs, Bytes: uint64(b)}
+}
+
+// HasGarbage reports whether the holds of an ended registration await GC, which otherwise advances only with the log.
+func (m *Machine) HasGarbage() bool { return len(m.gcQueue) > 0 }
+
+// Trim frees up to budget of those holds, and releases most of the memory that freed records have left for reuse. It
+// affects no result or read (invariant 9), and takes time linear in the number of freed records.
+func (m *Machine) Trim(budget int) {
+	m.gcRegistrations(budget)
+	for _, s := range []interface{ Trim() }{
+		&m.locks, &m.exts, &m.acqs, &m.waits, &m.requests, &m.regs, &m.tombstones, m.names,
+	} {
+		s.Trim()
+	}
 }
 
 // UnlistedLossEpoch returns the latest epoch at which a live registration may have lost a hold

@@ -13,10 +13,13 @@ import (
 type Listing struct {
 	// WithWaiters restricts the scan to the locks that have waiters. Set it before the first scan.
 	WithWaiters bool
+	// Session, if set, likewise restricts it to the locks that the session holds or waits for.
+	Session *SessionID
 
 	prefix, after []byte
 	max           int
 	next          uint32 // handle of the next lock record to scan
+	searched      int    // holds and waits that were compared with Session
 	top           nameHeap
 	more          bool
 }
@@ -43,6 +46,13 @@ func NewListing(prefix, after string, pageSize int) *Listing {
 // ScanListing advances x by up to limit lock records and reports whether the scan is complete. All calls for x must
 // use the same machine.
 func (m *Machine) ScanListing(x *Listing, limit int) (done bool) {
+	var reg uint32
+	if x.Session != nil {
+		var registered bool
+		if reg, registered = m.regBySession[*x.Session]; !registered {
+			return true
+		}
+	}
 	for ; x.next < m.locks.End() && limit > 0; limit-- {
 		l := m.locks.At(x.next)
 		x.next++
@@ -57,8 +67,16 @@ func (m *Machine) ScanListing(x *Listing, limit int) (done bool) {
 		if full && x.more && string(name) > x.top[0] {
 			continue
 		}
-		if _, inUse := m.logicalLock(l); !inUse {
+		v, inUse := m.logicalLock(l)
+		if !inUse {
 			continue
+		}
+		if x.Session != nil {
+			x.searched += int(v.holders + v.waiters)
+			limit -= int(v.holders + v.waiters)
+			if len(m.acquiresOf(reg, v.holder)) == 0 && len(m.acquiresOf(reg, v.waiter)) == 0 {
+				continue
+			}
 		}
 		switch {
 		case !full:
@@ -74,6 +92,9 @@ func (m *Machine) ScanListing(x *Listing, limit int) (done bool) {
 	return x.next >= m.locks.End()
 }
 
+// Scanned returns the number of records that x has visited.
+func (x *Listing) Scanned() int { return int(x.next) - 1 + x.searched }
+
 // ListingPage returns the current state of the locks that the scan x found. Each has at most MaxHoldersShown
 // holders, no values and no queue. If hasMore is true, x.After(lastName) scans for the next page. Locks freed during
 // the scan are omitted, so even an empty page may have a successor.
@@ -87,16 +108,47 @@ func (m *Machine) ListingPage(x *Listing) (locks []LockView, lastName string, ha
 			continue
 		}
 		if _, inUse := m.logicalLock(m.locks.At(h)); inUse {
-			locks = append(locks, m.describe(name, m.locks.At(h), listDetail))
+			locks = append(locks, m.describeListed(name, m.locks.At(h), x.Session))
 		}
 	}
 	return locks, lastName, x.more
 }
 
+// acquiresOf returns up to MaxHoldersShown acquires of a registration slot, from a lock's list of holds or of waits.
+func (m *Machine) acquiresOf(reg, first uint32) (found []*acqRec) {
+	for h := first; h != none && len(found) < MaxHoldersShown; h = m.acqs.At(h).lnext {
+		if a := m.acqs.At(h); a.reg == reg {
+			found = append(found, a)
+		}
+	}
+	return found
+}
+
+// describeListed describes a lock of a page. For a session, it has the session's own waits, and its own holds, if any,
+// instead of the first ones.
+func (m *Machine) describeListed(name string, l *lockRec, session *SessionID) LockView {
+	out := m.describe(name, l, listDetail)
+	if session == nil {
+		return out
+	}
+	reg, registered := m.regBySession[*session]
+	if !registered {
+		return out
+	}
+	v, _ := m.logicalLock(l)
+	for i, a := range m.acquiresOf(reg, v.holder) {
+		out.Holders = append(out.Holders[:i], m.holderView(a))
+	}
+	for _, a := range m.acquiresOf(reg, v.waiter) {
+		out.Queue = append(out.Queue, m.waiterView(a))
+	}
+	return out
+}
+
 // After returns a new scan with the same filter and page size that starts after name.
 func (x *Listing) After(name string) *Listing {
 	next := NewListing(string(x.prefix), name, x.max)
-	next.WithWaiters = x.WithWaiters
+	next.WithWaiters, next.Session = x.WithWaiters, x.Session
 	return next
 }
 

@@ -1,6 +1,6 @@
 package shard
 
-// RecoveryJump is the minimum increase of each counter in a recovery. It must exceed the number of values
+// RecoveryJump is the increase of a counter in a recovery. It must exceed the number of values
 // that the lost log entries can have issued.
 const RecoveryJump = 1 << 32
 
@@ -10,19 +10,34 @@ type Ownership struct {
 	Names []Selector
 }
 
-// Recover prepares a surviving replica to restart its shard after permanent quorum loss. It is not a log
-// command and must be called before the replica starts.
+// SkipLostNumbers begins the recovery of a surviving replica. It advances the token and the registration number past
+// those that lost entries may have issued. Tokens continue at minCounter, which should exceed them all; if the counter
+// has reached it, it jumps by 2^32 instead. Registration numbers always do, and to at least minCounter.
 //
-// Lost entries may have issued tokens, registration numbers, epochs and generations. Each of these counters
-// therefore jumps by 2^32, and the first three to at least minCounter. Epoch events are discarded, which forces
+// Call it before applying the entries that the survivor does not know to be committed. Other entries may have
+// committed in their place, and issued the same numbers to other sessions.
+func (m *Machine) SkipLostNumbers(minCounter uint64) {
+	if m.nextToken >= minCounter {
+		m.nextToken += RecoveryJump
+	}
+	m.nextToken = min(max(m.nextToken, minCounter), MaxCounter)
+	m.nextReg = jump(m.nextReg, minCounter)
+}
+
+func jump(counter, minCounter uint64) uint64 {
+	return min(max(counter+RecoveryJump, minCounter), MaxCounter)
+}
+
+// Recover prepares a surviving replica to restart its shard after permanent quorum loss. It is not a log
+// command and must be called after [Machine.SkipLostNumbers] and before the replica starts.
+//
+// Epochs and generations jump by 2^32, and epochs to at least minCounter. Epoch events are discarded, which forces
 // sessions to resync.
 //
 // The replica may also have missed migrations. Those with IDs below completedBelow are ended. The shard then gains the
 // names that owners gives to it, and redirects those that it gives to others. Other names keep their local ownership.
 func (m *Machine) Recover(minCounter, completedBelow uint64, owners []Ownership) {
-	for _, c := range []*uint64{&m.nextToken, &m.nextReg, &m.firstEpoch} {
-		*c = min(max(*c+RecoveryJump, minCounter), MaxCounter)
-	}
+	m.firstEpoch = jump(m.firstEpoch, minCounter)
 	m.out, m.cmd = new(ApplyResult), new(Command) // events are discarded
 	m.dropMigrationsBelow(completedBelow)
 	for _, o := range owners {
@@ -50,7 +65,7 @@ func (m *Machine) Recover(minCounter, completedBelow uint64, owners []Ownership)
 	}
 }
 
-// RecoverLinks activates a link from every home registration to each of the shards, because the replica may
+// RecoverLinks activates a link from every root registration to each of the shards, because the replica may
 // have missed activations. Gateways later deactivate the links that a session does not use. Call it together
 // with Recover.
 func (m *Machine) RecoverLinks(shards []ID) {
@@ -59,7 +74,7 @@ func (m *Machine) RecoverLinks(shards []ID) {
 		updates = append(updates, LinkUpdate{Shard: id, Op: LinkActivate})
 	}
 	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
-		if r := m.regs.Mut(&m.cow, slot); r.isHome() {
+		if r := m.regs.Mut(&m.cow, slot); r.isRoot() {
 			r.links = ApplyLinkUpdates(r.links, updates, m.Time())
 		}
 	}

@@ -17,6 +17,7 @@ func TestRecover(t *testing.T) {
 	known, _, _, _ := r.m.Events(a, 0)
 	for _, floor := range []uint64{1, 1 << 51} {
 		token, reg := r.m.nextToken, r.m.nextReg
+		r.m.SkipLostNumbers(floor)
 		r.m.Recover(floor, 0, nil)
 		if err := r.m.Check(); err != nil {
 			t.Fatal(err)
@@ -62,6 +63,7 @@ func TestRecoverOwnership(t *testing.T) {
 	r.apply(Command{Kind: KindClose, Registration: reg}) // grants the waiters, except in frozen spans
 
 	before := r.m.nextToken
+	r.m.SkipLostNumbers(1)
 	r.m.Recover(1, 2, []Ownership{{1, []Selector{quarter(here)}}, {3, []Selector{quarter(gone), quarter(frozen)}}})
 	if err := r.m.Check(); err != nil {
 		t.Fatal(err)

@@ -40,8 +40,7 @@ func (m *Machine) fromHolder(slot uint32, c *Command) bool {
 }
 
 func (m *Machine) register(c *Command, res *Result) {
-	if ValidateClient(c.Client) != nil || c.TTL < MinTTL || c.TTL > m.limits.Retention.maxTTL() ||
-		c.Session == (SessionID{}) {
+	if c.TTL > m.limits.Retention.maxTTL() {
 		res.Status = StatusInvalid
 		return
 	}
@@ -67,7 +66,7 @@ func (m *Machine) register(c *Command, res *Result) {
 		session: c.Session, client: c.Client, ttl: c.TTL, streamGen: c.StreamGen,
 		firstIncompleteSeq: c.FirstIncompleteSeq,
 	}
-	if c.Home {
+	if c.Root {
 		r.links = []Link{{Shard: m.id, Active: true}}
 	}
 	slot := m.addRegistration(r)
@@ -105,14 +104,8 @@ func (m *Machine) activateDormant(slot uint32, sourceShard ID) {
 
 // linkRegistration adds a registration to the live list and the indexes, and starts its idle timer.
 func (m *Machine) linkRegistration(slot uint32) {
-	r := m.regs.Mut(&m.cow, slot)
-	r.prev, r.next = m.lastReg, none
-	if m.lastReg != none {
-		m.regs.Mut(&m.cow, m.lastReg).next = slot
-	} else {
-		m.firstReg = slot
-	}
-	m.lastReg = slot
+	registrationChain.push(&m.regs, &m.cow, &m.firstReg, &m.lastReg, slot)
+	r := m.regs.At(slot)
 	m.numRegs++
 	m.openUsage(slot)
 	m.regBySession[r.session] = slot
@@ -140,6 +133,12 @@ func (m *Machine) addEpochEvent(slot uint32, seqs []uint64, e EpochEvent, leaseR
 	if e.Change == ChangeLost && r.streamGen == 0 {
 		r.lastUsed = m.time // postpone the idle timeout, so that the next KeepAlive can still report the loss
 	}
+	if e.Change == ChangeLost && e.Reason == ReasonForced {
+		m.reportLoss(slot, Loss{
+			Reason: e.Reason, Actor: e.Actor, Comment: e.Comment, Holds: 1,
+			Listed: []LostHold{{Name: e.Name, Token: e.Token, Acquire: e.Acquire}},
+		})
+	}
 	m.emit(Event{
 		Kind:    [numChanges]EventKind{EventLost, EventMoved, EventImported}[e.Change],
 		Session: r.session, Registration: r.number, Epoch: r.epoch,
@@ -159,10 +158,6 @@ func (m *Machine) expire(c *Command, res *Result) {
 }
 
 func (m *Machine) close(c *Command, res *Result) {
-	if len(c.Actor) > MaxText || len(c.Comment) > MaxText {
-		res.Status = StatusInvalid
-		return
-	}
 	if c.Registration == 0 && c.Session != (SessionID{}) {
 		if m.register(c, res); res.Status != StatusOK {
 			return
@@ -200,7 +195,7 @@ func (m *Machine) dropIdle(c *Command, res *Result) {
 func (m *Machine) idleTimeout() int64 { return int64(m.limits.Retention.Idle) }
 
 func (m *Machine) isIdle(r *regRec, now int64) bool {
-	return r.numHolds == 0 && r.numWaits == 0 && !r.isHome() && now-r.lastUsed >= m.idleTimeout()
+	return r.numHolds == 0 && r.numWaits == 0 && !r.isRoot() && now-r.lastUsed >= m.idleTimeout()
 }
 
 // endRegistration ends a registration and returns the number of holds it had.
@@ -215,9 +210,13 @@ func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 		Kind: EventRegistrationEnded, Session: r.session, Registration: r.number, Epoch: r.epoch, Reason: reason,
 		Actor: m.cmd.Actor, Comment: m.cmd.Comment, Client: r.client,
 	})
+	lost := m.lostHolds(r, reason)
+	if isInvoluntary(reason) && ended > 0 {
+		m.reportLoss(slot, Loss{Reason: reason, Actor: m.cmd.Actor, Comment: m.cmd.Comment, Holds: ended, Listed: lost})
+	}
 	m.putTombstone(tombstone{session: r.session, number: r.number, at: m.time, reason: reason, streamGen: r.streamGen,
 		actor: strings.Clone(m.cmd.Actor), comment: strings.Clone(m.cmd.Comment), holds: r.numHolds,
-		lost: m.lostHolds(r, reason), links: m.Links(r.session)})
+		lost: lost, links: m.Links(r.session)})
 	r.state, r.endedAt, r.reason = regEnded, m.time, reason
 	r.events = nil
 	m.numHolds -= uint64(r.numHolds)
@@ -274,17 +273,7 @@ func (m *Machine) sortedAcquires(l list) []uint32 {
 
 func (m *Machine) unlinkRegistration(slot uint32) {
 	r := m.regs.At(slot)
-	prev, next := r.prev, r.next
-	if prev != none {
-		m.regs.Mut(&m.cow, prev).next = next
-	} else {
-		m.firstReg = next
-	}
-	if next != none {
-		m.regs.Mut(&m.cow, next).prev = prev
-	} else {
-		m.lastReg = prev
-	}
+	registrationChain.remove(&m.regs, &m.cow, &m.firstReg, &m.lastReg, slot)
 	m.numRegs--
 	m.closeUsage(slot)
 	delete(m.regBySession, r.session)

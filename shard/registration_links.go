@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Link records, in a unary session's home registration, that the session uses a shard. A home registration always has
-// a link to its own shard; other registrations have no links. See docs/design/unary-sessions.md.
+// Link records, in a unary session's root registration, that the session uses a shard. A root registration always has
+// a link to its own shard; other registrations have no links. See docs/internals/unary-sessions.md.
 type Link struct {
 	Shard ID
 	// Version rises with every LinkAdd and LinkActivate. It is at least the leader time of that command.
@@ -34,7 +34,7 @@ type LinkUpdate struct {
 	Version int64
 }
 
-func (r *regRec) isHome() bool { return len(r.links) > 0 }
+func (r *regRec) isRoot() bool { return len(r.links) > 0 }
 
 // ApplyLinkUpdates returns a copy of the links with the updates applied. Input and result are sorted by
 // shard.
@@ -61,7 +61,7 @@ func ApplyLinkUpdates(links []Link, updates []LinkUpdate, now LeaderTime) []Link
 
 func (m *Machine) updateLinks(c *Command, res *Result) {
 	slot, ok := m.regByNumber[c.Registration]
-	if !ok || m.regs.At(slot).session != c.Session || !m.regs.At(slot).isHome() {
+	if !ok || m.regs.At(slot).session != c.Session || !m.regs.At(slot).isRoot() {
 		e, _ := m.Ended(c.Session)
 		res.Status, res.Reason, res.Actor, res.Comment = StatusSessionEnded, e.Reason, e.Actor, e.Comment
 		return
@@ -70,10 +70,10 @@ func (m *Machine) updateLinks(c *Command, res *Result) {
 	r.links = ApplyLinkUpdates(r.links, c.Links, m.Time())
 }
 
-// Links returns the links of the session's home registration, live or ended, or nil if the shard knows of none. The
+// Links returns the links of the session's root registration, live or ended, or nil if the shard knows of none. The
 // caller must not modify them.
 func (m *Machine) Links(s SessionID) []Link {
-	if slot, ok := m.regBySession[s]; ok && m.regs.At(slot).isHome() {
+	if slot, ok := m.regBySession[s]; ok && m.regs.At(slot).isRoot() {
 		return m.regs.At(slot).links
 	}
 	if h := m.findTombstone(s); h != none {

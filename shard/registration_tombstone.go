@@ -2,11 +2,13 @@ package shard
 
 import (
 	"cmp"
+	linked "container/list"
 	"slices"
 )
 
 // tombstone records how a session's last registration ended and which holds it lost. It is kept for
-// Retention.Tombstones. Beyond Limits.Tombstones or Limits.LostHolds, the oldest are evicted.
+// Retention.Tombstones. Beyond Limits.Tombstones or Limits.LostHolds, the oldest of the owner that has most are
+// evicted.
 type tombstone struct {
 	session SessionID
 	number  Registration
@@ -17,7 +19,7 @@ type tombstone struct {
 	actor, comment string // audit fields of a revocation
 	holds          uint32 // number of holds at the end
 	lost           []LostHold
-	links          []Link // a home registration's links, kept so that a retried close reaches those shards
+	links          []Link // a root registration's links, kept so that a retried close reaches those shards
 	next           uint32 // neighbours in state.tombstoneList
 	prev           uint32
 }
@@ -116,50 +118,96 @@ func (m *Machine) lostHolds(r *regRec, reason Reason) []LostHold {
 // be running, so its holds count as lost and their lock-delays apply.
 func isInvoluntary(reason Reason) bool { return reason == ReasonExpired || reason == ReasonRevoked }
 
-// putTombstone replaces the session's tombstone, then evicts the oldest tombstones while a limit is exceeded.
+// putTombstone replaces the session's tombstone, then evicts others while a limit is exceeded.
 func (m *Machine) putTombstone(e tombstone) {
 	if h := m.tombstoneOf[e.session]; h != none {
 		m.dropTombstone(h)
 	}
 	m.appendTombstone(e)
-	for m.tombstoneList.head != none &&
-		(m.numTombstones > m.limits.Tombstones || m.numLostHolds > uint64(m.limits.LostHolds)) {
+	for m.numTombstones > m.limits.Tombstones || m.numLostHolds > uint64(m.limits.LostHolds) {
+		h := m.nextEviction()
 		m.discards[DiscardEvictedTombstone]++
-		m.dropTombstone(m.tombstoneList.head)
+		m.dropTombstone(h)
+	}
+}
+
+// nextEviction returns the oldest tombstone of the owner that uses most of the exceeded limit, so that one identity
+// cannot evict those of the others. It spares the newest tombstone. It takes time linear in the number of owners.
+func (m *Machine) nextEviction() uint32 {
+	victim := m.tombstoneList.head
+	if !m.tombstoneLive(m.tombstones.At(victim)) {
+		return victim // garbage must not count for its owner (invariant 9)
+	}
+	most, first := -1, uint64(0)
+	for _, o := range m.tombstonesBy.owners {
+		used := o.lost
+		if m.numTombstones > m.limits.Tombstones {
+			used = o.queue.Len()
+		}
+		oldest := o.queue.Front().Value.(queuedTombstone)
+		if oldest.handle != m.tombstoneList.tail && (used > most || used == most && oldest.arrival < first) {
+			victim, most, first = oldest.handle, used, oldest.arrival
+		}
+	}
+	return victim
+}
+
+// tombstoneIndex groups the tombstones by the owner of their session. It is derived from the state.
+type tombstoneIndex struct {
+	owners   map[Owner]*ownerTombstones
+	elements map[uint32]*linked.Element // by handle
+	arrivals uint64
+}
+
+type ownerTombstones struct {
+	queue linked.List // of queuedTombstone, oldest first
+	lost  int         // listed holds
+}
+
+type queuedTombstone struct {
+	handle  uint32
+	arrival uint64 // increases along state.tombstoneList
+}
+
+func (x *tombstoneIndex) add(h uint32, e *tombstone) {
+	if x.owners == nil {
+		x.owners, x.elements = map[Owner]*ownerTombstones{}, map[uint32]*linked.Element{}
+	}
+	o := x.owners[e.session.Owner()]
+	if o == nil {
+		o = new(ownerTombstones)
+		x.owners[e.session.Owner()] = o
+	}
+	x.arrivals++
+	x.elements[h] = o.queue.PushBack(queuedTombstone{h, x.arrivals})
+	o.lost += len(e.lost)
+}
+
+func (x *tombstoneIndex) remove(h uint32, e *tombstone) {
+	o := x.owners[e.session.Owner()]
+	o.queue.Remove(x.elements[h])
+	delete(x.elements, h)
+	if o.lost -= len(e.lost); o.queue.Len() == 0 {
+		delete(x.owners, e.session.Owner())
 	}
 }
 
 func (m *Machine) appendTombstone(e tombstone) {
 	h := m.tombstones.Add(&m.cow)
-	e.prev, e.next = m.tombstoneList.tail, none
 	*m.tombstones.Mut(&m.cow, h) = e
-	if e.prev != none {
-		m.tombstones.Mut(&m.cow, e.prev).next = h
-	} else {
-		m.tombstoneList.head = h
-	}
-	m.tombstoneList.tail = h
+	tombstoneChain.push(&m.tombstones, &m.cow, &m.tombstoneList.head, &m.tombstoneList.tail, h)
 	m.numTombstones++
 	m.numLostHolds += uint64(len(e.lost))
 	m.tombstoneOf[e.session] = h
+	m.tombstonesBy.add(h, &e)
 }
 
 func (m *Machine) dropTombstone(h uint32) {
+	tombstoneChain.remove(&m.tombstones, &m.cow, &m.tombstoneList.head, &m.tombstoneList.tail, h)
 	e := m.tombstones.At(h)
-	prev, next := e.prev, e.next
-	if prev != none {
-		m.tombstones.Mut(&m.cow, prev).next = next
-	} else {
-		m.tombstoneList.head = next
-	}
-	if next != none {
-		m.tombstones.Mut(&m.cow, next).prev = prev
-	} else {
-		m.tombstoneList.tail = prev
-	}
-	e = m.tombstones.At(h)
 	m.numTombstones--
 	m.numLostHolds -= uint64(len(e.lost))
 	delete(m.tombstoneOf, e.session)
+	m.tombstonesBy.remove(h, e)
 	m.tombstones.Remove(&m.cow, h)
 }

@@ -71,3 +71,29 @@ func TestCloseBySession(t *testing.T) {
 		t.Errorf("got %+v and error %v, want no registration", r.m.Stats(), err)
 	}
 }
+
+// TestTombstonesOfOthersSurvive checks that an owner who ends many sessions evicts only its own tombstones, at either
+// limit and also after a restart.
+func TestTombstonesOfOthersSurvive(t *testing.T) {
+	for _, holds := range []int{0, MaxLostListed / 2} {
+		r := newRig(t)
+		r.m.limits.Tombstones, r.m.limits.LostHolds = 10, MaxLostListed
+		expire := func(owner Owner, n, holds int) SessionID {
+			id := NewSessionID(owner, uint64(n), 0)
+			reg := r.apply(Command{Kind: KindRegister, Session: id, Client: "c", TTL: 1e10})[0].Registration
+			r.acquireMany(reg, 0, holds, 0)
+			r.apply(Command{Kind: KindExpire, Registration: reg, Epoch: 1, Term: 1})
+			return id
+		}
+		victim := expire(1, 0, 1)
+		for n := range 30 {
+			if _, ok := r.m.Ended(expire(2, n, holds)); !ok {
+				t.Fatal("the newest tombstone was evicted")
+			}
+			r.reload(t)
+		}
+		if e, _ := r.m.Ended(victim); len(e.Lost) != 1 {
+			t.Errorf("after sessions with %d holds, the other owner's tombstone is %+v", holds, e)
+		}
+	}
+}

@@ -3,11 +3,6 @@ package shard
 import "strings"
 
 func (m *Machine) release(c *Command, res *Result) {
-	if ValidateName(c.Name) != nil || c.Acquire != (AcquireID{}) && !validID(c.Acquire) ||
-		c.Acquire != (AcquireID{}) && c.Registration == 0 {
-		res.Status = StatusInvalid
-		return
-	}
 	hash := HashName(c.Name)
 	slot := none
 	if c.Registration != 0 {
@@ -164,10 +159,6 @@ func (m *Machine) endWait(h uint32, hash uint64, reason Reason) {
 }
 
 func (m *Machine) cancel(c *Command, res *Result) {
-	if ValidateName(c.Name) != nil || !validID(c.Acquire) {
-		res.Status = StatusInvalid
-		return
-	}
 	slot, ok := m.useRegistration(c, res)
 	if !ok {
 		return
@@ -214,10 +205,6 @@ func (m *Machine) cancelUnseen(slot uint32, c *Command, hash uint64, res *Result
 // forceRelease ends one or all holds of a lock for an admin. It starts no lock-delay, since the admin asserts
 // that the holder has stopped, but a running lock-delay continues. It ends a minimum hold, even that of an ended hold.
 func (m *Machine) forceRelease(c *Command, res *Result) {
-	if ValidateName(c.Name) != nil {
-		res.Status = StatusInvalid
-		return
-	}
 	hash := HashName(c.Name)
 	if !m.serves(c.Name, hash, res) {
 		return

@@ -3,10 +3,6 @@ package shard
 // setLimit changes the limit of a counted lock in use. The limit then overrides that of new acquires, because clients
 // cannot all be reconfigured at the same moment. It ends no hold, so the permits in use may exceed a lowered limit.
 func (m *Machine) setLimit(c *Command, res *Result) {
-	if ValidateName(c.Name) != nil || c.Limit == 0 {
-		res.Status = StatusInvalid
-		return
-	}
 	if !m.serves(c.Name, HashName(c.Name), res) {
 		return
 	}

@@ -58,9 +58,6 @@ func (m *Machine) Snapshot() *Snapshot {
 // Index is the applied index of the state.
 func (s *Snapshot) Index() uint64 { return s.index }
 
-// Term is the term of the entry at Index.
-func (s *Snapshot) Term() uint64 { return s.term }
-
 // Hash returns the value of Machine.Hash at the snapshot's index.
 func (s *Snapshot) Hash() uint64 { return s.hash() }
 
@@ -76,30 +73,7 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	binary.LittleEndian.PutUint32(head[len(snapshotMagic):], snapshotFormat)
 	k.write(head)
 	c := &k.c
-	var n endRecord
-	s.writeHeader(c)
-	s.writeMigrations(c, &n, k.maybeFlush)
-	for slot := s.firstReg; slot != none && k.err == nil; slot = s.regs.At(slot).next {
-		s.writeRegistration(c, slot)
-		n.registrations++
-		k.maybeFlush()
-	}
-	s.writeRetained(c, &n, k.maybeFlush)
-	for h := uint32(1); h < s.locks.End() && k.err == nil; h++ {
-		s.writeLock(c, h, &n, k.maybeFlush)
-	}
-	for h := s.results.head; h != none && k.err == nil; h = s.acqs.At(h).lnext {
-		if s.writeResult(c, h) {
-			n.results++
-			k.maybeFlush()
-		}
-	}
-	for h := s.tombstoneList.head; h != none && k.err == nil; h = s.tombstones.At(h).next {
-		if s.writeTombstone(c, h) {
-			n.tombstones++
-			k.maybeFlush()
-		}
-	}
+	n := s.writeRecords(c, k.maybeFlush, k.maybeFlush, &k.err)
 	c.kind(recEnd)
 	c.end(&n)
 	k.flush()

@@ -29,17 +29,21 @@ const (
 // replicas therefore produce the same records and the same hash.
 
 type headerRecord struct {
-	id                                          uint64
-	index, term                                 uint64
-	time                                        int64
-	nextToken, nextReg, firstEpoch, nextArrival uint64
-	limits                                      Limits
-	generation, completedBelow                  uint64
-	owns                                        []Selector
+	id             ID
+	owns           []Selector
+	limits         Limits
+	index, term    uint64
+	time           int64
+	nextToken      uint64
+	nextReg        uint64
+	firstEpoch     uint64 // first epoch of a registration
+	nextArrival    uint64 // arrival number of the next wait
+	generation     uint64 // incremented by each migration step
+	completedBelow uint64 // migrations with lower IDs are complete
 }
 
 func (c *coder) header(x *headerRecord) {
-	c.uvarint(&x.id)
+	c.uvarint32((*uint32)(&x.id))
 	c.uvarint(&x.index)
 	c.uvarint(&x.term)
 	c.varint(&x.time)
@@ -179,26 +183,6 @@ func (c *coder) end(x *endRecord) {
 
 func (c *coder) kind(k recordKind) { c.out = append(c.out, byte(k)) }
 
-func (s *state) headerRecord() headerRecord {
-	return headerRecord{
-		id: uint64(s.id), index: s.index, term: s.term, time: s.time,
-		nextToken: s.nextToken, nextReg: s.nextReg, firstEpoch: s.firstEpoch, nextArrival: s.nextArrival,
-		limits: s.limits, owns: s.owns,
-		generation: s.generation, completedBelow: s.completedBelow,
-	}
-}
-
-func (s *state) writeHeader(c *coder) {
-	c.kind(recHeader)
-	h := s.headerRecord()
-	c.header(&h)
-}
-
-func (s *state) writeRegistration(c *coder, slot uint32) {
-	c.kind(recRegistration)
-	c.registration(s.regs.At(slot))
-}
-
 // writeLock encodes a lock with its holds and waits, calling flush after each record. It returns false and
 // writes nothing if the lock is free.
 func (s *state) writeLock(c *coder, h uint32, n *endRecord, flush func()) bool {
@@ -265,38 +249,52 @@ func (s *state) writeResult(c *coder, h uint32) bool {
 	return true
 }
 
+// writeRecords encodes all records but the end record, which it returns. It calls flush after each lock and each other
+// top-level record, and flushInLock after each record of a lock. It skips the remaining tables once *failed is set.
+func (s *state) writeRecords(c *coder, flush, flushInLock func(), failed *error) (n endRecord) {
+	header := s.headerRecord // encoding writes to its argument
+	c.kind(recHeader)
+	c.header(&header)
+	flush()
+	s.writeMigrations(c, &n, flush)
+	for slot := s.firstReg; slot != none && *failed == nil; slot = s.regs.At(slot).next {
+		c.kind(recRegistration)
+		c.registration(s.regs.At(slot))
+		n.registrations++
+		flush()
+	}
+	s.writeRetained(c, &n, flush)
+	for h := uint32(1); h < s.locks.End() && *failed == nil; h++ {
+		if s.writeLock(c, h, &n, flushInLock) {
+			flush()
+		}
+	}
+	for h := s.results.head; h != none && *failed == nil; h = s.acqs.At(h).lnext {
+		if s.writeResult(c, h) {
+			n.results++
+			flush()
+		}
+	}
+	for h := s.tombstoneList.head; h != none && *failed == nil; h = s.tombstones.At(h).next {
+		if e := s.tombstones.At(h); s.tombstoneLive(e) {
+			c.kind(recTombstone)
+			c.tombstone(e)
+			n.tombstones++
+			flush()
+		}
+	}
+	return n
+}
+
 // hash sums the hashes of the snapshot records, so that it does not depend on the order of lock handles.
 func (s *state) hash() uint64 {
 	c := coder{out: make([]byte, 0, 512)}
-	var n endRecord
 	var sum uint64
 	add := func() {
 		sum += xxhash.Sum64(c.out)
 		c.out = c.out[:0]
 	}
-	s.writeHeader(&c)
-	add()
-	s.writeMigrations(&c, &n, add)
-	for slot := s.firstReg; slot != none; slot = s.regs.At(slot).next {
-		s.writeRegistration(&c, slot)
-		add()
-	}
-	s.writeRetained(&c, &n, add)
-	for h := uint32(1); h < s.locks.End(); h++ {
-		if s.writeLock(&c, h, &n, func() {}) {
-			add()
-		}
-	}
-	for h := s.results.head; h != none; h = s.acqs.At(h).lnext {
-		if s.writeResult(&c, h) {
-			add()
-		}
-	}
-	for h := s.tombstoneList.head; h != none; h = s.tombstones.At(h).next {
-		if s.writeTombstone(&c, h) {
-			add()
-		}
-	}
+	s.writeRecords(&c, add, func() {}, new(error)) // a lock is hashed together with its holds and waits
 	return sum
 }
 
@@ -320,15 +318,4 @@ func (c *coder) tombstone(e *tombstone) {
 		c.uvarint((*uint64)(&l.Token))
 		c.id(&l.Acquire)
 	}
-}
-
-// writeTombstone encodes tombstone h, unless it has expired, and reports whether it did.
-func (s *state) writeTombstone(c *coder, h uint32) bool {
-	e := s.tombstones.At(h)
-	if !s.tombstoneLive(e) {
-		return false
-	}
-	c.kind(recTombstone)
-	c.tombstone(e)
-	return true
 }

@@ -109,26 +109,11 @@ func rank(k recordKind) int {
 func (l *loader) record(k recordKind, c *coder) error {
 	switch k {
 	case recHeader:
-		var x headerRecord
-		c.header(&x)
-		if c.err != nil {
-			return c.err
-		}
-		return l.header(&x)
+		return loadRecord(c, c.header, l.header)
 	case recRegistration:
-		var x regRec
-		c.registration(&x)
-		if c.err != nil {
-			return c.err
-		}
-		return l.registration(&x)
+		return loadRecord(c, c.registration, l.registration)
 	case recLock:
-		var x lockRecord
-		c.lock(&x)
-		if c.err != nil {
-			return c.err
-		}
-		return l.lock(&x)
+		return loadRecord(c, c.lock, l.lock)
 	case recHold, recWait, recResult:
 		var x acquireRecord
 		c.acquireRecord(k, &x)
@@ -140,12 +125,7 @@ func (l *loader) record(k recordKind, c *coder) error {
 		if l.span {
 			break
 		}
-		var x tombstone
-		c.tombstone(&x)
-		if c.err != nil {
-			return c.err
-		}
-		return l.tombstone(&x)
+		return loadRecord(c, c.tombstone, l.tombstone)
 	case recEnd:
 		var x endRecord
 		c.end(&x)
@@ -163,10 +143,19 @@ func (l *loader) record(k recordKind, c *coder) error {
 	return fmt.Errorf("unknown record kind %d", k)
 }
 
+// loadRecord decodes a record and, if that succeeds, adds it to the machine.
+func loadRecord[T any](c *coder, decode func(*T), add func(*T) error) error {
+	var x T
+	if decode(&x); c.err != nil {
+		return c.err
+	}
+	return add(&x)
+}
+
 func counterOK(v uint64) bool { return v >= 1 && v <= 2*MaxCounter }
 
 func (l *loader) header(x *headerRecord) error {
-	if x.id > 1<<32-1 || x.time < 0 || x.time > maxTime ||
+	if x.time < 0 || x.time > maxTime ||
 		!counterOK(x.nextToken) || !counterOK(x.nextReg) || !counterOK(x.firstEpoch) || x.nextArrival < 1 ||
 		x.generation < 1 {
 		return errors.New("header field out of range")
@@ -177,11 +166,8 @@ func (l *loader) header(x *headerRecord) error {
 		}
 	}
 	m := l.m
-	m.id, m.index, m.term, m.time = ID(x.id), x.index, x.term, x.time
-	m.nextToken, m.nextReg, m.firstEpoch, m.nextArrival = x.nextToken, x.nextReg, x.firstEpoch, x.nextArrival
-	m.limits = x.limits
-	m.generation, m.completedBelow = x.generation, x.completedBelow
-	m.restoredGen = x.generation
+	m.headerRecord, m.restoredGen = *x, x.generation
+	m.owns = nil
 	for _, s := range x.owns {
 		if s.wellFormed() != nil || slices.ContainsFunc(m.owns, s.Overlaps) {
 			return errors.New("invalid or overlapping owned selectors")
@@ -294,7 +280,7 @@ func (l *loader) isDuplicate(k recordKind, slot uint32, x *acquireRecord) bool {
 func (l *loader) addAcquire(k recordKind, slot uint32, x *acquireRecord) error {
 	m := l.m
 	if x.at < -maxTime || x.at > m.time || int64(x.delay) > MaxLockDelay/millisecond || x.mode > maxMode ||
-		!x.options.valid(x.mode) {
+		x.options.validate(x.mode) != nil {
 		return errors.New("acquire field out of range")
 	}
 	if k == recResult {

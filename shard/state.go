@@ -162,24 +162,13 @@ type regRec struct {
 // state is the replicated state. A Snapshot is a shallow copy, so the lists of selectors, migrations and
 // spans must be replaced rather than modified in place.
 type state struct {
-	id          ID
-	owns        []Selector
-	limits      Limits
-	index       uint64
-	term        uint64
-	time        int64
-	wallMS      int64
-	nextToken   uint64
-	nextReg     uint64
-	firstEpoch  uint64 // first epoch of a registration
-	nextArrival uint64 // arrival number of the next wait
+	headerRecord
+	wallMS int64
 
-	generation     uint64 // incremented by each migration step
-	completedBelow uint64 // migrations with lower IDs are complete
-	migrations     []migrationRec
-	frozen         []frozenSpan
-	moved          []movedSpan // oldest first
-	staged         []stagedSpan
+	migrations []migrationRec
+	frozen     []frozenSpan
+	moved      []movedSpan // oldest first
+	staged     []stagedSpan
 
 	locks    slab.Slab[lockRec]
 	exts     slab.Slab[lockExt]

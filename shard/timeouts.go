@@ -44,7 +44,7 @@ func (m *Machine) Due(now LeaderTime, maxCommands int) []Command {
 			out = append(out, Command{Kind: KindDropIdle, Registration: r.number})
 			m.idleTimers.drop(t.h)
 			stillDue = append(stillDue, t.h)
-		case r.numHolds == 0 && r.numWaits == 0 && !r.isHome():
+		case r.numHolds == 0 && r.numWaits == 0 && !r.isRoot():
 			m.idleTimers.set(t.h, r.lastUsed+m.idleTimeout())
 		default:
 			m.idleTimers.set(t.h, int64(now)+m.idleTimeout())

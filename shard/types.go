@@ -62,7 +62,7 @@ const (
 	KindUnfreeze       Kind = 18
 	// KindAssign imposes the placement map's ownership on the shard without a migration.
 	KindAssign Kind = 19
-	// KindUpdateLinks changes the links of a unary session's home registration.
+	// KindUpdateLinks changes the links of a unary session's root registration.
 	KindUpdateLinks Kind = 20
 	// KindSetLimit changes the limit of a counted lock in use on behalf of an admin.
 	KindSetLimit Kind = 21

@@ -7,10 +7,10 @@ import (
 
 func TestLinks(t *testing.T) {
 	r, session := newRig(t), SessionID{1}
-	home := r.apply(Command{Kind: KindRegister, Session: session, Client: "c", TTL: MinTTL, Home: true})[0].Registration
+	root := r.apply(Command{Kind: KindRegister, Session: session, Client: "c", TTL: MinTTL, Root: true})[0].Registration
 	update := func(op LinkOp, version int64) (Link, Status) {
 		c := Command{
-			Kind: KindUpdateLinks, Session: session, Registration: home, Links: []LinkUpdate{{99, op, version}},
+			Kind: KindUpdateLinks, Session: session, Registration: root, Links: []LinkUpdate{{99, op, version}},
 		}
 		status := r.apply(c)[0].Status
 		r.reload(t)
@@ -30,9 +30,9 @@ func TestLinks(t *testing.T) {
 	if due := r.m.Due(2*LeaderTime(defaultRetention.Idle), 10); slices.ContainsFunc(due, func(c Command) bool {
 		return c.Kind == KindDropIdle
 	}) {
-		t.Error("an unused home registration is due to leave")
+		t.Error("an unused root registration is due to leave")
 	}
-	r.apply(Command{Kind: KindClose, Registration: home})
+	r.apply(Command{Kind: KindClose, Registration: root})
 	if l, status := update(LinkActivate, 0); l != idle || status != StatusSessionEnded {
 		t.Errorf("after the close: link %v, status %d", l, status)
 	}
@@ -108,17 +108,17 @@ func TestUnaryLossIsKept(t *testing.T) {
 	}
 }
 
-func TestRecoverHome(t *testing.T) {
+func TestRecoverRoot(t *testing.T) {
 	r, session := newRig(t), SessionID{1}
-	home := r.apply(Command{Kind: KindRegister, Session: session, Client: "c", TTL: MinTTL, Home: true})[0].Registration
-	token := r.holdUnary(home, 0)
+	root := r.apply(Command{Kind: KindRegister, Session: session, Client: "c", TTL: MinTTL, Root: true})[0].Registration
+	token := r.holdUnary(root, 0)
 	r.m.Recover(1, 0, nil)
 	r.m.RecoverLinks([]ID{99})
 	r.reload(t)
 	if links := r.m.Links(session); len(links) != 2 || !links[1].Active {
 		t.Errorf("links: %v", links)
 	}
-	if held, epoch := r.m.Holds(home, "x", token), r.m.UnlistedLossEpoch(home); !held || epoch == 0 {
+	if held, epoch := r.m.Holds(root, "x", token), r.m.UnlistedLossEpoch(root); !held || epoch == 0 {
 		t.Errorf("held %v, unlisted loss at epoch %d", held, epoch)
 	}
 }

@@ -1,8 +1,8 @@
 package shard
 
 import (
+	"fmt"
 	"slices"
-	"strings"
 )
 
 // Account is the party that a registration is charged to: the identity that owns its session, or if there is none, its
@@ -10,6 +10,14 @@ import (
 type Account struct {
 	Owner  Owner
 	Client string
+}
+
+// String returns the text that identifies the account in requests and reports. The owner takes precedence.
+func (a Account) String() string {
+	if a.Owner != 0 {
+		return fmt.Sprintf("owner:%012x", uint64(a.Owner))
+	}
+	return a.Client
 }
 
 // AccountOf returns the account of a session.
@@ -23,31 +31,46 @@ func AccountOf(session SessionID, client string) Account {
 // Usage counts the live state of an account or a prefix in one shard. A prefix has only holds and waits, and its
 // holds include those that have ended but whose minimum hold is still recorded.
 type Usage struct {
-	// Homes counts the home registrations of unary sessions. They are included in Registrations.
-	Registrations, Homes int
+	// Roots counts the root registrations of unary sessions. They are included in Registrations.
+	Registrations, Roots int
 	Holds, Waits         int
+	// ValueBytes is the size of the values of the holds and waits.
+	ValueBytes int
+	// Bytes estimates the memory of the registrations, holds, waits and cached results. It depends on GC progress.
+	Bytes int
 }
+
+// These estimate the memory of records and their index entries, without strings.
+const registrationBytes, holdOrWaitBytes, resultBytes = 512, 128, 112
 
 func (u *Usage) add(v Usage, sign int) {
 	u.Registrations += sign * v.Registrations
-	u.Homes += sign * v.Homes
+	u.Roots += sign * v.Roots
 	u.Holds += sign * v.Holds
 	u.Waits += sign * v.Waits
+	u.ValueBytes += sign * v.ValueBytes
+	u.Bytes += sign * v.Bytes
 }
 
 // usageIndex maintains the Usage of all accounts and of selected prefixes. It is derived from the state and affects no
 // result, so replicas may track different prefixes.
 type usageIndex struct {
-	accounts map[Account]*Usage
+	accounts map[Account]*accountUsage
 	prefixes []string
 	byPrefix []Usage    // parallel to prefixes
 	regs     []regUsage // by slot; zero unless the registration is live
 	minHolds int        // see Machine.MinHolds
 }
 
+type accountUsage struct {
+	Usage
+	name string // Account.String
+}
+
 // regUsage lets the end of a registration update the index without visiting its holds.
 type regUsage struct {
-	account  *Usage
+	account  *accountUsage
+	bytes    int // Usage.Bytes of the registration's acquires
 	prefixes []prefixShare
 }
 
@@ -60,9 +83,35 @@ type prefixShare struct {
 // AccountUsage returns the usage of an account.
 func (m *Machine) AccountUsage(a Account) Usage {
 	if u := m.usage.accounts[a]; u != nil {
-		return *u
+		return u.Usage
 	}
 	return Usage{}
+}
+
+// Accounts calls yield for the accounts that have a registration, in no particular order, until it returns false.
+func (m *Machine) Accounts(yield func(Account, Usage) bool) {
+	for a, u := range m.usage.accounts {
+		if !yield(a, u.Usage) {
+			return
+		}
+	}
+}
+
+// UsageOf returns [Account.String] and the usage of a registration's account, or zero values if it is not live.
+func (m *Machine) UsageOf(r Registration) (account string, _ Usage) {
+	slot, live := m.regByNumber[r]
+	if !live {
+		return "", Usage{}
+	}
+	u := m.usage.regs[slot].account
+	return u.name, u.Usage
+}
+
+// TotalUsage returns the registrations, holds, waits and value bytes of all accounts.
+func (m *Machine) TotalUsage() Usage {
+	return Usage{
+		Registrations: int(m.numRegs), Holds: int(m.numHolds), Waits: int(m.numWaits), ValueBytes: m.valueBytes,
+	}
 }
 
 // PrefixUsage returns the usage of a prefix that was passed to TrackPrefixes, or zero.
@@ -106,10 +155,8 @@ func (m *Machine) countMinHold(x *lockExt, sign int) {
 	}
 	m.usage.minHolds += sign
 	name := string(m.nameOf(m.locks.At(x.lock)))
-	for i, prefix := range m.usage.prefixes {
-		if strings.HasPrefix(name, prefix) {
-			m.usage.byPrefix[i].Holds += sign
-		}
+	for i := range MatchPrefixes(m.usage.prefixes, name) {
+		m.usage.byPrefix[i].Holds += sign
 	}
 }
 
@@ -121,11 +168,12 @@ func (m *Machine) eachHoldAndWait(r *regRec, f func(*acqRec)) {
 	}
 }
 
-// usage returns a registration's contribution to its account.
+// usage returns a registration's contribution to its account, except for regUsage.bytes.
 func (r *regRec) usage() Usage {
-	u := Usage{Registrations: 1, Holds: int(r.numHolds), Waits: int(r.numWaits)}
-	if r.isHome() {
-		u.Homes = 1
+	u := Usage{Registrations: 1, Holds: int(r.numHolds), Waits: int(r.numWaits), ValueBytes: r.valueBytes,
+		Bytes: registrationBytes + len(r.client)}
+	if r.isRoot() {
+		u.Roots = 1
 	}
 	return u
 }
@@ -135,7 +183,7 @@ func (m *Machine) openUsage(slot uint32) {
 	x, r := &m.usage, m.regs.At(slot)
 	account := AccountOf(r.session, r.client)
 	if x.accounts[account] == nil {
-		x.accounts[account] = new(Usage)
+		x.accounts[account] = &accountUsage{name: account.String()}
 	}
 	for int(slot) >= len(x.regs) {
 		x.regs = append(x.regs, regUsage{})
@@ -148,6 +196,7 @@ func (m *Machine) openUsage(slot uint32) {
 func (m *Machine) closeUsage(slot uint32) {
 	x, r := &m.usage, m.regs.At(slot)
 	u := &x.regs[slot]
+	u.account.Bytes -= u.bytes
 	if u.account.add(r.usage(), -1); u.account.Registrations == 0 {
 		delete(x.accounts, AccountOf(r.session, r.client))
 	}
@@ -157,16 +206,29 @@ func (m *Machine) closeUsage(slot uint32) {
 	*u = regUsage{}
 }
 
-// countAcquire adds (sign 1) or removes (sign -1) an acquire, unless it is a cached result or its registration has
-// ended.
-func (m *Machine) countAcquire(a *acqRec, sign int) {
-	x := &m.usage
-	if a.state() == acqCached || int(a.reg) >= len(x.regs) || x.regs[a.reg].account == nil {
+// countAcquire adds (sign 1) or removes (sign -1) acquire h, unless its registration has ended.
+func (m *Machine) countAcquire(h uint32, sign int) {
+	x, a := &m.usage, m.acqs.At(h)
+	if int(a.reg) >= len(x.regs) || x.regs[a.reg].account == nil {
 		return
 	}
-	if x.regs[a.reg].account.add(a.usage(), sign); len(x.prefixes) > 0 {
+	u := m.acquireUsage(h)
+	x.regs[a.reg].bytes += sign * u.Bytes
+	if x.regs[a.reg].account.add(u, sign); len(x.prefixes) > 0 && a.state() != acqCached {
 		m.countInPrefixes(a, sign)
 	}
+}
+
+// acquireUsage returns the contribution of acquire h to its account.
+func (m *Machine) acquireUsage(h uint32) Usage {
+	a := m.acqs.At(h)
+	if a.state() == acqCached {
+		return Usage{Bytes: resultBytes}
+	}
+	u := a.usage()
+	u.ValueBytes = len(m.optionsOf(h).value)
+	u.Bytes = holdOrWaitBytes + int(m.locks.At(a.lock).length) + u.ValueBytes
+	return u
 }
 
 func (a *acqRec) usage() Usage {
@@ -179,10 +241,7 @@ func (a *acqRec) usage() Usage {
 func (m *Machine) countInPrefixes(a *acqRec, sign int) {
 	x := &m.usage
 	u, name := &x.regs[a.reg], string(m.nameOf(m.locks.At(a.lock)))
-	for i, prefix := range x.prefixes {
-		if !strings.HasPrefix(name, prefix) {
-			continue
-		}
+	for i := range MatchPrefixes(x.prefixes, name) {
 		k := slices.IndexFunc(u.prefixes, func(s prefixShare) bool { return s.index == i })
 		if k < 0 {
 			k, u.prefixes = len(u.prefixes), append(u.prefixes, prefixShare{index: i})
@@ -211,4 +270,13 @@ func (m *Machine) HoldsOrWaits(r Registration, id AcquireID, name string) bool {
 	hash := HashName(name)
 	h := m.findAcquire(slot, id, name, hash)
 	return h != none && m.acqs.At(h).state() != acqCached && m.matchesName(m.acqs.At(h), name, hash)
+}
+
+// LongestTTL returns the longest TTL of any registration in nanoseconds, and whether the shard has any hold. It takes
+// time linear in the number of registrations.
+func (m *Machine) LongestTTL() (ttl int64, held bool) {
+	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
+		ttl = max(ttl, m.regs.At(slot).ttl)
+	}
+	return ttl, m.numHolds > 0
 }

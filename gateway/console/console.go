@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	"github.com/mortise-lock/mortise/placement/policy"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 )
 
 // Prefix is the path under which the console is served.
@@ -31,6 +31,8 @@ type Config struct {
 	Identify func(context.Context, api.Caller) (*policy.Identity, error)
 	// Unready returns the reason why the gateway cannot serve all locks, or "". It is shown to all viewers.
 	Unready func() string
+	// ClusterName returns the cluster's name, or "" while it is unknown. It is shown even before the sign-in.
+	ClusterName func() string
 	// ClusterKeys encrypt the sign-in cookie, so that it works at every gateway.
 	ClusterKeys *clusterkey.Ring
 	Logger      *slog.Logger
@@ -45,6 +47,7 @@ var pages = map[string]func(*visit){
 	"POST /ui/release": (*visit).release,
 	"GET /ui/load":     (*visit).load,
 	"GET /ui/topology": (*visit).topology,
+	"GET /ui/links":    (*visit).links,
 	"GET /ui/shards":   (*visit).shards,
 	"GET /ui/plan":     (*visit).plan,
 	"GET /ui/sessions": (*visit).sessions,
@@ -54,6 +57,7 @@ var pages = map[string]func(*visit){
 // public has the routes that need no identity. They make no calls.
 var public = map[string]func(*visit){
 	"GET /ui/static/":   (*visit).asset,
+	"GET /ui/docs/":     (*visit).document,
 	"GET /ui/sign-in":   (*visit).signInForm,
 	"POST /ui/sign-in":  (*visit).signIn,
 	"POST /ui/sign-out": (*visit).signOut,

@@ -13,9 +13,9 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/health"
-	"github.com/mortise-lock/mortise/placement/policy"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
+	"github.com/mortise-lock/mortise/placement/observe/health"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/status"
@@ -41,7 +41,7 @@ func get(t *testing.T, responses map[string]proto.Message, path string, refresh 
 	h := New(Config{
 		Service: service{responses: responses}, ClusterKeys: clusterkey.Fixed("key"), Logger: slog.Default(),
 		Identify: func(context.Context, api.Caller) (*policy.Identity, error) { return policy.Unrestricted(""), nil },
-		Unready:  func() string { return "" },
+		Unready:  func() string { return "" }, ClusterName: func() string { return "prod" },
 	})
 	w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, path, nil)
 	if refresh {
@@ -49,6 +49,9 @@ func get(t *testing.T, responses map[string]proto.Message, path string, refresh 
 	}
 	if h.ServeHTTP(w, r); w.Code != http.StatusOK {
 		t.Fatalf("%s: status %d: %s", path, w.Code, w.Body)
+	}
+	if body := w.Body.String(); !strings.Contains(body, "<title>prod · ") || !strings.Contains(body, ">prod</b>") {
+		t.Errorf("%s does not name the cluster: %.1000s", path, body)
 	}
 	return w.Body.String()
 }
@@ -75,9 +78,9 @@ func TestUnresponsiveCluster(t *testing.T) {
 
 // TestLargeClusterInTrouble checks U3, and renders the rows that a healthy cluster rarely has.
 func TestLargeClusterInTrouble(t *testing.T) {
-	var nodes []placement.NodeInfo
+	var nodes []*placementv1.Node
 	for i := range 90 {
-		nodes = append(nodes, placement.NodeInfo{
+		nodes = append(nodes, &placementv1.Node{
 			Name: fmt.Sprint("n", i), Address: fmt.Sprintf("10.0.0.%d:7400", i), Region: "eu", Zone: fmt.Sprint(i % 3),
 		})
 	}
@@ -87,7 +90,20 @@ func TestLargeClusterInTrouble(t *testing.T) {
 	}
 	var reports []*placementv1.NodeStatus
 	for _, n := range m.Nodes {
-		reports = append(reports, &placementv1.NodeStatus{Node: n.Id, Reachable: n.Id%9 != 0, LowOnSpace: n.Id == 1})
+		s := &placementv1.NodeStatus{
+			Node: n.Id, Reachable: n.Id%9 != 0, LowOnSpace: n.Id == 1, UptimeMs: 60_000,
+			Process: &placementv1.ProcessStatus{CpuCores: 1.37, Cpus: 4, ResidentBytes: 3 << 30},
+		}
+		for _, to := range m.Nodes {
+			l := &placementv1.Link{Node: to.Id, RttUs: 400}
+			if n.Id == 88 && to.Id == 89 {
+				l.Failure, l.SilentMs, l.Relay = placementv1.LinkFailure_LINK_FAILURE_UNREACHABLE, 9000, 1
+			}
+			if to != n && s.Reachable {
+				s.Links = append(s.Links, l)
+			}
+		}
+		reports = append(reports, s)
 	}
 	moves, plan := new(placementv1.PlacementStatusResponse), &placementv1.PlanBalanceResponse{Id: "7-1"}
 	pins := new(placementv1.ListPinsResponse)
@@ -98,21 +114,28 @@ func TestLargeClusterInTrouble(t *testing.T) {
 			Operator: &placementv1.Operator{Kind: placementv1.OperatorKind_OPERATOR_KIND_GROW}, CaughtUpPercent: 42,
 		})
 		moves.Migrations = append(moves.Migrations, &placementv1.MigrationStatus{
-			Migration: &placementv1.Migration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT}, Names: 1234,
+			Migration: &placementv1.Migration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT}, NamesFound: 1234,
 		})
 		moves.Events = append(moves.Events, &placementv1.PlacementEvent{Shard: &i, Text: fmt.Sprint("event ", i)})
 		pins.Pins = append(pins.Pins, &placementv1.PinStatus{
 			Pin: &placementv1.Pin{Prefix: fmt.Sprint(i), Region: "eu"}, MisplacedShards: []uint32{1, 2},
 		})
 	}
+	st := health.Evaluate(m, reports)
+	for i := range 1000 {
+		st.Gateways = append(st.Gateways, &placementv1.GatewayStatus{Name: fmt.Sprint("edge-", i), Embedded: i < 90})
+	}
+	st.Gateways[999].AgeMs = 60_000
 	responses := map[string]proto.Message{
-		"ClusterStatus": health.Evaluate(m, reports), "GetMap": &placementv1.GetMapResponse{Map: m},
+		"ClusterStatus": st, "GetMap": &placementv1.GetMapResponse{Map: m},
 		"PlacementStatus": moves, "PlanBalance": plan, "ListPins": pins, "Loads": new(placementv1.LoadsResponse),
 		"GetUsage": new(placementv1.GetUsageResponse), "GetHistory": new(placementv1.GetHistoryResponse),
 	}
 	for path, parts := range map[string][]string{
 		"/ui/":               {"unavailable", "node-down", "disk-full", "80 <small>/ 90"},
-		"/ui/topology":       {"disk full", "4,096 lock", ">grow<", "42%", ">split<", "event 999", "from 2 shards"},
+		"/ui/topology":       {">full<", "4,096 lock", ">grow<", "42%", ">split<", "event 999", "from 2 shards"},
+		"/ui/topology?":      {"137%", "3 GiB", "edge-999", "860 more"},
+		"/ui/links":          {"one way block", "via n0", "0.4 ms", "66 more"},
 		"/ui/shards?page=99": {"no leader", "4051–4097 of 4,097"},
 		"/ui/plan":           {"skew", "900 more", "balance apply 7-1"},
 	} {

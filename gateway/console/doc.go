@@ -1,4 +1,4 @@
-// Package console is the gateway's web console. docs/console.md describes it for users.
+// Package console is the gateway's web console. docs/operate/console.md describes it for users.
 //
 // The server renders each page with html/template. htmx fetches the same URL again every few seconds and replaces the
 // elements that have the attribute hx-swap-oob, so a page has one handler and one template. static/console.js draws the

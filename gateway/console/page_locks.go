@@ -6,9 +6,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/mortise-lock/mortise/placement/diagnosis"
-	"github.com/mortise-lock/mortise/placement/diagnosis/collect"
-	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
+	"github.com/mortise-lock/mortise/placement/observe/diagnosis/collect"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"

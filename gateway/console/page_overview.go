@@ -1,8 +1,8 @@
 package console
 
 import (
-	"github.com/mortise-lock/mortise/placement/diagnosis"
-	"github.com/mortise-lock/mortise/placement/diagnosis/collect"
+	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
+	"github.com/mortise-lock/mortise/placement/observe/diagnosis/collect"
 )
 
 type overviewData struct {
@@ -48,6 +48,9 @@ func (*overviewData) Link(f diagnosis.Finding) string {
 		return link("load")
 	case diagnosis.ShardUnavailable, diagnosis.ShardDegraded:
 		return link("shards")
+	case diagnosis.LinkDown, diagnosis.OneWayBlock, diagnosis.PortBlocked, diagnosis.GossipBlocked, diagnosis.SlowLink,
+		diagnosis.CutOff, diagnosis.CertificateRejected:
+		return link("links")
 	}
 	return link("topology")
 }

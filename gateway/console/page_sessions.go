@@ -1,6 +1,9 @@
 package console
 
 import (
+	"strings"
+
+	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
@@ -10,7 +13,27 @@ type sessionsData struct {
 	Client string
 }
 
+type sessionData struct {
+	*result[*lockv1.ListResponse]
+	ID     string
+	Paged  bool
+	Claims []diagnosis.Claim
+}
+
+func (v *visit) session(id string) {
+	d := sessionData{ID: id, Paged: v.param("page") != ""}
+	d.result = fetch[*lockv1.ListResponse](v, lockv1.LockService_List_FullMethodName,
+		&lockv1.ListRequest{Session: id, PageToken: v.param("page"), PageSize: new(uint32(pageSize))})
+	v.calls.Wait()
+	d.Claims = diagnosis.Claims(strings.ToLower(id), d.Value.GetLocks())
+	v.render(page{Template: "session", Section: "sessions", Title: "Session", Data: d})
+}
+
 func (v *visit) sessions() {
+	if id := v.param("id"); id != "" {
+		v.session(id)
+		return
+	}
 	d := sessionsData{Client: v.param("client")}
 	d.result = fetch[*lockv1.ListSessionsResponse](v, lockv1.LockService_ListSessions_FullMethodName,
 		&lockv1.ListSessionsRequest{ClientPrefix: d.Client, MaxSessions: new(uint32(pageSize))})

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -13,6 +14,7 @@ type topologyData struct {
 	Placement *result[*placementv1.PlacementStatusResponse]
 	Pins      *result[*placementv1.ListPinsResponse]
 	Regions   []region
+	Gateways  []gatewayRow
 	// Events is newest first.
 	Events []*placementv1.PlacementEvent
 }
@@ -55,7 +57,7 @@ func (v *visit) topology() {
 	}
 	loads := v.fetchLoads(1)
 	v.calls.Wait()
-	d.Regions = regions(d.Status.Value, loads.Value)
+	d.Regions, d.Gateways = regions(d.Status.Value, loads.Value), gatewayRows(d.Status.Value)
 	d.Events = d.Placement.Value.GetEvents()
 	slices.Reverse(d.Events)
 	v.render(page{Template: "topology", Section: "topology", Title: "Topology", Data: d})
@@ -64,10 +66,10 @@ func (v *visit) topology() {
 // regions groups the nodes and the lock shards. Either argument may be nil.
 func regions(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsResponse) (out []region) {
 	cards, shards := nodeCards(st, loads), shardRows(st, loads)
-	for _, health := range st.GetRegions() {
-		r := region{Health: health}
+	for _, h := range st.GetRegions() {
+		r := region{Health: h}
 		for _, c := range cards {
-			if c.Node.Region != health.Region {
+			if c.Node.Region != h.Region {
 				continue
 			}
 			if len(r.Zones) == 0 || r.Zones[len(r.Zones)-1].Name != c.Node.Zone {
@@ -77,7 +79,7 @@ func regions(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsResp
 			z.Nodes = append(z.Nodes, c)
 		}
 		for _, s := range shards {
-			if s.Shard.Id != 0 && s.Shard.Region == health.Region {
+			if s.Shard.Id != 0 && s.Shard.Region == h.Region {
 				r.Shards = append(r.Shards, s)
 			}
 		}
@@ -102,19 +104,18 @@ func nodeCards(st *placementv1.ClusterStatusResponse, loads *placementv1.LoadsRe
 		c := nodeCard{
 			Node: placement.NodeByID(st.Map, s.Node), Status: s, Leaders: leaders[s.Node], Load: rates[s.Node],
 		}
-		switch {
-		case c.Node == nil:
+		if c.Node == nil {
 			continue
-		case !s.Reachable:
-			c.State, c.Level, c.Note = "down", "critical", s.Error
-		case s.LowOnSpace:
-			c.State, c.Level, c.Note = "disk full", "critical", "Its shards reject new locks."
-		case !placement.Active(c.Node):
-			c.State, c.Level = placement.StateName(c.Node), "warning"
-		case s.NotReady != "":
-			c.State, c.Level, c.Note = "not ready", "warning", s.NotReady
+		}
+		switch c.State = health.NodeState(c.Node, s); c.State {
+		case health.Up:
+			c.Level = "ok"
+		case health.Down:
+			c.Level, c.Note = "critical", s.Error
+		case health.Full:
+			c.Level, c.Note = "critical", "Its disk is nearly full."
 		default:
-			c.State, c.Level = "live", "ok"
+			c.Level, c.Note = "warning", s.NotReady
 		}
 		cards = append(cards, c)
 	}

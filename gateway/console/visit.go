@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -128,6 +128,7 @@ type page struct {
 
 	// render sets the remaining fields.
 	Viewer  viewer
+	Cluster string
 	Unready string
 	URL     *url.URL
 	// Pending requests an immediate refresh.
@@ -167,6 +168,7 @@ func (v *visit) seesCluster() bool { return v.identity.Allows(policy.Read|policy
 func (v *visit) render(p page) {
 	v.calls.Wait()
 	p.URL, p.Pending, p.Static = v.r.URL, v.deferred(), p.Static || v.rejected.Load()
+	p.Cluster = v.cfg.ClusterName()
 	if v.identity != nil {
 		p.Unready = v.cfg.Unready()
 		p.Viewer = viewer{Known: true, SignedIn: v.cookieToken() != "", Name: v.identity.Name}

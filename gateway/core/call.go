@@ -9,6 +9,7 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -18,14 +19,12 @@ const (
 	deadlineMargin = 50 * time.Millisecond
 )
 
-// callTable holds the unary calls in progress and accounts for their resources.
+// callTable holds the unary calls in progress.
 type callTable struct {
 	*env
-	byID    map[CallID]*call
-	closers int // running session closers, which may outlive their calls
+	byID map[CallID]*call
 	// revoking has the closers of the revocations that continue after their responses.
-	revoking    map[shard.SessionID]*closer
-	listingRows int // rows reserved by running listings
+	revoking map[shard.SessionID]*closer
 }
 
 // call is a unary call in progress.
@@ -35,6 +34,8 @@ type call struct {
 	id        CallID
 	caller    string
 	owner     shard.Owner
+	account   string
+	charge    charge
 	arrived   Time
 	waited    Time            // how long before arrived the request may have reached the process; see pauseDetector
 	overQuota *lockv1.Failure // see Input.OverQuota
@@ -52,33 +53,26 @@ type call struct {
 	cleanup func()
 }
 
-// CallLimit returns the part of a limit on concurrent calls that applies to a request. The last tenth is reserved for
-// calls that renew or free locks, so that waiting acquires cannot starve them. The fast tier ranks below all
-// strict calls, and its acquires lowest, together with blocking Describes.
-func CallLimit(request any, limit int) int {
-	if isBlockingDescribe(request) {
-		return max(limit/2, 1)
-	}
-	if isFastCall(request) {
-		if _, ok := request.(*lockv1.AcquireRequest); ok {
-			return max(limit/2, 1)
-		}
-		return max(limit*7/10, 1)
-	}
-	switch request.(type) {
-	case *lockv1.KeepAliveRequest, *lockv1.ReleaseRequest, *lockv1.CancelRequest, *lockv1.CloseSessionRequest,
+// admit charges the call to its account, or returns its rejection.
+func (cl *call) admit(request any) (f *lockv1.Failure) {
+	p, units := &cl.pools.calls, 1
+	switch r := request.(type) {
+	case *lockv1.KeepAliveRequest:
+		p, units = &cl.pools.upkeepCalls, 1+proto.Size(r)/callUnitBytes
+	case *lockv1.ReleaseRequest, *lockv1.CancelRequest, *lockv1.ExtendRequest, *lockv1.CloseSessionRequest,
 		*lockv1.ForceReleaseRequest, *lockv1.RevokeSessionRequest:
-		return limit
+		p = &cl.pools.upkeepCalls
 	}
-	return max(limit*9/10, 1)
+	cl.charge, f = p.take(cl.account, units)
+	return f
 }
 
 func (t *callTable) add(in *Input) *call {
 	now := t.now()
 	cl := &call{env: t.env, table: t, id: in.Call, caller: in.Caller, owner: in.Owner, arrived: now,
-		deadline: now + callTimeout}
+		account: t.accountOfCall(in), deadline: now + callTimeout}
 	cl.overQuota, cl.waited = in.OverQuota, t.pauses.maxWait(now)
-	if a, ok := in.Request.(interface{ GetWaitMs() uint64 }); ok && a.GetWaitMs() <= MaxWaitMS {
+	if a, ok := in.Request.(interface{ GetWaitMs() uint64 }); ok && a.GetWaitMs() <= millis(lockv1.MaxWait) {
 		cl.deadline += fromMillis(a.GetWaitMs())
 	}
 	if in.Deadline > 0 {
@@ -101,6 +95,7 @@ func (cl *call) respond(resp any, f *lockv1.Failure) {
 	cl.out.Results = append(cl.out.Results, CallResult{Call: cl.id, Response: resp, Failure: f})
 	cl.done = true
 	delete(cl.table.byID, cl.id)
+	cl.charge.refund()
 	cl.timers.Stop(&cl.timer)
 	if cl.cleanup != nil {
 		cl.cleanup()

@@ -16,9 +16,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// homeTimeout is how long CloseSession waits for the home shard to list the session's other shards. After
+// rootTimeout is how long CloseSession waits for the root shard to list the session's other shards. After
 // that, it searches all shards.
-const homeTimeout = time.Second
+const rootTimeout = time.Second
 
 // revokeRetryDelay is the time after which a revocation repeats the steps that shards have rejected.
 const revokeRetryDelay = time.Second
@@ -28,7 +28,8 @@ func closeSession(cl *call, unary *unaryTable, r *lockv1.CloseSessionRequest) *l
 	if f != nil {
 		return f
 	}
-	return (&closer{env: cl.env, cl: cl, id: id, unary: unary}).start()
+	(&closer{env: cl.env, cl: cl, id: id, unary: unary}).start()
+	return nil
 }
 
 func revokeSession(cl *call, r *lockv1.RevokeSessionRequest) *lockv1.Failure {
@@ -36,7 +37,7 @@ func revokeSession(cl *call, r *lockv1.RevokeSessionRequest) *lockv1.Failure {
 	if f != nil {
 		return f
 	}
-	if f := checkText("reason", r.Reason, MaxReasonBytes); f != nil {
+	if f := checkText("reason", r.Reason, lockv1.MaxReasonBytes); f != nil {
 		return f
 	}
 	if !cl.routes.HasMap() {
@@ -44,18 +45,20 @@ func revokeSession(cl *call, r *lockv1.RevokeSessionRequest) *lockv1.Failure {
 	}
 	// The session's real TTL and client name are unknown. Placeholders suffice, because any registration
 	// created with them is closed by the same log command.
-	id := Identity{Session: session, TTL: DefaultTTL, Client: cl.caller}
-	return (&closer{env: cl.env, cl: cl, id: id, revoke: r}).start()
+	id := Identity{Session: session, TTL: lockv1.DefaultTTL, Client: cl.caller}
+	(&closer{env: cl.env, cl: cl, id: id, revoke: r}).start()
+	return nil
 }
 
 // closer ends a session's registrations, each as soon as it is found. It runs until the call's deadline even if the
-// caller disconnects, so closers are counted separately from calls.
+// caller disconnects, so it takes over the call's charge.
 //
 // An incomplete revocation continues after its response, for as long as the shards that it has reached remember it. A
 // closed session's client stops renewing, but a revoked one may never be notified and would keep its other locks.
 type closer struct {
 	*env
 	cl     *call
+	charge charge
 	id     Identity
 	revoke *lockv1.RevokeSessionRequest // nil for CloseSession
 	unary  *unaryTable                  // nil for RevokeSession
@@ -63,7 +66,7 @@ type closer struct {
 	search    *route.Locate // nil unless a search of all shards is running
 	steps     []*closeStep
 	timeout   timer.Timer
-	fallback  timer.Timer // starts the search if the home shard does not respond, or the fencing if any shard does not
+	fallback  timer.Timer // starts the search if the root shard does not respond, or the fencing if any shard does not
 	retry     timer.Timer // repeats the failed steps of a revocation
 	fencing   bool        // a stream session is being revoked
 	responded bool
@@ -84,11 +87,8 @@ type closeStep struct {
 	failure  *lockv1.Failure
 }
 
-func (x *closer) start() *lockv1.Failure {
-	if x.cl.table.closers >= x.cfg.Limits.Calls {
-		return LimitReached("calls", x.cfg.Limits.Calls)
-	}
-	x.cl.table.closers++
+func (x *closer) start() {
+	x.charge, x.cl.charge = x.cl.charge, charge{}
 	x.timers.Stop(&x.cl.timer)
 	x.timers.Set(&x.timeout, x.cl.softDeadline)
 	x.timeout.Fire = func() {
@@ -100,21 +100,20 @@ func (x *closer) start() *lockv1.Failure {
 	if x.retry.Fire = x.retryFailed; x.revoke != nil {
 		x.timers.After(&x.retry, revokeRetryDelay)
 	}
-	if home := x.id.Home; home != (Home{}) && !x.routes.Removed(home.Shard) {
-		x.add(&closeStep{shard: home.Shard}, home.Registration)
+	if root := x.id.Root; root != (Root{}) && !x.routes.Removed(root.Shard) {
+		x.add(&closeStep{shard: root.Shard}, root.Registration)
 		x.fallback.Fire = x.startSearch
-		x.timers.After(&x.fallback, min(homeTimeout, (x.cl.softDeadline-x.now())/2))
-		return nil
+		x.timers.After(&x.fallback, min(rootTimeout, (x.cl.softDeadline-x.now())/2))
+		return
 	}
 	x.startSearch()
-	return nil
 }
 
 func (x *closer) startSearch() {
-	x.search = x.routes.Locate(x.id.Session, func(l *nodev1.Located) {
-		if x.revoke != nil && l.StreamGen != 0 && !x.fencing { // a unary session ends with its home
+	x.search = x.routes.Locate(x.cl.account, x.id.Session, func(l *nodev1.Located) {
+		if x.revoke != nil && l.StreamGen != 0 && !x.fencing { // a unary session ends with its root
 			x.fencing, x.fallback.Fire = true, x.fenceShards
-			x.timers.After(&x.fallback, min(homeTimeout, (x.cl.softDeadline-x.now())/2))
+			x.timers.After(&x.fallback, min(rootTimeout, (x.cl.softDeadline-x.now())/2))
 		}
 		if l.Registration != 0 {
 			x.add(&closeStep{shard: shard.ID(l.Shard)}, l.Registration)
@@ -148,6 +147,7 @@ func (x *closer) add(s *closeStep, registration uint64) {
 }
 
 func (x *closer) send(s *closeStep, q *nodev1.Request, next route.OwnerFunc) {
+	q.Account = x.cl.account
 	s.rpc = x.routes.Call(s.shard, q, func(resp *nodev1.Response) {
 		// LIMIT_REACHED means that there is nothing to close: a full shard rejects only new registrations.
 		if f := resp.Failure; f == nil || isRegistrationGone(f) || reason.Of(f) == reason.LimitReached && !s.fence {
@@ -209,7 +209,7 @@ func (x *closer) probe(s *closeStep) {
 		if p.GetRegistration() != 0 { // a migration has created a new registration
 			x.close(s, p.Registration)
 		}
-		if len(p.GetLinks()) > 0 || s.shard == x.id.Home.Shard {
+		if len(p.GetLinks()) > 0 || s.shard == x.id.Root.Shard {
 			x.stopSearch()
 		}
 		for _, l := range p.GetLinks() {
@@ -242,7 +242,7 @@ func (x *closer) stopSearch() {
 }
 
 func (x *closer) stop() {
-	x.cl.table.closers--
+	x.charge.refund()
 	if x.cl.table.revoking[x.id.Session] == x {
 		delete(x.cl.table.revoking, x.id.Session)
 	}

@@ -85,8 +85,9 @@ func TestRevokeRetriesRejectedSteps(t *testing.T) {
 		}
 		for call := range CallID(3) {
 			a := w.call(t, 10+call, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"})
-			if w.run(callTimeout); codes.Code(a.Failure.GetCode()) != codes.Unavailable || w.core.calls.closers != 1 {
-				t.Fatalf("revoke: %v with %d closers, want UNAVAILABLE and one", a, w.core.calls.closers)
+			w.run(callTimeout)
+			if n := w.core.pools.upkeepCalls.Used(); codes.Code(a.Failure.GetCode()) != codes.Unavailable || n != 1 {
+				t.Fatalf("revoke: %v with %d closers, want UNAVAILABLE and one", a, n)
 			}
 		}
 		w.run(outage)
@@ -94,8 +95,8 @@ func TestRevokeRetriesRejectedSteps(t *testing.T) {
 		w.run(5 * time.Second)
 		e := w.shards[0].lastEnd(id.Session)
 		revoked := e != nil && e.endReason == lockv1.LostReason_LOST_REASON_REVOKED
-		if revoked != want || w.core.calls.closers != 0 {
-			t.Errorf("after an outage of %v: revoked %v, %d closers", outage, revoked, w.core.calls.closers)
+		if revoked != want || w.core.pools.upkeepCalls.Used() != 0 {
+			t.Errorf("after an outage of %v: revoked %v, %d closers", outage, revoked, w.core.pools.upkeepCalls.Used())
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package core
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -19,11 +18,6 @@ const (
 	maxVersionBytes = 64
 )
 
-func isBlockingDescribe(request any) bool {
-	r, ok := request.(*lockv1.DescribeRequest)
-	return ok && r.GetWaitMs() > 0
-}
-
 func describeLock(cl *call, r *lockv1.DescribeRequest) *lockv1.Failure {
 	switch f := checkName(r.Name); {
 	case f != nil:
@@ -31,8 +25,8 @@ func describeLock(cl *call, r *lockv1.DescribeRequest) *lockv1.Failure {
 	case r.GetWaitMs() == 0:
 		cl.describe(&nodev1.Describe{Name: r.Name})
 		return nil
-	case r.GetWaitMs() > MaxDescribeWaitMS:
-		return invalid("wait_ms", fmt.Sprintf("must be 0 to %d (is %d)", MaxDescribeWaitMS, r.GetWaitMs()))
+	case r.GetWaitMs() > millis(lockv1.MaxDescribeWait):
+		return checkMillis("wait_ms", r.GetWaitMs(), lockv1.MaxDescribeWait)
 	case r.Version == "" || len(r.Version) > maxVersionBytes:
 		return invalid("version", "must be the version of an earlier response if wait_ms is set")
 	case cl.stopping:

@@ -53,9 +53,9 @@ type listing struct {
 	call      *call
 	page      page
 	timer     timer.Timer
-	rowBudget int // limit of the rows in flight
-	reserved  int // rows counted in callTable.listingRows: rowBudget plus the page's buffer
-	gaps      int // rounds that ended with pageHasGap
+	rowBudget int    // limit of the rows in flight
+	rows      charge // rowBudget plus the page's buffer
+	gaps      int    // rounds that ended with pageHasGap
 	responded bool
 
 	// State of the current round.
@@ -81,11 +81,10 @@ func startListing(cl *call, p page, size int) *lockv1.Failure {
 	l := &listing{env: cl.env, call: cl, page: p, pending: map[*route.Shard]*listingPart{}, inFlight: map[uint64]int{}}
 	shards := len(l.shards())
 	l.rowBudget = min(shards*p.quota(shards), maxRowsInFlight)
-	l.reserved = l.rowBudget + 2*size
-	if cl.table.listingRows+l.reserved > maxListingRows {
-		return LimitReached("listing_rows", maxListingRows)
+	var f *lockv1.Failure
+	if l.rows, f = cl.pools.listingRows.take(cl.account, l.rowBudget+2*size); f != nil {
+		return f
 	}
-	cl.table.listingRows += l.reserved
 	cl.cleanup, cl.timer.Fire = l.cleanup, func() { cl.fail(l.timeoutFailure()) }
 	l.timer.Fire = func() {
 		next := l.now() + listingPollInterval
@@ -104,7 +103,7 @@ func startListing(cl *call, p page, size int) *lockv1.Failure {
 // cleanup stops the listing and frees its reservation.
 func (l *listing) cleanup() {
 	l.timers.Stop(&l.timer)
-	l.call.table.listingRows -= l.reserved
+	l.rows.refund()
 	l.page = nil
 	for _, p := range l.parts {
 		p.Stop()
@@ -147,7 +146,7 @@ func (l *listing) Reroute() {
 	l.parts = nil
 	for _, s := range shards {
 		p := &listingPart{listing: l, to: s}
-		p.Owner = p
+		p.Owner, p.Msg.Account = p, l.call.account
 		l.page.request(&p.Msg, quota)
 		l.pending[s], l.queued = p, append(l.queued, p)
 		l.parts = append(l.parts, p)

@@ -32,6 +32,13 @@ func listLocks(cl *call, r *lockv1.ListRequest) *lockv1.Failure {
 	}
 	p := newLockPage(r.Prefix, after, size)
 	p.withWaiters = r.WithWaiters
+	if r.Session != "" {
+		id, f := checkSessionHex(r.Session)
+		if f != nil {
+			return invalid("session", "must be empty or 32 hexadecimal digits, as returned by ListSessions")
+		}
+		p.session = id[:]
+	}
 	return startListing(cl, p, size)
 }
 
@@ -40,8 +47,8 @@ func listSessions(cl *call, r *lockv1.ListSessionsRequest) *lockv1.Failure {
 	if f != nil {
 		return f
 	}
-	if len(r.ClientPrefix) > MaxClientBytes || !utf8.ValidString(r.ClientPrefix) {
-		return invalid("client_prefix", fmt.Sprintf("must be at most %d bytes of UTF-8", MaxClientBytes))
+	if len(r.ClientPrefix) > lockv1.MaxClientBytes || !utf8.ValidString(r.ClientPrefix) {
+		return invalid("client_prefix", fmt.Sprintf("must be at most %d bytes of UTF-8", lockv1.MaxClientBytes))
 	}
 	p := &sessionPage{prefix: r.ClientPrefix, size: size, rows: map[string]*lockv1.SessionInfo{}}
 	return startListing(cl, p, size)
@@ -74,6 +81,7 @@ type lockPage struct {
 	// refills counts the rounds that ended with pageShort. Each quadruples the rows requested per shard.
 	refills     int
 	withWaiters bool
+	session     []byte
 }
 
 func newLockPage(prefix, after string, size int) *lockPage {
@@ -92,7 +100,7 @@ func (p *lockPage) quota(shards int) int { return min((2*p.size/shards+8)<<(2*p.
 
 func (p *lockPage) request(q *nodev1.Request, quota int) {
 	q.Op = &nodev1.Request_List{List: &nodev1.List{
-		Prefix: p.names.Prefix, After: p.after, Max: uint32(quota), WithWaiters: p.withWaiters,
+		Prefix: p.names.Prefix, After: p.after, Max: uint32(quota), WithWaiters: p.withWaiters, Session: p.session,
 	}}
 }
 

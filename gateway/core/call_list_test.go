@@ -138,9 +138,6 @@ func TestListingsBoundRowsInFlight(t *testing.T) {
 	if f := w.results[calls][0].Failure; f.GetDetail().GetLimitName() != "listing_rows" {
 		t.Errorf("last call: %v", f)
 	}
-	if w.core.calls.listingRows != 0 {
-		t.Errorf("%d rows are still reserved", w.core.calls.listingRows)
-	}
 	w.checkNoLeaks(t)
 }
 

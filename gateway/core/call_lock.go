@@ -14,6 +14,7 @@ import (
 // forward sends msg to the shard that owns the lock, and passes the final response to the callback.
 func (cl *call) forward(name string, msg *nodev1.Request, done func(*route.RPC, *nodev1.Response)) {
 	var rpc *route.RPC
+	msg.Account = cl.account
 	rpc = cl.routes.CallByName(name, msg, func(resp *nodev1.Response) { done(rpc, resp) })
 	cl.await(rpc)
 }
@@ -54,7 +55,7 @@ func forceRelease(cl *call, r *lockv1.ForceReleaseRequest) *lockv1.Failure {
 	if f == nil && r.Token != nil {
 		f = checkToken(*r.Token)
 	}
-	if f = cmp.Or(f, checkText("reason", r.Reason, MaxReasonBytes)); f != nil {
+	if f = cmp.Or(f, checkText("reason", r.Reason, lockv1.MaxReasonBytes)); f != nil {
 		return f
 	}
 	msg := &nodev1.Request{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{
@@ -70,11 +71,11 @@ func forceRelease(cl *call, r *lockv1.ForceReleaseRequest) *lockv1.Failure {
 }
 
 func setLimit(cl *call, r *lockv1.SetLimitRequest) *lockv1.Failure {
-	if f := cmp.Or(checkName(r.Name), checkText("reason", r.Reason, MaxReasonBytes)); f != nil {
+	if f := cmp.Or(checkName(r.Name), checkText("reason", r.Reason, lockv1.MaxReasonBytes)); f != nil {
 		return f
 	}
-	if r.Limit == 0 || r.Limit > MaxPermits {
-		return invalid("limit", fmt.Sprintf("must be 1 to %d (is %d)", MaxPermits, r.Limit))
+	if r.Limit == 0 || r.Limit > lockv1.MaxPermits {
+		return invalid("limit", fmt.Sprintf("must be 1 to %d (is %d)", lockv1.MaxPermits, r.Limit))
 	}
 	msg := &nodev1.Request{Op: &nodev1.Request_SetLimit{SetLimit: &nodev1.SetLimit{Name: r.Name, Limit: r.Limit}}}
 	cl.forward(r.Name, msg, func(_ *route.RPC, resp *nodev1.Response) { cl.respond(resp.GetSetLimit(), resp.Failure) })

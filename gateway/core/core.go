@@ -15,10 +15,11 @@ import (
 // Core is the state machine of one gateway. It is not safe for concurrent use.
 type Core struct {
 	*env
-	streams streamTable
-	calls   callTable
-	unary   unaryTable
-	fast    fastTable
+	streams   streamTable
+	calls     callTable
+	unary     unaryTable
+	fast      fastTable
+	admission admission
 }
 
 // env is the context that all parts of a Core share, including the time and the output of the current step.
@@ -27,10 +28,13 @@ type env struct {
 	timers   timer.Queue
 	pauses   pauseDetector
 	routes   *route.Dispatcher
+	pools    pools
 	out      *Output
 	stopping bool
 	// shed returns the rejection of a new acquire under overload, or nil.
-	shed func(name string) *lockv1.Failure
+	shed func(account, name string) *lockv1.Failure
+	// admitOpen returns the rejection of a new session, or nil.
+	admitOpen func(account string) *lockv1.Failure
 }
 
 func (e *env) now() Time { return e.timers.Now }
@@ -38,25 +42,26 @@ func (e *env) now() Time { return e.timers.Now }
 // New returns a Core without a placement map or connected nodes.
 func New(cfg Config) *Core {
 	cfg.Limits, cfg.Retention = cfg.Limits.WithDefaults(), cfg.Retention.WithDefaults()
-	e := &env{cfg: cfg}
+	e := &env{cfg: cfg, pools: newPools(cfg.Limits)}
 	e.routes = route.New(&e.timers, cfg.Random, cfg.Region)
 	c := &Core{
-		env: e,
+		env: e, admission: admission{size: maxAdmissions},
 		streams: streamTable{env: e, byID: map[StreamID]*stream{}, bySession: map[shard.SessionID]*stream{},
-			heartbeats: heartbeats{env: e}},
+			renewals: renewals{env: e}},
 		calls: callTable{env: e, byID: map[CallID]*call{}, revoking: map[shard.SessionID]*closer{}},
 		unary: unaryTable{
 			env: e, sessions: map[shard.SessionID]*unarySession{}, acquires: map[acquireKey]*acquireCall{},
 		},
 	}
 	c.fast, c.streams.fast = fastTable{env: e, external: map[uint64]*fastOp{}}, &c.fast
-	c.streams.heartbeats.timer.Fire = c.streams.heartbeats.fire
-	e.shed = func(name string) *lockv1.Failure {
-		if !c.streams.heartbeats.loaded() {
+	c.streams.renewals.timer.Fire = c.streams.renewals.fire
+	e.shed = func(account, name string) *lockv1.Failure {
+		if !c.streams.renewals.loaded() {
 			return nil
 		}
-		return e.routes.Shed(name)
+		return e.routes.Shed(account, name)
 	}
+	e.admitOpen = c.admitSession
 	return c
 }
 
@@ -68,7 +73,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 	c.timers.FireDue()
 	switch in.Kind {
 	case StreamOpened:
-		c.streams.open(in.Stream, in.Owner)
+		c.streams.open(in)
 	case StreamFrame:
 		if st := c.streams.byID[in.Stream]; st != nil {
 			st.handleFrame(in.Frame, in.Rejections)
@@ -93,9 +98,9 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 		}
 	case CallUndelivered:
 		if r := in.Request.(*lockv1.AcquireRequest); isFastCall(r) {
-			c.fast.releaseUndelivered(r, in.Caller)
+			c.fast.releaseUndelivered(r, in.Caller, c.accountOfCall(in))
 		} else {
-			c.unary.cancelUndelivered(r)
+			c.unary.cancelUndelivered(r, c.accountOfCall(in))
 		}
 	case FastDone:
 		c.fast.externalDone(in.Fast)
@@ -123,15 +128,11 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 
 // startCall applies the call limit and starts the call's handler. It returns a failure if the call is rejected at once.
 func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
-	load := len(c.calls.byID)
-	if _, ok := in.Request.(*lockv1.AcquireRequest); ok {
-		if c.stopping {
-			return shuttingDown()
-		}
-		load += c.unary.backgroundCancels // any acquire may become a background cancel, so they share the limit
+	if _, ok := in.Request.(*lockv1.AcquireRequest); ok && c.stopping {
+		return shuttingDown()
 	}
-	if limit := CallLimit(in.Request, c.cfg.Limits.Calls); load > limit {
-		return LimitReached("calls", limit)
+	if f := cl.admit(in.Request); f != nil {
+		return f
 	}
 	if isFastCall(in.Request) {
 		return c.fast.startCall(cl, in)
@@ -191,7 +192,7 @@ func (c *Core) handleNodeFrame(n *route.Node, f *nodev1.ExchangeResponse) {
 		}
 		id, _ := sessionID(r.SessionId)
 		if st := c.streams.bySession[id]; st != nil && st.sess.streamGen == r.StreamGen {
-			c.streams.heartbeats.acknowledged(st, n, r)
+			c.streams.renewals.acknowledged(st, n, r)
 		}
 	}
 	if len(f.Leaders) > 0 {
@@ -230,7 +231,8 @@ type Stats struct {
 // Stats returns the current table sizes.
 func (c *Core) Stats() Stats {
 	s := Stats{Streams: len(c.streams.byID), Calls: len(c.calls.byID), UnarySessions: len(c.unary.sessions),
-		Unrouted: len(c.routes.Unrouted), Timers: c.timers.Len(), FastOps: c.fast.ops}
+		Unrouted: len(c.routes.Unrouted), Timers: c.timers.Len(),
+		FastOps: int(c.pools.fastOps.Used() + c.pools.upkeepFastOps.Used())}
 	s.InFlight, s.Outstanding, s.Locates, s.Nodes = c.routes.Stats()
 	return s
 }
@@ -239,14 +241,14 @@ func (c *Core) Stats() Stats {
 func (c *Core) RoutingVersion() uint64 { return c.routes.Version }
 
 // Ready reports whether the gateway has a map, is not shutting down, and is connected to the leader of every
-// shard in its region. It also returns the number of shards in all regions, and how many of them have a
-// connected leader.
+// shard in its region, other than a new one whose only replica is lost. It also returns the number of shards in all
+// regions, and how many of them have a connected leader.
 func (c *Core) Ready() (ok bool, shards, led int) {
 	ok = c.routes.HasMap() && !c.stopping
 	for _, s := range c.routes.Shards {
 		if s.Leader() != nil {
 			led++
-		} else if s.Local {
+		} else if s.Local && !s.Skippable() {
 			ok = false
 		}
 	}

@@ -7,12 +7,14 @@
 // # Structure
 //
 //   - internal/route: leader cache, retries, redirects and congestion. It keeps no session state.
+//   - accounts.go: the resources that callers share.
+//   - admission.go: the rate of new sessions.
 //   - session.go: registrations and lock operations, as far as both session protocols share them.
-//   - stream*.go: stream sessions (docs/design/stream-leases.md).
+//   - stream*.go: stream sessions (docs/internals/stream-leases.md).
 //   - call*.go: the lifetime of unary calls, and the calls that need no session state in this gateway: reads, listings,
 //     forced releases, and closing or revoking a session.
-//   - unary*.go: unary sessions (docs/design/unary-sessions.md).
-//   - fast*.go: the fast tier, which uses no session state (docs/design/fast-tier.md).
+//   - unary*.go: unary sessions (docs/internals/unary-sessions.md).
+//   - fast*.go: the fast tier, which uses no session state (docs/internals/fast-tier.md).
 //
 // # Migrations
 //
@@ -29,7 +31,7 @@
 // The first operation in a shard costs an extra round trip for Register. Every acquire must name its registration, or a
 // delayed duplicate could act for a session that has since ended.
 //
-// Neither readiness nor requests for local names depend on other regions. After a resume, the heartbeat is forwarded to
+// Neither readiness nor requests for local names depend on other regions. After a resume, the renewal is forwarded to
 // the shards that the client lists without waiting for their Register responses.
 //
 // # Invariants
@@ -38,14 +40,14 @@
 //	    in its shard's list exactly while it is outstanding.
 //	G2  A unary call gets exactly one response, and then leaves the call table.
 //	G3  A stream sends no operation to a shard before a successful Register has
-//	    installed its stream generation there. Heartbeats are exempt.
+//	    installed its stream generation there. Renewals are exempt.
 //	G4  At most one Register per (session, shard) is outstanding. Operations
 //	    queue behind it in order.
 //	G5  The term of a shard's cached leader never decreases.
 //	G6  A renewal is forwarded only within TTL/3 of its arrival (for a sweep, at
 //	    least 1 s), so retries cannot keep a dead client's lease alive. Time
 //	    that it may have spent in a paused gateway is subtracted from a unary
-//	    lease, and a heartbeat is discarded if that time exceeds TTL/3.
+//	    lease, and a renewal is discarded if that time exceeds TTL/3.
 //	G7  The end of a client stream drops gateway state but cancels nothing.
 //	G8  If a unary acquire has a gateway-generated request ID and may hold or
 //	    wait without its caller knowing, the gateway retries a Cancel until it
@@ -53,7 +55,7 @@
 //	    It never cancels under a caller-supplied request ID: a retry through
 //	    another gateway may have been granted, and Cancel would release it.
 //	G9  No effect depends on map iteration order.
-//	G10 A unary session registers in another shard only after its home shard has
+//	G10 A unary session registers in another shard only after its root shard has
 //	    accepted the link, or to follow a migration, or in order to close.
 //	G11 Requests stay FIFO per (session, lock, shard) while one backs off after
 //	    FROZEN.
@@ -62,4 +64,7 @@
 //	    never changes its seq or request ID.
 //	G13 A request in flight at a node is not resent to that node before it
 //	    responds, unless the client repeats the request.
+//	G14 Whatever a client can accumulate is charged to its account in a pool, and
+//	    refunded exactly once.
+//	G15 Overload delays or sheds only the requests of the accounts that cause it.
 package core

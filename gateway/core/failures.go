@@ -84,7 +84,10 @@ func isRegistrationGone(f *lockv1.Failure) bool {
 	return r == reason.NoRegistration || r == reason.SessionEnded || r == reason.Moved
 }
 
-func isOverQuota(f *lockv1.Failure) bool { return reason.Of(f) == reason.QuotaExceeded }
+// isOverQuota reports whether f is a rejection from which existing holds and waits are exempt.
+func isOverQuota(f *lockv1.Failure) bool {
+	return reason.Of(f) == reason.QuotaExceeded || reason.Of(f) == reason.MemoryLow
+}
 
 // isOldStreamGen reports whether f means that the session was resumed on a newer stream.
 func isOldStreamGen(f *lockv1.Failure) bool {

@@ -18,17 +18,14 @@ import (
 const (
 	// FastTimeout bounds one fast operation. It outlasts a typical election.
 	FastTimeout = 2 * time.Second
-	// maxFastOps bounds the incomplete fast operations of a gateway, and maxStreamFastOps those of a stream. The last
-	// third of each is reserved for extends and releases.
-	maxFastOps       = 12288
-	maxStreamFastOps = 3072
+	// maxFastOps bounds the incomplete extends and releases of a gateway and, separately, its other fast operations.
+	maxFastOps = 8192
 )
 
 // fastTable runs the operations of the fast tier, for streams and unary calls alike. It passes each to the leader of
-// the lock's shard or, with Config.ExternalFast, to the caller of Step. See docs/design/fast-tier.md.
+// the lock's shard or, with Config.ExternalFast, to the caller of Step. See docs/internals/fast-tier.md.
 type fastTable struct {
 	*env
-	ops      int                // incomplete
 	external map[uint64]*fastOp // by FastCall.ID
 	lastID   uint64
 	// placement is the newest placement map, or nil. It has the strict-only patterns.
@@ -40,19 +37,28 @@ type fastOp struct {
 	route.Request
 	table   *fastTable
 	msg     nodev1.Fast
+	charge  charge
 	started Time
 	timeout timer.Timer
 	done    func(*lockv1.FastEvent) // nil once called
 }
 
 // start executes op and calls done with the result, at once if the operation is rejected. done may modify the result.
-func (t *fastTable) start(op fast.Op, done func(*lockv1.FastEvent)) {
-	if f := t.admit(op); f != nil {
+func (t *fastTable) start(account string, op fast.Op, done func(*lockv1.FastEvent)) {
+	p := &t.pools.fastOps
+	if op.Verb == fast.Extend || op.Verb == fast.Release {
+		p = &t.pools.upkeepFastOps
+	}
+	var c charge
+	f := t.admit(account, op)
+	if f == nil {
+		c, f = p.take(account, 1)
+	}
+	if f != nil {
 		t.reject(op.Verb, f, done)
 		return
 	}
-	t.ops++
-	o := &fastOp{table: t, done: done, started: t.now(),
+	o := &fastOp{table: t, charge: c, done: done, started: t.now(),
 		msg: nodev1.Fast{Verb: op.Verb, Name: op.Name, Token: op.Token, TtlMs: millis(op.TTL), Client: op.Client}}
 	if t.cfg.ExternalFast {
 		t.lastID++
@@ -61,12 +67,13 @@ func (t *fastTable) start(op fast.Op, done func(*lockv1.FastEvent)) {
 		return
 	}
 	o.Name, o.Owner, o.Msg.Op, o.timeout.Fire = op.Name, o, &nodev1.Request_Fast{Fast: &o.msg}, o.onTimeout
+	o.Msg.Account = account
 	t.timers.After(&o.timeout, FastTimeout)
 	o.Reroute()
 }
 
 // admit returns the rejection of op, or nil.
-func (t *fastTable) admit(op fast.Op) *lockv1.Failure {
+func (t *fastTable) admit(account string, op fast.Op) *lockv1.Failure {
 	if f := checkName(op.Name); f != nil {
 		return f
 	}
@@ -82,11 +89,8 @@ func (t *fastTable) admit(op fast.Op) *lockv1.Failure {
 	if f := t.checkStrictOnly(op); f != nil {
 		return f
 	}
-	if limit := fastLimit(op.Verb, maxFastOps); t.ops >= limit {
-		return LimitReached("fast_ops", limit)
-	}
 	if op.Verb == fast.Acquire && !t.cfg.ExternalFast {
-		return t.routes.ShedFast(op.Name)
+		return t.routes.ShedFast(account, op.Name)
 	}
 	return nil
 }
@@ -112,14 +116,6 @@ func (t *fastTable) checkStrictOnly(op fast.Op) *lockv1.Failure {
 		return route.NoMap()
 	}
 	return strictonly.Check(t.placement.Settings.GetStrictOnly().GetPatterns(), op.Name)
-}
-
-// fastLimit returns the part of a limit on incomplete operations that applies to a verb.
-func fastLimit(verb fast.Verb, limit int) int {
-	if verb == fast.Extend || verb == fast.Release {
-		return limit
-	}
-	return limit * 2 / 3
 }
 
 // checkFastTTL returns the requested TTL of a fast lock, or the default if ms is nil.
@@ -176,7 +172,7 @@ func (o *fastOp) complete(result *lockv1.FastEvent) {
 	if h := result.Holder; h != nil && h.Token != o.msg.Token {
 		h.Token = 0 // the token alone releases the lock, so only its holder may know it
 	}
-	o.table.ops--
+	o.charge.refund()
 	o.table.timers.Stop(&o.timeout)
 	o.table.out.FastOutcomes = append(o.table.out.FastOutcomes, FastOutcome{
 		Verb: o.msg.Verb, Name: o.msg.Name, OK: result.Ok, Failure: result.Failure, Latency: o.table.now() - o.started,
@@ -187,9 +183,6 @@ func (o *fastOp) complete(result *lockv1.FastEvent) {
 // serveStream executes a FastOp of a stream.
 func (t *fastTable) serveStream(st *stream, op *lockv1.FastOp, rejection *lockv1.Failure) {
 	ttl, f := checkFastTTL(new(cmp.Or(op.GetTtlMs(), millis(fast.DefaultTTL))))
-	if limit := fastLimit(op.GetVerb(), maxStreamFastOps); f == nil && st.fastOps >= limit {
-		f = LimitReached("stream_fast_ops", limit)
-	}
 	id := op.GetId()
 	st.fastOps++
 	done := func(result *lockv1.FastEvent) {
@@ -213,6 +206,6 @@ func (t *fastTable) serveStream(st *stream, op *lockv1.FastOp, rejection *lockv1
 		t.reject(op.GetVerb(), f, done)
 		return
 	}
-	t.start(fast.Op{Verb: op.GetVerb(), Name: op.GetName(), Token: op.GetToken(), TTL: ttl, Client: st.sess.client},
-		done)
+	t.start(st.account,
+		fast.Op{Verb: op.GetVerb(), Name: op.GetName(), Token: op.GetToken(), TTL: ttl, Client: st.sess.client}, done)
 }

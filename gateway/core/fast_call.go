@@ -53,18 +53,19 @@ func (t *fastTable) startCall(cl *call, in *Input) *lockv1.Failure {
 		if f != nil {
 			return f
 		}
-		t.start(fast.Op{Verb: fast.Extend, Name: r.Name, Token: r.Token, TTL: ttl}, func(e *lockv1.FastEvent) {
+		op := fast.Op{Verb: fast.Extend, Name: r.Name, Token: r.Token, TTL: ttl}
+		t.start(cl.account, op, func(e *lockv1.FastEvent) {
 			cl.respond(&lockv1.ExtendResponse{LeaseForMs: millis(ttl)}, failureUnlessHeld(e))
 		})
 	case *lockv1.ReleaseRequest:
-		t.start(fast.Op{Verb: fast.Release, Name: r.Name, Token: r.Token}, func(e *lockv1.FastEvent) {
+		t.start(cl.account, fast.Op{Verb: fast.Release, Name: r.Name, Token: r.Token}, func(e *lockv1.FastEvent) {
 			cl.respond(&lockv1.ReleaseResponse{}, failureUnlessHeld(e))
 		})
 	case *lockv1.DescribeRequest:
 		if r.GetWaitMs() > 0 {
 			return invalid("wait_ms", "is for the strict tier only; poll a fast lock instead")
 		}
-		t.start(fast.Op{Verb: fast.Describe, Name: r.Name}, func(e *lockv1.FastEvent) {
+		t.start(cl.account, fast.Op{Verb: fast.Describe, Name: r.Name}, func(e *lockv1.FastEvent) {
 			d := &lockv1.DescribeResponse{Name: r.Name}
 			if e.Holder != nil {
 				d.Mode, d.Holders = lockv1.Mode_MODE_EXCLUSIVE, []*lockv1.Holder{e.Holder}
@@ -75,7 +76,7 @@ func (t *fastTable) startCall(cl *call, in *Input) *lockv1.Failure {
 		if f := checkToken(r.Token); f != nil {
 			return f
 		}
-		t.start(fast.Op{Verb: fast.Describe, Name: r.Name, Token: r.Token}, func(e *lockv1.FastEvent) {
+		t.start(cl.account, fast.Op{Verb: fast.Describe, Name: r.Name, Token: r.Token}, func(e *lockv1.FastEvent) {
 			cl.respond(&lockv1.CheckTokenResponse{Current: e.Holder.GetToken() == r.Token}, e.Failure)
 		})
 	}
@@ -122,15 +123,16 @@ func (t *fastTable) acquireOp(r *lockv1.AcquireRequest, caller string) (fast.Op,
 }
 
 // releaseUndelivered releases the lock that a unary acquire was granted.
-func (t *fastTable) releaseUndelivered(r *lockv1.AcquireRequest, caller string) {
+func (t *fastTable) releaseUndelivered(r *lockv1.AcquireRequest, caller, account string) {
 	if op, f := t.acquireOp(r, caller); f == nil {
-		t.abandon(op)
+		t.abandon(account, op)
 	}
 }
 
 // abandon makes one attempt to release the hold that an acquire may have created. Otherwise the hold expires.
-func (t *fastTable) abandon(acquire fast.Op) {
-	t.start(fast.Op{Verb: fast.Release, Name: acquire.Name, Token: acquire.Token}, func(*lockv1.FastEvent) {})
+func (t *fastTable) abandon(account string, acquire fast.Op) {
+	release := fast.Op{Verb: fast.Release, Name: acquire.Name, Token: acquire.Token}
+	t.start(account, release, func(*lockv1.FastEvent) {})
 }
 
 // fastAcquireCall is a unary Acquire of a fast lock. It waits by retrying with backoff.
@@ -146,12 +148,12 @@ type fastAcquireCall struct {
 
 func (a *fastAcquireCall) attempt() {
 	sentAt := a.now()
-	a.table.start(a.op, func(e *lockv1.FastEvent) {
+	a.table.start(a.account, a.op, func(e *lockv1.FastEvent) {
 		switch {
 		case e.Failure != nil || a.done:
 			a.fail(e.Failure)
 			if a.generatedID && (e.Ok || codes.Code(e.Failure.GetCode()) == codes.Unavailable) {
-				a.table.abandon(a.op)
+				a.table.abandon(a.account, a.op)
 			}
 		case e.Ok:
 			a.respond(&lockv1.AcquireResponse{Granted: true, Token: a.op.Token,

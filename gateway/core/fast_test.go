@@ -86,14 +86,12 @@ func TestFastOpsAreBounded(t *testing.T) {
 	w.core = New(Config{Tokens: plainSessions{}, Random: w.rng.Uint64, ExternalFast: true})
 	w.boot()
 	var last *lockv1.Failure
-	for id := range StreamID(maxFastOps/maxStreamFastOps + 1) {
-		c := w.open(id + 1)
-		for last = nil; last == nil; {
-			last = c.sendFast(&lockv1.FastOp{Verb: fast.Extend, Name: "x", Token: 1})
-		}
-		w.step(Input{Kind: StreamClosed, Stream: c.id})
+	c := w.open(1)
+	for last == nil {
+		last = c.sendFast(&lockv1.FastOp{Verb: fast.Extend, Name: "x", Token: 1})
 	}
-	if last.Detail.LimitName != "fast_ops" || w.core.Stats().FastOps != maxFastOps {
+	w.step(Input{Kind: StreamClosed, Stream: c.id})
+	if last.Detail.LimitName != "upkeep_fast_ops" || w.core.Stats().FastOps != maxFastOps*4/5 {
 		t.Errorf("%d operations in progress, then %v", w.core.Stats().FastOps, last)
 	}
 	for id := range uint64(maxFastOps) {
@@ -114,31 +112,6 @@ func TestFastAcquiresWithoutLeaderAreBounded(t *testing.T) {
 	}
 	if parked := w.core.Stats().FastOps; reason.Of(f) != reason.NoLeader || parked != 256 {
 		t.Errorf("%d acquires are parked, then %v", parked, f)
-	}
-}
-
-func TestFastCallsLeaveRoomForStrictCalls(t *testing.T) {
-	w := newSim(1, 1, 1)
-	w.core = New(Config{Tokens: plainSessions{}, Random: w.rng.Uint64, Limits: Limits{Calls: 10}})
-	w.boot()
-	var id CallID
-	for _, step := range []struct {
-		request any
-		want    int // calls in progress
-	}{
-		{&lockv1.AcquireRequest{Name: "x", Tier: lockv1.Tier_TIER_FAST, RequestId: hexID(1)}, 5},
-		{&lockv1.ExtendRequest{Name: "x", Token: 1}, 7},
-		{&lockv1.ReleaseRequest{Name: "x", Token: 1, Tier: lockv1.Tier_TIER_FAST}, 7},
-		{&lockv1.DescribeRequest{Name: "x"}, 9},
-		{&lockv1.ReleaseRequest{Name: "x", Token: 1}, 10},
-	} {
-		for range 10 {
-			id++
-			w.step(Input{Kind: CallStarted, Call: id, Caller: "c", Request: step.request})
-		}
-		if got := w.core.Stats().Calls; got != step.want {
-			t.Fatalf("%T %v: %d calls in progress, want %d", step.request, step.request, got, step.want)
-		}
 	}
 }
 

@@ -41,6 +41,19 @@ func TestReadinessIgnoresRemoteShards(t *testing.T) {
 	}
 }
 
+// TestReadinessIgnoresLostNewShard loses the only replica of a split's destination. All gateways would leave their load
+// balancer, although every lock is served.
+func TestReadinessIgnoresLostNewShard(t *testing.T) {
+	w := newSim(1, 3, 3)
+	s := w.m.Shards[3]
+	s.Replicas, s.BootstrapReplica = s.Replicas[2:], 3
+	w.boot()
+	w.down(w.nodes[2])
+	if ok, _, led := w.core.Ready(); !ok || led != 2 {
+		t.Errorf("ready %v with %d shards led, want true with 2", ok, led)
+	}
+}
+
 // wan adds latency to the FIFO links between the gateway and the nodes.
 type wan struct {
 	*sim
@@ -198,7 +211,7 @@ func TestOneRoundTrip(t *testing.T) {
 	}
 }
 
-// TestRemoteRenewals checks that each heartbeat is forwarded and acknowledged exactly once, regardless of
+// TestRemoteRenewals checks that each renewal is forwarded and acknowledged exactly once, regardless of
 // latency.
 func TestRemoteRenewals(t *testing.T) {
 	for _, latency := range latencies {
@@ -212,21 +225,21 @@ func TestRemoteRenewals(t *testing.T) {
 		acked := 0
 		for range beats {
 			c.send(c.renewOp())
-			l.runFor(DefaultTTL / 3)
+			l.runFor(lockv1.DefaultTTL / 3)
 			for _, e := range c.poll() {
 				acked += len(e.GetRenewed().GetAcks())
 			}
 		}
 		if l.received["renewal"] != beats || acked != beats {
-			t.Errorf("latency %v: sent %d heartbeats, node received %d, client got %d acks",
+			t.Errorf("latency %v: sent %d renewals, node received %d, client got %d acks",
 				latency, beats, l.received["renewal"], acked)
 		}
 	}
 }
 
-// TestRemoteHeartbeatGetsEmptyFrame checks that a heartbeat for a remote shard gets an empty frame immediately, so that
+// TestRemoteRenewalGetsEmptyFrame checks that a renewal for a remote shard gets an empty frame immediately, so that
 // the client does not fail over while the ack is in flight.
-func TestRemoteHeartbeatGetsEmptyFrame(t *testing.T) {
+func TestRemoteRenewalGetsEmptyFrame(t *testing.T) {
 	for _, region := range []string{"eu", "us"} {
 		w := newSim(1, 2, 3)
 		w.setRegions("eu", "eu", region)
@@ -248,7 +261,7 @@ func TestRemoteHeartbeatGetsEmptyFrame(t *testing.T) {
 	}
 }
 
-// TestResumeRenewsRemoteLeases checks that the first heartbeat after a resume renews remote leases in one round trip,
+// TestResumeRenewsRemoteLeases checks that the first renewal after a resume renews remote leases in one round trip,
 // without waiting for Register.
 func TestResumeRenewsRemoteLeases(t *testing.T) {
 	for _, latency := range latencies {
@@ -318,7 +331,7 @@ func TestRecoveryAfterOutage(t *testing.T) {
 				for i, c := range cs {
 					c.send(c.renewOp())
 					if i%len(cs) == 0 {
-						l.runFor(DefaultTTL / 3)
+						l.runFor(lockv1.DefaultTTL / 3)
 					}
 				}
 			}

@@ -133,7 +133,7 @@ func TestInventoryRequestsCoalesce(t *testing.T) {
 // TestOpsLimit checks that Limits.Ops rejects acquires, but not releases or cancels.
 func TestOpsLimit(t *testing.T) {
 	w := newSim(3, 1, 1)
-	w.core.cfg.Limits.Ops = 10
+	w.core.pools.ops.Capacity = 10
 	w.boot()
 	a, b := w.open(1), w.open(2)
 	held := a.acquire("x", 0)
@@ -152,17 +152,17 @@ func TestOpsLimit(t *testing.T) {
 			}
 		}
 	}
-	if rejected != 2 {
-		t.Errorf("%d of 12 waits were rejected beyond a limit of 10", rejected)
+	if rejected != 4 {
+		t.Errorf("%d of 12 waits were rejected beyond a share of 8", rejected)
 	}
 	a.release(held)
 	b.cancel(2)
 	w.settle()
-	if got := w.core.streams.ops; got != 8 {
-		t.Errorf("%d operations are counted, want the 8 that wait", got)
+	if got := w.core.pools.ops.Used(); got != 6 {
+		t.Errorf("%d operations are counted, want the 6 that wait", got)
 	}
 	w.step(Input{Kind: StreamClosed, Stream: 2})
-	if got := w.core.streams.ops; got != 0 {
+	if got := w.core.pools.ops.Used(); got != 0 {
 		t.Errorf("%d operations are counted after the stream's end", got)
 	}
 }
@@ -171,7 +171,7 @@ func TestOpsLimit(t *testing.T) {
 // that keep disconnecting during an outage cannot exhaust memory.
 func TestBackgroundCancelsAreBounded(t *testing.T) {
 	w := newSim(3, 1, 3)
-	w.core.cfg.Limits.Calls = 20
+	w.core.pools.calls.Capacity = 20
 	w.boot()
 	s := w.call(t, 1, &lockv1.OpenSessionRequest{Client: "c"}).Response.(*lockv1.OpenSessionResponse).SessionId
 	w.call(t, 2, &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)})
@@ -192,16 +192,16 @@ func TestBackgroundCancelsAreBounded(t *testing.T) {
 		}
 		w.step(Input{Kind: CallDisconnected, Call: id})
 	}
-	if w.core.unary.backgroundCancels > 20 || rejected < 80 {
+	if w.core.pools.calls.Used() > 20 || rejected < 80 {
 		t.Errorf("%d cancels in the background, %d calls rejected; the limit is 20",
-			w.core.unary.backgroundCancels, rejected)
+			w.core.pools.calls.Used(), rejected)
 	}
 	for _, n := range w.nodes {
 		w.up(n)
 	}
 	w.settleFor(3 * time.Minute)
-	if w.core.unary.backgroundCancels != 0 {
-		t.Errorf("got %d background cancels, want 0", w.core.unary.backgroundCancels)
+	if w.core.pools.calls.Used() != 0 {
+		t.Errorf("got %d background cancels, want 0", w.core.pools.calls.Used())
 	}
 	if a := w.call(t, 200, &lockv1.AcquireRequest{SessionId: s, Name: "z",
 		RequestId: hexID(200)}); a.Failure.GetDetail().GetLimitName() != "" {

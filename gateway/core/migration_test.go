@@ -146,9 +146,9 @@ func TestRenewalsFollowMigrations(t *testing.T) {
 	}
 }
 
-// TestHeartbeatDoesNotWaitForRegister checks that the latest heartbeat is sent to a migration's destination without
+// TestRenewalDoesNotWaitForRegister checks that the latest renewal is sent to a migration's destination without
 // waiting for Register, because the migrated lease may be about to expire.
-func TestHeartbeatDoesNotWaitForRegister(t *testing.T) {
+func TestRenewalDoesNotWaitForRegister(t *testing.T) {
 	w := newSim(3, 2, 3)
 	mv := w.enableMigrations()
 	w.boot()
@@ -165,7 +165,7 @@ func TestHeartbeatDoesNotWaitForRegister(t *testing.T) {
 	w.now += 30 * time.Millisecond
 	w.step(Input{Kind: Tick})
 	if len(to.in) != 1 || to.in[0].GetRegister() == nil || len(to.renew) != 1 {
-		t.Errorf("the new shard's leader was sent %v and %v, want a register and a heartbeat", to.in, to.renew)
+		t.Errorf("the new shard's leader was sent %v and %v, want a register and a renewal", to.in, to.renew)
 	}
 }
 
@@ -440,7 +440,7 @@ func TestUnaryReleaseAfterSourceExpiry(t *testing.T) {
 	}
 }
 
-// TestCancelUnconfirmedAfterIdleDrop expires a session's home after another shard has dropped its registration as
+// TestCancelUnconfirmedAfterIdleDrop expires a session's root after another shard has dropped its registration as
 // idle. A delayed Register and acquire could still reach that shard, so a cancel there must not report
 // success.
 func TestCancelUnconfirmedAfterIdleDrop(t *testing.T) {

@@ -207,7 +207,7 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 			s.next++
 			r = &modelRegistration{num: s.next, sess: id, acquires: map[string]*modelAcquire{}, live: true}
 			s.regs[r.num] = r
-			if q.Register.Home {
+			if q.Register.Root {
 				r.links = []shard.Link{{Shard: shard.ID(s.id), Active: true}}
 			}
 			r.renew(s)
@@ -408,7 +408,7 @@ func (r hashRouter) Route(name string) (shard.ID, bool) {
 type plainSessions struct{}
 
 func (plainSessions) Mint(id Identity) string {
-	return fmt.Sprintf("%x:%d:%d:%d:%s", id.Session[:], id.TTL, id.Home.Shard, id.Home.Registration, id.Client)
+	return fmt.Sprintf("%x:%d:%d:%d:%s", id.Session[:], id.TTL, id.Root.Shard, id.Root.Registration, id.Client)
 }
 
 func (plainSessions) Replace(string) string { return "" }
@@ -416,7 +416,7 @@ func (plainSessions) Replace(string) string { return "" }
 func (plainSessions) Verify(s string) (Identity, error) {
 	var id Identity
 	var b []byte
-	if _, err := fmt.Sscanf(s, "%32x:%d:%d:%d:%s", &b, &id.TTL, &id.Home.Shard, &id.Home.Registration,
+	if _, err := fmt.Sscanf(s, "%32x:%d:%d:%d:%s", &b, &id.TTL, &id.Root.Shard, &id.Root.Registration,
 		&id.Client); err != nil {
 		return id, fmt.Errorf("malformed")
 	}

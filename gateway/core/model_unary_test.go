@@ -43,7 +43,7 @@ func (s *modelShard) probe(q *nodev1.Probe) *nodev1.Response {
 		}
 		if p.Registration = r.num; q.Renew {
 			r.renew(s)
-			p.LeaseMs = millis(DefaultTTL)
+			p.LeaseMs = millis(lockv1.DefaultTTL)
 		}
 		for _, o := range r.acquires {
 			switch o.state {
@@ -74,12 +74,12 @@ func (s *modelShard) updateLinks(q *nodev1.UpdateLinks) *nodev1.Response {
 	return &nodev1.Response{Result: &nodev1.Response_UpdateLinks{UpdateLinks: &nodev1.UpdateLinksResult{LeaseMs: 9000}}}
 }
 
-// openAt opens a unary session whose home is the given shard.
-func (w *sim) openAt(home uint32) string {
+// openAt opens a unary session whose root is the given shard.
+func (w *sim) openAt(root uint32) string {
 	session := shard.NewSessionID(0, w.core.cfg.Random(), w.core.cfg.Random())
-	id := Identity{Session: session, TTL: DefaultTTL, Client: "c"}
-	q := &nodev1.Register{SessionId: id.Session[:], Home: true}
-	resp := w.shards[home-1].apply(&nodev1.Request{Op: &nodev1.Request_Register{Register: q}})
-	id.Home = Home{shard.ID(home), resp.GetRegister().Registration}
+	id := Identity{Session: session, TTL: lockv1.DefaultTTL, Client: "c"}
+	q := &nodev1.Register{SessionId: id.Session[:], Root: true}
+	resp := w.shards[root-1].apply(&nodev1.Request{Op: &nodev1.Request_Register{Register: q}})
+	id.Root = Root{shard.ID(root), resp.GetRegister().Registration}
 	return plainSessions{}.Mint(id)
 }

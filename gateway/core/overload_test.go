@@ -10,6 +10,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
 )
 
 func TestShedOnlyUnderStandingQueue(t *testing.T) {
@@ -129,7 +130,7 @@ func TestRenewalsDuringStall(t *testing.T) {
 	}
 	wait(2 * time.Second)
 	if len(n.renew) != len(clients)-1 {
-		t.Fatalf("%d heartbeats were sent as %d renewals", len(clients)-1, len(n.renew))
+		t.Fatalf("%d renewals were sent as %d messages", len(clients)-1, len(n.renew))
 	}
 	acknowledge(n.renew[0])
 	first.poll()
@@ -160,7 +161,7 @@ func TestUnacknowledgedListIsResent(t *testing.T) {
 		w.now += renewBatchInterval
 		w.step(Input{Kind: Tick})
 		if len(n.renew) != 1 || len(n.renew[0].Known) != 1 {
-			t.Fatalf("heartbeat %d: got %v, want one renewal with its list", i+1, n.renew)
+			t.Fatalf("renewal %d: got %v, want one renewal with its list", i+1, n.renew)
 		}
 		n.renew = nil
 	}
@@ -185,7 +186,7 @@ func TestMassResumePostponesCommits(t *testing.T) {
 		b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{
 			Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 2},
 		}}, renew)
-		// The node responds to commands at once, so only the heartbeats accumulate.
+		// The node responds to commands at once, so only the renewals accumulate.
 		n := w.nodes[0]
 		if got, want := len(n.in) > 0, i < route.MinInFlight; got != want {
 			t.Fatalf("resume %d sent %d requests", i+1, len(n.in))
@@ -195,5 +196,93 @@ func TestMassResumePostponesCommits(t *testing.T) {
 			w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]})
 		}
 		n.in, n.out = nil, nil
+	}
+}
+
+// A flood of one account puts at most a window of commands ahead of another account's, and loses none of its own.
+func TestWindowBoundsCommandsAtNode(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	greedy, modest, n := w.open(1), w.open(2), w.nodes[0]
+	greedy.hold(t, "a")
+	modest.hold(t, "b")
+	w.core.streams.byID[modest.id].sess.account = "modest"
+	const flood = 2*route.Window + 10
+	for i := range uint64(flood) {
+		greedy.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: 100 + i, Name: "a"}}})
+	}
+	modest.acquire("c", 0)
+	if len(n.in) != route.Window+1 || n.in[route.Window].Account != "modest" {
+		t.Fatalf("the node has %d requests, want a window and the other account's acquire", len(n.in))
+	}
+	next := uint64(100)
+	for len(n.in) > 0 {
+		q := n.in[0]
+		if n.in = n.in[1:]; q.GetCancel() != nil {
+			if seq := q.GetCancel().Id.Seq; seq != next || len(n.in) > route.Window {
+				t.Fatalf("got cancel %d and %d more, want cancel %d and at most a window", seq, len(n.in), next)
+			}
+			next++
+			w.step(Input{Kind: NodeFrame, Node: n.id, Response: &nodev1.ExchangeResponse{
+				Responses: []*nodev1.Response{{Id: q.Id, Result: &nodev1.Response_Done{Done: &nodev1.Done{}}}},
+			}})
+		}
+	}
+	if next != 100+flood {
+		t.Errorf("the node got %d of %d cancels", next-100, flood)
+	}
+}
+
+// fillWindow sends n cancels of unknown acquires.
+func fillWindow(c *client, n uint64) {
+	for i := range n {
+		c.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: 100 + i, Name: "a"}}})
+	}
+}
+
+func respondDone(w *sim, n *modelNode, q *nodev1.Request) {
+	w.step(Input{Kind: NodeFrame, Node: n.id, Response: &nodev1.ExchangeResponse{
+		Responses: []*nodev1.Response{{Id: q.Id, Result: &nodev1.Response_Done{Done: &nodev1.Done{}}}},
+	}})
+}
+
+// The commands of a closed stream are still queued at the node, and keep their slots until it responds.
+func TestClosedStreamKeepsItsWindow(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	first, second, n := w.open(1), w.open(2), w.nodes[0]
+	first.hold(t, "a")
+	second.hold(t, "b")
+	w.core.streams.byID[second.id].sess.account = w.core.streams.byID[first.id].sess.account
+	fillWindow(first, route.Window)
+	w.step(Input{Kind: StreamClosed, Stream: first.id})
+	if fillWindow(second, 10); len(n.in) != route.Window {
+		t.Fatalf("the node has %d requests, want one window", len(n.in))
+	}
+	if respondDone(w, n, n.in[0]); len(n.in) != route.Window+1 {
+		t.Errorf("the node has %d requests after one response, want one more than a window", len(n.in))
+	}
+}
+
+// A retry precedes the later commands in its account's backlog (G11).
+func TestRetryKeepsItsPlaceInBacklog(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	c, n := w.open(1), w.nodes[0]
+	c.hold(t, "a")
+	c.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: 9, Name: "x"}}})
+	fillWindow(c, route.Window+1)
+	c.acquire("x", 0)
+	frozen := reject(codes.Unavailable, reason.Frozen)
+	frozen.Id = n.in[0].Id
+	frame := &nodev1.ExchangeResponse{Responses: []*nodev1.Response{frozen}}
+	w.step(Input{Kind: NodeFrame, Node: n.id, Response: frame})
+	w.now += route.MaxBackoff
+	w.step(Input{Kind: Tick})
+	for i := range 3 {
+		respondDone(w, n, n.in[1+i])
+	}
+	if sent := n.in[route.Window+1:]; len(sent) != 3 || sent[0].GetCancel().GetName() != "x" {
+		t.Errorf("sent %v, want the retry first", sent)
 	}
 }

@@ -80,7 +80,7 @@ func TestQuotaRejections(t *testing.T) {
 
 	// A flood of renewals is acknowledged once per tenth of the TTL.
 	acks := 0
-	for end := w.now + DefaultTTL; w.now < end; w.run(10 * time.Millisecond) {
+	for end := w.now + lockv1.DefaultTTL; w.now < end; w.run(10 * time.Millisecond) {
 		events := slices.Concat(c.poll(), c.sendRejected(c.renewOp(), over))
 		for _, e := range events {
 			if e.GetRenewed() != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 // TestMisleadingHints checks that wrong leader hints cause a bounded number of attempts, and that the gateway
-// finds the leader once the hints are correct again (T21).
+// finds the leader once the hints are correct again.
 func TestMisleadingHints(t *testing.T) {
 	const wrongFor = 20 * time.Second
 	for _, c := range []struct {
@@ -70,7 +70,7 @@ func TestMisleadingHints(t *testing.T) {
 }
 
 // TestUnresponsiveNode checks that the gateway drops a connected node that stops responding, and finds the new leader
-// through the other nodes (T28).
+// through the other nodes.
 func TestUnresponsiveNode(t *testing.T) {
 	w := newSim(8, 1, 3)
 	w.boot()

@@ -17,6 +17,7 @@ type session struct {
 	id                 shard.SessionID
 	ttl                time.Duration
 	client             string
+	account            string
 	streamGen          uint64 // 0 for unary calls
 	firstIncompleteSeq uint64
 	regs               []*registration // sorted by shard
@@ -93,7 +94,7 @@ type regRequest struct {
 }
 
 func (q *regRequest) start() {
-	q.Owner, q.Group = q, &q.reg.sess.requests
+	q.Owner, q.Group, q.Msg.Account = q, &q.reg.sess.requests, q.reg.sess.account
 	q.reg.shard.Start(&q.Request)
 }
 
@@ -258,6 +259,7 @@ func (o *op) encode(kind opKind, seq uint64, requestID []byte) {
 
 func (o *op) start(kind opKind, seq uint64, requestID []byte) {
 	o.regNum, o.Group = o.reg.num, &o.reg.sess.requests
+	o.Msg.Account = o.reg.sess.account
 	o.encode(kind, seq, requestID)
 	o.reg.shard.Start(&o.Request)
 }

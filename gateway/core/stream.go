@@ -22,19 +22,21 @@ const maxFrameAge = 30 * time.Second
 // streamTable holds the session streams of a gateway.
 type streamTable struct {
 	*env
-	byID       map[StreamID]*stream
-	bySession  map[shard.SessionID]*stream
-	ops        int // incomplete operations of all streams
-	heartbeats heartbeats
-	fast       *fastTable
+	byID      map[StreamID]*stream
+	bySession map[shard.SessionID]*stream
+	renewals  renewals
+	fast      *fastTable
 }
 
 // stream is one client's session stream.
 type stream struct {
 	*env
-	table   *streamTable
-	id      StreamID
-	owner   shard.Owner   // of a session that the stream opens
+	table *streamTable
+	id    StreamID
+	owner shard.Owner // of a session that the stream opens
+	// account is the identity. Without access control it is the address until Open or Resume, then the client name.
+	account string
+	slot    charge
 	sess    session       // zero until Open or Resume
 	token   string        // the latest session token sent to or received from the client
 	closer  *streamCloser // nil until Close
@@ -48,29 +50,40 @@ type stream struct {
 	halfClosed bool
 	drainTimer timer.Timer
 
-	heartbeat heartbeat
-	acquires  map[uint64]*streamOp // incomplete, by seq
-	ops       int                  // incomplete strict operations of all kinds
-	fastOps   int                  // incomplete
+	renewal  renewal
+	acquires map[uint64]*streamOp // incomplete, by seq
+	ops      int                  // incomplete strict operations of all kinds
+	fastOps  int                  // incomplete
+
+	opsCharge, upkeepCharge charge // the sums for the strict operations
 }
 
-func (t *streamTable) open(id StreamID, owner shard.Owner) {
-	st := &stream{env: t.env, table: t, id: id, owner: owner, openedAt: t.now(), lastReceived: t.now(),
-		lastSent: t.now(), acquires: map[uint64]*streamOp{}}
-	t.byID[id] = st
+func (t *streamTable) open(in *Input) {
+	st := &stream{env: t.env, table: t, id: in.Stream, owner: in.Owner, account: in.Caller, openedAt: t.now(),
+		lastReceived: t.now(), lastSent: t.now(), acquires: map[uint64]*streamOp{}}
+	t.byID[st.id] = st
 	st.pingTimer.Fire, st.drainTimer.Fire = st.ping, st.endIfDrained
-	st.heartbeat.acksDue.Fire = func() {
-		if st.heartbeat.acks != nil {
+	st.renewal.acksDue.Fire = func() {
+		if st.renewal.acks != nil {
 			st.frame()
 		}
 	}
 	if t.stopping {
 		st.end(shuttingDown())
-	} else if len(t.byID) > t.cfg.Limits.Streams {
-		st.end(LimitReached("streams", t.cfg.Limits.Streams))
+	} else if f := st.recharge(1); f != nil {
+		st.end(f)
 	} else {
 		t.timers.After(&st.pingTimer, route.PingInterval)
 	}
+}
+
+// recharge sets the stream's charge to its current account. A returned failure must end the stream.
+func (st *stream) recharge(units int) (f *lockv1.Failure) {
+	if st.slot.units != int64(units) || st.slot.account != st.account {
+		st.slot.refund()
+		st.slot, f = st.pools.streams.take(st.account, units)
+	}
+	return f
 }
 
 // shutdown directs all clients to resume at another gateway.
@@ -89,8 +102,8 @@ func (st *stream) ping() {
 		return
 	}
 	st.replaceToken()
-	// A frame that follows an unanswered heartbeat postpones the client's failover, and this gateway may not even have
-	// received the heartbeat. Pings are therefore withheld for as long as the client's timestamp stays fresh.
+	// A frame that follows an unanswered renewal postpones the client's failover, and this gateway may not even have
+	// received the renewal. Pings are therefore withheld for as long as the client's timestamp stays fresh.
 	if st.now()-st.lastSent >= maxFrameAge-2*route.PingInterval {
 		st.frame()
 	}
@@ -115,9 +128,9 @@ func (st *stream) checkDrained() {
 	}
 }
 
-// endIfDrained ends a half-closed stream with OK unless an operation, heartbeat, registration or close is incomplete.
+// endIfDrained ends a half-closed stream with OK unless an operation, renewal, registration or close is incomplete.
 func (st *stream) endIfDrained() {
-	if st.ops+st.fastOps == 0 && st.closer == nil && !st.heartbeat.queued &&
+	if st.ops+st.fastOps == 0 && st.closer == nil && !st.renewal.queued &&
 		!slices.ContainsFunc(st.sess.regs, func(g *registration) bool { return g.state != regLive }) {
 		st.end(nil)
 	}
@@ -132,8 +145,13 @@ func (st *stream) frame() *StreamSend {
 		out.Streams = append(out.Streams, StreamSend{Stream: st.id, Time: millis(st.now())})
 	}
 	f := &out.Streams[st.frameIndex]
-	if h := &st.heartbeat; h.acks != nil {
-		f.Events = append(f.Events, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: h.takeAcks()}})
+	f.Account = st.account
+	if h := &st.renewal; h.acks != nil {
+		e := h.takeAcks()
+		if e.ElapsedMs = uint32(millis(st.sess.ttl)); e.Number == h.number {
+			e.ElapsedMs = uint32(millis(st.now() - h.arrived))
+		}
+		f.Events = append(f.Events, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: e}})
 	}
 	return f
 }
@@ -165,18 +183,20 @@ func (st *stream) drop() {
 	if t.bySession[st.sess.id] == st {
 		delete(t.bySession, st.sess.id)
 	}
-	t.ops -= st.ops
-	st.ops, st.dropped = 0, true
+	st.slot.refund()
+	st.opsCharge.refund()
+	st.upkeepCharge.refund()
+	st.dropped = true
 	st.timers.Stop(&st.pingTimer)
 	st.timers.Stop(&st.drainTimer)
-	st.timers.Stop(&st.heartbeat.acksDue)
+	st.timers.Stop(&st.renewal.acksDue)
 	if x := st.closer; x != nil {
 		st.timers.Stop(&x.timeout)
 		x.search.Stop()
 	}
 	st.routes.DropUnrouted(st.owns)
 	st.sess.discard()
-	st.heartbeat.stop()
+	st.renewal.stop()
 }
 
 // owns reports whether unrouted work belongs to this stream.
@@ -199,10 +219,15 @@ func (st *stream) handleFrame(frame *lockv1.SessionRequest, rejections []*lockv1
 			if f = rejection; f == nil {
 				f = st.handleFirstOp(frame.Ops[i], frame.Ops[i+1:])
 			}
-		} else if st.closer == nil { // operations after Close are ignored
+		} else if st.closer == nil {
 			st.sess.firstIncompleteSeq = max(st.sess.firstIncompleteSeq, frame.FirstIncompleteSeq)
 			f = st.handleOp(frame.Ops[i], rejection)
+		} else { // operations after Close are ignored, but each renewal gets a report
+			st.renewal.number = max(st.renewal.number, frame.Ops[i].GetRenew().GetNumber())
 		}
+	}
+	if st.closer != nil && !st.dropped {
+		st.reportUnreachable()
 	}
 	if f != nil {
 		st.end(f)
@@ -239,7 +264,12 @@ func (st *stream) handleFirstOp(first *lockv1.SessionOp, following []*lockv1.Ses
 	case *lockv1.SessionOp_Open:
 		id, f := st.newIdentity(st.owner, o.Open.GetClient(), o.Open.TtlMs)
 		if f == nil {
-			st.bind(id, 1)
+			f = st.bind(id, 1)
+		}
+		if f == nil {
+			f = st.admitOpen(st.account)
+		}
+		if f == nil {
 			st.token = st.cfg.Tokens.Mint(id)
 			st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{
 				SessionId: st.token, TtlMs: millis(id.TTL)}}})
@@ -251,14 +281,14 @@ func (st *stream) handleFirstOp(first *lockv1.SessionOp, following []*lockv1.Ses
 	return protocolError("ops", "must begin with open or resume on a new stream")
 }
 
-// resume continues a session on this stream. The heartbeats, of which the first must follow in the same frame, install
+// resume continues a session on this stream. The renewals, of which the first must follow in the same frame, install
 // the new stream generation in the shards that they list.
 func (st *stream) resume(r *lockv1.ResumeOp, following []*lockv1.SessionOp) *lockv1.Failure {
 	id, f := st.verify(r.GetSessionId())
 	switch previous := st.table.bySession[id.Session]; {
 	case f != nil:
 		return f
-	case id.Home != Home{}:
+	case id.Root != Root{}:
 		return invalid("session_id", "must come from a stream; a session from OpenSession cannot be resumed")
 	case r.StreamGen == 0:
 		return invalid("stream_gen", "must be 1 plus the number of streams that the session had before")
@@ -269,7 +299,9 @@ func (st *stream) resume(r *lockv1.ResumeOp, following []*lockv1.SessionOp) *loc
 	case previous != nil:
 		previous.end(superseded())
 	}
-	st.bind(id, r.StreamGen)
+	if f := st.bind(id, r.StreamGen); f != nil {
+		return f
+	}
 	st.emit(&lockv1.SessionEvent{
 		Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{TtlMs: millis(id.TTL)}},
 	})
@@ -278,9 +310,15 @@ func (st *stream) resume(r *lockv1.ResumeOp, following []*lockv1.SessionOp) *loc
 	return nil
 }
 
-func (st *stream) bind(id Identity, streamGen uint64) {
-	st.sess = session{id: id.Session, ttl: id.TTL, client: id.Client, streamGen: streamGen}
+func (st *stream) bind(id Identity, streamGen uint64) *lockv1.Failure {
+	if st.owner == 0 {
+		st.account = cmp.Or(id.Client, st.account)
+	}
+	st.sess = session{id: id.Session, ttl: id.TTL, client: id.Client, account: st.account, streamGen: streamGen}
 	st.table.bySession[id.Session] = st
+	st.opsCharge = charge{pool: &st.pools.ops, account: st.account}
+	st.upkeepCharge = charge{pool: &st.pools.upkeepOps, account: st.account}
+	return st.recharge(1)
 }
 
 // handleOp executes an operation of an open session, unless the middleware has rejected it. A returned failure ends the
@@ -312,10 +350,10 @@ func (st *stream) handleOp(msg *lockv1.SessionOp, rejection *lockv1.Failure) *lo
 func (st *stream) handleSessionOp(msg *lockv1.SessionOp, overQuota bool) *lockv1.Failure {
 	switch o := msg.GetOp().(type) {
 	case *lockv1.SessionOp_Renew:
-		if o.Renew.Number <= st.heartbeat.number {
+		if o.Renew.Number <= st.renewal.number {
 			return protocolError("number", "must increase with each renew op")
 		}
-		st.table.heartbeats.receive(st, o.Renew, overQuota)
+		st.table.renewals.receive(st, o.Renew, overQuota)
 	case *lockv1.SessionOp_Close:
 		st.close(o.Close.GetAllListed())
 	case *lockv1.SessionOp_Inventory:

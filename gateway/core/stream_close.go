@@ -28,11 +28,11 @@ type streamCloser struct {
 	timeout      timer.Timer
 }
 
-// close handles a CloseOp. allListed means that the client's last heartbeat listed all its registrations.
+// close handles a CloseOp. allListed means that the client's last renewal listed all its registrations.
 func (st *stream) close(allListed bool) {
 	s, x := &st.sess, &streamCloser{stream: st}
 	st.closer = x
-	for _, k := range st.heartbeat.listed {
+	for _, k := range st.renewal.listed {
 		if sh := st.routes.Shard(shard.ID(k.Shard)); sh == nil {
 			allListed = false
 		} else if s.streamGen > 1 {
@@ -48,7 +48,7 @@ func (st *stream) close(allListed bool) {
 				"lease expires", closeTimeout)))
 	}
 	st.timers.After(&x.timeout, closeTimeout)
-	st.heartbeat.stop()
+	st.renewal.stop()
 	// Discard all operations. Closing the registrations undoes any acquire that is already in flight.
 	for _, r := range slices.Clone(s.requests.Requests) {
 		if o, ok := r.Owner.(*streamOp); ok {
@@ -70,7 +70,7 @@ func (st *stream) close(allListed bool) {
 
 func (x *streamCloser) startSearch() {
 	st := x.stream
-	x.search = st.routes.Locate(st.sess.id, func(l *nodev1.Located) {
+	x.search = st.routes.Locate(st.account, st.sess.id, func(l *nodev1.Located) {
 		if sh := st.routes.Shard(shard.ID(l.Shard)); sh != nil && l.Registration != 0 {
 			st.register(st.sess.findOrAdd(sh)) // the response calls advance
 		}
@@ -102,6 +102,12 @@ func (x *streamCloser) advance() {
 	}
 }
 
+// awaits reports whether the close still needs a response from the shard.
+func (x *streamCloser) awaits(sh *route.Shard) bool {
+	return x.search != nil && x.search.Awaits(sh.ID) ||
+		slices.ContainsFunc(x.stream.sess.regs, func(g *registration) bool { return g.shard == sh })
+}
+
 func (x *streamCloser) closeRegistration(g *registration) {
 	g.state = regClosing
 	r := &route.Request{Group: &g.sess.requests, Owner: route.OwnerFunc(func(resp *nodev1.Response) {
@@ -117,6 +123,7 @@ func (x *streamCloser) closeRegistration(g *registration) {
 	})}
 	r.Msg.Op = &nodev1.Request_Close{Close: &nodev1.CloseRegistration{Registration: g.num, StreamGen: g.sess.streamGen,
 		Reason: lockv1.LostReason_LOST_REASON_CLOSED}}
+	r.Msg.Account = g.sess.account
 	g.shard.Start(r)
 }
 

@@ -160,7 +160,7 @@ func TestResumeWithUnreachableShard(t *testing.T) {
 		StreamGen: 2}}}, b.renewOp())
 	for acked := 0; acked == 0; {
 		w.run(10 * time.Millisecond)
-		if w.now-start > DefaultTTL/3 {
+		if w.now-start > lockv1.DefaultTTL/3 {
 			t.Fatalf("no lease was renewed %v after the resume", w.now-start)
 		}
 		for _, e := range b.poll() {

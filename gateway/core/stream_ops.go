@@ -22,7 +22,8 @@ type streamOp struct {
 	seq    uint64 // of the acquire that the operation starts, cancels or releases
 	// waitReported suppresses duplicate WaitingEvents when the gateway resends an acquire.
 	waitReported bool
-	nextRefresh  Time // see minRefreshInterval
+	nextRefresh  Time  // see minRefreshInterval
+	units        int64 // its part of the stream's charge
 }
 
 func (st *stream) acquire(a *lockv1.AcquireOp, rejection *lockv1.Failure) {
@@ -48,7 +49,7 @@ func (st *stream) acquire(a *lockv1.AcquireOp, rejection *lockv1.Failure) {
 	case rejection != nil && !isOverQuota(rejection):
 		f = ambiguousAcquire(rejection)
 	case !a.Resent:
-		f = st.shed(params.name)
+		f = st.shed(st.account, params.name)
 	}
 	if f != nil {
 		st.emit(completionEvent(opAcquire, a.Seq, f))
@@ -65,17 +66,15 @@ func (st *stream) accept(o *streamOp, name string, f *lockv1.Failure) {
 	if isOverQuota(f) {
 		o.Msg.OverQuota, f = f, nil
 	}
-	if limits := &st.cfg.Limits; f == nil && st.ops >= limits.StreamOps {
-		f = LimitReached("stream_ops", limits.StreamOps)
-	} else if f == nil && st.table.ops >= limits.Ops && o.kind == opAcquire {
-		f = LimitReached("ops", limits.Ops)
+	if f == nil {
+		if f = st.admit(o, name); f != nil && o.Ambiguous {
+			f = ambiguousAcquire(f)
+		}
 	}
 	if f != nil {
 		st.emit(completionEvent(o.kind, o.seq, f))
 		return
 	}
-	st.ops++
-	st.table.ops++
 	if o.kind == opAcquire {
 		st.acquires[o.seq] = o
 	}
@@ -83,6 +82,27 @@ func (st *stream) accept(o *streamOp, name string, f *lockv1.Failure) {
 	if o.submit(); o.kind != opCancel && o.reg != nil && o.reg.shard.CutOff() {
 		st.reportUnreachable()
 	}
+}
+
+// admit charges an operation to the stream and its account, or returns its rejection.
+func (st *stream) admit(o *streamOp, name string) *lockv1.Failure {
+	if limit := st.cfg.Limits.StreamOps; st.ops >= limit {
+		return LimitReached("stream_ops", limit)
+	}
+	sum := st.chargeFor(o.kind)
+	c, f := sum.pool.take(st.account, 1+(len(name)+len(o.params.value))/opUnitBytes)
+	if f == nil {
+		st.ops++
+		o.units, sum.units = c.units, sum.units+c.units
+	}
+	return f
+}
+
+func (st *stream) chargeFor(kind opKind) *charge {
+	if kind == opAcquire {
+		return &st.opsCharge
+	}
+	return &st.upkeepCharge
 }
 
 func (o *streamOp) submit() {
@@ -210,7 +230,7 @@ func (o *streamOp) drop() {
 	o.Stop()
 	if !st.dropped {
 		st.ops--
-		st.table.ops--
+		st.chargeFor(o.kind).reduce(o.units)
 	}
 	if o.kind == opAcquire {
 		delete(st.acquires, o.seq)

@@ -16,15 +16,15 @@ import (
 // periodic ReadIndex round.
 const minBatchableTTL = 4 * time.Second
 
-// fenceHeartbeats bounds the number of heartbeats over which an unloaded gateway spreads the commits of a resume.
-const fenceHeartbeats = 16
+// fenceRenewals bounds the number of renewals over which an unloaded gateway spreads the commits of a resume.
+const fenceRenewals = 16
 
 // streamRegistration is the part of a registration that only stream sessions use.
 type streamRegistration struct {
 	usedAt Time // when the last command was sent
 	// migrationDest is set if holds or waits of the session have migrated to this shard, or are about to.
 	migrationDest bool
-	// renewUntil is set for a migration destination. Until that time, heartbeats are forwarded to the shard
+	// renewUntil is set for a migration destination. Until that time, renewals are forwarded to the shard
 	// even if the client does not list it.
 	renewUntil Time
 	// deferredPushes holds the shard's notifications that arrived before the registration was live. They are
@@ -37,10 +37,10 @@ type streamRegistration struct {
 }
 
 // invalidateIfIdle makes the next use of a long unused registration repeat Register. The shard may have removed it, and
-// reliably reports that only for registrations that the client lists in its heartbeats.
+// reliably reports that only for registrations that the client lists in its renewals.
 func (st *stream) invalidateIfIdle(g *registration) {
 	if g.state == regLive && st.now()-g.usedAt > st.cfg.Retention.Idle/2 && !g.inventoryPending &&
-		st.heartbeat.registration(uint32(g.shard.ID)) != g.num {
+		st.renewal.registration(uint32(g.shard.ID)) != g.num {
 		g.state, g.num, g.sinceEpoch = regNone, 0, 0
 	}
 }
@@ -49,20 +49,20 @@ func (st *stream) invalidateIfIdle(g *registration) {
 func (st *stream) register(g *registration) {
 	if g.state == regNone {
 		g.usedAt = st.now()
-		g.register(st.closer != nil || g.migrationDest || st.heartbeat.registration(uint32(g.shard.ID)) != 0,
+		g.register(st.closer != nil || g.migrationDest || st.renewal.registration(uint32(g.shard.ID)) != 0,
 			st.onRegisterResponse)
 	}
 }
 
 // fenceEarlierStreams installs the generation of a resumed stream in the next few shards that the client lists. No
-// lease depends on that, so it is spread over several heartbeats and postponed under load. Otherwise the commits for
+// lease depends on that, so it is spread over several renewals and postponed under load. Otherwise the commits for
 // all sessions of a failed gateway would compete with their first renewals.
 func (st *stream) fenceEarlierStreams() {
-	if st.sess.streamGen == 1 || st.table.heartbeats.loaded() {
+	if st.sess.streamGen == 1 || st.table.renewals.loaded() {
 		return
 	}
-	left := 1 + len(st.heartbeat.listed)/fenceHeartbeats
-	for _, k := range st.heartbeat.listed {
+	left := 1 + len(st.renewal.listed)/fenceRenewals
+	for _, k := range st.renewal.listed {
 		if sh := st.routes.Shard(shard.ID(k.Shard)); left > 0 && sh != nil && !sh.Congested() {
 			if g := st.sess.findOrAdd(sh); g.state == regNone {
 				st.register(g)
@@ -102,7 +102,7 @@ func (st *stream) activate(g *registration) {
 	}
 	if g.state == regLive { // a push may have ended it
 		g.drainQueue(operation.send)
-		st.heartbeat.registered(uint32(g.shard.ID), g.num)
+		st.renewal.registered(uint32(g.shard.ID), g.num)
 	}
 }
 
@@ -140,7 +140,7 @@ func (st *stream) endRegistration(g *registration, e *lockv1.RegistrationEndedEv
 }
 
 func (st *stream) emitRegistrationEnded(e *lockv1.RegistrationEndedEvent) {
-	st.heartbeat.remove(e.Shard)
+	st.renewal.remove(e.Shard)
 	st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{RegistrationEnded: e}})
 }
 
@@ -153,7 +153,7 @@ func (st *stream) handlePush(p *nodev1.Push) {
 	case p.GetMoved() != nil:
 		st.follow(shard.ID(p.GetMoved().ToShard))
 	case lost == nil && ended == nil:
-	case !cached && st.heartbeat.registration(id) != num:
+	case !cached && st.renewal.registration(id) != num:
 		// Neither this stream nor the client knows the registration.
 	case cached && g.state != regLive:
 		g.deferredPushes = append(g.deferredPushes, p)
@@ -177,7 +177,7 @@ func (st *stream) resync(r *lockv1.InventoryOp) {
 			shards = append(shards, uint32(g.shard.ID))
 		}
 		for _, sh := range st.routes.Shards { // checkFrame bounds the work by their number
-			if st.heartbeat.registration(uint32(sh.ID)) != 0 && st.sess.find(sh.ID) == nil {
+			if st.renewal.registration(uint32(sh.ID)) != 0 && st.sess.find(sh.ID) == nil {
 				shards = append(shards, uint32(sh.ID))
 			}
 		}
@@ -201,7 +201,7 @@ func (st *stream) resync(r *lockv1.InventoryOp) {
 }
 
 // requestInventory reads a registration's inventory for the client. During a migration every session resyncs after each
-// heartbeat, so the read may share a ReadIndex round unless operations wait for it or the TTL is short.
+// renewal, so the read may share a ReadIndex round unless operations wait for it or the TTL is short.
 func (st *stream) requestInventory(g *registration) {
 	if g.inventoryPending {
 		g.inventoryAgain = true
@@ -239,7 +239,7 @@ func (st *stream) forwardInventory(g *registration, part *lockv1.InventoryEvent)
 	}
 }
 
-// follow registers the session in the destination of a migration and extends its heartbeats to that shard. The client
+// follow registers the session in the destination of a migration and extends its renewals to that shard. The client
 // gets the inventory of a new registration before any other result from it. For an existing registration, the epoch in
 // the next renewal ack makes the client resync.
 func (st *stream) follow(dest shard.ID) {
@@ -256,9 +256,9 @@ func (st *stream) follow(dest shard.ID) {
 		g.migrationDest = true
 		st.invalidateIfIdle(g)
 		st.register(g)
-		if st.now() >= g.renewUntil { // the migrated lease is already running, so do not wait for the next heartbeat
-			st.heartbeat.include(uint32(dest))
-			st.table.heartbeats.schedule(st)
+		if st.now() >= g.renewUntil { // the migrated lease is already running, so do not wait for the next renewal
+			st.renewal.include(uint32(dest))
+			st.table.renewals.schedule(st)
 		}
 		g.renewUntil = st.now() + st.sess.ttl
 	}

@@ -28,7 +28,19 @@ type client struct {
 	finals             map[uint64]int
 }
 
+// open opens a session. It waits for the next round if the gateway admits no more in this one.
 func (w *sim) open(id StreamID) *client {
+	c := w.tryOpen(id)
+	if events := w.events[id]; len(events) > 0 && reason.Of(events[0].GetFailed().GetFailure()) == reason.Overloaded {
+		delete(w.events, id)
+		delete(w.streamEnded, id)
+		w.settleFor(admissionRound)
+		c = w.tryOpen(id)
+	}
+	return c
+}
+
+func (w *sim) tryOpen(id StreamID) *client {
 	c := &client{
 		w: w, id: id, names: map[uint64]string{}, tokens: map[uint64]uint64{}, pending: map[uint64]bool{},
 		finals: map[uint64]int{},
@@ -136,15 +148,17 @@ func (w *sim) checkNoLeaks(t *testing.T) {
 	t.Helper()
 	st := w.core.Stats()
 	st.Timers, st.Nodes = 0, 0
-	st.Calls += w.core.calls.closers
 	if st != (Stats{}) {
 		t.Errorf("tables are not empty at the end: %+v", st)
 	}
-	if w.core.unary.backgroundCancels != 0 || w.core.streams.ops != 0 || len(w.core.streams.bySession) != 0 ||
-		len(w.core.unary.acquires) != 0 || len(w.core.streams.heartbeats.streams) != 0 {
-		t.Errorf("leak: %d cancels, %d operations, %d sessions, %d acquires, %d renewals",
-			w.core.unary.backgroundCancels, w.core.streams.ops, len(w.core.streams.bySession),
-			len(w.core.unary.acquires), len(w.core.streams.heartbeats.streams))
+	for _, p := range w.core.pools.all() {
+		if p.Used() != 0 {
+			t.Errorf("leak: %d units of %s", p.Used(), p.limit)
+		}
+	}
+	if len(w.core.streams.bySession)+len(w.core.unary.acquires)+len(w.core.streams.renewals.streams) != 0 {
+		t.Errorf("leak: %d sessions, %d acquires, %d renewals",
+			len(w.core.streams.bySession), len(w.core.unary.acquires), len(w.core.streams.renewals.streams))
 	}
 }
 
@@ -200,8 +214,8 @@ func hashShard(w *sim, name string) int {
 	return int(id) - 1
 }
 
-// TestStorm mixes cancels, lost and duplicated responses, leader changes and broken node streams (T6, T7,
-// T21, T23, T35). After the faults stop, no hold or wait may remain that its client does not know of.
+// TestStorm mixes cancels, lost and duplicated responses, leader changes and broken node streams. After the faults
+// stop, no hold or wait may remain that its client does not know of.
 func TestStorm(t *testing.T) {
 	for seed := range uint64(40) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { storm(t, seed, false) })
@@ -330,7 +344,7 @@ func storm(t *testing.T, seed uint64, moving bool) {
 }
 
 // TestResumeOnNewStream checks that a resumed session renews its leases and learns of a grant made while it was
-// disconnected, and that older stream generations are rejected (T31).
+// disconnected, and that older stream generations are rejected.
 func TestResumeOnNewStream(t *testing.T) {
 	for seed := range uint64(30) {
 		w := newSim(seed, 4, 3)
@@ -479,9 +493,10 @@ func TestRejectionsNameTheField(t *testing.T) {
 		{&lockv1.AcquireOp{Name: "x"}, codes.InvalidArgument, "seq"},
 		{&lockv1.AcquireOp{Seq: 1}, codes.InvalidArgument, "name"},
 		{&lockv1.AcquireOp{Seq: 2, Name: "x", Mode: 9}, codes.InvalidArgument, "mode"},
-		{&lockv1.AcquireOp{Seq: 4, Name: "x", WaitMs: u(MaxWaitMS + 1)}, codes.InvalidArgument, "wait_ms"},
+		{&lockv1.AcquireOp{Seq: 4, Name: "x", WaitMs: u(millis(lockv1.MaxWait) + 1)}, codes.InvalidArgument, "wait_ms"},
 		{
-			&lockv1.AcquireOp{Seq: 5, Name: "x", LockDelayMs: u(MaxLockDelayMS + 1)}, codes.InvalidArgument,
+			&lockv1.AcquireOp{Seq: 5, Name: "x", LockDelayMs: u(millis(lockv1.MaxLockDelay) + 1)},
+			codes.InvalidArgument,
 			"lock_delay_ms",
 		},
 		{&lockv1.AcquireOp{Seq: 6, Name: "x", Mode: lockv1.Mode_MODE_COUNTED}, codes.InvalidArgument, "limit"},

@@ -8,11 +8,11 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// reportUnreachable tells the client, once per heartbeat, which of the shards that it waits for are cut off from this
+// reportUnreachable tells the client, once per renewal, which of the shards that it waits for are cut off from this
 // gateway. The client cannot tell that from overload or an election, in which a failover would only do harm.
-// shards are reported in addition to those of renewals and strict operations.
+// shards are reported in addition to those of renewals, strict operations and a close.
 func (st *stream) reportUnreachable(shards ...uint32) {
-	h := &st.heartbeat
+	h := &st.renewal
 	if !st.routes.Impaired() || h.reported == h.number {
 		return
 	}
@@ -24,6 +24,13 @@ func (st *stream) reportUnreachable(shards ...uint32) {
 	for _, r := range st.sess.requests.Requests {
 		if r.Shard.CutOff() && clientAwaits(r) {
 			shards = append(shards, uint32(r.Shard.ID))
+		}
+	}
+	if st.closer != nil {
+		for _, sh := range st.routes.Shards {
+			if sh.CutOff() && st.closer.awaits(sh) {
+				shards = append(shards, uint32(sh.ID))
+			}
 		}
 	}
 	if len(shards) > 0 {

@@ -5,11 +5,11 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/placement/relay/paths"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/relay/paths"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -27,7 +27,7 @@ type Kind uint8
 
 // Kinds of input. Each comment ends with the fields of Input that the kind uses.
 const (
-	// StreamOpened reports a new session stream (Stream, Owner).
+	// StreamOpened reports a new session stream (Stream, Caller, Owner).
 	StreamOpened Kind = iota + 1
 	// StreamFrame delivers a frame from a client (Stream, Frame, Rejections).
 	StreamFrame
@@ -42,7 +42,7 @@ const (
 	// (Call).
 	CallDisconnected
 	// CallUndelivered reports that the response to an acquire with a gateway-generated request ID could not be written
-	// (Request: the AcquireRequest, including that ID; Caller).
+	// (Request: the AcquireRequest, including that ID; Caller, Owner).
 	CallUndelivered
 	// NodeUp reports that a stream to a node was opened (Node).
 	NodeUp
@@ -79,7 +79,8 @@ type Input struct {
 	// or a release is therefore sent to its leader, which rejects it only if it concerns no hold or wait. A renewal is
 	// deferred by a tenth of the TTL.
 	Rejections []*lockv1.Failure
-	// Caller identifies the client of a unary call. It is recorded as the actor of a forced release or revocation.
+	// Caller is the client's identity, or its address if Owner is 0. It is recorded as the actor of a forced release or
+	// revocation.
 	Caller string
 	// Owner is the digest of the client's identity, or 0. It becomes part of the ID of a new session, and
 	// restricts a release by token to the holds of that identity.
@@ -139,6 +140,7 @@ type FastCall struct {
 // nil.
 type StreamSend struct {
 	Stream  StreamID
+	Account string // that the stream is charged to
 	Time    uint64 // the gateway's clock in milliseconds
 	Events  []*lockv1.SessionEvent
 	End     bool
@@ -182,12 +184,12 @@ type Identity struct {
 	Session shard.SessionID
 	TTL     time.Duration
 	Client  string
-	Home    Home
+	Root    Root
 }
 
-// Home is the registration that decides whether a unary session is live and that links to the other shards it uses. It
-// is zero for a stream session. See docs/design/unary-sessions.md.
-type Home struct {
+// Root is the registration that decides whether a unary session is live and that links to the other shards it uses. It
+// is zero for a stream session. See docs/internals/unary-sessions.md.
+type Root struct {
 	Shard        shard.ID
 	Registration uint64
 }
@@ -206,18 +208,20 @@ type Config struct {
 	ExternalFast bool
 }
 
-// Limits bound the state that clients can make a gateway keep. A zero field selects its default.
+// Limits bound the state that clients can make a gateway keep. A zero field selects its default. Accounts divide
+// Streams, Ops and Calls among them by the rule of package share.
 type Limits struct {
 	// Streams limits open session streams. The default is 20,000.
 	Streams int
 	// StreamOps limits the incomplete operations of one stream, including waits. The default is 65,536.
 	StreamOps int
-	// Ops is the number of incomplete operations, over all streams, at which acquires are rejected. The default is
+	// Ops limits the incomplete acquires of all streams and, separately, their releases and cancels. The default is
 	// 262,144.
 	Ops int
-	// Calls limits concurrent unary calls. The default is 20,000.
+	// Calls limits the concurrent unary calls that renew or free locks and, separately, all others. The default is
+	// 20,000.
 	Calls int
-	// UnarySessions limits cached unary sessions. The default is 100,000.
+	// UnarySessions limits the cached unary sessions that are idle. The default is 100,000.
 	UnarySessions int
 }
 
@@ -232,23 +236,11 @@ func (l Limits) WithDefaults() Limits {
 	}
 }
 
-// Limits and defaults of the LockService API. The Core enforces them for gRPC and HTTP alike.
+// Sizes of frames and pages. The Core enforces them, and the bounds in package lockv1, for gRPC and HTTP alike.
 const (
-	MaxFrameOps       = 1024
-	MinTTL            = time.Second
-	MaxTTL            = 600 * time.Second
-	DefaultTTL        = 10 * time.Second
-	MaxWaitMS         = 86_400_000
-	MaxLockDelayMS    = 60_000
-	MaxMinHoldMS      = 3_600_000
-	MaxDescribeWaitMS = 30_000
-	MaxValueBytes     = shard.MaxValue
-	MaxClientBytes    = 256
-	MaxReasonBytes    = 512
-	MaxToken          = 1<<53 - 1
-	MaxPermits        = 1 << 20
-	DefaultPageSize   = 100
-	MaxPageSize       = 1000
-	DefaultSessions   = 1000
-	MaxSessions       = 10_000
+	MaxFrameOps     = 1024
+	DefaultPageSize = 100
+	MaxPageSize     = 1000
+	DefaultSessions = 1000
+	MaxSessions     = 10_000
 )

@@ -27,7 +27,7 @@ type acquireCall struct {
 	pollTimer timer.Timer      // responds to a poll that is still queued
 
 	grant    *lockv1.GrantedEvent
-	leaseEnd Time   // end of the grant's lease; set once the home shard's link to the lock's shard is active
+	leaseEnd Time   // end of the grant's lease; set once the root shard's link to the lock's shard is active
 	sweep    *sweep // see confirmLease
 }
 
@@ -47,10 +47,7 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 	if r.TtlMs != nil {
 		return invalid("ttl_ms", "is for the fast tier only; a strict lock uses its session's TTL")
 	}
-	s, f := t.session(id)
-	if f != nil {
-		return f
-	}
+	s := t.session(id, cl.account)
 	if params.poll = r.Poll; params.poll && generatedID {
 		return invalid("request_id", "is required with poll")
 	}
@@ -58,7 +55,7 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 		return s.ended
 	}
 	if generatedID { // a caller-supplied ID may belong to an acquire that was already proposed, which must not be shed
-		if f := t.shed(r.Name); f != nil {
+		if f := t.shed(cl.account, r.Name); f != nil {
 			return f
 		}
 	}
@@ -143,7 +140,7 @@ func (a *acquireCall) onEnded(e *lockv1.EndedEvent) {
 	}
 }
 
-// onQueued activates the home shard's link to the lock's shard, so that renewals and CloseSession reach the
+// onQueued activates the root shard's link to the lock's shard, so that renewals and CloseSession reach the
 // wait.
 func (a *acquireCall) onQueued(e *lockv1.WaitingEvent) {
 	a.queued, a.holders = true, e.Holders
@@ -164,7 +161,7 @@ func (a *acquireCall) endPoll() {
 	}
 }
 
-// onGranted activates the home shard's link to the lock's shard before the caller learns of the grant, so
+// onGranted activates the root shard's link to the lock's shard before the caller learns of the grant, so
 // that every later KeepAlive renews the hold.
 func (a *acquireCall) onGranted(grant *lockv1.GrantedEvent) {
 	o := a.op
@@ -175,8 +172,8 @@ func (a *acquireCall) onGranted(grant *lockv1.GrantedEvent) {
 		return
 	}
 	o.done, a.grant = true, grant
-	o.link(nodev1.LinkOp_LINK_OP_ACTIVATE, func(homeDeadline Time) {
-		a.leaseEnd = min(a.arrived+fromMillis(grant.LeaseMs), homeDeadline)
+	o.link(nodev1.LinkOp_LINK_OP_ACTIVATE, func(rootDeadline Time) {
+		a.leaseEnd = min(a.arrived+fromMillis(grant.LeaseMs), rootDeadline)
 		if a.leaseEnd-a.now() >= a.sess.ttl/2 || a.now() >= a.softDeadline {
 			a.respondWithGrant()
 		} else {
@@ -198,14 +195,14 @@ func (a *acquireCall) confirmLease() {
 		w.waited = a.waited
 	}
 	w.done = func() {
-		switch hold, home := w.holds[0], w.shards[s.home.Shard]; {
+		switch hold, root := w.holds[0], w.shards[s.root.Shard]; {
 		case s.ended != nil:
 			a.abort(s.ended)
 		case hold.state == lockv1.HoldState_HOLD_STATE_LOST:
 			a.onEnded(&lockv1.EndedEvent{Reason: lockv1.EndReason_END_REASON_HOLD_ENDED})
 		default:
 			if hold.state == lockv1.HoldState_HOLD_STATE_HELD {
-				a.leaseEnd = max(a.leaseEnd, w.started+fromMillis(min(hold.leaseMS, home.GetLeaseMs())))
+				a.leaseEnd = max(a.leaseEnd, w.started+fromMillis(min(hold.leaseMS, root.GetLeaseMs())))
 			}
 			a.respondWithGrant()
 		}

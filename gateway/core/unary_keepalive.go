@@ -8,15 +8,11 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
 	// maxNamedHolds bounds the holds that one KeepAlive names.
 	maxNamedHolds = 32_768
-	// maxKeepAliveBytes bounds the total size of the KeepAlive requests in progress. It does not apply to those of up
-	// to smallKeepAliveBytes, so that large ones cannot starve the normal renewals.
-	maxKeepAliveBytes, smallKeepAliveBytes = 256 << 20, 16 << 10
 	// maxLosses bounds the losses remembered per session.
 	maxLosses = 1024
 )
@@ -29,15 +25,8 @@ func (t *unaryTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.Fai
 	if f := checkHolds(r.Holds); f != nil {
 		return f
 	}
-	s, f := t.session(id)
-	if f != nil {
-		return f
-	}
-	size := proto.Size(r)
-	if size > smallKeepAliveBytes && t.keepAliveBytes+size > maxKeepAliveBytes {
-		return LimitReached("keepalive_bytes", maxKeepAliveBytes)
-	}
-	t.keepAliveBytes += size
+	t.makeRoom(0)
+	s := t.session(id, cl.account)
 	w := s.newSweep(renewAlways, r.Holds...)
 	w.findOrphans, w.waited = r.FindOrphans, cl.waited
 	w.done = func() {
@@ -47,10 +36,7 @@ func (t *unaryTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.Fai
 		}
 		cl.respond(resp, f)
 	}
-	cl.cleanup = func() {
-		t.keepAliveBytes -= size
-		w.detach()
-	}
+	cl.cleanup = w.detach
 	cl.timer.Fire = w.done // at the call's deadline, respond with the partial result
 	w.start()
 	return nil
@@ -76,9 +62,9 @@ func checkHolds(holds []*lockv1.HoldRef) *lockv1.Failure {
 func keepAliveResponse(w *sweep) (*lockv1.KeepAliveResponse, *lockv1.Failure) {
 	s := w.sess
 	if len(w.shards) == 0 && s.ended == nil {
-		return nil, w.routes.Unreachable(s.home.Shard)
+		return nil, w.routes.Unreachable(s.root.Shard)
 	}
-	resp := &lockv1.KeepAliveResponse{HomeUnavailable: s.ended == nil && w.shards[s.home.Shard] == nil}
+	resp := &lockv1.KeepAliveResponse{RootUnavailable: s.ended == nil && w.shards[s.root.Shard] == nil}
 	s.losses.report(resp, w.now(), s.ttl)
 	// The client may have missed every earlier report of a loss.
 	noLoss := len(resp.Lost) == 0 && resp.LostUnnamed == 0
@@ -143,7 +129,7 @@ func unnamedOrphans(w *sweep) (orphans []*lockv1.Orphan) {
 }
 
 // addFinalLosses adds the lost holds of an ended session to resp, as far as the shards remember them. Holds
-// that still exist after the home registration has ended are about to expire, and are counted as lost.
+// that still exist after the root registration has ended are about to expire, and are counted as lost.
 func addFinalLosses(resp *lockv1.KeepAliveResponse, shards map[shard.ID]*nodev1.ProbeResult) {
 	reported := map[holdID]bool{}
 	for _, h := range resp.Lost {
@@ -235,7 +221,7 @@ func (g *lossLog) trim() {
 	g.losses = slices.Replace(g.losses, 0, excess, counts...)
 }
 
-// due reports whether the shard has a loss that was not reported before cutoff. The home shard's
+// due reports whether the shard has a loss that was not reported before cutoff. The root shard's
 // link to that shard must then stay active, so that other gateways find the loss too.
 func (g *lossLog) due(id shard.ID, cutoff Time) bool {
 	return slices.ContainsFunc(g.losses, func(l loss) bool {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -41,7 +42,7 @@ func (s *unarySession) newOp(kind opKind, name string, requestID []byte) *unaryO
 }
 
 // parseOp validates the session token and request ID of a cancel or release. A release may omit the request ID.
-func (t *unaryTable) parseOp(kind opKind, name, token, requestID string) (*unaryOp, *lockv1.Failure) {
+func (t *unaryTable) parseOp(kind opKind, account, name, token, requestID string) (*unaryOp, *lockv1.Failure) {
 	id, f := t.verify(token)
 	var rawID []byte
 	if f == nil && (kind == opCancel || requestID != "") {
@@ -50,18 +51,14 @@ func (t *unaryTable) parseOp(kind opKind, name, token, requestID string) (*unary
 	if f != nil {
 		return nil, f
 	}
-	s, f := t.session(id)
-	if f != nil {
-		return nil, f
-	}
-	return s.newOp(kind, name, rawID), nil
+	return t.session(id, account).newOp(kind, name, rawID), nil
 }
 
 func (t *unaryTable) release(cl *call, r *lockv1.ReleaseRequest) *lockv1.Failure {
 	if f := cmp.Or(checkName(r.Name), checkToken(r.Token)); f != nil {
 		return f
 	}
-	o, f := t.parseOp(opRelease, r.Name, r.SessionId, r.RequestId)
+	o, f := t.parseOp(opRelease, cl.account, r.Name, r.SessionId, r.RequestId)
 	if f == nil {
 		o.token = r.Token
 		o.serve(cl)
@@ -73,13 +70,13 @@ func (t *unaryTable) cancel(cl *call, r *lockv1.CancelRequest) *lockv1.Failure {
 	if f := checkName(r.Name); f != nil {
 		return f
 	}
-	o, f := t.parseOp(opCancel, r.Name, r.SessionId, r.RequestId)
+	o, f := t.parseOp(opCancel, cl.account, r.Name, r.SessionId, r.RequestId)
 	if f != nil {
 		return f
 	}
 	cl.onDisconnect = func() {
 		// Finishing the cancel is best effort: the caller got no acknowledgement and is expected to retry.
-		if t.backgroundCancels < t.cfg.Limits.Calls/4 {
+		if p := &t.pools.calls; share.Admits(p.UsedBy(cl.account), 1, p.Capacity-p.Used()) {
 			o.moveToBackground()
 		}
 	}
@@ -87,10 +84,9 @@ func (t *unaryTable) cancel(cl *call, r *lockv1.CancelRequest) *lockv1.Failure {
 	return nil
 }
 
-// cancelUndelivered cancels an acquire whose response could not be written (G8). If the session cache is full, the hold
-// is left to expire.
-func (t *unaryTable) cancelUndelivered(r *lockv1.AcquireRequest) {
-	if o, f := t.parseOp(opCancel, r.Name, r.SessionId, r.RequestId); f == nil {
+// cancelUndelivered cancels an acquire whose response could not be written (G8).
+func (t *unaryTable) cancelUndelivered(r *lockv1.AcquireRequest, account string) {
+	if o, f := t.parseOp(opCancel, account, r.Name, r.SessionId, r.RequestId); f == nil {
 		o.moveToBackground()
 		o.submit()
 	}
@@ -110,10 +106,11 @@ func (o *unaryOp) serve(cl *call) {
 	o.submit()
 }
 
-// moveToBackground detaches a cancel from its call and bounds the time for which it is retried (G8).
+// moveToBackground detaches a cancel from its call and bounds the time for which it is retried (G8). It counts as
+// a call meanwhile, so it displaces new acquires of its account but no upkeep.
 func (o *unaryOp) moveToBackground() {
 	o.call, o.acquire, o.background, o.backgroundTimer.Fire = nil, nil, true, o.drop
-	o.sess.table.backgroundCancels++
+	o.sess.pools.calls.Charge(o.sess.account, 1)
 	o.sess.timers.After(&o.backgroundTimer, 2*o.sess.ttl+time.Minute)
 }
 
@@ -124,7 +121,7 @@ func (o *unaryOp) drop() {
 	o.check.Stop()
 	if o.background {
 		o.background = false
-		o.sess.table.backgroundCancels--
+		o.sess.pools.calls.Charge(o.sess.account, -1)
 		o.sess.timers.Stop(&o.backgroundTimer)
 	}
 	if o.reg != nil {
@@ -166,7 +163,7 @@ func (o *unaryOp) resubmit() {
 }
 
 // admit prepares an operation for a shard in which this gateway knows no registration of the session. Before
-// the session may register there, its home shard must link to that shard (G10).
+// the session may register there, its root shard must link to that shard (G10).
 func (o *unaryOp) admit() {
 	s, sh := o.sess, o.reg.shard
 	o.admitted = 0
@@ -178,8 +175,8 @@ func (o *unaryOp) admit() {
 		o.link(nodev1.LinkOp_LINK_OP_ADD, register)
 		return
 	}
-	// Releases and cancels must also work while the home shard is unreachable, or after the session has ended there.
-	o.check = s.routes.Call(sh.ID, probeRequest(&nodev1.Probe{SessionId: s.id[:]}), func(resp *nodev1.Response) {
+	// Releases and cancels must also work while the root shard is unreachable, or after the session has ended there.
+	o.check = s.call(sh.ID, probeRequest(&nodev1.Probe{SessionId: s.id[:]}), func(resp *nodev1.Response) {
 		switch p := resp.GetProbe(); {
 		case p.GetRegistration() != 0:
 			if g := s.findOrAdd(sh); g.state == regNone {
@@ -192,7 +189,7 @@ func (o *unaryOp) admit() {
 			o.reg = &registration{sess: &s.session, shard: sh, state: regEnded, num: p.Ended.Registration}
 			o.knownEnded = o.reg
 			o.send()
-		case s.home == Home{}: // a stream session has no links
+		case s.root == Root{}: // a stream session has no links
 			register(0)
 		default:
 			o.link(nodev1.LinkOp_LINK_OP_ADD, register)
@@ -200,13 +197,13 @@ func (o *unaryOp) admit() {
 	})
 }
 
-// link adds or activates the home shard's link to the operation's shard, and rejects the operation if that
-// fails. On success, the callback receives a lower bound of the home registration's deadline.
-func (o *unaryOp) link(change nodev1.LinkOp, done func(homeDeadline Time)) {
+// link adds or activates the root shard's link to the operation's shard, and rejects the operation if that
+// fails. On success, the callback receives a lower bound of the root registration's deadline.
+func (o *unaryOp) link(change nodev1.LinkOp, done func(rootDeadline Time)) {
 	s, sentAt := o.sess, o.sess.now()
 	o.check.Stop()
 	msg := s.linkRequest(&nodev1.LinkUpdate{Shard: uint32(o.reg.shard.ID), Op: change})
-	o.check = s.routes.Call(s.home.Shard, msg, func(resp *nodev1.Response) {
+	o.check = s.call(s.root.Shard, msg, func(resp *nodev1.Response) {
 		f := resp.Failure
 		if reason.Of(f) == reason.SessionEnded {
 			s.ended = f
@@ -245,8 +242,10 @@ func (o *unaryOp) OnRetryNotAdmitted(f *lockv1.Failure) bool {
 	if o.kind != opAcquire {
 		return false
 	}
-	if o.acquire.generatedID {
-		o.withdrawn = f
+	if o.withdrawn != nil { // the cancel was rejected too
+		o.acquire.abort(o.withdrawn)
+	} else if o.acquire.generatedID {
+		o.withdrawn, o.Msg.OverQuota = f, nil
 		o.encode(opCancel, 0, o.requestID)
 		o.Resend()
 	} else {
@@ -270,7 +269,7 @@ func (o *unaryOp) OnResponse(resp *nodev1.Response) {
 		o.completeCancel()
 	default:
 		o.call.respond(&lockv1.ReleaseResponse{}, nil)
-		if !o.reg.shard.Local && o.sess.home != (Home{}) {
+		if !o.reg.shard.Local && o.sess.root != (Root{}) {
 			// Deactivate the link while the remote region is reachable, so that later renewals do not depend on it.
 			w := o.sess.newSweep(readOnly)
 			w.start()
@@ -299,6 +298,10 @@ func (o *unaryOp) reject(f *lockv1.Failure) {
 		o.call.respond(&lockv1.ReleaseResponse{}, nil)
 	case cause == reason.TokenNotCurrent && o.kind == opRelease && o.retried && o.Redirect.To == 0:
 		o.call.fail(cmp.Or(o.sess.ended, registrationEnded())) // the hold ended with the previous registration
+	case o.kind == opAcquire && o.Ambiguous && o.withdrawn == nil:
+		o.acquire.abort(f) // an earlier attempt may wait in a shard to which the lock has migrated (G8)
+	case o.background && cause == reason.MemoryLow: // its acquire may arrive after the shortage (G8)
+		o.sess.timers.After(&timer.Timer{Fire: o.Reroute}, time.Second)
 	default:
 		o.drop()
 		o.call.fail(f)

@@ -13,17 +13,20 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// maxEvictionScan bounds the busy sessions that one call skips to find an idle one.
-const maxEvictionScan = 256
+const (
+	// maxEvictionScan bounds the sessions that one call examines to find idle ones.
+	maxEvictionScan = 256
+	// sessionUnitBytes is about the memory of a session, and lossBytes that of a remembered loss without its strings.
+	sessionUnitBytes, lossBytes = 1 << 10, 192
+)
 
 // unaryTable holds the unary sessions that recently used this gateway.
 type unaryTable struct {
 	*env
-	sessions          map[shard.SessionID]*unarySession
-	byUse             list.List                   // of the *unarySession in sessions, least recently used first
-	acquires          map[acquireKey]*acquireCall // in progress
-	backgroundCancels int                         // cancels that outlive their calls (G8)
-	keepAliveBytes    int                         // of the KeepAlive requests in progress
+	sessions map[shard.SessionID]*unarySession
+	byUse    list.List                   // of the *unarySession in sessions, least recently used first
+	acquires map[acquireKey]*acquireCall // in progress
+	size     int                         // the sum over sessions
 }
 
 // unarySession caches the state of a session for unary calls. Any gateway can rebuild it from the shards.
@@ -31,9 +34,10 @@ type unarySession struct {
 	*env
 	session
 	table  *unaryTable
-	home   Home
+	root   Root
 	ended  *lockv1.Failure // set once the session is known to have ended
 	losses lossLog
+	size   int // counts against Limits.UnarySessions; 0 once evicted
 
 	acquires   []*acquireCall // in progress
 	opCalls    int            // Release and Cancel calls in progress
@@ -47,33 +51,36 @@ type unarySession struct {
 	detached *sweep
 }
 
-// open handles OpenSession by registering a new session in its home shard.
+// open handles OpenSession by registering a new session in its root shard.
 func (t *unaryTable) open(cl *call, r *lockv1.OpenSessionRequest) *lockv1.Failure {
 	id, f := t.newIdentity(cl.owner, r.Client, r.TtlMs)
+	if f == nil {
+		f = t.admitOpen(cl.account)
+	}
 	if f != nil {
 		return f
 	}
-	home := t.chooseHome()
-	if home == nil {
+	root := t.chooseRoot()
+	if root == nil {
 		return route.NoMap()
 	}
-	// Bypass admission control: a nearly full disk in the home shard must not keep the client from locks in other
-	// shards.
+	// Bypass the shard's admission control: a nearly full disk in the root shard must not keep the client from locks in
+	// other shards.
 	msg := registerRequest(id.Session, id.Client, id.TTL)
-	msg.GetRegister().Home = true
-	cl.await(t.routes.Call(home.ID, msg, func(resp *nodev1.Response) {
+	msg.Account, msg.GetRegister().Root = cl.account, true
+	cl.await(t.routes.Call(root.ID, msg, func(resp *nodev1.Response) {
 		f := resp.Failure
 		if reason.Of(f) == reason.SessionEnded { // an earlier attempt registered the session, which then expired
-			f = t.routes.Unreachable(home.ID)
+			f = t.routes.Unreachable(root.ID)
 		}
-		id.Home = Home{home.ID, resp.GetRegister().GetRegistration()}
+		id.Root = Root{root.ID, resp.GetRegister().GetRegistration()}
 		cl.respond(&lockv1.OpenSessionResponse{SessionId: t.cfg.Tokens.Mint(id), TtlMs: millis(id.TTL)}, f)
 	}))
 	return nil
 }
 
-// chooseHome ranks the shards by criteria of decreasing weight, and picks one of the best at random.
-func (t *unaryTable) chooseHome() *route.Shard {
+// chooseRoot ranks the shards by criteria of decreasing weight, and picks one of the best at random.
+func (t *unaryTable) chooseRoot() *route.Shard {
 	var best []*route.Shard
 	bestRank := 0
 	for _, s := range t.routes.Shards {
@@ -97,42 +104,46 @@ func (t *unaryTable) chooseHome() *route.Shard {
 	return best[t.cfg.Random()%uint64(len(best))]
 }
 
-// verifyUnary is like verify, but rejects the token of a stream session, which has no home shard.
+// verifyUnary is like verify, but rejects the token of a stream session, which has no root shard.
 func (t *unaryTable) verifyUnary(token string) (Identity, *lockv1.Failure) {
 	id, f := t.verify(token)
-	if f == nil && id.Home == (Home{}) {
+	if f == nil && id.Root == (Root{}) {
 		f = invalid("session_id", "must come from OpenSession; a stream's session acquires and renews on its stream")
 	}
 	return id, f
 }
 
 // session returns the cached state of a session, adding it if necessary, and postpones its eviction.
-func (t *unaryTable) session(id Identity) (*unarySession, *lockv1.Failure) {
+func (t *unaryTable) session(id Identity, account string) *unarySession {
 	s := t.sessions[id.Session]
 	if s == nil {
-		if len(t.sessions) >= t.cfg.Limits.UnarySessions && !t.makeRoom() {
-			return nil, LimitReached("unary_sessions", t.cfg.Limits.UnarySessions)
-		}
-		s = &unarySession{
-			env: t.env, table: t, home: id.Home, session: session{id: id.Session, ttl: id.TTL, client: id.Client},
-		}
+		t.makeRoom(1)
+		s = &unarySession{env: t.env, table: t, root: id.Root, size: 1,
+			session: session{id: id.Session, ttl: id.TTL, client: id.Client, account: account}}
 		s.renewTimer.Fire, s.evictTimer.Fire = s.renewWhileWaiting, s.evictIfIdle
-		t.sessions[id.Session], s.use = s, t.byUse.PushBack(s)
+		t.sessions[id.Session], s.use, t.size = s, t.byUse.PushBack(s), t.size+1
 	}
 	s.postponeEviction()
-	return s, nil
+	return s
 }
 
-// makeRoom evicts the least recently used idle session, if it finds one. The tokens of ended sessions stay valid and
-// count against no quota, so one client could otherwise keep the cache full.
-func (t *unaryTable) makeRoom() bool {
-	before := len(t.sessions)
-	for range min(before, maxEvictionScan) {
-		if t.byUse.Front().Value.(*unarySession).evictIfIdle(); len(t.sessions) < before {
-			return true
-		}
+// makeRoom evicts the least recently used idle sessions. The cache rejects nothing: it exceeds its limit only while it
+// has many busy sessions, whose calls are charged to their accounts.
+func (t *unaryTable) makeRoom(size int) {
+	for n := min(len(t.sessions), maxEvictionScan); n > 0 && t.size+size > t.cfg.Limits.UnarySessions; n-- {
+		t.byUse.Front().Value.(*unarySession).evictIfIdle()
 	}
-	return false
+}
+
+// resize accounts for a change of the session's losses. The next KeepAlive of any session makes room for them.
+func (s *unarySession) resize() {
+	bytes := 0
+	for _, l := range s.losses.losses {
+		bytes += lossBytes + len(l.hold.GetName()) + len(l.hold.GetActor()) + len(l.hold.GetComment())
+	}
+	if size := 1 + bytes/sessionUnitBytes; s.size > 0 {
+		s.table.size, s.size = s.table.size+size-s.size, size
+	}
 }
 
 func (s *unarySession) postponeEviction() {
@@ -151,6 +162,7 @@ func (s *unarySession) evictIfIdle() {
 	s.discard()
 	s.timers.Stop(&s.evictTimer)
 	s.table.byUse.Remove(s.use)
+	s.table.size, s.size = s.table.size-s.size, 0
 	delete(s.table.sessions, s.id)
 }
 
@@ -178,7 +190,7 @@ func (s *unarySession) renewWhileWaiting() {
 
 // handleRegistrationEnded handles a shard's notification that one of the session's registrations has ended.
 func (s *unarySession) handleRegistrationEnded(e *lockv1.RegistrationEndedEvent) {
-	if endsSession(e.Reason) || s.home == (Home{shard.ID(e.Shard), e.Registration}) {
+	if endsSession(e.Reason) || s.root == (Root{shard.ID(e.Shard), e.Registration}) {
 		s.ended = sessionEndedBy(e.Reason, e.Actor, e.Comment)
 	}
 	if g := s.find(shard.ID(e.Shard)); g != nil && g.num == e.Registration {
@@ -186,9 +198,15 @@ func (s *unarySession) handleRegistrationEnded(e *lockv1.RegistrationEndedEvent)
 	}
 }
 
+// call sends a request on behalf of the session.
+func (s *unarySession) call(to shard.ID, q *nodev1.Request, done route.OwnerFunc) *route.RPC {
+	q.Account = s.account
+	return s.routes.Call(to, q, done)
+}
+
 func (s *unarySession) linkRequest(updates ...*nodev1.LinkUpdate) *nodev1.Request {
 	return &nodev1.Request{Op: &nodev1.Request_UpdateLinks{UpdateLinks: &nodev1.UpdateLinks{
-		SessionId: s.id[:], Registration: s.home.Registration, Updates: updates}}}
+		SessionId: s.id[:], Registration: s.root.Registration, Updates: updates}}}
 }
 
 func probeRequest(q *nodev1.Probe) *nodev1.Request {

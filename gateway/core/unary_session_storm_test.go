@@ -23,19 +23,19 @@ type stormSession struct {
 	expired   map[uint32]bool // shards where a registration expired
 }
 
-// TestHomeStorm uses sessions through three gateways while registrations expire or go idle, sessions are
+// TestRootStorm uses sessions through three gateways while registrations expire or go idle, sessions are
 // closed and revoked, leaders change and nodes disconnect. Half of the seeds also migrate locks. It checks
 // that ended sessions stay ended, live sessions are never reported as ended, each request ID is granted once,
 // and KeepAlive reports every loss.
-func TestHomeStorm(t *testing.T) {
+func TestRootStorm(t *testing.T) {
 	for seed := range uint64(160) {
-		if !t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { homeStorm(t, seed/2, seed%2 == 1) }) {
+		if !t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { rootStorm(t, seed/2, seed%2 == 1) }) {
 			return
 		}
 	}
 }
 
-func homeStorm(t *testing.T, seed uint64, moving bool) {
+func rootStorm(t *testing.T, seed uint64, moving bool) {
 	rng := rand.New(rand.NewPCG(seed, 99))
 	w := newSim(seed, 4, 3)
 	mv := w.enableMigrations()
@@ -84,7 +84,7 @@ func homeStorm(t *testing.T, seed uint64, moving bool) {
 		resp, _ := a.Response.(*lockv1.AcquireResponse)
 		sh := shardOf(name)
 		switch {
-		// A registration that outlives an expired home may still respond with "busy".
+		// A registration that outlives an expired root may still respond with "busy".
 		case s.ended && resp != nil && (resp.Granted || len(s.expired) == 0):
 			t.Fatalf("an acquire of a session that has ended: %v", a)
 		case resp.GetGranted():

@@ -223,13 +223,13 @@ func TestKeepAliveReportsLosses(t *testing.T) {
 	}
 }
 
-// The home shard's link to another shard goes from active to idle to removed, and the session can use that
+// The root shard's link to another shard goes from active to idle to removed, and the session can use that
 // shard again afterwards.
 func TestLinkLifecycle(t *testing.T) {
 	w := newSim(23, 2, 3)
 	w.boot()
 	s, name := w.openAt(1), nameIn(w, 2)
-	home := w.shards[0].liveRegs()[0]
+	root := w.shards[0].liveRegs()[0]
 	expect := func(call CallID, want string) {
 		t.Helper()
 		if a := w.call(t, call,
@@ -237,8 +237,8 @@ func TestLinkLifecycle(t *testing.T) {
 			t.Fatalf("KeepAlive: %v", a)
 		}
 		got := "removed"
-		if len(home.links) == 2 {
-			got = map[bool]string{true: "active", false: "idle"}[home.links[1].Active]
+		if len(root.links) == 2 {
+			got = map[bool]string{true: "active", false: "idle"}[root.links[1].Active]
 		}
 		if got != want {
 			t.Fatalf("call %d: link is %s, want %s", call, got, want)
@@ -433,14 +433,15 @@ func TestEvictedLossesAreCounted(t *testing.T) {
 		for range 2 {
 			g.add(1, p)
 			resp := &lockv1.KeepAliveResponse{}
-			if g.report(resp, 0, DefaultTTL); len(resp.Lost) != maxLosses || resp.LostUnnamed != maxLosses+unnamed {
+			if g.report(resp, 0, lockv1.DefaultTTL); len(resp.Lost) != maxLosses ||
+				resp.LostUnnamed != maxLosses+unnamed {
 				t.Errorf("%d named and %d unnamed, want %d", len(resp.Lost), resp.LostUnnamed, 2*maxLosses+unnamed)
 			}
 		}
 	}
 }
 
-func TestHomeUnreachable(t *testing.T) {
+func TestRootUnreachable(t *testing.T) {
 	w := newSim(29, 2, 3)
 	w.boot()
 	s, name := w.openAt(2), nameIn(w, 1)
@@ -464,7 +465,7 @@ func TestHomeUnreachable(t *testing.T) {
 
 func TestWaitersDoNotStarveKeepAlive(t *testing.T) {
 	w := newSim(30, 1, 3)
-	w.core.cfg.Limits.Calls = 10
+	w.core.pools = newPools(Limits{Calls: 10}.WithDefaults())
 	w.boot()
 	holder, wait := w.openAt(1), uint64(20_000)
 	w.call(t, 1, &lockv1.AcquireRequest{SessionId: holder, Name: "x", RequestId: hexID(1)})

@@ -28,8 +28,8 @@ const (
 	renewUnlessHolding
 )
 
-// sweep reads, and optionally renews, a unary session in its home shard and in every shard that may have its
-// holds. Each such read is a probe. See docs/design/unary-sessions.md.
+// sweep reads, and optionally renews, a unary session in its root shard and in every shard that may have its
+// holds. Each such read is a probe. See docs/internals/unary-sessions.md.
 type sweep struct {
 	*env
 	sess  *unarySession
@@ -56,7 +56,7 @@ type sweepPass struct {
 	shards     map[shard.ID]*nodev1.ProbeResult // results of the probes that the sweep waits for
 	holds      []namedHold                      // parallel to sweep.named
 	orphans    []*lockv1.Orphan                 // may include duplicates, and holds that were named in another shard
-	linked     map[shard.ID]bool                // active links, also pending ones; nil until the home has responded
+	linked     map[shard.ID]bool                // active links, also pending ones; nil until the root has responded
 	migrations []migration                      // already followed
 	updates    []*nodev1.LinkUpdate             // not sent yet
 }
@@ -96,8 +96,8 @@ func (w *sweep) start() {
 		w.stop()
 		w.finish()
 	}
-	// Named holds do not depend on the home, so their shards are probed at once.
-	batches := map[shard.ID][]int{s.home.Shard: nil}
+	// Named holds do not depend on the root, so their shards are probed at once.
+	batches := map[shard.ID][]int{s.root.Shard: nil}
 	for i, h := range w.named {
 		w.holds[i].state = lockv1.HoldState_HOLD_STATE_UNKNOWN
 		if id, ok := w.routes.Owner(h.Name); ok {
@@ -106,8 +106,8 @@ func (w *sweep) start() {
 	}
 	for _, id := range slices.Sorted(maps.Keys(batches)) {
 		w.probeNamed(id, batches[id], 0, func(p *nodev1.ProbeResult) {
-			if id == s.home.Shard {
-				w.homeProbed(p, batches)
+			if id == s.root.Shard {
+				w.rootProbed(p, batches)
 			}
 		})
 	}
@@ -119,7 +119,7 @@ func (w *sweep) renews() bool { return w.mode == renewAlways && w.sess.ended == 
 func (w *sweep) complete() bool { return w.required == 0 && !w.failed }
 
 func (w *sweep) send(to shard.ID, q *nodev1.Request, done route.OwnerFunc) {
-	w.rpcs = append(w.rpcs, w.routes.Call(to, q, done))
+	w.rpcs = append(w.rpcs, w.sess.call(to, q, done))
 }
 
 func ignoreResponse(*nodev1.Response) {}
@@ -161,6 +161,7 @@ func (w *sweep) probeNamed(id shard.ID, batch []int, redirects int, then func(*n
 		w.recordNamed(batch, p, redirects)
 		w.shards[id] = p
 		s.losses.add(id, p)
+		s.resize()
 		if e := p.GetEnded(); endsSession(e.GetReason()) {
 			s.ended = sessionEndedBy(e.Reason, e.Actor, e.Comment)
 		}
@@ -191,12 +192,12 @@ func (w *sweep) recordNamed(batch []int, p *nodev1.ProbeResult, redirects int) {
 	}
 }
 
-// homeProbed probes the linked shards, except those in probed. Those probes preceded the reading of the links, so they
+// rootProbed probes the linked shards, except those in probed. Those probes preceded the reading of the links, so they
 // cannot justify a deactivation.
-func (w *sweep) homeProbed(p *nodev1.ProbeResult, probed map[shard.ID][]int) {
+func (w *sweep) rootProbed(p *nodev1.ProbeResult, probed map[shard.ID][]int) {
 	s := w.sess
-	w.linked = map[shard.ID]bool{s.home.Shard: true}
-	if e := p.GetEnded(); p.GetRegistration() != s.home.Registration {
+	w.linked = map[shard.ID]bool{s.root.Shard: true}
+	if e := p.GetEnded(); p.GetRegistration() != s.root.Registration {
 		s.ended = sessionEndedBy(e.GetReason(), e.GetActor(), e.GetComment())
 	}
 	for _, l := range p.GetLinks() {
@@ -227,9 +228,9 @@ func (w *sweep) renewIdle(l *nodev1.Link) {
 	s := w.sess
 	w.send(shard.ID(l.Shard), probeRequest(w.newProbe()), func(resp *nodev1.Response) {
 		if p := resp.GetProbe(); p != nil && p.Registration == 0 && l.Old {
-			w.send(s.home.Shard, s.linkRequest(changeLink(l, nodev1.LinkOp_LINK_OP_REMOVE)), ignoreResponse)
+			w.send(s.root.Shard, s.linkRequest(changeLink(l, nodev1.LinkOp_LINK_OP_REMOVE)), ignoreResponse)
 		} else if p.GetHolds() > 0 {
-			w.send(s.home.Shard, s.linkRequest(changeLink(l, nodev1.LinkOp_LINK_OP_ACTIVATE)), ignoreResponse)
+			w.send(s.root.Shard, s.linkRequest(changeLink(l, nodev1.LinkOp_LINK_OP_ACTIVATE)), ignoreResponse)
 		}
 	})
 }
@@ -256,7 +257,7 @@ func (w *sweep) flush() {
 		}
 	}
 	if s := w.sess; len(w.updates) > 0 && s.ended == nil {
-		w.send(s.home.Shard, s.linkRequest(w.updates...), w.require(ignoreResponse))
+		w.send(s.root.Shard, s.linkRequest(w.updates...), w.require(ignoreResponse))
 	}
 	w.updates = nil
 }

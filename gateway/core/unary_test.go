@@ -213,7 +213,7 @@ func TestUnaryMinority(t *testing.T) {
 }
 
 // TestUnaryStorm mixes disconnecting callers, lost responses and leader changes. Each call must get exactly
-// one response, and no orphan may remain (T6, T7).
+// one response, and no orphan may remain.
 func TestUnaryStorm(t *testing.T) {
 	for seed := range uint64(40) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { unaryStorm(t, seed, false) })
@@ -413,12 +413,12 @@ func nameIn(w *sim, id uint32) string {
 
 // A missing fencing token gets its own message instead of a range error.
 func TestMissingToken(t *testing.T) {
-	for token, want := range map[uint64]string{0: "must be set", MaxToken + 1: "must be 1 to "} {
+	for token, want := range map[uint64]string{0: "must be set", lockv1.MaxToken + 1: "must be 1 to "} {
 		if f := checkToken(token); f == nil || !strings.HasPrefix(f.Detail.Rule, want) {
 			t.Errorf("%d: %v, want %q", token, f, want)
 		}
 	}
-	if f := checkToken(MaxToken); f != nil {
+	if f := checkToken(lockv1.MaxToken); f != nil {
 		t.Errorf("the largest token: %v", f)
 	}
 }

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/hex"
 	"errors"
@@ -59,13 +60,20 @@ func isInvisible(r rune) bool {
 // checkTTL returns the requested TTL, or the default if ms is nil.
 func checkTTL(ms *uint64) (time.Duration, *lockv1.Failure) {
 	if ms == nil {
-		return DefaultTTL, nil
+		return lockv1.DefaultTTL, nil
 	}
-	if *ms < uint64(MinTTL/time.Millisecond) || *ms > uint64(MaxTTL/time.Millisecond) {
-		return 0, invalid("ttl_ms", fmt.Sprintf("must be 1000 to 600000 (is %d); omit it for the default of %d",
-			*ms, DefaultTTL/time.Millisecond))
+	if *ms < millis(lockv1.MinTTL) || *ms > millis(lockv1.MaxTTL) {
+		return 0, invalid("ttl_ms", fmt.Sprintf("must be %d to %d (is %d); omit it for the default of %d",
+			millis(lockv1.MinTTL), millis(lockv1.MaxTTL), *ms, millis(lockv1.DefaultTTL)))
 	}
 	return time.Duration(*ms) * time.Millisecond, nil
+}
+
+func checkMillis(field string, ms uint64, limit time.Duration) *lockv1.Failure {
+	if ms > millis(limit) {
+		return invalid(field, fmt.Sprintf("must be 0 to %d (is %d)", millis(limit), ms))
+	}
+	return nil
 }
 
 func checkSeq(seq uint64) *lockv1.Failure {
@@ -79,8 +87,8 @@ func checkToken(token uint64) *lockv1.Failure {
 	if token == 0 {
 		return invalid("token", "must be set to the fencing token of the grant")
 	}
-	if token > MaxToken {
-		return invalid("token", fmt.Sprintf("must be 1 to %d (is %d)", uint64(MaxToken), token))
+	if token > lockv1.MaxToken {
+		return invalid("token", fmt.Sprintf("must be 1 to %d (is %d)", uint64(lockv1.MaxToken), token))
 	}
 	return nil
 }
@@ -132,8 +140,8 @@ func checkAcquire(m acquireFields, permits, limit *uint32) (acquireParams, *lock
 		return p, invalid("mode", fmt.Sprintf("must be exclusive (1), shared (2) or counted (3) (is %d)", p.mode))
 	}
 	if p.mode == lockv1.Mode_MODE_COUNTED {
-		if limit == nil || *limit == 0 || *limit > MaxPermits {
-			return p, invalid("limit", fmt.Sprintf("must be 1 to %d for a counted lock", MaxPermits))
+		if limit == nil || *limit == 0 || *limit > lockv1.MaxPermits {
+			return p, invalid("limit", fmt.Sprintf("must be 1 to %d for a counted lock", lockv1.MaxPermits))
 		}
 		p.limit = *limit
 		if permits != nil {
@@ -150,20 +158,16 @@ func checkAcquire(m acquireFields, permits, limit *uint32) (acquireParams, *lock
 			return p, invalid("permits", "is for counted locks only; set mode to counted or omit this field")
 		}
 	}
-	if p.waitMS > MaxWaitMS {
-		return p, invalid("wait_ms", fmt.Sprintf("must be 0 to %d (is %d)", MaxWaitMS, p.waitMS))
-	}
-	if p.delayMS > MaxLockDelayMS {
-		return p, invalid("lock_delay_ms", fmt.Sprintf("must be 0 to %d (is %d)", MaxLockDelayMS, p.delayMS))
-	}
-	switch {
-	case p.minHoldMS > MaxMinHoldMS:
-		return p, invalid("min_hold_ms", fmt.Sprintf("must be 0 to %d (is %d)", MaxMinHoldMS, p.minHoldMS))
+	switch f := cmp.Or(checkMillis("wait_ms", p.waitMS, lockv1.MaxWait),
+		checkMillis("lock_delay_ms", p.delayMS, lockv1.MaxLockDelay),
+		checkMillis("min_hold_ms", p.minHoldMS, lockv1.MaxMinHold)); {
+	case f != nil:
+		return p, f
 	case p.minHoldMS > 0 && p.mode != lockv1.Mode_MODE_EXCLUSIVE:
 		return p, invalid("min_hold_ms", "is for exclusive locks only")
-	case len(p.value) > MaxValueBytes || !utf8.ValidString(p.value):
+	case len(p.value) > lockv1.MaxValueBytes || !utf8.ValidString(p.value):
 		return p, invalid("value", fmt.Sprintf("must be at most %d bytes of UTF-8 (is %d bytes)",
-			MaxValueBytes, len(p.value)))
+			lockv1.MaxValueBytes, len(p.value)))
 	}
 	return p, nil
 }
@@ -199,7 +203,7 @@ func checkSessionHex(s string) (id shard.SessionID, f *lockv1.Failure) {
 
 // newIdentity validates a request to open a session and returns the session's identity.
 func (e *env) newIdentity(owner shard.Owner, client string, ttlMS *uint64) (Identity, *lockv1.Failure) {
-	if f := checkText("client", client, MaxClientBytes); f != nil {
+	if f := checkText("client", client, lockv1.MaxClientBytes); f != nil {
 		return Identity{}, f
 	}
 	ttl, f := checkTTL(ttlMS)

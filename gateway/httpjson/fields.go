@@ -16,6 +16,9 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -88,37 +91,41 @@ type bounds struct {
 	note     string
 }
 
-var (
-	ttlBounds      = bounds{uint64(core.MinTTL / time.Millisecond), uint64(core.MaxTTL / time.Millisecond), ""}
-	fastTTLBounds  = bounds{uint64(fast.MinTTL.Milliseconds()), uint64(fast.MaxTTL.Milliseconds()), ""}
-	tokenBounds    = bounds{1, core.MaxToken, ""}
-	permitsBounds  = bounds{1, core.MaxPermits, ""}
-	waitBounds     = bounds{0, maxWaitMS, " over HTTP"}
-	delayBounds    = bounds{0, core.MaxLockDelayMS, ""}
-	minHoldBounds  = bounds{0, core.MaxMinHoldMS, ""}
-	describeBounds = bounds{0, core.MaxDescribeWaitMS, ""}
-	pageBounds     = bounds{1, core.MaxPageSize, ""}
-	sessionsBounds = bounds{1, core.MaxSessions, ""}
-)
+// integerBounds is keyed by a field's name or, for an exception, by its full name.
+var integerBounds = map[string]bounds{
+	"token":         {1, lockv1.MaxToken, ""},
+	"permits":       {1, lockv1.MaxPermits, ""},
+	"limit":         {1, lockv1.MaxPermits, ""},
+	"page_size":     {1, core.MaxPageSize, ""},
+	"max_sessions":  {1, core.MaxSessions, ""},
+	"wait_ms":       {0, maxWaitMS, " over HTTP"},
+	"ttl_ms":        millis(fast.MinTTL, fast.MaxTTL),
+	"lock_delay_ms": millis(0, lockv1.MaxLockDelay),
+	"min_hold_ms":   millis(0, lockv1.MaxMinHold),
+
+	"mortise.lock.v1.OpenSessionRequest.ttl_ms": millis(lockv1.MinTTL, lockv1.MaxTTL),
+	"mortise.lock.v1.DescribeRequest.wait_ms":   millis(0, lockv1.MaxDescribeWait),
+}
+
+func millis(low, high time.Duration) bounds {
+	return bounds{uint64(low.Milliseconds()), uint64(high.Milliseconds()), ""}
+}
 
 func (b bounds) rule(is string) string {
 	return fmt.Sprintf("must be a whole number, %d to %d%s (is %s)", b.min, b.max, b.note, clip(is))
 }
 
 // number decodes an unsigned decimal integer. Quoted numbers are rejected.
-func (v value) number(b bounds, bits int) (uint64, string) {
+func number[T uint32 | uint64](v value, b bounds) (T, string) {
 	s := string(v.raw)
 	if v.text != nil {
-		s = *v.text
-		if s == "" {
-			return 0, b.rule("empty")
-		}
+		s = cmp.Or(*v.text, "empty")
 	}
-	n, err := strconv.ParseUint(s, 10, bits)
-	if err != nil {
+	n, err := strconv.ParseUint(s, 10, 64)
+	if err != nil || n != uint64(T(n)) {
 		return 0, b.rule(s)
 	}
-	return n, ""
+	return T(n), ""
 }
 
 func clip(s string) string {
@@ -128,112 +135,75 @@ func clip(s string) string {
 	return s
 }
 
-func text(p *string) field {
-	return func(v value) (rule string) {
-		*p, rule = v.string()
-		return rule
-	}
+// grpcOnly lists the fields of requests that the HTTP API lacks.
+var grpcOnly = []protoreflect.FullName{
+	"mortise.lock.v1.ListRequest.with_waiters", "mortise.lock.v1.ListRequest.session",
 }
 
-func u64(p *uint64, b bounds) field {
-	return func(v value) (rule string) {
-		*p, rule = v.number(b, 64)
-		return rule
+// fieldsOf returns the decoders that fill the fields of m.
+func fieldsOf(m protoreflect.Message) fields {
+	all, fs := m.Descriptor().Fields(), fields{}
+	for i := range all.Len() {
+		if f := all.Get(i); !slices.Contains(grpcOnly, f.FullName()) {
+			fs[string(f.Name())] = func(v value) string { return v.store(m, f) }
+		}
 	}
+	return fs
 }
 
-func u32(p *uint32, b bounds) field {
-	return func(v value) string {
-		n, rule := v.number(b, 32)
-		*p = uint32(n)
-		return rule
-	}
-}
-
-func optU64(p **uint64, b bounds) field {
-	return func(v value) string {
-		n, rule := v.number(b, 64)
-		*p = &n
-		return rule
-	}
-}
-
-func optU32(p **uint32, b bounds) field {
-	return func(v value) string {
-		n, rule := v.number(b, 32)
-		n32 := uint32(n)
-		*p = &n32
-		return rule
-	}
-}
-
-func boolean(p *bool) field {
-	return func(v value) string {
-		if json.Unmarshal(v.raw, p) != nil {
+// store decodes v into a field of m. After a violation of the rule that it returns, m must be discarded.
+func (v value) store(m protoreflect.Message, f protoreflect.FieldDescriptor) (rule string) {
+	var decoded any
+	switch b := cmp.Or(integerBounds[string(f.FullName())], integerBounds[string(f.Name())]); f.Kind() {
+	case protoreflect.StringKind:
+		decoded, rule = v.string()
+	case protoreflect.Uint64Kind:
+		decoded, rule = number[uint64](v, b)
+	case protoreflect.Uint32Kind:
+		decoded, rule = number[uint32](v, b)
+	case protoreflect.EnumKind:
+		decoded, rule = v.enum(f.Enum().Values())
+	case protoreflect.BoolKind:
+		var is bool
+		if json.Unmarshal(v.raw, &is) != nil {
 			return fmt.Sprintf("must be true or false (is %s)", clip(string(v.raw)))
 		}
-		return ""
+		decoded = is
+	default: // the only other type in a request
+		return v.holdRefs(m.Mutable(f).List())
 	}
+	m.Set(f, protoreflect.ValueOf(decoded))
+	return rule
 }
 
-func holdRefs(p *[]*lockv1.HoldRef) field {
-	return func(v value) string {
-		var entries []map[string]json.RawMessage
-		if json.Unmarshal(v.raw, &entries) != nil {
-			return "must be an array of objects with name and token"
+// enum accepts the names of all values but the first, in lower case and without their prefix.
+func (v value) enum(values protoreflect.EnumValueDescriptors) (protoreflect.EnumNumber, string) {
+	s, _ := v.string()
+	var names []string
+	for i := 1; i < values.Len(); i++ {
+		_, name, _ := strings.Cut(strings.ToLower(string(values.Get(i).Name())), "_")
+		if name == s {
+			return values.Get(i).Number(), ""
 		}
-		for i, entry := range entries {
-			h := &lockv1.HoldRef{}
-			fs := fields{"name": text(&h.Name), "token": u64(&h.Token, tokenBounds)}
-			for _, key := range slices.Sorted(maps.Keys(entry)) {
-				if err := fs.set(key, value{raw: entry[key]}, map[string]bool{}); err != nil {
-					return fmt.Sprintf("entry %d: %v", i, err)
-				}
-			}
-			*p = append(*p, h)
-		}
-		return ""
+		names = append(names, strconv.Quote(name))
 	}
+	return 0, fmt.Sprintf("must be %s or %s (is %s)",
+		strings.Join(names[:len(names)-1], ", "), names[len(names)-1], clip(cmp.Or(string(v.raw), s)))
 }
 
-var modeNames = map[string]lockv1.Mode{
-	"exclusive": lockv1.Mode_MODE_EXCLUSIVE, "shared": lockv1.Mode_MODE_SHARED, "counted": lockv1.Mode_MODE_COUNTED,
-}
-
-func mode(p *lockv1.Mode) field {
-	return func(v value) string {
-		s, _ := v.string()
-		m, ok := modeNames[s]
-		if !ok {
-			return fmt.Sprintf(`must be "exclusive", "shared" or "counted" (is %s)`, clip(string(v.raw)))
-		}
-		*p = m
-		return ""
+func (v value) holdRefs(list protoreflect.List) (rule string) {
+	// An invalid entry ends the decoding, so that the result is no larger than a few times the request.
+	d := json.NewDecoder(bytes.NewReader(v.raw))
+	if t, err := d.Token(); err != nil || t != json.Delim('[') {
+		return "must be an array of objects with name and token"
 	}
-}
-
-func tier(p *lockv1.Tier) field {
-	return func(v value) string {
-		switch s, _ := v.string(); s {
-		case "strict":
-			*p = lockv1.Tier_TIER_STRICT
-		case "fast":
-			*p = lockv1.Tier_TIER_FAST
-		default:
-			return fmt.Sprintf(`must be "strict" or "fast" (is %s)`, clip(cmp.Or(string(v.raw), s)))
+	for i := 0; d.More(); i++ {
+		h := list.AppendMutable().Message().Interface().(*lockv1.HoldRef)
+		if err := fieldsOf(h.ProtoReflect()).readObject(d, "it"); err != nil {
+			return fmt.Sprintf("entry %d: %s", i, status.Convert(err).Message())
+		} else if h.Name == "" || h.Token == 0 {
+			return fmt.Sprintf("entry %d: must have a name and a token", i)
 		}
-		return ""
-	}
-}
-
-func modeName(m lockv1.Mode) string {
-	switch m {
-	case lockv1.Mode_MODE_EXCLUSIVE:
-		return "exclusive"
-	case lockv1.Mode_MODE_SHARED:
-		return "shared"
-	case lockv1.Mode_MODE_COUNTED:
-		return "counted"
 	}
 	return ""
 }
@@ -243,44 +213,53 @@ func readBody(w http.ResponseWriter, r *http.Request, fs fields, limit int64) er
 	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
 	var tooBig *http.MaxBytesError
 	if errors.As(err, &tooBig) {
-		return &fieldErr{"", fmt.Sprintf("the body must be at most %d bytes", limit)}
+		return invalid("", fmt.Sprintf("the body must be at most %d bytes", limit))
 	}
 	if err != nil {
-		return &fieldErr{"", "the body could not be read: " + err.Error()}
+		return invalid("", "the body could not be read: "+err.Error())
 	}
 	if r.URL.RawQuery != "" {
-		return &fieldErr{"", "this call takes its fields in a JSON body, not in the query"}
+		return invalid("", "this call takes its fields in a JSON body, not in the query")
 	}
 	if !utf8.Valid(b) {
 		// encoding/json would substitute U+FFFD, yielding a different lock name.
-		return &fieldErr{"", "the body must be UTF-8"}
+		return invalid("", "the body must be UTF-8")
 	}
 	d := json.NewDecoder(bytes.NewReader(b))
+	if err := fs.readObject(d, "the body"); err != nil {
+		return err
+	}
+	if _, err := d.Token(); err != io.EOF {
+		return invalid("", "the body must be one JSON object and nothing after it")
+	}
+	return nil
+}
+
+// readObject decodes the next value of d, which errors call subject.
+func (fs fields) readObject(d *json.Decoder, subject string) error {
+	malformed := func(field, detail string) error {
+		return invalid(field, subject+" must be one JSON object"+detail)
+	}
 	if t, err := d.Token(); err != nil || t != json.Delim('{') {
-		return &fieldErr{"", "the body must be one JSON object"}
+		return malformed("", "")
 	}
 	seen := map[string]bool{}
 	for d.More() {
 		t, err := d.Token()
 		name, ok := t.(string)
 		if err != nil || !ok {
-			return &fieldErr{"", "the body must be one JSON object: " + fmt.Sprint(err)}
+			return malformed("", fmt.Sprint(": ", err))
 		}
 		var v value
 		if err := d.Decode(&v.raw); err != nil {
-			return &fieldErr{
-				name, "the body must be one JSON object: the value of " + strconv.Quote(clip(name)) + " is not JSON",
-			}
+			return malformed(name, ": the value of "+strconv.Quote(clip(name))+" is not JSON")
 		}
 		if err := fs.set(name, v, seen); err != nil {
 			return err
 		}
 	}
 	if _, err := d.Token(); err != nil {
-		return &fieldErr{"", "the body must be one JSON object: unexpected end of input"}
-	}
-	if _, err := d.Token(); err != io.EOF {
-		return &fieldErr{"", "the body must be one JSON object and nothing after it"}
+		return malformed("", ": unexpected end of input")
 	}
 	return nil
 }
@@ -297,7 +276,7 @@ func readQuery(r *http.Request, fs fields) error {
 		name, err := url.QueryUnescape(key)
 		if err != nil || !utf8.ValidString(name) {
 			const format = "the query is malformed: the parameter name %q is not percent-encoded UTF-8"
-			return &fieldErr{"", fmt.Sprintf(format, clip(key))}
+			return invalid("", fmt.Sprintf(format, clip(key)))
 		}
 		s, err := url.QueryUnescape(val)
 		if fs[name] != nil && (err != nil || !utf8.ValidString(s)) {
@@ -313,8 +292,8 @@ func readQuery(r *http.Request, fs fields) error {
 func (fs fields) set(name string, v value, seen map[string]bool) error {
 	f := fs[name]
 	if f == nil {
-		return &fieldErr{clip(name), fmt.Sprintf("unknown field %q; valid fields are %s", clip(name),
-			strings.Join(slices.Sorted(maps.Keys(fs)), ", "))}
+		return invalid(clip(name), fmt.Sprintf("unknown field %q; valid fields are %s", clip(name),
+			strings.Join(slices.Sorted(maps.Keys(fs)), ", ")))
 	}
 	if seen[name] {
 		return fieldError(name, "must be given once")

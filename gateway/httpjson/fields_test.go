@@ -23,7 +23,7 @@ var allCalls = []callFields{
 	{"CloseSession", false, []string{"session_id"}, nil},
 	{"Acquire", false, []string{"session_id", "name", "request_id", "value"}, map[string]string{
 		"permits": "1 to 1048576", "limit": "1 to 1048576", "wait_ms": "0 to 30000", "lock_delay_ms": "0 to 60000",
-		"min_hold_ms": "0 to 3600000"}},
+		"min_hold_ms": "0 to 604800000"}},
 	{"SetLimit", false, []string{"name", "reason"}, map[string]string{"limit": "1 to 1048576"}},
 	{
 		"Release", false, []string{"session_id", "name", "request_id"},
@@ -48,7 +48,9 @@ func TestEveryField(t *testing.T) {
 			method, path, body = "GET", path+"?"+field+"="+raw, ""
 		}
 		code, response, _ := do(t, h, method, path, body)
-		var e errorBody
+		var e struct {
+			Error struct{ Code, Field, Message string }
+		}
 		if err := json.Unmarshal([]byte(response), &e); err != nil || code != http.StatusBadRequest ||
 			e.Error.Code != "INVALID_ARGUMENT" ||
 			e.Error.Field != field || !strings.HasPrefix(e.Error.Message, field+" ") ||

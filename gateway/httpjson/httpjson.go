@@ -19,20 +19,20 @@ package httpjson
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"io"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
 
-	"github.com/mortise-lock/mortise/gateway/api"
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/mortise-lock/mortise/gateway/api"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 const (
@@ -72,44 +72,40 @@ type handler struct {
 type endpoint struct {
 	httpMethod string
 	method     api.Method
-	// newRequest returns an empty request and the decoders that fill its fields.
-	newRequest func() (proto.Message, fields)
+	request    protoreflect.MessageType
 	// encode returns the JSON shape of a response.
-	encode func(req, resp proto.Message) any
+	encode func(req, resp proto.Message) object
 }
 
-func newEndpoint[Req, Resp any](
-	httpMethod string, method api.Method, in func(*Req) fields, out func(*Req, *Resp) any,
-) endpoint {
-	return endpoint{
-		httpMethod: httpMethod,
-		method:     method,
-		newRequest: func() (proto.Message, fields) {
-			req := new(Req)
-			return any(req).(proto.Message), in(req)
-		},
-		encode: func(req, resp proto.Message) any { return out(any(req).(*Req), any(resp).(*Resp)) },
-	}
+func newEndpoint[Req, Resp proto.Message](httpMethod string, method api.Method, out func(Req, Resp) object) endpoint {
+	return endpoint{httpMethod, method, (*new(Req)).ProtoReflect().Type(), func(req, resp proto.Message) object {
+		return out(req.(Req), resp.(Resp))
+	}}
 }
+
+// newRequest returns an empty request and the decoders that fill its fields.
+func (e endpoint) newRequest() (proto.Message, fields) {
+	req := e.request.New()
+	return req.Interface(), fieldsOf(req)
+}
+
+func empty[Req proto.Message](Req, proto.Message) object { return nil }
 
 var endpoints = []endpoint{
-	newEndpoint(http.MethodPost, lockv1.LockService_OpenSession_FullMethodName, openSessionIn, openSessionOut),
-	newEndpoint(http.MethodPost, lockv1.LockService_KeepAlive_FullMethodName, keepAliveIn, keepAliveOut),
-	newEndpoint(http.MethodPost, lockv1.LockService_CloseSession_FullMethodName, closeSessionIn,
-		empty[lockv1.CloseSessionRequest, lockv1.CloseSessionResponse]),
-	newEndpoint(http.MethodPost, lockv1.LockService_Acquire_FullMethodName, acquireIn, acquireOut),
-	newEndpoint(http.MethodPost, lockv1.LockService_Extend_FullMethodName, extendIn, extendOut),
-	newEndpoint(http.MethodPost, lockv1.LockService_Release_FullMethodName, releaseIn,
-		empty[lockv1.ReleaseRequest, lockv1.ReleaseResponse]),
-	newEndpoint(http.MethodPost, lockv1.LockService_Cancel_FullMethodName, cancelIn,
-		empty[lockv1.CancelRequest, lockv1.CancelResponse]),
-	newEndpoint(http.MethodPost, lockv1.LockService_CheckToken_FullMethodName, checkTokenIn, checkTokenOut),
-	newEndpoint(http.MethodPost, lockv1.LockService_ForceRelease_FullMethodName, forceReleaseIn, forceReleaseOut),
-	newEndpoint(http.MethodPost, lockv1.LockService_SetLimit_FullMethodName, setLimitIn, setLimitOut),
-	newEndpoint(http.MethodPost, lockv1.LockService_ListSessions_FullMethodName, listSessionsIn, listSessionsOut),
-	newEndpoint(http.MethodPost, lockv1.LockService_RevokeSession_FullMethodName, revokeSessionIn, revokeSessionOut),
-	newEndpoint(http.MethodGet, lockv1.LockService_Describe_FullMethodName, describeIn, describeOut),
-	newEndpoint(http.MethodGet, lockv1.LockService_List_FullMethodName, listIn, listOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_OpenSession_FullMethodName, openSessionOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_KeepAlive_FullMethodName, keepAliveOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_CloseSession_FullMethodName, empty[*lockv1.CloseSessionRequest]),
+	newEndpoint(http.MethodPost, lockv1.LockService_Acquire_FullMethodName, acquireOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_Extend_FullMethodName, extendOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_Release_FullMethodName, empty[*lockv1.ReleaseRequest]),
+	newEndpoint(http.MethodPost, lockv1.LockService_Cancel_FullMethodName, empty[*lockv1.CancelRequest]),
+	newEndpoint(http.MethodPost, lockv1.LockService_CheckToken_FullMethodName, checkTokenOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_ForceRelease_FullMethodName, forceReleaseOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_SetLimit_FullMethodName, setLimitOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_ListSessions_FullMethodName, listSessionsOut),
+	newEndpoint(http.MethodPost, lockv1.LockService_RevokeSession_FullMethodName, revokeSessionOut),
+	newEndpoint(http.MethodGet, lockv1.LockService_Describe_FullMethodName, describeOut),
+	newEndpoint(http.MethodGet, lockv1.LockService_List_FullMethodName, listOut),
 }
 
 // New returns the handler. It is safe for concurrent use.
@@ -235,7 +231,7 @@ func (h *handler) invoke(w http.ResponseWriter, r *http.Request, e endpoint) (er
 	}
 	acquire, isAcquire := req.(*lockv1.AcquireRequest)
 	if wait := acquire.GetWaitMs(); wait > maxWaitMS {
-		return fieldError("wait_ms", waitBounds.rule(strconv.FormatUint(wait, 10)))
+		return fieldError("wait_ms", integerBounds["wait_ms"].rule(strconv.FormatUint(wait, 10)))
 	}
 	resp, err := h.cfg.Service.Call(ctx, caller, e.method, req)
 	if isAcquire && ctx.Err() != nil {
@@ -250,14 +246,8 @@ func (h *handler) invoke(w http.ResponseWriter, r *http.Request, e endpoint) (er
 	return err
 }
 
-func writeJSON(w http.ResponseWriter, code int, v any) {
-	b, err := json.Marshal(v)
-	if err != nil {
-		code, b = http.StatusInternalServerError,
-			[]byte(`{"error":{"code":"INTERNAL","message":"failed to encode the response",`+
-				`"field":"","reason":"INTERNAL","retry_after_ms":0}}`)
-	}
-	b = append(b, '\n')
+func writeJSON(w http.ResponseWriter, code int, body object) {
+	b := append(body.appendTo(nil), '\n')
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Content-Length", strconv.Itoa(len(b)))
 	w.Header().Set("Cache-Control", "no-store")
@@ -265,94 +255,58 @@ func writeJSON(w http.ResponseWriter, code int, v any) {
 	_, _ = w.Write(b)
 }
 
-// errorBody is the body of every rejection.
-type errorBody struct {
-	Error struct {
-		Code    string `json:"code"`
-		Message string `json:"message"`
-		Field   string `json:"field"`
-		// Reason is ErrorDetail.reason, or the code if the error has no detail.
-		Reason       string `json:"reason"`
-		RetryAfterMS uint64 `json:"retry_after_ms"`
-		LimitName    string `json:"limit_name,omitempty"`
-		LimitValue   uint64 `json:"limit_value,omitempty"`
-	} `json:"error"`
+// invalid returns the error for a request that cannot be decoded. field may be empty.
+func invalid(field, message string) error {
+	return (&lockv1.Failure{Code: int32(codes.InvalidArgument), Message: message,
+		Detail: &lockv1.ErrorDetail{Reason: reason.InvalidField, Field: strings.ToValidUTF8(field, "\uFFFD")}}).Err()
 }
 
-// fieldErr is an INVALID_ARGUMENT error from decoding a request.
-type fieldErr struct{ field, message string }
-
-func (e *fieldErr) Error() string { return e.message }
-
-func fieldError(field, rule string) error { return &fieldErr{field, field + " " + rule} }
+func fieldError(field, rule string) error { return invalid(field, field+" "+rule) }
 
 func writeError(w http.ResponseWriter, err error) { writeErrorStatus(w, 0, err) }
 
+// writeErrorStatus writes a gRPC status error. An HTTP status of 0 selects the standard one.
 func writeErrorStatus(w http.ResponseWriter, code int, err error) {
-	var body errorBody
-	var fe *fieldErr
-	if errors.As(err, &fe) {
-		body.Error.Code, body.Error.Message, body.Error.Field = "INVALID_ARGUMENT", fe.message, fe.field
-		body.Error.Reason = reason.InvalidField
-		writeJSON(w, http.StatusBadRequest, body)
-		return
+	st, d := status.Convert(err), new(lockv1.ErrorDetail)
+	for _, detail := range st.Details() {
+		if detail, ok := detail.(*lockv1.ErrorDetail); ok {
+			d = detail
+		}
 	}
-	st := status.Convert(err)
-	c, name := httpStatus(st.Code())
-	if code == 0 {
-		code = c
-	}
-	if code == http.StatusUnauthorized {
+	standard := cmp.Or(httpStatuses[st.Code()], httpStatuses[codes.Unknown])
+	if code = cmp.Or(code, standard.code); code == http.StatusUnauthorized {
 		w.Header().Set("WWW-Authenticate", "Bearer")
 		w.Header().Set("Connection", "close") // a new client certificate needs a new handshake
 	}
-	body.Error.Code, body.Error.Message, body.Error.Reason = name, st.Message(), name
-	for _, d := range st.Details() {
-		if d, ok := d.(*lockv1.ErrorDetail); ok {
-			body.Error.Field, body.Error.RetryAfterMS = d.Field, d.RetryAfterMs
-			body.Error.LimitName, body.Error.LimitValue = d.LimitName, d.LimitValue
-			body.Error.Reason = cmp.Or(d.Reason, name)
-			if d.RetryAfterMs > 0 {
-				w.Header().Set("Retry-After", strconv.FormatUint((d.RetryAfterMs+999)/1000, 10))
-			}
-		}
+	if d.RetryAfterMs > 0 {
+		w.Header().Set("Retry-After", strconv.FormatUint((d.RetryAfterMs+999)/1000, 10))
 	}
-	writeJSON(w, code, body)
+	writeJSON(w, code, object{{"error", object{
+		{"code", standard.name}, {"message", st.Message()}, {"field", d.Field},
+		{"reason", cmp.Or(d.Reason, standard.name)}, {"retry_after_ms", d.RetryAfterMs},
+		{"limit_name", nonzero(d.LimitName)}, {"limit_value", nonzero(d.LimitValue)},
+	}}})
 }
 
-// httpStatus returns the standard HTTP status and the canonical name of a gRPC code.
-func httpStatus(c codes.Code) (int, string) {
-	switch c {
-	case codes.Canceled:
-		return 499, "CANCELLED"
-	case codes.InvalidArgument:
-		return http.StatusBadRequest, "INVALID_ARGUMENT"
-	case codes.DeadlineExceeded:
-		return http.StatusGatewayTimeout, "DEADLINE_EXCEEDED"
-	case codes.NotFound:
-		return http.StatusNotFound, "NOT_FOUND"
-	case codes.AlreadyExists:
-		return http.StatusConflict, "ALREADY_EXISTS"
-	case codes.PermissionDenied:
-		return http.StatusForbidden, "PERMISSION_DENIED"
-	case codes.ResourceExhausted:
-		return http.StatusTooManyRequests, "RESOURCE_EXHAUSTED"
-	case codes.FailedPrecondition:
-		return http.StatusBadRequest, "FAILED_PRECONDITION"
-	case codes.Aborted:
-		return http.StatusConflict, "ABORTED"
-	case codes.OutOfRange:
-		return http.StatusBadRequest, "OUT_OF_RANGE"
-	case codes.Unimplemented:
-		return http.StatusNotImplemented, "UNIMPLEMENTED"
-	case codes.Internal:
-		return http.StatusInternalServerError, "INTERNAL"
-	case codes.Unavailable:
-		return http.StatusServiceUnavailable, "UNAVAILABLE"
-	case codes.DataLoss:
-		return http.StatusInternalServerError, "DATA_LOSS"
-	case codes.Unauthenticated:
-		return http.StatusUnauthorized, "UNAUTHENTICATED"
-	}
-	return http.StatusInternalServerError, "UNKNOWN"
+// httpStatuses has the standard HTTP status and the canonical name of each gRPC code.
+var httpStatuses = map[codes.Code]struct {
+	code int
+	name string
+}{
+	codes.Unknown:            {http.StatusInternalServerError, "UNKNOWN"},
+	codes.Canceled:           {499, "CANCELLED"},
+	codes.InvalidArgument:    {http.StatusBadRequest, "INVALID_ARGUMENT"},
+	codes.DeadlineExceeded:   {http.StatusGatewayTimeout, "DEADLINE_EXCEEDED"},
+	codes.NotFound:           {http.StatusNotFound, "NOT_FOUND"},
+	codes.AlreadyExists:      {http.StatusConflict, "ALREADY_EXISTS"},
+	codes.PermissionDenied:   {http.StatusForbidden, "PERMISSION_DENIED"},
+	codes.ResourceExhausted:  {http.StatusTooManyRequests, "RESOURCE_EXHAUSTED"},
+	codes.FailedPrecondition: {http.StatusBadRequest, "FAILED_PRECONDITION"},
+	codes.Aborted:            {http.StatusConflict, "ABORTED"},
+	codes.OutOfRange:         {http.StatusBadRequest, "OUT_OF_RANGE"},
+	codes.Unimplemented:      {http.StatusNotImplemented, "UNIMPLEMENTED"},
+	codes.Internal:           {http.StatusInternalServerError, "INTERNAL"},
+	codes.Unavailable:        {http.StatusServiceUnavailable, "UNAVAILABLE"},
+	codes.DataLoss:           {http.StatusInternalServerError, "DATA_LOSS"},
+	codes.Unauthenticated:    {http.StatusUnauthorized, "UNAUTHENTICATED"},
 }

@@ -138,6 +138,7 @@ func TestRejections(t *testing.T) {
 		{"POST", p + "Acquire", `{"name":7}`, 400, `name must be a string`},
 		{"POST", p + "Acquire", `{"mode":"excl"}`, 400, `"field":"mode"`},
 		{"POST", p + "Acquire", `{"poll":1}`, 400, `"field":"poll","reason":"INVALID_FIELD"`},
+		{"POST", p + "KeepAlive", `{"holds":[{},{}]}`, 400, `holds entry 0: must have a name and a token`},
 		{"POST", p + "KeepAlive", `{"holds":["x"]}`, 400, `"field":"holds"`},
 		{"POST", p + "KeepAlive", `{"holds":[{"name":"x","token":-1}]}`, 400, `holds entry 0: token must be`},
 		{"POST", p + "Acquire", `{"tier":1}`, 400, `"field":"tier"`},

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// openAPI is the part of docs/openapi.yaml that the handlers determine.
+// openAPI is the part of docs/reference/openapi.yaml that the handlers determine.
 type openAPI struct {
 	Paths map[string]map[string]struct {
 		Parameters []struct {
@@ -61,7 +61,7 @@ type specCheck struct {
 func (c *specCheck) failf(format string, args ...any) {
 	if text := fmt.Sprintf(format, args...); !c.reported[text] {
 		c.reported[text] = true
-		c.t.Error("docs/openapi.yaml: " + text)
+		c.t.Error("docs/reference/openapi.yaml: " + text)
 	}
 }
 
@@ -72,7 +72,7 @@ func (c *specCheck) resolve(s *schema, at string) (*schema, string) {
 		s = c.Components.Schemas[at]
 	}
 	if s == nil {
-		c.t.Fatalf("docs/openapi.yaml: the schema of %s is missing", at)
+		c.t.Fatalf("docs/reference/openapi.yaml: the schema of %s is missing", at)
 	}
 	return s, at
 }
@@ -213,10 +213,10 @@ func fill(m protoreflect.Message, variant int) {
 	}
 }
 
-// TestOpenAPI checks that docs/openapi.yaml has exactly the routes and fields of the handlers.
+// TestOpenAPI checks that docs/reference/openapi.yaml has exactly the routes and fields of the handlers.
 func TestOpenAPI(t *testing.T) {
 	c := &specCheck{t: t, unseen: map[string]bool{}, reported: map[string]bool{}}
-	text, err := os.ReadFile("../../docs/openapi.yaml")
+	text, err := os.ReadFile("../../docs/reference/openapi.yaml")
 	if err == nil {
 		err = yaml.Unmarshal(text, &c.openAPI)
 	}
@@ -226,7 +226,7 @@ func TestOpenAPI(t *testing.T) {
 	routes := Routes()
 	for route, method := range routes {
 		if want := []string{strings.ToLower(method)}; !slices.Equal(slices.Collect(maps.Keys(c.Paths[route])), want) {
-			t.Fatalf("docs/openapi.yaml: add the path %s, with the one operation %q", route, want[0])
+			t.Fatalf("docs/reference/openapi.yaml: add the path %s, with the one operation %q", route, want[0])
 		}
 	}
 	for route := range c.Paths {

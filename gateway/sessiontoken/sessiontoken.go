@@ -4,7 +4,7 @@
 // Format: "s_" + base64url(payload || MAC), without padding.
 //
 //	payload = version 1 (1 byte) | session id (16) | TTL in ms (uvarint) |
-//	          home shard and registration (uvarint each; 0 for a stream) |
+//	          root shard and registration (uvarint each; 0 for a stream) |
 //	          client name (uvarint length, bytes) |
 //	          cluster ID (uvarint length, bytes)
 //	MAC     = first 16 bytes of HMAC-SHA256(key, "mortise session" || payload)
@@ -26,7 +26,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -84,8 +84,8 @@ func (c *Codec) Mint(id core.Identity) string {
 	b = append(b, version)
 	b = append(b, id.Session[:]...)
 	b = binary.AppendUvarint(b, uint64(id.TTL/time.Millisecond))
-	b = binary.AppendUvarint(b, uint64(id.Home.Shard))
-	b = binary.AppendUvarint(b, id.Home.Registration)
+	b = binary.AppendUvarint(b, uint64(id.Root.Shard))
+	b = binary.AppendUvarint(b, id.Root.Registration)
 	b = binary.AppendUvarint(b, uint64(len(id.Client)))
 	b = append(b, id.Client...)
 	b = binary.AppendUvarint(b, uint64(len(id.Cluster)))
@@ -168,7 +168,7 @@ func (c *Codec) Verify(s string) (core.Identity, error) {
 		}
 		n[i], b = v, b[k:]
 	}
-	id.TTL, id.Home = time.Duration(n[0])*time.Millisecond, core.Home{Shard: shard.ID(n[1]), Registration: n[2]}
+	id.TTL, id.Root = time.Duration(n[0])*time.Millisecond, core.Root{Shard: shard.ID(n[1]), Registration: n[2]}
 	for _, field := range []*string{&id.Client, &id.Cluster} {
 		size, k := binary.Uvarint(b)
 		if k <= 0 || size > uint64(len(b)-k) {

@@ -7,13 +7,13 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
 )
 
 func TestRoundTripAndRejections(t *testing.T) {
 	c := New(clusterkey.Fixed("k1"))
 	id := core.Identity{Session: [16]byte{1, 2, 15: 9}, TTL: 10 * time.Second, Client: "payouts-worker-17"}
-	id.Home = core.Home{Shard: 7, Registration: 1790000000000}
+	id.Root = core.Root{Shard: 7, Registration: 1790000000000}
 	id.Cluster = "00112233445566778899aabbccddeeff"
 	s := c.Mint(id)
 	got, err := c.Verify(s)

@@ -3,28 +3,58 @@ package driver
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"slices"
 	"strings"
+	"time"
 
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/planner"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
-// checkActor validates a request's audit fields.
-func checkActor(actor, reason string, required bool) error {
-	err := placement.CheckActor(actor, reason)
-	if err == nil && required && actor == "" {
-		err = &placement.RuleError{Field: "actor", Rule: "must not be empty"}
+// RequestOf returns the admin's request that a call belongs to.
+func RequestOf(ctx context.Context) placement.Request {
+	id, seen := rpc.IncomingRequest(ctx)
+	return placement.Request{ID: id, Seen: seen}
+}
+
+// begin admits an admin's call, which must name its actor. It returns the current map, and the record of the change
+// that an earlier attempt of the call has made, or nil. That change usually invalidates the call's own preconditions.
+func (d *Driver) begin(
+	ctx context.Context, actor, reason string,
+) (m *placementv1.Map, earlier *placementv1.AppliedRequest, err error) {
+	if err := CheckActor(actor, reason); err != nil {
+		return nil, nil, err
 	}
-	if err != nil {
-		return status.Error(codes.InvalidArgument, err.Error())
+	err = d.withTerm(func(lt *leaderTerm) error {
+		m = lt.ctl.Map
+		return nil
+	})
+	return m, RequestOf(ctx).Applied(m), err
+}
+
+// CheckActor returns INVALID_ARGUMENT unless a request has valid audit fields.
+func CheckActor(actor, reason string) error {
+	if actor == "" {
+		return status.Error(codes.InvalidArgument, "actor must not be empty")
 	}
-	return nil
+	return ErrorOf(placement.CheckActor(actor, reason))
+}
+
+// ErrorOf converts the rejection of a placement command, which may be nil, to a gRPC error.
+func ErrorOf(rejection error) error {
+	switch {
+	case rejection == nil:
+		return nil
+	case errors.Is(rejection, placement.ErrSettingsChanged), errors.Is(rejection, placement.ErrConflict):
+		return status.Error(codes.Aborted, rejection.Error())
+	}
+	return status.Error(codes.InvalidArgument, rejection.Error())
 }
 
 // recordAction records an admin's action as a placement event.
@@ -42,10 +72,10 @@ func (d *Driver) recordAction(shard *uint32, operator uint64, actor, text, reaso
 func (d *Driver) SetNodeState(
 	ctx context.Context, q *placementv1.SetNodeStateRequest,
 ) (*placementv1.SetNodeStateResponse, error) {
-	if err := checkActor(q.Actor, q.Reason, false); err != nil {
-		return nil, err
+	if err := placement.CheckActor(q.Actor, q.Reason); err != nil {
+		return nil, ErrorOf(err)
 	}
-	m, err := d.env.Propose(ctx, placement.SetNodeState{Node: q.Node, State: q.State})
+	m, err := d.env.Propose(ctx, q)
 	if err != nil {
 		return nil, err
 	}
@@ -55,54 +85,29 @@ func (d *Driver) SetNodeState(
 	return &placementv1.SetNodeStateResponse{MapGeneration: m.Generation}, nil
 }
 
-// UpdateBalance changes the balancer settings that are set in the request.
-func (d *Driver) UpdateBalance(
-	ctx context.Context, q *placementv1.UpdateBalanceRequest,
-) (*placementv1.UpdateBalanceResponse, error) {
-	wide := func(v *uint32) *uint64 {
-		if v == nil {
-			return nil
-		}
-		return new(uint64(*v))
-	}
-	m, err := d.env.Propose(ctx, placement.UpdateBalance{
-		PausedBy: q.PausedBy, PauseReason: q.PauseReason, ReplaceAfterMS: q.ReplaceAfterMs,
-		MaxIncomingPerNode: wide(q.MaxIncomingPerNode), MaxOperators: wide(q.MaxOperators),
-		Replicas: wide(q.Replicas),
-	})
-	if err != nil {
-		return nil, err
-	}
-	switch {
-	case q.PausedBy == nil:
-	case *q.PausedBy == "":
-		d.recordAction(nil, 0, "", "resumed the balancer", "")
-	default:
-		d.recordAction(nil, 0, *q.PausedBy, "paused the balancer", q.GetPauseReason())
-	}
-	return &placementv1.UpdateBalanceResponse{Balance: balanceSettings(m)}, nil
-}
-
 // MoveReplica starts an operator that moves a replica to another node.
 func (d *Driver) MoveReplica(
 	ctx context.Context, q *placementv1.MoveReplicaRequest,
 ) (*placementv1.MoveReplicaResponse, error) {
-	if err := checkActor(q.Actor, q.Reason, true); err != nil {
+	m, earlier, err := d.begin(ctx, q.Actor, q.Reason)
+	if err != nil {
 		return nil, err
 	}
-	m, _ := d.env.Map()
+	if earlier != nil {
+		return &placementv1.MoveReplicaResponse{Operator: earlier.Operator}, nil
+	}
 	s := placement.ShardByID(m, q.Shard)
 	if s == nil {
 		return nil, status.Errorf(codes.InvalidArgument, "shard: there is no shard %d", q.Shard)
 	}
-	i := slices.IndexFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == q.FromNode })
-	if i < 0 {
+	old := placement.ReplicaOn(s, q.FromNode)
+	if old == nil {
 		return nil, status.Errorf(codes.InvalidArgument, "from_node: %s has no replica of shard %d",
 			placement.NodeName(m, q.FromNode), q.Shard)
 	}
-	m, err := d.env.Propose(ctx, placement.BeginMove{
-		Shard: q.Shard, Leave: []uint64{s.Replicas[i].Id}, Join: []uint64{q.ToNode}, Reason: q.Reason,
-		Actor: q.Actor, StartedUnixMS: unixMS(),
+	m, err = d.env.Propose(ctx, &placementv1.BeginMoveCommand{
+		Shard: q.Shard, Leave: []uint64{old.Id}, Join: []uint64{q.ToNode}, Reason: q.Reason,
+		Actor: q.Actor, StartedUnixMs: unixMS(),
 	})
 	if err != nil {
 		return nil, err
@@ -117,7 +122,7 @@ func (d *Driver) MoveReplica(
 func (d *Driver) CancelOperator(
 	ctx context.Context, q *placementv1.CancelOperatorRequest,
 ) (*placementv1.CancelOperatorResponse, error) {
-	if _, err := d.env.Propose(ctx, placement.CancelOperator{Operator: q.Operator, Reason: q.Reason}); err != nil {
+	if _, err := d.env.Propose(ctx, q); err != nil {
 		return nil, err
 	}
 	d.recordAction(nil, q.Operator, "", "canceled the operator", q.Reason)
@@ -127,13 +132,10 @@ func (d *Driver) CancelOperator(
 // Join adds a node to the map and returns its ID. It is idempotent by the request's nonce. A request with the name of a
 // lost node replaces that node; it fails with FAILED_PRECONDITION until [planner.CheckRejoin] allows that.
 func (d *Driver) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.JoinResponse, error) {
-	add := placement.AddNode{
-		Nonce: q.Nonce, Name: q.Name, Address: q.Address, HTTPAddress: q.HttpAddress,
-		GatewayAddress: q.GatewayAddress, Region: q.Region, Zone: q.Zone,
-	}
+	add := &placementv1.AddNodeCommand{Node: q.Node}
 	err := d.withTerm(func(lt *leaderTerm) (err error) {
 		state := lt.ctl.Executor.ClusterState(d.env.Now(), lt.ctl.Map, lt.ctl.Loads)
-		if add.Replaces, err = planner.CheckRejoin(state, add); err != nil {
+		if add.Replaces, err = planner.CheckRejoin(state, q.Node); err != nil {
 			return status.Error(codes.FailedPrecondition, err.Error())
 		}
 		return nil
@@ -145,7 +147,7 @@ func (d *Driver) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.JoinR
 	if err != nil {
 		return nil, err
 	}
-	n, reason := placement.NodeByNonce(m, q.Nonce), ""
+	n, reason := placement.NodeByNonce(m, q.Node.JoinNonce), ""
 	if add.Replaces != 0 {
 		reason = fmt.Sprintf("its data directory was empty, so it replaces node %d", add.Replaces)
 	}
@@ -161,7 +163,9 @@ func (d *Driver) RecoverShards(
 ) (*placementv1.RecoverShardsResponse, error) {
 	r := new(placementv1.RecoverShardsResponse)
 	for _, s := range q.Survivors {
-		m, err := d.env.Propose(ctx, placement.RecoverShard{Shard: s.Shard, Replica: s.Replica})
+		m, err := d.env.Propose(ctx, &placementv1.RecoverShardCommand{
+			Shard: s.Shard, Replica: s.Replica, UnixUs: time.Now().UnixMicro(),
+		})
 		if err != nil {
 			return nil, err
 		}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/load"
 	"github.com/mortise-lock/mortise/placement/locality"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -19,11 +18,20 @@ import (
 // eu.
 func (c *cluster) remoteCallersEnv(ctx context.Context) Env {
 	for _, cmd := range []placement.Command{
-		placement.AddNode{Nonce: 1, Name: "far", Address: "far:7422", Region: "us"},
-		placement.AddNode{Nonce: 2, Name: "far2", Address: "far2:7422", Region: "us"},
-		placement.AddNode{Nonce: 3, Name: "far3", Address: "far3:7422", Region: "us"},
-		placement.AddNode{Nonce: 4, Name: "tie", Address: "tie:7422", Region: "tie"}, // too small to be a home region
-		placement.SetPin{Prefix: "orders/", Region: "eu", Automatic: new(true), Actor: "ana"},
+		&placementv1.AddNodeCommand{
+			Node: &placementv1.Node{JoinNonce: 1, Name: "far", Address: "far:7422", Region: "us"},
+		},
+		&placementv1.AddNodeCommand{
+			Node: &placementv1.Node{JoinNonce: 2, Name: "far2", Address: "far2:7422", Region: "us"},
+		},
+		&placementv1.AddNodeCommand{
+			Node: &placementv1.Node{JoinNonce: 3, Name: "far3", Address: "far3:7422", Region: "us"},
+		},
+		// This region is too small to be a home region.
+		&placementv1.AddNodeCommand{
+			Node: &placementv1.Node{JoinNonce: 4, Name: "tie", Address: "tie:7422", Region: "tie"},
+		},
+		&placementv1.SetPinRequest{Prefix: "orders/", Region: "eu", Automatic: new(true), Actor: "ana"},
 	} {
 		if _, err := c.propose(ctx, cmd); err != nil {
 			c.t.Fatal(err)
@@ -36,14 +44,13 @@ func (c *cluster) remoteCallersEnv(ctx context.Context) Env {
 		if err != nil || node != 1 {
 			return r, err
 		}
-		report := load.Report{RTTs: map[string]time.Duration{"eu": time.Millisecond, "us": 80 * time.Millisecond},
-			Callers: locality.Report{
-				Window: time.Minute, Counts: []locality.Count{
-					{Prefix: "orders/", Region: "us", Acquires: 6000, Error: 60},
-				},
-			}}
-		report.Callers.Counts[0].Latency.Observe(84*time.Millisecond, 6000)
-		encodeCallers(r, &report)
+		var latency locality.Histogram
+		latency.Observe(84*time.Millisecond, 6000)
+		r.Rtts = []*nodev1.RegionRTT{{Region: "eu", RttUs: 1000}, {Region: "us", RttUs: 80_000}}
+		r.CallersWindowMs, r.Callers = 60_000, []*nodev1.CallerCount{{
+			Prefix: "orders/", Region: "us", Acquires: 6000, ErrorBound: 60,
+			LatencyBuckets: latency.Counts[:], LatencySumUs: uint64(latency.Sum.Microseconds()),
+		}}
 		return r, nil
 	}
 	return e
@@ -58,7 +65,7 @@ func runWithRemoteCallers(t *testing.T, test func(*cluster, *Driver)) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			d.Run(ctx)
+			d.Run(ctx, 1)
 		}()
 		test(c, d)
 		cancel()
@@ -113,7 +120,7 @@ func TestAutomaticPin(t *testing.T) {
 	runWithRemoteCallers(t, func(c *cluster, d *Driver) {
 		pause := func(actor string) {
 			t.Helper()
-			if _, err := c.propose(t.Context(), placement.UpdateBalance{PausedBy: &actor}); err != nil {
+			if _, err := c.propose(t.Context(), balanceUpdate(&placementv1.Balance{PausedBy: actor})); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -7,39 +7,35 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/controller"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/controller"
+	"github.com/mortise-lock/mortise/proto/await"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // Env connects a Driver to its cluster. The functions must be safe for concurrent use and return gRPC status
 // errors.
 type Env struct {
-	// Node is the ID of the local node.
-	Node uint64
 	// Term returns the term in which this node leads the meta shard, or 0 if it is not the leader.
 	Term func() uint64
 	// Map returns the node's current map, or nil, and a channel that is closed when the map changes.
 	Map func() (*placementv1.Map, <-chan struct{})
 	// Propose commits a map change and returns the resulting map. It returns INVALID_ARGUMENT if the change
-	// violates a placement rule.
+	// violates a placement rule, and ErrNotLeader unless this node leads the meta shard.
 	Propose func(context.Context, placement.Command) (*placementv1.Map, error)
 	// Load, SetMembers, DriveMigration, CountNames and Transfer call the given node, which may be the local
 	// one.
-	Load       func(ctx context.Context, node uint64) (*nodev1.LoadResponse, error)
-	SetMembers func(
-		ctx context.Context, node uint64, q *nodev1.SetMembersRequest,
-	) (*nodev1.SetMembersResponse, error)
-	DriveMigration func(
-		ctx context.Context, node uint64, q *nodev1.DriveMigrationRequest,
-	) (*nodev1.DriveMigrationResponse, error)
-	CountNames func(
-		ctx context.Context, node uint64, q *nodev1.CountNamesRequest,
-	) (*nodev1.CountNamesResponse, error)
-	Transfer func(ctx context.Context, node uint64, shard uint32, to uint64) error
+	Load           func(ctx context.Context, node uint64) (*nodev1.LoadResponse, error)
+	SetMembers     PeerCall[*nodev1.SetMembersRequest, *nodev1.SetMembersResponse]
+	DriveMigration PeerCall[*nodev1.DriveMigrationRequest, *nodev1.DriveMigrationResponse]
+	CountNames     PeerCall[*nodev1.CountNamesRequest, *nodev1.CountNamesResponse]
+	Transfer       func(ctx context.Context, node uint64, q *placementv1.TransferLeaderRequest) error
+	// ClusterStatus collects the status of all nodes.
+	ClusterStatus func(context.Context, *placementv1.ClusterStatusRequest) (*placementv1.ClusterStatusResponse, error)
 	// Now is a monotonic clock. The default is the time since New.
 	Now func() time.Duration
 	// RoundInterval overrides controller.RoundInterval.
@@ -48,9 +44,18 @@ type Env struct {
 	Logger *slog.Logger
 }
 
-// Driver is a node's placement driver. It is safe for concurrent use.
+// A PeerCall sends a request to a node.
+type PeerCall[Q, R any] = func(ctx context.Context, node uint64, q Q) (R, error)
+
+// ErrNotLeader means that a call had no effect, and must be made on the meta shard's leader.
+var ErrNotLeader = status.Error(codes.Unavailable, "this node does not lead the meta shard; try again")
+
+// Driver is a node's placement driver. It implements the calls of PlacementService that need the meta shard's leader;
+// they return ErrNotLeader on other nodes. It is safe for concurrent use.
 type Driver struct {
+	placementv1.UnimplementedPlacementServiceServer
 	env  Env
+	node uint64 // set by Run
 	wake chan struct{}
 	// work tracks the goroutines of all terms.
 	work sync.WaitGroup
@@ -75,14 +80,13 @@ func New(env Env) *Driver {
 
 // Wake schedules an immediate step, for example after a leader change in the meta shard. It does not block.
 func (d *Driver) Wake() {
-	select {
-	case d.wake <- struct{}{}:
-	default:
-	}
+	await.Notify(d.wake)
 }
 
-// Run runs the placement driver until ctx is canceled and all its calls have returned. It must be called at most once.
-func (d *Driver) Run(ctx context.Context) {
+// Run runs the placement driver of the given node until ctx is canceled and all its calls have returned. It must be
+// called at most once.
+func (d *Driver) Run(ctx context.Context, node uint64) {
+	d.node = node
 	round := time.NewTicker(d.env.RoundInterval)
 	defer round.Stop()
 	next := time.NewTimer(0)
@@ -140,12 +144,12 @@ func (d *Driver) step(ctx context.Context, m *placementv1.Map, round bool) (wait
 	return d.term.step(now, m, round), true
 }
 
-// withTerm calls f with d.mu held. It returns UNAVAILABLE if this node does not lead the meta shard.
+// withTerm calls f with d.mu held. It returns ErrNotLeader if this node does not lead the meta shard.
 func (d *Driver) withTerm(f func(*leaderTerm) error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.term == nil || d.env.Term() != d.term.ctl.Term {
-		return status.Error(codes.Unavailable, "this node does not lead the meta shard; try again")
+		return ErrNotLeader
 	}
 	m, _ := d.env.Map() // refresh the map, so that an admin request sees the changes of earlier ones
 	d.term.ctl.SetMap(m)

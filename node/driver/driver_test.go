@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -35,9 +36,9 @@ type cluster struct {
 }
 
 func newCluster(t *testing.T, nodes, shards int) *cluster {
-	var infos []placement.NodeInfo
+	var infos []*placementv1.Node
 	for i := range nodes {
-		infos = append(infos, placement.NodeInfo{
+		infos = append(infos, &placementv1.Node{
 			Name: fmt.Sprintf("n%d", i+1), Address: fmt.Sprintf("n%d:7422", i+1), Region: "eu",
 			Zone: string(rune('a' + i%3)),
 		})
@@ -72,7 +73,6 @@ func (c *cluster) lock() func() {
 
 func (c *cluster) env() Env {
 	return Env{
-		Node: 1,
 		Term: func() uint64 { defer c.lock()(); return c.term },
 		Map: func() (*placementv1.Map, <-chan struct{}) {
 			defer c.lock()()
@@ -86,7 +86,11 @@ func (c *cluster) env() Env {
 func (c *cluster) propose(_ context.Context, cmd placement.Command) (*placementv1.Map, error) {
 	defer c.lock()()
 	c.calls["propose"]++
-	res, err := c.machine.Apply(c.machine.Applied()+1, 1, placement.EncodeCommand(cmd))
+	data, err := placement.EncodeCommand(cmd)
+	if err != nil {
+		return nil, err
+	}
+	res, err := c.machine.Apply(c.machine.Applied()+1, 1, data)
 	if err != nil {
 		c.t.Error(err)
 	}
@@ -181,13 +185,13 @@ func (c *cluster) setMembers(
 	}, nil
 }
 
-func (c *cluster) transfer(ctx context.Context, node uint64, shard uint32, to uint64) error {
+func (c *cluster) transfer(ctx context.Context, node uint64, q *placementv1.TransferLeaderRequest) error {
 	if err := c.roundTrip(ctx, "transfer", node); err != nil {
 		return err
 	}
 	defer c.lock()()
-	c.groups[shard].LeaderNode = to
-	c.groups[shard].Term++
+	c.groups[q.Shard].LeaderNode = q.ToNode
+	c.groups[q.Shard].Term++
 	return nil
 }
 
@@ -210,7 +214,7 @@ func run(t *testing.T, nodes, shards int, test func(*cluster, *Driver)) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			d.Run(ctx)
+			d.Run(ctx, 1)
 		}()
 		advance(time.Millisecond)
 		test(c, d)
@@ -297,15 +301,15 @@ func TestDownNodeIsReplaced(t *testing.T) {
 		advance(20 * time.Second)
 		r := c.status(d)
 		for _, n := range r.Nodes {
-			if down := n.HeartbeatAgeMs > 3000; down != (n.Node == 4) {
-				t.Errorf("node %d: unexpected heartbeat age of %d ms", n.Node, n.HeartbeatAgeMs)
+			if down := n.ReportAgeMs > 3000; down != (n.Node == 4) {
+				t.Errorf("node %d: unexpected report age of %d ms", n.Node, n.ReportAgeMs)
 			}
 			if n.SafeToStop {
 				t.Errorf("node %d is reported safe to stop while a node is down", n.Node)
 			}
 		}
-		if _, err := d.UpdateBalance(t.Context(),
-			&placementv1.UpdateBalanceRequest{ReplaceAfterMs: new(uint64(30_000))}); err != nil {
+		if _, err := d.UpdateSettings(t.Context(),
+			balanceUpdate(&placementv1.Balance{ReplaceAfterMs: 30_000})); err != nil {
 			t.Fatal(err)
 		}
 		advance(time.Minute)
@@ -332,7 +336,7 @@ func TestProcessPause(t *testing.T) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			d.Run(ctx)
+			d.Run(ctx, 1)
 		}()
 		advance(10 * time.Minute)
 		proposed := c.count("propose")
@@ -363,11 +367,13 @@ func TestProcessPause(t *testing.T) {
 func TestPlans(t *testing.T) {
 	run(t, 3, 6, func(c *cluster, d *Driver) {
 		ctx := t.Context()
-		if _, err := d.UpdateBalance(ctx, &placementv1.UpdateBalanceRequest{PausedBy: new("alice"),
-			PauseReason: new("sale")}); err != nil {
+		if _, err := d.UpdateSettings(ctx, balanceUpdate(&placementv1.Balance{PausedBy: "alice",
+			PauseReason: "sale"})); err != nil {
 			t.Fatal(err)
 		}
-		join := &nodev1.JoinRequest{Nonce: 7, Name: "n4", Address: "n4:7422", Region: "eu", Zone: "a"}
+		join := &nodev1.JoinRequest{
+			Node: &placementv1.Node{JoinNonce: 7, Name: "n4", Address: "n4:7422", Region: "eu", Zone: "a"},
+		}
 		for range 2 {
 			if r, err := d.Join(ctx, join); err != nil || r.Node != 4 ||
 				placement.NodeByID(r.Map, 4).GetName() != "n4" {
@@ -524,4 +530,11 @@ func TestDownNodeHasNoLoad(t *testing.T) {
 			}
 		}
 	})
+}
+
+// balanceUpdate returns the command that replaces the balancer's settings.
+func balanceUpdate(b *placementv1.Balance) *placementv1.UpdateSettingsRequest {
+	return &placementv1.UpdateSettingsRequest{
+		Settings: &placementv1.Settings{Balance: b}, Actor: cmp.Or(b.PausedBy, "ann"),
+	}
 }

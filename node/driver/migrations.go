@@ -14,16 +14,26 @@ import (
 	"google.golang.org/grpc/status"
 )
 
+var errMigrationEnded = status.Error(codes.Aborted,
+	"the migration started and has already ended; see mortise shard balance history")
+
 // StartMigration starts a split, a merge or the isolation of a name. It returns once the map records the
 // migration.
 func (d *Driver) StartMigration(
 	ctx context.Context, q *placementv1.StartMigrationRequest,
 ) (*placementv1.StartMigrationResponse, error) {
-	if err := checkActor(q.Actor, q.Reason, true); err != nil {
+	m, earlier, err := d.begin(ctx, q.Actor, q.Reason)
+	if err != nil {
 		return nil, err
 	}
-	var c placement.BeginMigration
-	err := d.withTerm(func(lt *leaderTerm) (err error) {
+	if earlier != nil {
+		if mig := placement.MigrationByID(m, earlier.Operator); mig != nil {
+			return &placementv1.StartMigrationResponse{Migration: mig}, nil
+		}
+		return nil, errMigrationEnded
+	}
+	var c *placementv1.BeginMigrationCommand
+	err = d.withTerm(func(lt *leaderTerm) (err error) {
 		switch kind := q.Kind.(type) {
 		case *placementv1.StartMigrationRequest_Split:
 			c, err = lt.split(kind.Split)
@@ -39,21 +49,19 @@ func (d *Driver) StartMigration(
 	if err != nil {
 		return nil, err
 	}
-	c.Actor, c.Reason, c.StartedUnixMS = q.Actor, q.Reason, unixMS()
-	m, err := d.env.Propose(ctx, c)
-	if err != nil {
+	c.Actor, c.Reason, c.StartedUnixMs = q.Actor, q.Reason, unixMS()
+	if m, err = d.env.Propose(ctx, c); err != nil {
 		return nil, err
 	}
-	mig := placement.MigrationOf(m, c.From)
+	mig := placement.MigrationOf(m, c.FromShard)
 	if mig == nil { // m already includes later changes
-		return nil, status.Errorf(codes.Aborted,
-			"shard %d: the migration started and has already ended; see mortise shard balance history", c.From)
+		return nil, errMigrationEnded
 	}
 	text := fmt.Sprintf("started a migration to shard %d", mig.ToShard)
 	if name := q.GetIsolate().GetName(); name != "" {
 		text = fmt.Sprintf("started isolating lock %s in shard %d", name, mig.ToShard)
 	}
-	d.recordAction(&c.From, mig.Id, q.Actor, text, q.Reason)
+	d.recordAction(&c.FromShard, mig.Id, q.Actor, text, q.Reason)
 	return &placementv1.StartMigrationResponse{Migration: mig}, nil
 }
 
@@ -76,18 +84,18 @@ func (lt *leaderTerm) sourceShard(field string, id uint32) (*placementv1.Shard, 
 	return s, nil
 }
 
-func (lt *leaderTerm) split(q *placementv1.SplitShard) (c placement.BeginMigration, err error) {
+func (lt *leaderTerm) split(q *placementv1.SplitShard) (*placementv1.BeginMigrationCommand, error) {
 	s, err := lt.sourceShard("shard", q.GetShard())
 	if err != nil {
-		return c, err
+		return nil, err
 	}
 	if q.ExpectedGeneration != nil && *q.ExpectedGeneration != s.Generation {
-		return c, status.Errorf(codes.Aborted, "the names of shard %d have changed since the request was made, "+
+		return nil, status.Errorf(codes.Aborted, "the names of shard %d have changed since the request was made, "+
 			"possibly because an earlier attempt of it succeeded; see mortise shard balance history", s.Id)
 	}
 	names := planner.SplitAt(lt.ctl.Loads, lt.ctl.Map, s.Id)
 	if names == nil {
-		return c, invalid("shard", "must own more than one name; shard %d owns a single lock, which cannot be split",
+		return nil, invalid("shard", "must own more than one name; shard %d owns a single lock, which cannot be split",
 			s.Id)
 	}
 	if q.AtHash != nil {
@@ -95,49 +103,51 @@ func (lt *leaderTerm) split(q *placementv1.SplitShard) (c placement.BeginMigrati
 		names = placement.SelectFrom(owned, *q.AtHash)
 		sameStart := func(a, b shard.Selector) bool { return a.HashFirst == b.HashFirst }
 		if len(names) == 0 || slices.EqualFunc(names, owned, sameStart) {
-			return c, invalid("at_hash", "must lie inside the hash range of shard %d; %016x does not", s.Id, *q.AtHash)
+			return nil, invalid("at_hash", "must lie inside the hash range of shard %d; %016x does not", s.Id,
+				*q.AtHash)
 		}
 	}
-	return placement.BeginMigration{
-		Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, Names: names,
+	return &placementv1.BeginMigrationCommand{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, FromShard: s.Id, Names: placement.EncodeSelectors(names),
 		BootstrapNode: lt.bootstrapNode(s),
 	}, nil
 }
 
-func (lt *leaderTerm) merge(q *placementv1.MergeShards) (c placement.BeginMigration, err error) {
+func (lt *leaderTerm) merge(q *placementv1.MergeShards) (*placementv1.BeginMigrationCommand, error) {
 	from, err := lt.sourceShard("from_shard", q.GetFromShard())
 	if err != nil {
-		return c, err
+		return nil, err
 	}
 	if q.GetToShard() == 0 {
-		return c, invalid("to_shard", "must be a lock shard (1 or higher)")
+		return nil, invalid("to_shard", "must be a lock shard (1 or higher)")
 	}
-	return placement.BeginMigration{
-		Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: from.Id, To: q.GetToShard(),
-		Names: placement.Selectors(from),
+	return &placementv1.BeginMigrationCommand{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, FromShard: from.Id, ToShard: q.GetToShard(),
+		Names: from.Owns,
 	}, nil
 }
 
-func (lt *leaderTerm) isolate(name string) (c placement.BeginMigration, err error) {
+func (lt *leaderTerm) isolate(name string) (*placementv1.BeginMigrationCommand, error) {
 	if err := shard.ValidateName(name); err != nil {
-		return c, status.Error(codes.InvalidArgument, err.Error())
+		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	r, err := placement.RouterFromMap(lt.ctl.Map)
 	if err != nil {
-		return c, status.Error(codes.Internal, err.Error())
+		return nil, status.Error(codes.Internal, err.Error())
 	}
 	id, ok := r.Route(name)
 	if !ok {
-		return c, status.Errorf(codes.Unavailable, "name: no shard currently owns %q", name)
+		return nil, status.Errorf(codes.Unavailable, "name: no shard currently owns %q", name)
 	}
 	s := placement.ShardByID(lt.ctl.Map, uint32(id))
 	owned := placement.Selectors(s)
 	isolated, _ := placement.SelectName(owned, name)
 	if len(owned) == 1 && owned[0].HashFirst == owned[0].HashLast {
-		return c, invalid("name", "%q is already isolated in shard %d", name, s.Id)
+		return nil, invalid("name", "%q is already isolated in shard %d", name, s.Id)
 	}
-	return placement.BeginMigration{
-		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, From: s.Id, Names: []shard.Selector{isolated},
+	return &placementv1.BeginMigrationCommand{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, FromShard: s.Id,
+		Names:         placement.EncodeSelectors([]shard.Selector{isolated}),
 		BootstrapNode: lt.bootstrapNode(s),
 	}, nil
 }
@@ -155,7 +165,7 @@ func (lt *leaderTerm) bootstrapNode(s *placementv1.Shard) (best uint64) {
 		if r.Node == lead {
 			rank++
 		}
-		if lt.ctl.Loads.HeartbeatAge(r.Node, now) < load.HeartbeatTimeout {
+		if lt.ctl.Loads.ReportAge(r.Node, now) < load.ReportTimeout {
 			rank += 2
 		}
 		if rank > top {

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/load"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 // A region counts as lost, and its pins can be promoted, once none of its shard leaders has reported for
@@ -24,69 +24,90 @@ const regionLostTimeout = 10 * time.Second
 func (d *Driver) PromotePin(
 	ctx context.Context, q *placementv1.PromotePinRequest,
 ) (*placementv1.PromotePinResponse, error) {
-	if err := checkActor(q.Actor, q.Reason, true); err != nil {
-		return nil, err
-	}
-	c := placement.PromotePin{Prefix: q.Prefix, Region: q.Region, Actor: q.Actor, Reason: q.Reason}
-	if err := d.withTerm(func(lt *leaderTerm) error { return lt.resolvePromotion(&c) }); err != nil {
-		return nil, err
-	}
-	m, err := d.env.Propose(ctx, c)
+	m, earlier, err := d.begin(ctx, q.Actor, q.Reason)
 	if err != nil {
 		return nil, err
 	}
+	if earlier != nil {
+		region := placement.PinByPrefix(m, q.Prefix).GetRegion()
+		return &placementv1.PromotePinResponse{MapGeneration: earlier.Generation, Region: region}, nil
+	}
+	c, first := &placementv1.PromotePinCommand{Request: proto.CloneOf(q)}, new(placementv1.AddFirstShardCommand)
+	if err := d.withTerm(func(lt *leaderTerm) error {
+		err := lt.resolvePromotion(c)
+		if err == nil && !placement.ReadyForPromotion(lt.ctl.Map, c.Request.Region) {
+			first.Node = lt.reachableNode(c.Request.Region, d.env.Now())
+		}
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	if first.Node != 0 {
+		if _, err := d.env.Propose(ctx, first); err != nil {
+			return nil, err
+		}
+		d.Wake()
+		return nil, status.Errorf(codes.FailedPrecondition, "the first shard of region %s is still getting its "+
+			"replicas, which requires that the balancer is not paused", c.Request.Region)
+	}
+	c.UnixUs = time.Now().UnixMicro()
+	if m, err = d.env.Propose(ctx, c); err != nil {
+		return nil, err
+	}
 	d.env.Logger.Warn("pin promoted after the loss of its home region",
-		"audit", true, "actor", q.Actor, "reason", q.Reason, "prefix", q.Prefix, "region", c.Region,
-		"from_shards", c.From)
+		"audit", true, "actor", q.Actor, "reason", q.Reason, "prefix", q.Prefix, "region", c.Request.Region,
+		"from_shards", c.FromShards)
 	d.recordAction(nil, 0, q.Actor, fmt.Sprintf("promoted %s to %s, discarding the state of the lost shards %v",
-		describePrefix(q.Prefix), c.Region, c.From), q.Reason)
+		describePrefix(q.Prefix), c.Request.Region, c.FromShards), q.Reason)
 	d.Wake()
-	return &placementv1.PromotePinResponse{MapGeneration: m.Generation, Region: c.Region, FromShards: c.From}, nil
+	return &placementv1.PromotePinResponse{
+		MapGeneration: m.Generation, Region: c.Request.Region, FromShards: c.FromShards,
+	}, nil
 }
 
 // resolvePromotion fills in the target region and the lost shards of c. It fails if all shards that own the
 // names are in live regions.
-func (lt *leaderTerm) resolvePromotion(c *placement.PromotePin) error {
-	now := lt.d.env.Now()
-	i := slices.IndexFunc(lt.ctl.Map.Pins, func(p *placementv1.Pin) bool { return p.Prefix == c.Prefix })
-	if i < 0 {
-		return invalid("prefix", "must match a pin; there is none for %.64q", c.Prefix)
+func (lt *leaderTerm) resolvePromotion(c *placementv1.PromotePinCommand) error {
+	q, now := c.Request, lt.d.env.Now()
+	pin := placement.PinByPrefix(lt.ctl.Map, q.Prefix)
+	if pin == nil {
+		return invalid("prefix", "must match a pin; there is none for %.64q", q.Prefix)
 	}
-	if c.Region == "" {
-		at := slices.IndexFunc(lt.ctl.Map.Pins[i].Fallbacks, func(region string) bool {
-			return lt.reachable(region, now)
+	if q.Region == "" {
+		at := slices.IndexFunc(pin.Fallbacks, func(region string) bool {
+			return lt.reachableNode(region, now) != 0
 		})
 		if at < 0 {
 			return invalid("region", "must be given: no fallback region of %q is reachable (%s)",
-				c.Prefix, cmp.Or(strings.Join(lt.ctl.Map.Pins[i].Fallbacks, ", "), "none"))
+				q.Prefix, cmp.Or(strings.Join(pin.Fallbacks, ", "), "none"))
 		}
-		c.Region = lt.ctl.Map.Pins[i].Fallbacks[at]
-	} else if !lt.reachable(c.Region, now) {
-		return status.Errorf(codes.FailedPrecondition, "region: no node of %q is reachable", c.Region)
+		q.Region = pin.Fallbacks[at]
+	} else if lt.reachableNode(q.Region, now) == 0 {
+		return status.Errorf(codes.FailedPrecondition, "region: no node of %q is reachable", q.Region)
 	}
-	names, _ := placement.PinnedNames(lt.ctl.Map, c.Prefix)
+	names, _ := placement.PinnedNames(lt.ctl.Map, q.Prefix)
 	liveShard := make(map[string]uint32) // by region, one shard whose leader reported recently
 	for _, s := range lt.ctl.Map.Shards {
-		if s.Id == 0 || s.Region == c.Region {
+		if s.Id == 0 || s.Region == q.Region {
 			continue
 		}
 		if now-max(lt.ctl.Loads.Shard(s.Id).LastReport, lt.ctl.Loads.Since()) < regionLostTimeout {
 			liveShard[s.Region] = s.Id
 		}
 		if placement.OwnsOrMigrates(lt.ctl.Map, s, names) {
-			c.From = append(c.From, s.Id)
+			c.FromShards = append(c.FromShards, s.Id)
 		}
 	}
 	inLiveRegion := func(id uint32) bool { return liveShard[placement.ShardByID(lt.ctl.Map, id).Region] != 0 }
-	lost := slices.DeleteFunc(slices.Clone(c.From), inLiveRegion)
-	if len(lost) == 0 && len(c.From) > 0 {
-		region := placement.ShardByID(lt.ctl.Map, c.From[0]).Region
+	lost := slices.DeleteFunc(slices.Clone(c.FromShards), inLiveRegion)
+	if len(lost) == 0 && len(c.FromShards) > 0 {
+		region := placement.ShardByID(lt.ctl.Map, c.FromShards[0]).Region
 		return status.Errorf(codes.FailedPrecondition,
 			"region %s owns the names and is not lost (the leader of shard %d reported less than %v ago): "+
 				"set the pin instead to migrate them safely; if individual shards have lost their quorum, see "+
 				"mortise recover", region, liveShard[region], regionLostTimeout)
 	}
-	c.From = lost // names in live regions migrate normally
+	c.FromShards = lost // names in live regions migrate normally
 	return nil
 }
 
@@ -94,12 +115,12 @@ func (lt *leaderTerm) resolvePromotion(c *placement.PromotePin) error {
 func (d *Driver) RemoveRegion(
 	ctx context.Context, q *placementv1.RemoveRegionRequest,
 ) (*placementv1.RemoveRegionResponse, error) {
-	if err := checkActor(q.Actor, q.Reason, true); err != nil {
+	if err := CheckActor(q.Actor, q.Reason); err != nil {
 		return nil, err
 	}
 	if err := d.withTerm(func(lt *leaderTerm) error {
 		for _, n := range lt.ctl.Map.Nodes {
-			if n.Region == q.Region && lt.ctl.Loads.HeartbeatAge(n.Id, d.env.Now()) < regionLostTimeout {
+			if n.Region == q.Region && lt.ctl.Loads.ReportAge(n.Id, d.env.Now()) < regionLostTimeout {
 				return status.Errorf(codes.FailedPrecondition,
 					"region %s is not lost: node %s has been down for less than %v",
 					q.Region, n.Name, regionLostTimeout)
@@ -109,7 +130,7 @@ func (d *Driver) RemoveRegion(
 	}); err != nil {
 		return nil, err
 	}
-	m, err := d.env.Propose(ctx, placement.RemoveRegion{Region: q.Region})
+	m, err := d.env.Propose(ctx, q)
 	if err != nil {
 		return nil, err
 	}
@@ -117,10 +138,12 @@ func (d *Driver) RemoveRegion(
 	return &placementv1.RemoveRegionResponse{MapGeneration: m.Generation}, nil
 }
 
-// reachable reports whether an active node of the region has reported recently.
-func (lt *leaderTerm) reachable(region string, now time.Duration) bool {
-	return slices.ContainsFunc(lt.ctl.Map.Nodes, func(n *placementv1.Node) bool {
-		return n.Region == region && placement.Active(n) && lt.ctl.Loads.Node(n.Id).Reported &&
-			lt.ctl.Loads.HeartbeatAge(n.Id, now) < load.HeartbeatTimeout
-	})
+// reachableNode returns an active node of the region that has reported recently, or 0.
+func (lt *leaderTerm) reachableNode(region string, now time.Duration) uint64 {
+	for _, n := range lt.ctl.Map.Nodes {
+		if n.Region == region && placement.Active(n) && lt.ctl.Loads.Up(n.Id, now) {
+			return n.Id
+		}
+	}
+	return 0
 }

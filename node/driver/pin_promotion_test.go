@@ -6,7 +6,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
@@ -28,9 +27,11 @@ func TestDestinationRegionLost(t *testing.T) {
 		}
 		d := New(e)
 		done := make(chan struct{})
-		go func() { defer close(done); d.Run(ctx) }()
+		go func() { defer close(done); d.Run(ctx, 1) }()
 		advance(time.Millisecond)
-		if _, err := c.propose(ctx, placement.AddNode{Nonce: 1, Name: "u1", Address: "u1:1", Region: "u"}); err != nil {
+		if _, err := c.propose(ctx, &placementv1.AddNodeCommand{
+			Node: &placementv1.Node{JoinNonce: 1, Name: "u1", Address: "u1:1", Region: "u"},
+		}); err != nil {
 			t.Fatal(err)
 		}
 		advance(2 * time.Second)

@@ -11,8 +11,6 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 const (
@@ -27,12 +25,7 @@ const (
 
 // SetPin creates or changes a pin, and reports the names that migrate as a result.
 func (d *Driver) SetPin(ctx context.Context, q *placementv1.SetPinRequest) (*placementv1.SetPinResponse, error) {
-	c := placement.SetPin{Prefix: q.Prefix, Region: q.Region, Automatic: q.Automatic, Actor: q.Actor, Reason: q.Reason}
-	if q.Fallbacks != nil {
-		c.Fallbacks = append([]string{}, q.Fallbacks.Regions...) // nil would keep the current fallbacks
-	}
-	generation, moves, err := d.changePin(ctx, c, q.Prefix, q.Actor, q.Reason, q.DryRun,
-		fmt.Sprintf("pinned %s to %s", describePrefix(q.Prefix), q.Region))
+	generation, moves, err := d.changePin(ctx, q, fmt.Sprintf("pinned %s to %s", describePrefix(q.Prefix), q.Region))
 	if err != nil {
 		return nil, err
 	}
@@ -43,8 +36,7 @@ func (d *Driver) SetPin(ctx context.Context, q *placementv1.SetPinRequest) (*pla
 func (d *Driver) RemovePin(
 	ctx context.Context, q *placementv1.RemovePinRequest,
 ) (*placementv1.RemovePinResponse, error) {
-	generation, moves, err := d.changePin(ctx, placement.RemovePin{Prefix: q.Prefix}, q.Prefix, q.Actor, q.Reason,
-		q.DryRun, "removed the pin of "+describePrefix(q.Prefix))
+	generation, moves, err := d.changePin(ctx, q, "removed the pin of "+describePrefix(q.Prefix))
 	if err != nil {
 		return nil, err
 	}
@@ -58,38 +50,40 @@ func describePrefix(prefix string) string {
 	return fmt.Sprintf("%q", prefix)
 }
 
-// changePin counts the names that command c would move and then, unless this is a dry run, proposes c. It
-// returns the map generation and the counts.
-func (d *Driver) changePin(
-	ctx context.Context, c placement.Command, prefix, actor, reason string, dry bool, text string,
-) (uint64, *placementv1.Rehoming, error) {
-	if err := checkActor(actor, reason, true); err != nil {
-		return 0, nil, err
+// pinChange is a SetPinRequest or a RemovePinRequest.
+type pinChange interface {
+	placement.Command
+	GetPrefix() string
+	GetActor() string
+	GetReason() string
+	GetDryRun() bool
+}
+
+// changePin counts the names that c would move and then, unless this is a dry run, proposes c. It returns the map
+// generation and the counts.
+func (d *Driver) changePin(ctx context.Context, c pinChange, text string) (uint64, *placementv1.Rehoming, error) {
+	m, earlier, err := d.begin(ctx, c.GetActor(), c.GetReason())
+	if err != nil || earlier != nil {
+		return earlier.GetGeneration(), new(placementv1.Rehoming), err
 	}
-	var m, next *placementv1.Map
-	if err := d.withTerm(func(lt *leaderTerm) (err error) {
-		m = lt.ctl.Map
-		if next, err = placement.Preview(m, c); err != nil {
-			err = status.Error(codes.InvalidArgument, err.Error())
-		}
-		return err
-	}); err != nil {
-		return 0, nil, err
+	next, err := placement.Preview(m, c)
+	if err != nil {
+		return 0, nil, ErrorOf(err)
 	}
 	with := next // the map that contains the pin
-	if _, removes := c.(placement.RemovePin); removes {
+	if _, removes := c.(*placementv1.RemovePinRequest); removes {
 		with = m
 	}
-	names, _ := placement.PinnedNames(with, prefix)
+	names, _ := placement.PinnedNames(with, c.GetPrefix())
 	moves := d.countMoves(ctx, next, placement.MisplacedAmong(next, names))
-	if dry {
+	if c.GetDryRun() {
 		return m.Generation, moves, nil
 	}
-	m, err := d.env.Propose(ctx, c)
-	if err != nil {
+	if m, err = d.env.Propose(ctx, c); err != nil {
 		return 0, nil, err
 	}
-	d.recordAction(nil, 0, actor, fmt.Sprintf("%s; names in use to migrate: %d", text, moves.Names), reason)
+	d.recordAction(nil, 0, c.GetActor(), fmt.Sprintf("%s; names in use to migrate: %d", text, moves.Names),
+		c.GetReason())
 	d.Wake()
 	return m.Generation, moves, nil
 }

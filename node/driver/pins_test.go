@@ -36,8 +36,10 @@ func TestSetAndRemovePin(t *testing.T) {
 	run(t, 3, 3, func(c *cluster, d *Driver) {
 		ctx := c.t.Context()
 		for i, name := range []string{"u1", "u2", "u3"} {
-			if _, err := c.propose(ctx, placement.AddNode{Nonce: uint64(i + 1), Name: name, Address: name + ":1",
-				Region: "us", Zone: name}); err != nil {
+			if _,
+				err := c.propose(ctx, &placementv1.AddNodeCommand{Node: &placementv1.Node{JoinNonce: uint64(i + 1),
+				Name: name, Address: name + ":1",
+				Region: "us", Zone: name}}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -116,8 +118,10 @@ func TestPromotePin(t *testing.T) {
 	run(t, 3, 2, func(c *cluster, d *Driver) {
 		ctx := c.t.Context()
 		for i, name := range []string{"u1", "a1"} {
-			if _, err := c.propose(ctx, placement.AddNode{Nonce: uint64(i + 1), Name: name, Address: name + ":1",
-				Region: name[:1]}); err != nil {
+			if _,
+				err := c.propose(ctx, &placementv1.AddNodeCommand{Node: &placementv1.Node{JoinNonce: uint64(i + 1),
+				Name: name, Address: name + ":1",
+				Region: name[:1]}}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -163,6 +167,42 @@ func TestPromotePin(t *testing.T) {
 		m := c.currentMap()
 		if placement.HomeOf(m, "pay/1") != "eu" || len(placement.MisplacedNames(m)) != 0 ||
 			placement.ShardByID(m, r.FromShards[0]).Assignment == nil {
+			t.Errorf("unexpected map after the promotion: %v", m)
+		}
+	})
+}
+
+// A region that was added as a fallback has no shard until the promotion creates one.
+func TestPromoteToRegionWithoutShards(t *testing.T) {
+	run(t, 3, 2, func(c *cluster, d *Driver) {
+		ctx := c.t.Context()
+		for i, name := range []string{"u1", "a1", "a2", "a3"} {
+			if _,
+				err := c.propose(ctx, &placementv1.AddNodeCommand{Node: &placementv1.Node{JoinNonce: uint64(i + 1),
+				Name: name, Address: name + ":1",
+				Region: name[:1]}}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if _, err := d.SetPin(ctx, &placementv1.SetPinRequest{Prefix: "pay/", Region: "u", Actor: "ann"}); err != nil {
+			t.Fatal(err)
+		}
+		advance(time.Minute)
+		c.mu.Lock()
+		c.down[4] = true // u1
+		c.mu.Unlock()
+		advance(13 * time.Second)
+		request := &placementv1.PromotePinRequest{Prefix: "pay/", Region: "a", Actor: "ann", Reason: "flood"}
+		if _, err := d.PromotePin(ctx, request); status.Code(err) != codes.FailedPrecondition {
+			t.Fatalf("got %v before the shard has its replicas, want FailedPrecondition", err)
+		}
+		advance(15 * time.Second)
+		if _, err := d.PromotePin(ctx, request); err != nil {
+			t.Fatal(err)
+		}
+		m := c.currentMap()
+		if dests := placement.Destinations(m, "a"); len(dests) != 1 || len(placement.MisplacedNames(m)) != 0 ||
+			len(placement.ShardByID(m, dests[0].Shard).Replicas) != 3 {
 			t.Errorf("unexpected map after the promotion: %v", m)
 		}
 	})

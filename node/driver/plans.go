@@ -2,6 +2,7 @@ package driver
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -37,9 +38,9 @@ func (d *Driver) PlanBalance(
 ) (r *placementv1.PlanBalanceResponse, err error) {
 	err = d.withTerm(func(lt *leaderTerm) error {
 		m := lt.ctl.Map
-		if placement.BalanceOf(m).PausedBy != "" {
+		if placement.PausedBy(m) != "" {
 			m = proto.CloneOf(m)
-			m.Balance.PausedBy, m.Balance.PauseReason = "", ""
+			m.Settings.Balance.PausedBy = ""
 		}
 		d.lastPlanID++
 		p := savedPlan{
@@ -51,14 +52,10 @@ func (d *Driver) PlanBalance(
 		}
 		r = &placementv1.PlanBalanceResponse{Id: p.id, MapGeneration: p.generation, Notes: p.Notes}
 		for _, c := range p.Cancels {
-			shard := uint32(0)
-			i := slices.IndexFunc(m.Operators, func(op *placementv1.Operator) bool { return op.Id == c.Operator })
-			if i >= 0 {
-				shard = m.Operators[i].Shard
-			}
 			r.Changes = append(r.Changes, &placementv1.PlannedChange{
-				Kind: placementv1.PlannedKind_PLANNED_KIND_CANCEL, Shard: shard, Operator: c.Operator,
-				Rule: "stale", Reason: c.Reason,
+				Kind: placementv1.PlannedKind_PLANNED_KIND_CANCEL, Operator: c.Operator, Rule: "stale",
+				Reason: c.Reason,
+				Shard:  placement.OperatorByID(m, c.Operator).GetShard(),
 			})
 		}
 		for _, t := range p.Transfers {
@@ -66,12 +63,12 @@ func (d *Driver) PlanBalance(
 		}
 		for _, mv := range p.Moves {
 			c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_MEMBERS, mv.Shard, mv.Explanation)
-			c.FromNodes, c.ToNodes = lt.nodesOf(mv.Shard, mv.Leave), mv.Join
+			c.FromNodes, c.ToNodes = placement.NodesOf(placement.ShardByID(m, mv.Shard), mv.Leave), mv.Join
 			r.Changes = append(r.Changes, c)
 		}
 		for _, mig := range p.Migrations {
-			c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_MIGRATION, mig.From, mig.Explanation)
-			c.ToShard = mig.To
+			c := plannedOf(placementv1.PlannedKind_PLANNED_KIND_MIGRATION, mig.FromShard, mig.Explanation)
+			c.ToShard = mig.ToShard
 			r.Changes = append(r.Changes, c)
 		}
 		return nil
@@ -84,7 +81,7 @@ func (d *Driver) PlanBalance(
 func (d *Driver) ApplyPlan(
 	ctx context.Context, q *placementv1.ApplyPlanRequest,
 ) (*placementv1.ApplyPlanResponse, error) {
-	if err := checkActor(q.Actor, "", true); err != nil {
+	if err := CheckActor(q.Actor, ""); err != nil {
 		return nil, err
 	}
 	var p savedPlan
@@ -110,6 +107,9 @@ func (d *Driver) ApplyPlan(
 	r := &placementv1.ApplyPlanResponse{Started: uint32(len(p.Transfers))}
 	propose := func(c placement.Command, action string) {
 		if _, err := d.env.Propose(ctx, c); err != nil {
+			if status.Code(err) == codes.Unavailable && !errors.Is(err, ErrNotLeader) {
+				action += " (outcome unknown)"
+			}
 			r.Rejected = append(r.Rejected, action+": "+status.Convert(err).Message())
 			return
 		}
@@ -119,12 +119,12 @@ func (d *Driver) ApplyPlan(
 		propose(c, fmt.Sprintf("cancel operator %d", c.Operator))
 	}
 	for _, mv := range p.Moves {
-		mv.BeginMove.Actor, mv.StartedUnixMS = q.Actor, unixMS()
-		propose(mv.BeginMove, fmt.Sprintf("change members of shard %d", mv.Shard))
+		mv.BeginMoveCommand.Actor, mv.StartedUnixMs = q.Actor, unixMS()
+		propose(mv.BeginMoveCommand, fmt.Sprintf("change members of shard %d", mv.Shard))
 	}
 	for _, mig := range p.Migrations {
-		mig.BeginMigration.Actor, mig.StartedUnixMS = q.Actor, unixMS()
-		propose(mig.BeginMigration, fmt.Sprintf("migrate names from shard %d", mig.From))
+		mig.BeginMigrationCommand.Actor, mig.StartedUnixMs = q.Actor, unixMS()
+		propose(mig.BeginMigrationCommand, fmt.Sprintf("migrate names from shard %d", mig.FromShard))
 	}
 	return r, nil
 }

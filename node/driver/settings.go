@@ -2,38 +2,40 @@ package driver
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strings"
 
 	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // UpdateSettings replaces sections of the cluster-wide settings.
 func (d *Driver) UpdateSettings(
 	ctx context.Context, q *placementv1.UpdateSettingsRequest,
 ) (*placementv1.UpdateSettingsResponse, error) {
-	if err := checkActor(q.Actor, q.Reason, true); err != nil {
+	before, earlier, err := d.begin(ctx, q.Actor, q.Reason)
+	if err != nil {
 		return nil, err
 	}
-	c := placement.UpdateSettings{Sections: q.Settings, ExpectedVersion: q.ExpectedVersion}
-	before, _ := d.env.Map()
-	after, err := placement.Preview(before, c)
+	if earlier != nil {
+		return &placementv1.UpdateSettingsResponse{Settings: before.Settings, MapGeneration: before.Generation}, nil
+	}
+	after, err := placement.Preview(before, q)
 	switch {
-	case errors.Is(err, placement.ErrSettingsChanged):
-		return nil, status.Error(codes.Aborted, err.Error())
 	case err != nil:
-		return nil, status.Error(codes.InvalidArgument, err.Error())
+		return nil, ErrorOf(err)
 	case q.DryRun:
 		return &placementv1.UpdateSettingsResponse{Settings: after.Settings, MapGeneration: before.Generation}, nil
 	}
-	if after, err = d.env.Propose(ctx, c); err != nil {
+	if after, err = d.env.Propose(ctx, q); err != nil {
 		return nil, err
 	}
-	if after.Settings.GetVersion() != before.Settings.GetVersion() {
+	switch was, is := placement.PausedBy(before), placement.PausedBy(after); {
+	case was != is && is != "":
+		d.recordAction(nil, 0, is, "paused the balancer", after.Settings.Balance.PauseReason)
+	case was != is:
+		d.recordAction(nil, 0, q.Actor, "resumed the balancer", "")
+	case after.Settings.GetVersion() != before.Settings.GetVersion():
 		d.recordAction(nil, 0, q.Actor, "changed the settings of "+sectionNames(q.Settings), q.Reason)
 	}
 	return &placementv1.UpdateSettingsResponse{Settings: after.Settings, MapGeneration: after.Generation}, nil

@@ -7,8 +7,6 @@ import (
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/placement/controller"
 	"github.com/mortise-lock/mortise/placement/executor"
-	"github.com/mortise-lock/mortise/placement/load"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/status"
 )
@@ -28,8 +26,6 @@ type leaderTerm struct {
 
 	events []*placementv1.PlacementEvent
 	plans  []savedPlan
-
-	fastNames load.FastNames
 }
 
 // step runs the controller, starts the calls that it requests, and returns the maximum delay until the next step.
@@ -42,10 +38,10 @@ func (lt *leaderTerm) step(now time.Duration, m *placementv1.Map, round bool) ti
 		lt.spawn(controller.PollTimeout, func(ctx context.Context) { lt.poll(ctx, node) })
 	}
 	for _, e := range out.Events {
-		lt.recordEvent(&e.Shard, e.Operator, e.Text)
+		lt.recordEvent(e.Shard, e.Operator, e.Text)
 	}
 	for _, e := range out.Effects {
-		lt.spawn(executor.ResponseTimeout, func(ctx context.Context) { lt.execute(ctx, m.ClusterId, e) })
+		lt.spawn(executor.ResponseTimeout, func(ctx context.Context) { lt.execute(ctx, e) })
 	}
 	return out.Next - now
 }
@@ -70,37 +66,28 @@ func (lt *leaderTerm) propose(ctx context.Context, p controller.Proposal) {
 }
 
 func (lt *leaderTerm) poll(ctx context.Context, node uint64) {
-	r, err := lt.d.env.Load(ctx, node)
+	r, _ := lt.d.env.Load(ctx, node) // a node that does not respond counts as down
 	lt.d.mu.Lock()
 	defer lt.d.mu.Unlock()
-	if err != nil {
-		lt.ctl.PollFailed(node)
-	} else {
-		lt.ctl.PollDone(lt.d.env.Now(), node, decodeReport(r), r.Replicas)
-	}
+	lt.ctl.PollDone(lt.d.env.Now(), node, r)
 }
 
 // execute makes an RPC or proposal that the executor requested, and passes the result to the controller.
-func (lt *leaderTerm) execute(ctx context.Context, clusterID string, e executor.Effect) {
-	var response any
+func (lt *leaderTerm) execute(ctx context.Context, e executor.Effect) {
+	r := executor.Response{ID: e.ID}
 	var err error
 	switch env := &lt.d.env; {
 	case e.Propose != nil:
 		_, err = env.Propose(ctx, e.Propose)
 	case e.Transfer != nil:
-		err = env.Transfer(ctx, e.Transfer.Node, e.Transfer.Shard, e.Transfer.To)
+		err = env.Transfer(ctx, e.Node, e.Transfer)
 	case e.SetMembers != nil:
-		response, err = env.SetMembers(ctx, e.SetMembers.Node, &nodev1.SetMembersRequest{
-			ClusterId: clusterID, Shard: e.SetMembers.Shard, Members: e.SetMembers.Members,
-			Configuration: e.SetMembers.Configuration,
-		})
+		r.Group, err = env.SetMembers(ctx, e.Node, e.SetMembers)
 	case e.DriveMigration != nil:
-		response, err = env.DriveMigration(ctx, e.DriveMigration.Node, &nodev1.DriveMigrationRequest{
-			ClusterId: clusterID, Migration: e.DriveMigration.Migration,
-		})
+		r.Migration, err = env.DriveMigration(ctx, e.Node, e.DriveMigration)
 	}
 	lt.d.mu.Lock()
-	lt.ctl.EffectDone(peerrpc.EffectResult(e.ID, response, err))
+	lt.ctl.EffectDone(peerrpc.EffectResult(r, err))
 	lt.d.mu.Unlock()
 	lt.d.Wake()
 }

@@ -11,12 +11,15 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// FinalizeUpgrade raises the cluster version if st, the current status of the cluster, shows that all servers
-// support it.
+// FinalizeUpgrade raises the cluster version if all servers support it.
 func (d *Driver) FinalizeUpgrade(
-	ctx context.Context, q *placementv1.FinalizeUpgradeRequest, st *placementv1.ClusterStatusResponse,
+	ctx context.Context, q *placementv1.FinalizeUpgradeRequest,
 ) (*placementv1.FinalizeUpgradeResponse, error) {
-	if err := checkActor(q.Actor, q.Reason, true); err != nil {
+	if _, _, err := d.begin(ctx, q.Actor, q.Reason); err != nil {
+		return nil, err
+	}
+	st, err := d.env.ClusterStatus(ctx, nil)
+	if err != nil {
 		return nil, err
 	}
 	raises := q.Version > placement.VersionOf(st.Map)
@@ -24,7 +27,7 @@ func (d *Driver) FinalizeUpgrade(
 		return nil, status.Errorf(codes.FailedPrecondition, "cluster version %d cannot be finalized: %s",
 			q.Version, strings.Join(blockers, "; "))
 	}
-	m, err := d.env.Propose(ctx, placement.FinalizeUpgrade{Version: q.Version, NextNodeID: st.Map.NextNodeId})
+	m, err := d.env.Propose(ctx, &placementv1.FinalizeUpgradeCommand{Version: q.Version, NextNodeId: st.Map.NextNodeId})
 	if err != nil {
 		return nil, err
 	}

@@ -64,7 +64,6 @@ func ResetInput(in *worker.Input) {
 	clear(in.Requests)
 	clear(in.Renewals)
 	clear(in.Synced)
-	clear(in.MapProposals)
 	*in = worker.Input{Messages: in.Messages[:0], Requests: in.Requests[:0], Renewals: in.Renewals[:0],
 		StreamsClosed: in.StreamsClosed[:0], Synced: in.Synced[:0]}
 }
@@ -77,8 +76,8 @@ type Ticker struct {
 
 // Advance returns the number of ticks that have become due.
 func (t *Ticker) Advance(now worker.Time) int {
-	ticks := (now - t.Last) / worker.Time(TickInterval)
-	t.Last += ticks * worker.Time(TickInterval)
+	ticks := (now - t.Last) / TickInterval
+	t.Last += ticks * TickInterval
 	return int(ticks)
 }
 
@@ -92,7 +91,7 @@ type PauseDetector struct {
 
 // Observe records a clock reading and returns the total length of all pauses so far.
 func (p *PauseDetector) Observe(now worker.Time) time.Duration {
-	if gap := time.Duration(now - p.last); p.last != 0 && gap > pauseThreshold {
+	if gap := now - p.last; p.last != 0 && gap > pauseThreshold {
 		p.total += gap - TickInterval
 	}
 	p.last = now

@@ -14,12 +14,12 @@ import (
 const (
 	// repeatInterval is the time without a processed tick after which a worker's heartbeats are repeated, and the time
 	// between repetitions.
-	repeatInterval = worker.Time(250 * time.Millisecond)
+	repeatInterval = 250 * time.Millisecond
 	// maxDebt bounds the time that repetitions may cover, so that the leaders of a worker that never resumes, or is
 	// always slow, are replaced.
-	maxDebt = worker.Time(2 * time.Second)
+	maxDebt = 2 * time.Second
 	// timelyGap is the longest time between processed ticks that reduces the debt. It is half of the election timeout.
-	timelyGap = worker.Time(500 * time.Millisecond)
+	timelyGap = 500 * time.Millisecond
 	// retainedTicks is two heartbeat intervals. A message that the worker has not renewed in that many of its own ticks
 	// belongs to a role that it no longer has.
 	retainedTicks = 4

@@ -23,7 +23,7 @@ func TestRepeater(t *testing.T) {
 		for range n {
 			repeated = 0
 			for range d / TickInterval {
-				now += worker.Time(TickInterval)
+				now += TickInterval
 				repeated += len(r.Due(now))
 			}
 			r.Record(now, min(int(d/TickInterval), MaxTicksPerStep), sent)

@@ -38,9 +38,10 @@ func TestBacklogRejectsListings(t *testing.T) {
 			t.Fatalf("rejected with %v", f)
 		}
 	}
-	if lists*part < maxBulkBytes || lists*part > maxBulkBytes+2*part || rejected == 0 {
+	const allowed = maxBulkBytes * 4 / 5
+	if lists*part < allowed-2*part || lists*part > allowed+2*part || rejected == 0 {
 		t.Errorf("got %d queued and %d rejected listings of 1 MiB, want about %d bytes queued",
-			lists, rejected, maxBulkBytes)
+			lists, rejected, allowed)
 	}
 	_ = o.Put([]worker.Reply{{Response: &nodev1.Response{Id: 8, Result: &nodev1.Response_Done{Done: &nodev1.Done{}}}}})
 	if last := o.queued.replies[len(o.queued.replies)-1].Response; last.GetDone() == nil {
@@ -48,23 +49,61 @@ func TestBacklogRejectsListings(t *testing.T) {
 	}
 }
 
-// Concurrent Describes of a lock with many values must not get the gateway disconnected.
-func TestBacklogRejectsLargeDescriptions(t *testing.T) {
+// One account's large results must not get the gateway disconnected, nor delay or displace other replies.
+func TestLargeResultsAffectOnlyTheirAccount(t *testing.T) {
 	holder := &lockv1.Holder{Value: strings.Repeat("x", 1024)}
-	describe := func(holders int) []worker.Reply {
-		d := &lockv1.DescribeResponse{Holders: slices.Repeat([]*lockv1.Holder{holder}, holders)}
-		return []worker.Reply{{Response: &nodev1.Response{Result: &nodev1.Response_Describe{Describe: d}}}}
+	describe := func(account string, holders int) []worker.Reply {
+		d := &lockv1.DescribeResponse{Name: account, Holders: slices.Repeat([]*lockv1.Holder{holder}, holders)}
+		return []worker.Reply{{Account: account,
+			Response: &nodev1.Response{Result: &nodev1.Response_Describe{Describe: d}}}}
 	}
 	o := NewOutbox(nil)
-	if err := o.Put(append(slices.Repeat(describe(1000), 600), describe(1)...)); err != nil {
+	flood := slices.Repeat(describe("hostile", 1000), 600)
+	if err := o.Put(slices.Concat(flood, describe("large", 1000), describe("small", 1))); err != nil {
 		t.Fatal(err)
 	}
-	if d := o.queued.replies[599].Response.Failure.GetDetail(); d.GetReason() != reason.LimitReached ||
-		d.RetryAfterMs == 0 {
-		t.Errorf("got %v for the last large description, want a retryable LIMIT_REACHED", d)
+	if s := o.Sample(); s.Account != "hostile" || !s.Full() {
+		t.Errorf("got the sample %+v", s)
 	}
-	if small := o.queued.replies[600].Response; small.GetDescribe() == nil {
-		t.Errorf("got %v, want the small description unchanged", small)
+	var sent []string
+	for more := true; more; {
+		b := o.Take(false)
+		more = b.More
+		for _, r := range b.replies {
+			if d := r.Response.Failure.GetDetail(); d == nil {
+				sent = append(sent, r.Response.GetDescribe().Name)
+			} else if r.Account != "hostile" || d.Reason != reason.LimitReached || d.RetryAfterMs == 0 {
+				t.Fatalf("%s got %v", r.Account, d)
+			}
+		}
+	}
+	if len(sent) > 70 || !slices.Equal(sent[:3], []string{"small", "hostile", "large"}) || o.bulk.Used() != 0 {
+		t.Errorf("sent %q, and %d bytes remain charged", sent, o.bulk.Used())
+	}
+}
+
+// A client can request the same events with every renewal. They must not exceed the gateway's limit on a frame.
+func TestLargeAcksAffectOnlyTheirAccount(t *testing.T) {
+	event := &lockv1.EpochEvent{Kind: &lockv1.EpochEvent_Lost{Lost: &lockv1.LostHold{Name: strings.Repeat("x", 512)}}}
+	o := NewOutbox(nil)
+	for _, account := range append(slices.Repeat([]string{"hostile"}, 1200), "victim") {
+		acks := []*lockv1.RenewAck{{Events: slices.Repeat([]*lockv1.EpochEvent{event}, 128)}}
+		if err := o.Put([]worker.Reply{{Account: account, Renewed: &nodev1.Renewed{Acks: acks}}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var sent []*nodev1.Renewed
+	b := o.Take(false)
+	for f := b.NextFrame(); f != nil; f = b.NextFrame() {
+		if sent = append(sent, f.Renewed...); proto.Size(f) > 2*maxFrameBytes {
+			t.Fatalf("got a frame of %d bytes", proto.Size(f))
+		}
+	}
+	if ack := sent[1199].Acks[0]; !ack.EventsDropped || len(ack.Events) > 0 {
+		t.Error("an ack beyond the account's share has its events")
+	}
+	if ack := sent[1200].Acks[0]; ack.EventsDropped || len(ack.Events) != 128 || o.bulk.Used() != 0 {
+		t.Errorf("the other account got %d events, and %d bytes remain charged", len(ack.Events), o.bulk.Used())
 	}
 }
 

@@ -2,8 +2,10 @@ package exchange
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -16,12 +18,14 @@ const (
 	// A gateway is disconnected if its unsent replies exceed either of these limits.
 	maxOutboxReplies = 1 << 18
 	maxOutboxBytes   = 512 << 20
-	// maxBulkBytes is the outbox size above which inventories, listings and large descriptions are replaced with a
-	// retryable error, so that they cannot get a gateway disconnected.
-	maxBulkBytes = 64 << 20
-	// maxSmallDescribeBytes is the size above which the description of a lock counts as large. With the values of 1,000
-	// holders it exceeds 1 MiB.
-	maxSmallDescribeBytes = 4 << 10
+	// maxBulkBytes bounds the inventories and the large results of other reads. Those of an account that has used its
+	// share are replaced with a retryable error, so that they cannot get a gateway disconnected.
+	maxBulkBytes = 80 << 20
+	// maxSmallBytes is the size above which the result of a read counts as large. With the values of 1,000 holders, the
+	// description of a lock exceeds 1 MiB.
+	maxSmallBytes = 4 << 10
+	// deferredBytesPerBatch bounds the large results in a batch, and thereby the time that they delay the next one.
+	deferredBytesPerBatch = 256 << 10
 	// A frame is closed when it reaches either of these limits. Gateways accept frames of up to 64 MiB.
 	maxFrameReplies = 4096
 	maxFrameBytes   = 4 << 20
@@ -34,6 +38,20 @@ type Outbox struct {
 	bytes         int                       // estimated size of queued.replies
 	locates       map[uint64]*pendingLocate // by request ID
 	overflowed    bool
+
+	// bulk divides maxBulkBytes among accounts. Results that a lease depends on are charged to accounts of their own.
+	bulk share.Pool[string]
+	// deferred holds the large results, which other replies overtake. Inventories and acks stay in order with those,
+	// because they describe the outcome of earlier replies.
+	deferred    share.Queue[bulkReply]
+	inventories []bulkReply // without Reply, which is in queued
+}
+
+// bulkReply is a reply that is charged to Outbox.bulk.
+type bulkReply struct {
+	worker.Reply
+	account string
+	size    int
 }
 
 // pendingLocate accumulates the workers' responses to one Locate.
@@ -44,7 +62,8 @@ type pendingLocate struct {
 
 // NewOutbox returns an empty outbox. mapGeneration returns the generation of the node's current map.
 func NewOutbox(mapGeneration func() uint64) *Outbox {
-	return &Outbox{mapGeneration: mapGeneration, locates: map[uint64]*pendingLocate{}}
+	return &Outbox{mapGeneration: mapGeneration, locates: map[uint64]*pendingLocate{},
+		bulk: share.Pool[string]{Capacity: maxBulkBytes}}
 }
 
 // ExpectLocates makes Put merge the responses of all workers to each of these requests.
@@ -70,19 +89,38 @@ func (o *Outbox) Put(replies []worker.Reply) error {
 			}
 		}
 		size, bulk := replySize(&r)
-		if bulk && o.bytes > maxBulkBytes {
-			r.Response = &nodev1.Response{Id: r.Response.Id, Failure: bulkRejected(r.Response)}
-			size, _ = replySize(&r)
+		if bulk {
+			switch b := (bulkReply{account: bulkAccount(&r), size: size}); {
+			case !o.bulk.Take(b.account, int64(size)):
+				shrink(&r)
+				size, _ = replySize(&r)
+			case r.Response.GetInventory() != nil, r.Renewed != nil:
+				o.inventories = append(o.inventories, b)
+			default:
+				b.Reply = r
+				o.deferred.Push(b.account, b)
+				continue
+			}
 		}
 		o.bytes += size
 		o.queued.replies = append(o.queued.replies, r)
 	}
 	if len(o.queued.replies) > maxOutboxReplies || o.bytes > maxOutboxBytes {
-		o.overflowed, o.queued.replies = true, nil
+		o.overflowed, o.queued.replies, o.deferred = true, nil, share.Queue[bulkReply]{}
 		return status.Errorf(codes.ResourceExhausted, "the gateway reads too slowly: more than %d replies or %d "+
 			"bytes are queued", maxOutboxReplies, maxOutboxBytes)
 	}
 	return nil
+}
+
+// shrink replaces a large result with a retryable error, and the details of acks with a request to read the inventory.
+func shrink(r *worker.Reply) {
+	if r.Response != nil {
+		r.Response = &nodev1.Response{Id: r.Response.Id, Failure: bulkRejected(r.Response)}
+	}
+	for _, ack := range r.Renewed.GetAcks() {
+		ack.EventsDropped, ack.Events, ack.Inventory = ack.EventsDropped || len(ack.Events) > 0, nil, nil
+	}
 }
 
 // PutLeaders queues leader hints.
@@ -93,10 +131,26 @@ func (o *Outbox) PutLeaders(hints []*nodev1.LeaderHint) {
 // PutPong queues the response to a ping, replacing any unsent one.
 func (o *Outbox) PutPong(ping uint64) { o.queued.pong = ping }
 
-// Take empties the outbox. If heartbeat is set, the batch yields a frame even if nothing was queued.
-func (o *Outbox) Take(heartbeat bool) Batch {
+// Sample describes the use of the outbox by large results, and resets its count of denials.
+func (o *Outbox) Sample() share.Sample {
+	name := func(account string) string { return strings.TrimSuffix(account, leaseSuffix) }
+	return o.bulk.Sample("outbox_bytes", name)
+}
+
+// Take removes all output except for some large results. If force is set, the batch yields a frame even if nothing
+// was queued.
+func (o *Outbox) Take(force bool) Batch {
 	b := o.queued
-	b.heartbeat, o.queued, o.bytes = heartbeat, Batch{}, 0
+	for _, r := range o.inventories {
+		o.bulk.Charge(r.account, -int64(r.size))
+	}
+	o.deferred.Serve(0, deferredBytesPerBatch, func(r *bulkReply) (int, bool) {
+		o.bulk.Charge(r.account, -int64(r.size))
+		b.replies = append(b.replies, r.Reply)
+		return r.size, true
+	})
+	b.More, o.inventories = o.deferred.Len() > 0, nil
+	b.force, o.queued, o.bytes = force, Batch{}, 0
 	return b
 }
 
@@ -127,37 +181,49 @@ func (o *Outbox) mergeLocate(r *nodev1.Response) *nodev1.Response {
 	return l.merged
 }
 
-// replySize estimates a reply's size in bytes. bulk reports whether it is an inventory, a listing or a large
-// description.
+// replySize estimates a reply's size in bytes. bulk reports whether it is an inventory, a large result of another
+// read, or a renewal's acks with large details.
 func replySize(r *worker.Reply) (size int, bulk bool) {
 	const overhead = 128
 	switch r.Response.GetResult().(type) {
-	case *nodev1.Response_Inventory, *nodev1.Response_List, *nodev1.Response_ListRegistrations:
+	case *nodev1.Response_Inventory:
 		return overhead + proto.Size(r.Response), true
-	case *nodev1.Response_Describe:
+	case *nodev1.Response_Describe, *nodev1.Response_List, *nodev1.Response_ListRegistrations, *nodev1.Response_Probe:
 		size = overhead + proto.Size(r.Response)
-		return size, size > maxSmallDescribeBytes
-	case *nodev1.Response_ForceRelease, *nodev1.Response_Close, *nodev1.Response_Probe:
+		return size, size > maxSmallBytes
+	case *nodev1.Response_ForceRelease, *nodev1.Response_Close:
 		return overhead + proto.Size(r.Response), false
 	}
 	if a := r.Response.GetAcquire(); a != nil && a.GetGranted() == nil || r.Response.GetFailure() != nil {
 		return overhead + proto.Size(r.Response), false // it may list holders and a value
 	}
 	for _, ack := range r.Renewed.GetAcks() {
-		if ack.Inventory != nil {
-			size += proto.Size(ack.Inventory)
+		if ack.Inventory != nil || len(ack.Events) > 0 {
+			size += proto.Size(ack)
 		}
 	}
-	return overhead + size, false
+	return overhead + size, size > maxSmallBytes
+}
+
+// leaseSuffix cannot be part of an account's name.
+const leaseSuffix = "\x00"
+
+func concernsLease(r *nodev1.Response) bool { return r.GetInventory() != nil || r.GetProbe() != nil }
+
+func bulkAccount(r *worker.Reply) string {
+	if r.Renewed != nil || concernsLease(r.Response) {
+		return r.Account + leaseSuffix
+	}
+	return r.Account
 }
 
 func bulkRejected(r *nodev1.Response) *lockv1.Failure {
-	cause := reason.ShardOverloaded
-	if r.GetDescribe() != nil {
-		cause = reason.LimitReached // the client backs off, instead of the gateway with all its requests to the shard
+	cause := reason.LimitReached
+	if concernsLease(r) {
+		cause = reason.ShardOverloaded // the gateway retries
 	}
 	return &lockv1.Failure{Code: int32(codes.ResourceExhausted),
-		Message: "the node's outbox for this gateway is backlogged; retry later",
+		Message: "this client has used its share of the node's outbox for this gateway; retry later",
 		Detail: &lockv1.ErrorDetail{
 			Reason: cause, LimitName: "outbox_bytes", LimitValue: maxBulkBytes, RetryAfterMs: 100,
 		}}
@@ -165,17 +231,20 @@ func bulkRejected(r *nodev1.Response) *lockv1.Failure {
 
 // Batch is output taken from an Outbox. It shares no state with the outbox, so it can be sent without holding a lock.
 type Batch struct {
-	replies   []worker.Reply
-	leaders   []*nodev1.LeaderHint
-	pong      uint64
-	heartbeat bool
+	// More is set if the outbox has further output, so that Take must be called again.
+	More bool
+
+	replies []worker.Reply
+	leaders []*nodev1.LeaderHint
+	pong    uint64
+	force   bool
 }
 
 // NextFrame removes and returns the next frame, or nil if none is left. The caller sets NodeTimeMs. A pong goes in the
 // first frame, which then carries no replies, because their transmission would inflate the RTT that the gateway
 // measures.
 func (b *Batch) NextFrame() *nodev1.ExchangeResponse {
-	if len(b.replies) == 0 && len(b.leaders) == 0 && b.pong == 0 && !b.heartbeat {
+	if len(b.replies) == 0 && len(b.leaders) == 0 && b.pong == 0 && !b.force {
 		return nil
 	}
 	f := &nodev1.ExchangeResponse{Leaders: b.leaders, Pong: b.pong}
@@ -196,6 +265,6 @@ func (b *Batch) NextFrame() *nodev1.ExchangeResponse {
 			f.Pushes = append(f.Pushes, r.Push)
 		}
 	}
-	*b = Batch{replies: b.replies[k:]}
+	*b = Batch{More: b.More, replies: b.replies[k:]}
 	return f
 }

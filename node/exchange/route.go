@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// HeartbeatInterval is how often a node sends a frame even if it has nothing queued.
-	HeartbeatInterval = 2 * time.Second
+	// IdleFrameInterval is how often a node sends a frame even if it has nothing queued.
+	IdleFrameInterval = 2 * time.Second
 	// maxFrameAge is the age above which a request frame is rejected before any of its requests is processed.
 	maxFrameAge = 30 * time.Second
 )
@@ -39,27 +39,19 @@ type Routed struct {
 	// Locates are the IDs of the Locate requests, which go to every worker. Pass them to Outbox.ExpectLocates before
 	// delivering ByWorker.
 	Locates []uint64
-	// Rejected has the replies to the requests that go to no worker.
-	Rejected []worker.Reply
 }
 
-// Route assigns a frame's requests to workers. If the disk is nearly full (lowOnSpace), it rejects acquires and new
-// sessions.
-func Route(stream worker.StreamID, requests []*nodev1.Request, workers int, lowOnSpace bool) Routed {
+// Route assigns a frame's requests to workers.
+func Route(stream worker.StreamID, requests []*nodev1.Request, workers int) Routed {
 	out := Routed{ByWorker: make([][]worker.Request, workers)}
 	for _, q := range requests {
 		r := worker.Request{Stream: stream, Req: q}
-		switch _, locate := q.Op.(*nodev1.Request_Locate); {
-		case locate:
+		if _, locate := q.Op.(*nodev1.Request_Locate); locate {
 			out.Locates = append(out.Locates, q.Id)
 			for i := range out.ByWorker {
 				out.ByWorker[i] = append(out.ByWorker[i], r)
 			}
-		case lowOnSpace && worker.NeedsDiskSpace(q):
-			out.Rejected = append(out.Rejected, worker.Reply{
-				Stream: stream, Response: &nodev1.Response{Id: q.Id, Failure: worker.DiskFull()},
-			})
-		default:
+		} else {
 			i := eventloop.WorkerOf(shard.ID(q.Shard), workers)
 			out.ByWorker[i] = append(out.ByWorker[i], r)
 		}

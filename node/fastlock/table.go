@@ -1,11 +1,13 @@
 // Package fastlock is the embedded backend of the fast tier: a table of expiring, exclusive locks in the memory of a
-// shard's leader. It is deterministic and not safe for concurrent use. See docs/design/fast-tier.md.
+// shard's leader. It is deterministic and not safe for concurrent use. See docs/internals/fast-tier.md.
 package fastlock
 
 import (
-	"container/heap"
 	"slices"
 	"time"
+
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
+	"github.com/mortise-lock/mortise/proto/indexheap"
 )
 
 // Time is a reading of the node's monotonic clock.
@@ -13,12 +15,13 @@ type Time = time.Duration
 
 // overheadBytes estimates the memory of a lock without its strings: the Lock, its map slot and its heap slot. It makes
 // a Budget bound the number of locks as well.
-const overheadBytes = 160
+const overheadBytes = 176
 
 // Budget bounds the memory of the tables that share it.
 type Budget struct {
-	// MaxBytes is the limit. Bytes and Locks are the current use, including expired locks that are not yet removed.
-	MaxBytes, Bytes, Locks int
+	// Bytes divides the memory among accounts. Like Locks, it counts expired locks that are not yet removed.
+	Bytes share.Pool[string]
+	Locks int
 }
 
 // Lock is one hold. Callers must not modify it.
@@ -27,18 +30,24 @@ type Lock struct {
 	Token        uint64
 	GrantedAt    Time
 
+	account   string
 	expiresAt Time
-	pos       int // index in Table.byExpiry
+	indexheap.Slot
 }
 
-func (l *Lock) size() int { return overheadBytes + len(l.Name) + len(l.Client) }
+// Before implements indexheap.Item.
+func (l *Lock) Before(other *Lock) bool { return l.expiresAt < other.expiresAt }
+
+func (l *Lock) size() int64 {
+	return int64(overheadBytes + len(l.Name) + len(l.Client) + len(l.account))
+}
 
 // Table holds the fast locks of one shard. A lock is free from its expiry on, whether or not Expire has removed it.
 // The time passed to its methods must not decrease.
 type Table struct {
 	budget   *Budget
 	byName   map[string]*Lock
-	byExpiry expiryHeap
+	byExpiry indexheap.Heap[*Lock]
 }
 
 // NewTable returns an empty table that charges its locks to budget. Call Clear before dropping it.
@@ -55,24 +64,24 @@ func (t *Table) Get(now Time, name string) *Lock {
 }
 
 // Acquire takes a free lock, or extends the hold if it has the token. It returns the lock's current hold, which has
-// another token if the lock is busy. It returns nil if the lock is free but the budget is exhausted.
-func (t *Table) Acquire(now Time, name string, token uint64, ttl time.Duration, client string) *Lock {
+// another token if the lock is busy. It returns nil if the lock is free but the account has used its share of the
+// budget.
+func (t *Table) Acquire(now Time, name string, token uint64, ttl time.Duration, client, account string) *Lock {
 	if l := t.Get(now, name); l != nil {
 		if l.Token == token {
 			t.extend(l, now+ttl)
 		}
 		return l
 	}
-	l := &Lock{Name: name, Client: client, Token: token, GrantedAt: now, expiresAt: now + ttl}
-	if t.budget.Bytes+l.size() > t.budget.MaxBytes {
+	l := &Lock{Name: name, Client: client, Token: token, GrantedAt: now, account: account, expiresAt: now + ttl}
+	if !t.budget.Bytes.Take(account, l.size()) {
 		return nil
 	}
 	if t.byName == nil {
 		t.byName = map[string]*Lock{}
 	}
 	t.byName[name] = l
-	heap.Push(&t.byExpiry, l)
-	t.budget.Bytes += l.size()
+	t.byExpiry.Set(l)
 	t.budget.Locks++
 	return l
 }
@@ -90,7 +99,7 @@ func (t *Table) Extend(now Time, name string, token uint64, ttl time.Duration) b
 // extend never shortens a hold, because a delayed operation must not revoke a lease that a later one confirmed.
 func (t *Table) extend(l *Lock, until Time) {
 	l.expiresAt = max(l.expiresAt, until)
-	heap.Fix(&t.byExpiry, l.pos)
+	t.byExpiry.Set(l)
 }
 
 // Release frees a lock. It returns false if the lock is not held with the token.
@@ -129,7 +138,7 @@ func (t *Table) Retain(limit int, keep func(name string) bool) {
 // Clear removes all locks.
 func (t *Table) Clear() {
 	for _, l := range t.byExpiry {
-		t.budget.Bytes -= l.size()
+		t.budget.Bytes.Charge(l.account, -l.size())
 	}
 	t.budget.Locks -= len(t.byExpiry)
 	t.byName, t.byExpiry = nil, nil
@@ -137,31 +146,7 @@ func (t *Table) Clear() {
 
 func (t *Table) remove(l *Lock) {
 	delete(t.byName, l.Name)
-	heap.Remove(&t.byExpiry, l.pos)
-	t.budget.Bytes -= l.size()
+	t.byExpiry.Remove(l)
+	t.budget.Bytes.Charge(l.account, -l.size())
 	t.budget.Locks--
-}
-
-// expiryHeap implements heap.Interface.
-type expiryHeap []*Lock
-
-func (h expiryHeap) Len() int { return len(h) }
-
-func (h expiryHeap) Less(i, j int) bool { return h[i].expiresAt < h[j].expiresAt }
-
-func (h expiryHeap) Swap(i, j int) {
-	h[i], h[j] = h[j], h[i]
-	h[i].pos, h[j].pos = i, j
-}
-
-func (h *expiryHeap) Push(x any) {
-	x.(*Lock).pos = len(*h)
-	*h = append(*h, x.(*Lock))
-}
-
-func (h *expiryHeap) Pop() any {
-	last := len(*h) - 1
-	l := (*h)[last]
-	*h = slices.Delete(*h, last, last+1)
-	return l
 }

@@ -4,8 +4,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	"pgregory.net/rapid"
 )
+
+func newBudget(bytes int64) *Budget { return &Budget{Bytes: share.Pool[string]{Capacity: bytes}} }
 
 // TestTableMatchesModel compares the table with a map from which nothing expires eagerly.
 func TestTableMatchesModel(t *testing.T) {
@@ -14,7 +17,7 @@ func TestTableMatchesModel(t *testing.T) {
 			token uint64
 			until Time
 		}
-		budget := &Budget{MaxBytes: 1 << 20}
+		budget := newBudget(1 << 20)
 		table, model, now := NewTable(budget), map[string]hold{}, Time(0)
 		for range 200 {
 			now += Time(rapid.IntRange(0, 3).Draw(t, "elapsed"))
@@ -28,7 +31,7 @@ func TestTableMatchesModel(t *testing.T) {
 			switch verb := rapid.IntRange(0, 4).Draw(t, "verb"); verb {
 			case 0, 1:
 				if verb == 0 {
-					got, want = table.Acquire(now, name, token, ttl, "c").Token == token, want || !held
+					got, want = table.Acquire(now, name, token, ttl, "c", "").Token == token, want || !held
 				} else {
 					got = table.Extend(now, name, token, ttl)
 				}
@@ -57,36 +60,36 @@ func TestTableMatchesModel(t *testing.T) {
 				t.Fatalf("got %v, want %v; model %v at %d", got, want, model, now)
 			}
 		}
-		if table.Clear(); budget.Bytes != 0 || budget.Locks != 0 {
+		if table.Clear(); budget.Bytes.Used() != 0 || budget.Locks != 0 {
 			t.Fatalf("an empty table uses %+v", budget)
 		}
 	})
 }
 
 func TestBudgetIsShared(t *testing.T) {
-	budget := &Budget{MaxBytes: 2*overheadBytes + 10}
+	budget := newBudget(3 * overheadBytes)
 	a, b := NewTable(budget), NewTable(budget)
-	a.Acquire(0, "x", 1, time.Second, "c")
-	b.Acquire(0, "y", 1, time.Minute, "c")
-	if b.Acquire(0, "z", 1, time.Second, "c") != nil {
+	a.Acquire(0, "x", 1, time.Second, "c", "")
+	b.Acquire(0, "y", 1, time.Minute, "c", "")
+	if b.Acquire(0, "z", 1, time.Second, "c", "") != nil {
 		t.Error("a lock was granted beyond the budget")
 	}
-	if b.Acquire(0, "y", 1, time.Minute, "c") == nil || !b.Extend(0, "y", 1, time.Minute) {
+	if b.Acquire(0, "y", 1, time.Minute, "c", "") == nil || !b.Extend(0, "y", 1, time.Minute) {
 		t.Error("an exhausted budget prevents the renewal of a hold")
 	}
-	if a.Expire(time.Second, 1); b.Acquire(time.Second, "z", 1, time.Second, "c") == nil {
+	if a.Expire(time.Second, 1); b.Acquire(time.Second, "z", 1, time.Second, "c", "") == nil {
 		t.Error("an expiry did not free its share of the budget")
 	}
 }
 
 func TestRetainDoesNotScanLargeTable(t *testing.T) {
-	budget := Budget{MaxBytes: 1 << 20}
-	table := NewTable(&budget)
+	budget := newBudget(1 << 20)
+	table := NewTable(budget)
 	for _, name := range []string{"a", "b", "c"} {
-		table.Acquire(0, name, 1, time.Second, "")
+		table.Acquire(0, name, 1, time.Second, "", "")
 	}
 	table.Retain(2, func(string) bool { t.Error("a lock was visited"); return true })
-	if table.Get(0, "a") != nil || budget.Locks != 0 || budget.Bytes != 0 {
+	if table.Get(0, "a") != nil || budget.Locks != 0 || budget.Bytes.Used() != 0 {
 		t.Errorf("locks remain: %+v", budget)
 	}
 }

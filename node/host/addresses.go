@@ -4,11 +4,12 @@ import (
 	"context"
 	"time"
 
+	"google.golang.org/grpc/status"
+
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/proto/await"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 const (
@@ -21,21 +22,21 @@ type addressReporter struct {
 	proc     *process
 	maps     *mapStore
 	peers    *peerDirectory
-	leaders  *leaderTable
 	identity *identityChecker
 	member   *member
 }
 
 func (r *addressReporter) run() {
-	q := &nodev1.ReportRequest{ClusterId: r.member.clusterID, Node: uint64(r.member.node), Address: r.proc.address,
-		GatewayAddress: r.proc.cfg.GatewayAddress, HttpAddress: r.proc.cfg.HTTPAddress}
-	lastError := ""
+	address, gateway, http := r.proc.address, r.proc.cfg.GatewayAddress, r.proc.cfg.HTTPAddress
+	q := &nodev1.UpdateNodeRequest{ClusterId: r.member.clusterID, Update: &placementv1.UpdateNodeCommand{
+		Node: uint64(r.member.node), Address: &address, GatewayAddress: &gateway, HttpAddress: &http,
+	}}
+	lastError, failures := "", 0
 	for {
 		m, changed := r.maps.watch()
 		self := placement.NodeByID(m, uint64(r.member.node))
-		if self == nil || (self.Address == q.Address && self.GatewayAddress == q.GatewayAddress &&
-			self.HttpAddress == q.HttpAddress) {
-			if !receive(r.proc.ctx, changed) {
+		if self == nil || (self.Address == address && self.GatewayAddress == gateway && self.HttpAddress == http) {
+			if !await.Receive(r.proc.ctx, changed) {
 				return
 			}
 			continue
@@ -44,36 +45,25 @@ func (r *addressReporter) run() {
 			r.proc.fatal(err)
 			return
 		}
-		log := r.proc.log.With("address", q.Address, "gateway", q.GatewayAddress, "http", q.HttpAddress)
-		if err := r.report(m, q); err == nil {
-			lastError = ""
+		log := r.proc.log.With("address", address, "gateway", gateway, "http", http)
+		if err := r.report(q); err == nil {
+			lastError, failures = "", 0
 			log.Info("updated this node's addresses in the placement map")
-		} else if text := status.Convert(err).Message(); text != lastError && r.proc.ctx.Err() == nil {
-			lastError = text // log each error once: failures are expected until the meta shard has a leader
-			log.Warn("failed to update this node's addresses in the placement map; retrying", "error", text)
+		} else if failures++; failures >= quietFailures && err.Error() != lastError && r.proc.ctx.Err() == nil {
+			lastError = err.Error()
+			log.Warn("failed to update this node's addresses in the placement map; retrying",
+				"error", status.Convert(err).Message())
 		}
-		if !receive(r.proc.ctx, time.After(reportBackoff)) {
+		if !await.Sleep(r.proc.ctx, reportBackoff) {
 			return
 		}
 	}
 }
 
-// report sends q to the meta shard's leader. If the leader is unknown, it tries every node.
-func (r *addressReporter) report(m *placementv1.Map, q *nodev1.ReportRequest) error {
+func (r *addressReporter) report(q *nodev1.UpdateNodeRequest) error {
 	ctx, cancel := context.WithTimeout(r.proc.ctx, reportTimeout)
 	defer cancel()
-	_, err := r.member.proposer.updateAddresses(ctx, q)
-	if status.Code(err) != codes.FailedPrecondition {
-		return err
-	}
-	candidates := m.Nodes
-	if leader := placement.NodeByID(m, uint64(r.leaders.get(0).Leader)); leader != nil {
-		candidates = []*placementv1.Node{leader}
-	}
-	for _, p := range candidates {
-		if _, err = nodev1.NewPeerServiceClient(r.peers.conn(p)).Report(ctx, q); err == nil {
-			break
-		}
-	}
+	_, err := callMetaLeader(ctx, r.peers, nodev1.PeerService_UpdateNode_FullMethodName, q,
+		r.member.proposer.updateNode)
 	return err
 }

@@ -9,7 +9,6 @@ import (
 
 	"github.com/mortise-lock/mortise/placement/locality"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	"github.com/prometheus/client_golang/prometheus"
 )
 
 const (
@@ -54,7 +53,7 @@ func (c *callerCounts) add(now time.Duration, region string, samples []*nodev1.C
 	}
 }
 
-func (c *callerCounts) report(now time.Duration) locality.Report {
+func (c *callerCounts) report(now time.Duration) (counts []*nodev1.CallerCount, windowMS uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.window.Report(now)
@@ -70,14 +69,4 @@ func (c *callerCounts) latencyBuckets() []uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(locality.Trim(c.latency.Counts[:]))
-}
-
-func (c *callerCounts) register(reg *prometheus.Registry) {
-	desc := prometheus.NewDesc("mortise_node_acquires_total",
-		"Acquires granted without waiting, by the region of the caller's gateway.", []string{"caller_region"}, nil)
-	reg.MustRegister(collector{desc, func(ch chan<- prometheus.Metric) {
-		for region, n := range c.totals() {
-			ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(n), region)
-		}
-	}})
 }

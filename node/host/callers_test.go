@@ -32,11 +32,12 @@ func TestCallersOfGateways(t *testing.T) {
 		}
 		n.recordCallers(s, &nodev1.ExchangeRequest{Callers: sample})
 	}
-	if got := fmt.Sprint(n.regionRTTs()); got != "map[us:81ms]" {
-		t.Errorf("got RTTs %s, want 81 ms to us", got)
+	if got := n.regionRTTs(); len(got) != 1 || got[0].Region != "us" || got[0].RttUs != 81_000 {
+		t.Errorf("got RTTs %v, want 81 ms to us", got)
 	}
 	acquires := map[string]uint64{}
-	for _, c := range n.callers.report(n.proc.uptime()).Counts {
+	counts, _ := n.callers.report(n.proc.uptime())
+	for _, c := range counts {
 		acquires[c.Prefix+c.Region] = c.Acquires
 	}
 	if got := fmt.Sprint(acquires); got != "map[a/:3 a/eu:3 a/us:6]" {
@@ -48,8 +49,9 @@ func TestCallersOfGateways(t *testing.T) {
 	for i := range 2 * maxCallerRegions {
 		n.callers.add(0, fmt.Sprint("region", i), sample)
 	}
+	counts, _ = n.callers.report(0)
 	if got := n.callers.totals(); len(got) != maxCallerRegions+1 || got[otherRegions] != 3*(maxCallerRegions+3) ||
-		len(n.callers.report(0).Counts) > locality.MaxPairs {
+		len(counts) > locality.MaxPairs {
 		t.Errorf("got %d regions and %d acquires in the overflow label", len(got), got[otherRegions])
 	}
 }

@@ -1,12 +1,16 @@
 package host
 
 import (
-	"slices"
+	"cmp"
 	"sync/atomic"
 	"time"
 
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
+	"github.com/mortise-lock/mortise/placement/observe/scrape"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 const (
@@ -19,40 +23,68 @@ const (
 // healthMonitor exports the cluster's health as metrics, and records its history. An evaluation queries every node, so
 // only the nodes with a replica of the meta shard run it. They do so whether or not that shard has a leader.
 type healthMonitor struct {
-	n      *Node
-	latest atomic.Pointer[healthSample]
+	n           *Node
+	latest      atomic.Pointer[healthSample]
+	unavailable prometheus.Counter
 }
 
 type healthSample struct {
 	*placementv1.Health
-	taken time.Time
+	taken    time.Time
+	name     string
+	findings map[diagnosis.Kind]int
 }
 
-// newHealthMonitor registers the metrics, which are absent until the first evaluation.
+// exportedFindings are the kinds of findings that no other metric shows.
+var exportedFindings = []diagnosis.Kind{
+	diagnosis.ClockSkew, diagnosis.OperationStuck, diagnosis.WrongClusterKey, diagnosis.Quarantined, diagnosis.OldCopy,
+}
+
+// newHealthMonitor registers the metrics, whose gauges are absent until the first evaluation.
 func newHealthMonitor(n *Node) *healthMonitor {
-	m := &healthMonitor{n: n}
-	m.gauge("state", "Cluster health: 1 healthy, 2 degraded, 3 unavailable.",
-		func(h *healthSample) int { return int(h.State) })
-	m.gauge("nodes_down", "Nodes that do not respond.", func(h *healthSample) int { return len(h.NodesDown) })
-	m.gauge("shards_unavailable", "Shards without a leader or a quorum.",
-		func(h *healthSample) int { return len(h.ShardsWithoutLeader) + len(h.ShardsWithoutQuorum) })
-	m.gauge("shards_under_replicated", "Available shards with a voter down or fewer voters than their target.",
-		func(h *healthSample) int { return len(h.ShardsUnderReplicated) })
-	m.gauge("shards_lagging", "Otherwise healthy shards with a voter that is behind.",
-		func(h *healthSample) int { return len(h.ShardsLagging) })
-	m.gauge("balancer_paused", "1 while an admin has paused the balancer.", func(h *healthSample) int {
-		return int(boolValue(h.BalancerPaused))
-	})
+	m := &healthMonitor{n: n, unavailable: prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "mortise_cluster_unavailable_seconds_total",
+		Help: "Time between consecutive evaluations in which this node found the cluster unavailable.",
+	})}
+	n.proc.cfg.Registry.MustRegister(m.unavailable, scrape.Func(func(to scrape.Metrics) {
+		h := cmp.Or(m.latest.Load(), &healthSample{Health: new(placementv1.Health)})
+		h.export(to.If(time.Since(h.taken) < maxHealthAge))
+	}))
 	return m
 }
 
-func (m *healthMonitor) gauge(name, help string, value func(*healthSample) int) {
-	desc := prometheus.NewDesc("mortise_cluster_"+name, help, nil, nil)
-	m.n.proc.cfg.Registry.MustRegister(collector{desc, func(ch chan<- prometheus.Metric) {
-		if h := m.latest.Load(); h != nil && time.Since(h.taken) < maxHealthAge {
-			ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(value(h)))
-		}
-	}})
+func (h *healthSample) export(m scrape.Metrics) {
+	m.Prefix = "mortise_cluster_"
+	m.Add("nodes", "Nodes in the placement map.", h.Nodes)
+	m.Add("state", "Cluster health: 1 healthy, 2 degraded, 3 unavailable.", h.State)
+	m.Add("nodes_down", "Nodes that do not respond.", len(h.NodesDown))
+	m.Add("shards_unavailable", "Shards without a leader or a quorum.",
+		len(h.ShardsWithoutLeader)+len(h.ShardsWithoutQuorum))
+	m.Add("shards_under_replicated", "Available shards with a voter down or fewer voters than their target.",
+		len(h.ShardsUnderReplicated))
+	m.Add("shards_at_risk", "Available shards that lose their quorum if one more node fails.", len(h.ShardsAtRisk))
+	m.Add("shards_lagging", "Otherwise healthy shards with a voter that is behind.", len(h.ShardsLagging))
+	m.Add("balancer_paused", "1 while an admin has paused the balancer.", h.BalancerPaused)
+	m.Labeled("info", "The cluster's name, or its ID if it has none.", "cluster_name")(1, h.name)
+	findings := m.Labeled("findings",
+		"Findings of cluster diagnose. Only the meta shard's leader counts stuck operations.", "finding")
+	for _, kind := range exportedFindings {
+		findings(h.findings[kind], string(kind))
+	}
+}
+
+func (m *healthMonitor) sample(st *placementv1.ClusterStatusResponse) *healthSample {
+	h := &healthSample{
+		Health: st.Health, taken: time.Now(), name: cmp.Or(placement.ClusterName(st.Map), st.Map.ClusterId),
+		findings: map[diagnosis.Kind]int{},
+	}
+	state := diagnosis.State{Now: time.UnixMilli(st.UnixMs), Cluster: st}
+	// This fails unless the placement driver runs here.
+	state.Placement, _ = m.n.driver.PlacementStatus(m.n.proc.ctx, new(placementv1.PlacementStatusRequest))
+	for _, f := range diagnosis.Findings(state) {
+		h.findings[f.Kind]++
+	}
+	return h
 }
 
 func (m *healthMonitor) evaluate() {
@@ -60,14 +92,16 @@ func (m *healthMonitor) evaluate() {
 		return
 	}
 	if st, err := (placementService{n: m.n}).ClusterStatus(m.n.proc.ctx, nil); err == nil && m.n.proc.ctx.Err() == nil {
-		m.latest.Store(&healthSample{st.Health, time.Now()})
+		const unavailable = placementv1.HealthState_HEALTH_STATE_UNAVAILABLE
+		last := m.latest.Swap(m.sample(st))
+		if last != nil && last.State == unavailable && st.Health.State == unavailable {
+			m.unavailable.Add(min(time.Since(last.taken), maxHealthAge).Seconds())
+		}
 		m.n.history.add(time.Now(), st)
 	}
 }
 
 func (n *Node) hostsMetaShard() bool {
-	self, shards := n.member.Load(), n.maps.get().GetShards()
-	return self != nil && len(shards) > 0 && slices.ContainsFunc(shards[0].Replicas, func(r *placementv1.Replica) bool {
-		return r.Node == uint64(self.node)
-	})
+	self := n.member.Load()
+	return self != nil && placement.ReplicaOn(placement.ShardByID(n.maps.get(), 0), uint64(self.node)) != nil
 }

@@ -6,13 +6,17 @@ import (
 	"runtime"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/mortise-lock/mortise/node/driver"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
-	"github.com/mortise-lock/mortise/proto/connlimit"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
+	"github.com/mortise-lock/mortise/placement/observe/monitor"
+	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
+	"github.com/mortise-lock/mortise/proto/bootclock"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/prometheus/client_golang/prometheus"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 // Config configures a node. Name, DataDir, Listen and OnFatal are required.
@@ -33,15 +37,20 @@ type Config struct {
 	// optional, and must be safe for concurrent use.
 	Certificates func() []*placementv1.Certificate
 	DebugFiles   func() map[string][]byte
+	// Memory, if set, returns the process's memory use, or nil if it has no limit. The limit must not change. It must
+	// be safe for concurrent use, and the node does not modify its result.
+	Memory func() *placementv1.MemoryStatus
+	// Process describes the process. It is optional, and must be safe for concurrent use.
+	Process func() *placementv1.ProcessStatus
 	// OnPolicy, if set, is called with the access policy, or nil, of each new map. It must not block.
 	OnPolicy func(*placementv1.Policy)
 	// ClusterKeys are compared with those of gateways and joining nodes, to detect a mismatch.
 	ClusterKeys *clusterkey.Ring
 	// GatewayAddress and HTTPAddress are the advertised addresses of the embedded gateway, if there is one.
 	GatewayAddress, HTTPAddress string
-	// TokenFloor is the lower bound for the fencing tokens of a cluster initialized through this node. The default is
-	// placement.TokenClock of the current time.
-	TokenFloor uint64
+	// LeaseFile, if set, is a path outside DataDir. The node records there how long its leases can last, and delays the
+	// init of a cluster that replaces its own.
+	LeaseFile string
 	// ServerTLS secures the listener and ClientTLS the connections to peers. Nil disables TLS.
 	ServerTLS, ClientTLS *tls.Config
 	// PeerLimiter and GossipLimiter, if set, limit the connections that have not proved to come from a peer.
@@ -49,6 +58,8 @@ type Config struct {
 	Version                    string
 	Logger                     *slog.Logger
 	Registry                   *prometheus.Registry
+	// Monitor, if set, receives the teams' statistics and the samples of the shared resources.
+	Monitor *monitor.Monitor
 	// Workers is the number of workers. The default is half of GOMAXPROCS: workers use about a third of a node's CPU
 	// time, and fewer workers produce larger batches.
 	Workers int
@@ -57,12 +68,18 @@ type Config struct {
 	OnFatal func(error)
 	// Snapshots overrides the default snapshot policy.
 	Snapshots worker.SnapshotPolicy
+	// WorkerLimits and ShardLimits override the default limits. ShardLimits apply to new shards, and must be equal on
+	// all nodes.
+	WorkerLimits worker.Limits
+	ShardLimits  shard.Limits
 	// Store has options for the log store. Its FS is also used for snapshots. Open overwrites Dir, Logger and the
 	// callbacks.
 	Store disk.Options
 
-	// now overrides bootTime in tests.
+	// now overrides bootclock.Now in tests. That clock also runs during a suspend, which thus counts as a pause.
 	now func() worker.Time
+	// wall overrides time.Now in tests, where clocks are compared.
+	wall func() time.Time
 	// cloneTimeout overrides cloneProbeTimeout in tests.
 	cloneTimeout time.Duration
 	// driverHook modifies the placement driver's environment in tests.
@@ -85,8 +102,20 @@ func (cfg *Config) setDefaults() {
 	if cfg.Registry == nil {
 		cfg.Registry = prometheus.NewRegistry()
 	}
+	if cfg.Monitor == nil {
+		cfg.Monitor = monitor.New(monitor.Config{Server: cfg.Name, Logger: cfg.Logger})
+	}
 	if cfg.Certificates == nil {
 		cfg.Certificates = func() []*placementv1.Certificate { return nil }
+	}
+	if cfg.Memory == nil {
+		cfg.Memory = func() *placementv1.MemoryStatus { return nil }
+	}
+	if cfg.Process == nil {
+		cfg.Process = func() *placementv1.ProcessStatus { return nil }
+	}
+	if cfg.wall == nil {
+		cfg.wall = time.Now
 	}
 	if cfg.OnPolicy == nil {
 		cfg.OnPolicy = func(*placementv1.Policy) {}
@@ -98,6 +127,6 @@ func (cfg *Config) setDefaults() {
 		cfg.Workers = max(1, runtime.GOMAXPROCS(0)/2)
 	}
 	if cfg.now == nil {
-		cfg.now = bootTime
+		cfg.now = bootclock.Now
 	}
 }

@@ -57,7 +57,7 @@ func withStalledDisk(t *testing.T, giveUp time.Duration) (c *testCluster, m *pla
 		}
 	})
 	m = c.init(6)
-	i = int(c.nodes[0].leaders.get(1).Leader) - 1
+	i = c.leader()
 	d = disks[i]
 	t.Cleanup(d.resume)
 	d.stalled.Store(true)
@@ -71,7 +71,7 @@ func healthOf(t *testing.T, n *Node) healthpb.HealthCheckResponse_ServingStatus 
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	r, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{})
 	if err != nil {
@@ -96,7 +96,7 @@ func metric(t *testing.T, n *Node, name string) float64 {
 	return 0
 }
 
-// A node with a stalled disk becomes unready, gives up its leaderships, and recovers with the disk (trap T12).
+// A node with a stalled disk becomes unready, gives up its leaderships, and recovers with the disk.
 func TestDiskStall(t *testing.T) {
 	t.Parallel()
 	c, m, i, d := withStalledDisk(t, time.Hour)
@@ -104,12 +104,11 @@ func TestDiskStall(t *testing.T) {
 	c.eventually("the node reports the stall", func() bool {
 		return strings.Contains(n.Unready(), "the disk is stalled")
 	})
-	if n.Ready() || healthOf(t, n) != healthpb.HealthCheckResponse_NOT_SERVING {
-		t.Error("the node is still ready")
-	}
-	if s := metric(t, n, "disk_stalled_seconds"); s < 0.3 {
-		t.Errorf("got a stall of %v s, want at least 0.3", s)
-	}
+	// The health service is updated after Unready.
+	c.eventually("the node is not ready, with a stall of at least 0.3 s", func() bool {
+		return !n.Ready() && healthOf(t, n) == healthpb.HealthCheckResponse_NOT_SERVING &&
+			metric(t, n, "disk_stalled_seconds") >= 0.3
+	})
 	c.eventually("all nodes agree that the leaders have moved", func() bool {
 		for _, at := range c.nodes {
 			for _, s := range m.Shards {
@@ -125,10 +124,10 @@ func TestDiskStall(t *testing.T) {
 		g.register(s.Id, 1)
 	}
 	d.resume()
-	c.eventually("ready again", n.Ready)
-	if healthOf(t, n) != healthpb.HealthCheckResponse_SERVING || metric(t, n, "disk_stalled_seconds") != 0 {
-		t.Error("the node's health did not recover")
-	}
+	c.eventually("the node's health recovers", func() bool {
+		return n.Ready() && healthOf(t, n) == healthpb.HealthCheckResponse_SERVING &&
+			metric(t, n, "disk_stalled_seconds") == 0
+	})
 	if metric(t, n, "slow_file_operations_total") == 0 {
 		t.Error("no slow operation was counted")
 	}
@@ -138,12 +137,12 @@ func TestDiskStall(t *testing.T) {
 // After a permanent stall, the node reports one fatal error and closes its listener.
 func TestPermanentDiskStall(t *testing.T) {
 	t.Parallel()
-	c, m, i, _ := withStalledDisk(t, 3*time.Second)
+	c, m, i, _ := withStalledDisk(t, 10*time.Second) // the other nodes' real disks must stay below this timeout
 	n := c.nodes[i]
 	var err error
 	select {
 	case err = <-c.fatal:
-	case <-time.After(30 * time.Second):
+	case <-time.After(time.Minute):
 		t.Fatal("the node did not stop")
 	}
 	if !errors.Is(err, disk.ErrStalled) || !strings.Contains(err.Error(), n.proc.cfg.DataDir) {
@@ -152,10 +151,14 @@ func TestPermanentDiskStall(t *testing.T) {
 	if n.Ready() {
 		t.Error("the node is still ready")
 	}
-	if conn, err := net.Dial("tcp", n.Address()); err == nil {
-		conn.Close()
-		t.Error("the node still accepts connections")
-	}
+	// The node reports the error after disconnectTimeout even if its listener is not closed yet.
+	c.eventually("the node refuses connections", func() bool {
+		conn, err := net.Dial("tcp", n.Address())
+		if err == nil {
+			conn.Close()
+		}
+		return err != nil
+	})
 	g := &testGateway{c: c}
 	for _, s := range m.Shards[1:] {
 		g.register(s.Id, 1)

@@ -29,7 +29,7 @@ func (n *Node) dispatch(l *loop, out *worker.Output) {
 	if len(out.Leaders) > 0 {
 		hints := n.leaders.update(out.Leaders)
 		if slices.ContainsFunc(out.Leaders, func(c worker.LeaderChange) bool { return c.Shard == 0 }) {
-			mb.driver.Wake()
+			n.driver.Wake()
 		}
 		n.gateways.broadcastLeaders(hints)
 		n.updateHealth()
@@ -37,32 +37,24 @@ func (n *Node) dispatch(l *loop, out *worker.Output) {
 	for _, s := range out.MigrationSteps {
 		mb.relay.send(l, s)
 	}
-	for _, d := range out.MigrationStepsDone {
-		mb.workers.calls.complete(d.ID, d)
-	}
 	for i := range out.Snapshots {
 		n.storage.snapshots.writeAsync(l, out.Snapshots[i])
 	}
 	for _, f := range out.RemoveFiles {
 		n.storage.snapshots.removeAsync(f)
 	}
-	for _, t := range out.Transfers {
-		mb.workers.calls.complete(t.ID, t)
-	}
 	if out.Map != nil {
 		n.maps.set(out.Map) // before the proposals complete, so that their callers see the change
 	}
-	for _, p := range out.MapProposed {
-		mb.workers.calls.complete(p.ID, p)
+	for _, r := range out.Results {
+		mb.workers.complete(r)
 	}
-	for _, m := range out.MembersSet {
-		mb.workers.calls.complete(m.ID, m)
+	for i := range out.Losses {
+		n.losses.add(time.Now(), out.Losses[i].Records())
+		n.proc.cfg.Monitor.Lost(out.Losses[i].Shard, &out.Losses[i].Loss)
 	}
-	for _, m := range out.MigrationProgress {
-		mb.workers.calls.complete(m.ID, m)
-	}
-	if len(out.Losses) > 0 {
-		n.losses.add(time.Now(), out.Losses)
+	for _, w := range out.Waits {
+		n.proc.cfg.Monitor.Waited(w.Account, w.Name, w.Duration)
 	}
 	for _, g := range out.Logs {
 		n.proc.log.Log(context.Background(), slog.Level(g.Level), g.Message, append([]any{"shard", uint32(g.Shard)},

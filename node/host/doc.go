@@ -8,8 +8,8 @@
 // gossip, or waits to be bootstrapped by `mortise server init`.
 //
 // A replica that has lost its votes must never run again under its ID. So an empty directory always gets a new
-// node ID, even under a known name (join.go, docs/design/recovery.md). A node exits if a leader proves that its
-// directory was rolled back (quarantine.go), or if an earlier process has the same identity (identity.go).
+// node ID, even under a known name (join.go, docs/internals/recovery.md). A node exits if a peer proves that its
+// directory was rolled back (witness.go, quarantine.go), or if an earlier process has the same identity (identity.go).
 //
 // # Goroutines
 //
@@ -17,5 +17,5 @@
 // Node.dispatch executes its output without waiting for the disk or the network. Each gateway stream has a reader and a
 // writer. Snapshot writes and migration steps run in short-lived goroutines.
 //
-// The metrics are listed in docs/metrics.md.
+// The metrics are listed in docs/reference/metrics.md.
 package host

@@ -3,34 +3,35 @@ package host
 import (
 	"context"
 
+	"google.golang.org/grpc"
+
 	"github.com/mortise-lock/mortise/node/driver"
-	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"google.golang.org/grpc"
 )
 
 // newDriver connects a placement driver to the node. Its calls to the local node bypass gRPC.
-func newDriver(n *Node, id disk.Identity) *driver.Driver {
+func newDriver(n *Node) *driver.Driver {
 	poll := peerCall(n, peerService.Load, nodev1.PeerServiceClient.Load)
 	env := driver.Env{
-		Node: id.NodeID,
 		Term: n.leaders.metaTerm,
 		Map:  n.maps.watch,
 		Propose: func(ctx context.Context, c placement.Command) (*placementv1.Map, error) {
-			return n.member.Load().proposer.propose(ctx, c)
+			if mb := n.member.Load(); mb != nil {
+				return mb.proposer.propose(ctx, c)
+			}
+			return nil, driver.ErrNotLeader
 		},
 		Load: func(ctx context.Context, node uint64) (*nodev1.LoadResponse, error) {
-			return poll(ctx, node, &nodev1.LoadRequest{ClusterId: id.ClusterID})
+			return poll(ctx, node, &nodev1.LoadRequest{ClusterId: n.clusterID()})
 		},
 		SetMembers:     peerCall(n, peerService.SetMembers, nodev1.PeerServiceClient.SetMembers),
 		DriveMigration: peerCall(n, peerService.DriveMigration, nodev1.PeerServiceClient.DriveMigration),
 		CountNames:     peerCall(n, peerService.CountNames, nodev1.PeerServiceClient.CountNames),
-		Transfer: func(ctx context.Context, node uint64, shard uint32, to uint64) error {
-			q := &placementv1.TransferLeaderRequest{Shard: shard, ToNode: to}
-			if node == id.NodeID {
+		Transfer: func(ctx context.Context, node uint64, q *placementv1.TransferLeaderRequest) error {
+			if worker.NodeID(node) == n.member.Load().node {
 				_, err := n.member.Load().workers.transferLeader(ctx, q)
 				return err
 			}
@@ -38,7 +39,8 @@ func newDriver(n *Node, id disk.Identity) *driver.Driver {
 			_, err := client.TransferLeader(markForwarded(ctx), q)
 			return err
 		},
-		Logger: n.proc.log,
+		ClusterStatus: placementService{n: n}.ClusterStatus,
+		Logger:        n.proc.log,
 	}
 	if n.proc.cfg.driverHook != nil {
 		n.proc.cfg.driverHook(&env)
@@ -50,7 +52,7 @@ func newDriver(n *Node, id disk.Identity) *driver.Driver {
 // remoteCall, over gRPC, for the others.
 func peerCall[Q, R any](n *Node, localCall func(peerService, context.Context, Q) (R, error),
 	remoteCall func(nodev1.PeerServiceClient, context.Context, Q, ...grpc.CallOption) (R, error),
-) func(context.Context, uint64, Q) (R, error) {
+) driver.PeerCall[Q, R] {
 	return func(ctx context.Context, node uint64, q Q) (R, error) {
 		if worker.NodeID(node) == n.member.Load().node {
 			return localCall(peerService{n: n}, ctx, q)

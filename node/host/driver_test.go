@@ -1,7 +1,9 @@
 package host
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -66,9 +68,9 @@ func (p *driverClock) install(env *driver.Env) {
 		defer begin()()
 		return members(ctx, node, q)
 	}
-	env.Transfer = func(ctx context.Context, node uint64, shard uint32, to uint64) error {
+	env.Transfer = func(ctx context.Context, node uint64, q *placementv1.TransferLeaderRequest) error {
 		defer begin()()
-		return transfer(ctx, node, shard, to)
+		return transfer(ctx, node, q)
 	}
 }
 
@@ -100,7 +102,7 @@ func (c *testCluster) placementStatus() (r *placementv1.PlacementStatusResponse)
 				continue
 			}
 			var err error
-			if r, err = (placementService{n: n}).PlacementStatus(c.t.Context(),
+			if r, err = adminOf(n).PlacementStatus(c.t.Context(),
 				&placementv1.PlacementStatusRequest{}); err == nil {
 				return true
 			}
@@ -164,7 +166,7 @@ func TestJoinDrainDecommission(t *testing.T) {
 	check()
 
 	state := func(node uint64, s placementv1.NodeState) error {
-		_, err := placementService{n: added}.SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{
+		_, err := adminOf(added).SetNodeState(t.Context(), &placementv1.SetNodeStateRequest{
 			Node: node, State: s, Actor: "alice", Reason: "kernel",
 		})
 		return err
@@ -204,9 +206,9 @@ func TestDeadNodeIsReplaced(t *testing.T) {
 	check := c.holdLocks(c.init(3))
 	c.logEventsOnFailure()
 	c.eventually("replace_after is set", func() bool {
-		r, err := placementService{n: c.nodes[1]}.UpdateBalance(t.Context(),
-			&placementv1.UpdateBalanceRequest{ReplaceAfterMs: new(uint64(10_000))})
-		return err == nil && r.Balance.ReplaceAfterMs == 10_000 && r.Balance.MaxOperators > 0
+		r, err := adminOf(c.nodes[1]).UpdateSettings(t.Context(),
+			balanceUpdate(&placementv1.Balance{ReplaceAfterMs: 10_000}))
+		return err == nil && r.Settings.Balance.ReplaceAfterMs == 10_000
 	})
 	if err := c.nodes[0].Kill(); err != nil {
 		t.Fatal(err)
@@ -218,7 +220,7 @@ func TestDeadNodeIsReplaced(t *testing.T) {
 	})
 	check()
 	c.eventually("the dead node is decommissioning", func() bool {
-		_, err := placementService{n: c.nodes[1]}.SetNodeState(t.Context(),
+		_, err := adminOf(c.nodes[1]).SetNodeState(t.Context(),
 			&placementv1.SetNodeStateRequest{Node: 1, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING})
 		return err == nil
 	})
@@ -244,14 +246,16 @@ func TestMoveSurvivesDriverFailover(t *testing.T) {
 	check := c.holdLocks(m)
 	c.logEventsOnFailure()
 	c.eventually("the balancer is paused", func() bool {
-		_, err := placementService{n: c.nodes[0]}.UpdateBalance(t.Context(),
-			&placementv1.UpdateBalanceRequest{PausedBy: new("alice"), PauseReason: new("test")})
+		_, err := adminOf(c.nodes[0]).UpdateSettings(t.Context(),
+			balanceUpdate(&placementv1.Balance{PausedBy: "alice", PauseReason: "test"}))
 		return err == nil
 	})
 	drivers := map[uint64]bool{}
 	for range 3 {
-		m = c.nodes[0].maps.get()
-		s := placement.ShardByID(m, 1)
+		c.eventually("shard 1 has three replicas", func() bool { // this node's map may predate the last move's end
+			m = c.nodes[0].maps.get()
+			return len(placement.ShardByID(m, 1).Replicas) == 3
+		})
 		from, to := uint64(0), uint64(0)
 		for _, n := range m.Nodes { // zone a has two nodes
 			if n.Zone == "a" && hosted(c.nodes[n.Id-1], 1) != "" {
@@ -261,7 +265,7 @@ func TestMoveSurvivesDriverFailover(t *testing.T) {
 			}
 		}
 		c.eventually("the move has started", func() bool {
-			r, err := placementService{n: c.nodes[0]}.MoveReplica(t.Context(),
+			r, err := adminOf(c.nodes[0]).MoveReplica(t.Context(),
 				&placementv1.MoveReplicaRequest{Shard: 1, FromNode: from, ToNode: to, Actor: "alice"})
 			return err == nil && r.Operator > 0
 		})
@@ -283,9 +287,6 @@ func TestMoveSurvivesDriverFailover(t *testing.T) {
 		c.eventually("the replica has moved", func() bool {
 			return hosted(c.nodes[from-1], 1) == "" && hosted(c.nodes[to-1], 1) != ""
 		})
-		if len(s.Replicas) != 3 {
-			t.Fatalf("shard 1 has %v", s.Replicas)
-		}
 		check()
 	}
 	if len(drivers) < 2 {
@@ -301,7 +302,7 @@ func TestSingleNodeClusterMoves(t *testing.T) {
 	c.logEventsOnFailure()
 	c.add()
 	c.eventually("node 1 is decommissioning", func() bool {
-		_, err := placementService{n: c.nodes[1]}.SetNodeState(t.Context(),
+		_, err := adminOf(c.nodes[1]).SetNodeState(t.Context(),
 			&placementv1.SetNodeStateRequest{Node: 1, State: placementv1.NodeState_NODE_STATE_DECOMMISSIONING})
 		return err == nil
 	})
@@ -340,6 +341,8 @@ func TestAddressReuse(t *testing.T) {
 	c := newTestClusterOf(t, 3, func(i int, cfg *Config) {
 		if i == 3 {
 			cfg.Listen = again
+		} else {
+			cfg.Listen = reusableAddress()
 		}
 	})
 	c.init(1)
@@ -353,12 +356,17 @@ func TestAddressReuse(t *testing.T) {
 			}
 			return i >= 0
 		})
-		_, err := lead.member.Load().proposer.propose(t.Context(), placement.AddNode{
-			Nonce: 7, Name: "copy", Address: again, Region: "eu", Zone: "a",
-		})
+		_, err := lead.member.Load().proposer.propose(t.Context(), &placementv1.AddNodeCommand{Node: &placementv1.Node{
+			JoinNonce: 7, Name: "copy", Address: again, Region: "eu", Zone: "a",
+		}})
 		return err
 	}
-	if err := join(); status.Code(err) != codes.InvalidArgument {
+	var err error
+	c.eventually("a leader decides on the join", func() bool {
+		err = join()
+		return !errors.Is(err, driver.ErrNotLeader) && status.Code(err) != codes.Unavailable
+	})
+	if status.Code(err) != codes.InvalidArgument {
 		t.Errorf("joining at a live node's address: got %v, want INVALID_ARGUMENT", err)
 	}
 	if err := c.nodes[2].Kill(); err != nil {
@@ -371,4 +379,16 @@ func TestAddressReuse(t *testing.T) {
 		placement.NodeByID(m, 3).GetAddress() == again {
 		t.Errorf("got address %s, want %s reassigned to node 4; nodes: %v", n.Address(), again, m.Nodes)
 	}
+}
+
+// balanceUpdate returns the command that replaces the balancer's settings.
+func balanceUpdate(b *placementv1.Balance) *placementv1.UpdateSettingsRequest {
+	return &placementv1.UpdateSettingsRequest{
+		Settings: &placementv1.Settings{Balance: b}, Actor: cmp.Or(b.PausedBy, "ann"),
+	}
+}
+
+// adminOf returns a client of n, whose calls pass through the interceptor that forwards them.
+func adminOf(n *Node) placementv1.PlacementServiceClient {
+	return placementv1.NewPlacementServiceClient(n.peers.conns.Conn(n.Address()))
 }

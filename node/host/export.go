@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/relay"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/relay"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )

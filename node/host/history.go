@@ -7,12 +7,14 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/history"
+	"github.com/mortise-lock/mortise/placement/observe/history"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
+
+type placementClient = placementv1.PlacementServiceClient
 
 // A node's status repeats its last losses for several health intervals, so that a missed sample drops none.
 const (

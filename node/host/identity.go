@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/proto/await"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
@@ -88,8 +89,8 @@ func (c *identityChecker) checkName(m *placementv1.Map) error {
 // checkSeeds stops a newly started node whose configured gossip seeds belong to another cluster. Nodes of another
 // cluster that are not seeds are ignored, so that only the misconfigured node exits.
 func (c *identityChecker) checkSeeds() {
-	for c.proc.uptime() < seedCheckPeriod && receive(c.proc.ctx, time.After(seedCheckInterval)) {
-		for _, g := range c.peers.gossip.Members() {
+	for c.proc.uptime() < seedCheckPeriod && await.Sleep(c.proc.ctx, seedCheckInterval) {
+		for _, g := range append(c.peers.gossip.Members(), c.peers.gossip.Strangers()...) {
 			if g.ClusterID == "" || g.ClusterID == c.maps.get().ClusterId ||
 				!slices.Contains(c.proc.cfg.Gossip.Join, g.Gossip) {
 				continue

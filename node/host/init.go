@@ -12,12 +12,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
+
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/proto/await"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // initializer coordinates `mortise server init`: it plans a new cluster and bootstraps its nodes. The init plan holds
@@ -49,7 +50,7 @@ func (in *initializer) run(ctx context.Context, q *placementv1.InitRequest) (*pl
 			return nil, status.Errorf(codes.AlreadyExists, "cluster %s is already initialized, with %d nodes "+
 				"and %d shards", m.ClusterId, len(m.Nodes), len(m.Shards)-1)
 		}
-		if plan, err = in.newPlan(q); err == nil && q.From != nil {
+		if plan, err = in.newPlan(ctx, q); err == nil && q.From != nil {
 			err = in.checkStopped(ctx, q.From)
 		}
 		if err != nil {
@@ -145,11 +146,11 @@ func checkRetry(p *nodev1.InitPlan, q *placementv1.InitRequest) error {
 		mismatch = fmt.Sprintf("nodes is %d, but the plan has %d", *q.Nodes, len(p.Map.Nodes))
 	case q.Shards != nil && *q.Shards != shards:
 		mismatch = fmt.Sprintf("shards is %d, but the plan has %d per region", *q.Shards, shards)
-	case q.GetReplicas() != 0 && int(*q.Replicas) != replicas:
+	case q.GetReplicas() != 0 && *q.Replicas != replicas:
 		mismatch = fmt.Sprintf("replicas is %d, but the plan has %d", *q.Replicas, replicas)
 	case q.From != nil && q.From.ClusterId != p.Map.PredecessorId:
 		mismatch = "the plan is not based on an export of cluster " + q.From.ClusterId
-	case q.GetTokenFloor() > p.TokenFloor, q.TokenFloor != nil && q.From == nil && *q.TokenFloor != p.TokenFloor:
+	case q.GetTokenFloor() > p.TokenFloor:
 		mismatch = fmt.Sprintf("token_floor is %d, but the plan has %d", *q.TokenFloor, p.TokenFloor)
 	default:
 		return nil
@@ -165,29 +166,19 @@ func pendingNodes(p *nodev1.InitPlan) []*placementv1.Node {
 	})
 }
 
-func (in *initializer) savePlan(p *nodev1.InitPlan) error {
-	b, err := proto.Marshal(p)
-	if err != nil {
-		return err
-	}
-	return in.storage.log.PutMeta(metaInit, b)
-}
+func (in *initializer) savePlan(p *nodev1.InitPlan) error { return in.storage.put(metaInit, p) }
 
 // loadPlan returns nil if no init plan is stored.
 func (in *initializer) loadPlan() (*nodev1.InitPlan, error) {
-	b, err := in.storage.log.Meta(metaInit)
-	if len(b) == 0 || err != nil {
-		return nil, err
-	}
 	p := new(nodev1.InitPlan)
-	if err := proto.Unmarshal(b, p); err != nil {
-		return nil, fmt.Errorf("decode the stored init plan: %w", err)
+	if err := in.storage.get(metaInit, p); err != nil || p.Map == nil {
+		return nil, err
 	}
 	return p, nil
 }
 
 // newPlan returns the init plan for a cluster of the current gossip members.
-func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, error) {
+func (in *initializer) newPlan(ctx context.Context, q *placementv1.InitRequest) (*nodev1.InitPlan, error) {
 	want, shards := uint32(3), int(q.GetShards())
 	if q.Nodes != nil {
 		want = *q.Nodes
@@ -204,18 +195,15 @@ func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, er
 	if err := placement.CheckReplicas(uint64(q.GetReplicas())); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	floor := in.proc.cfg.TokenFloor
-	if q.TokenFloor != nil {
-		floor = *q.TokenFloor
-	}
 	now := time.Now()
-	if floor = cmp.Or(floor, placement.TokenClock(now)); q.From != nil {
+	floor := cmp.Or(q.GetTokenFloor(), placement.TokenClock(now))
+	if q.From != nil {
 		floor = max(floor, placement.SuccessorTokenFloor(q.From, now))
 	}
 	if floor >= placement.MaxTokenFloor {
 		return nil, status.Errorf(codes.InvalidArgument, "token_floor must be below 2^52; %d is not", floor)
 	}
-	var infos []placement.NodeInfo
+	var infos []*placementv1.Node
 	var names []string
 	for _, g := range in.peers.gossip.Members() {
 		if g.ClusterID != "" {
@@ -223,9 +211,9 @@ func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, er
 				"node %s (%s) already belongs to cluster %s, which this node will join without an init; rerun an "+
 					"unfinished init against the node where it started", g.Name, g.Address, g.ClusterID)
 		}
-		infos = append(infos, placement.NodeInfo{
-			Name: g.Name, Address: g.Address, HTTPAddress: g.HTTPAddress, GatewayAddress: g.GatewayAddress,
-			Region: g.Region, Zone: g.Zone, Nonce: g.Nonce,
+		infos = append(infos, &placementv1.Node{
+			Name: g.Name, Address: g.Address, HttpAddress: g.HTTPAddress, GatewayAddress: g.GatewayAddress,
+			Region: g.Region, Zone: g.Zone, JoinNonce: g.Nonce,
 		})
 		names = append(names, g.Name)
 	}
@@ -238,14 +226,17 @@ func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, er
 			"joined so far: %d (%s), needed: %d; start the others and check their gossip.join",
 			len(infos), strings.Join(names, ", "), want)
 	}
-	var id [16]byte
-	if _, err := rand.Read(id[:]); err != nil {
-		return nil, status.Error(codes.Internal, err.Error())
+	bound, err := in.checkPredecessors(ctx, infos, q.DryRun)
+	if err != nil {
+		return nil, err
 	}
+	floor = max(floor, min(bound, placement.MaxTokenFloor))
+	var id [16]byte
+	_, _ = rand.Read(id[:]) // never fails
 	if q.Shards == nil {
 		shards = placement.DefaultShards(infos)
 	}
-	replicas := cmp.Or(q.GetReplicas(), q.From.GetBalance().GetReplicas())
+	replicas := cmp.Or(q.GetReplicas(), q.From.GetSettings().GetBalance().GetReplicas())
 	m, err := placement.InitialMap(hex.EncodeToString(id[:]), infos, shards, int(replicas))
 	if err == nil && q.From != nil {
 		m, err = placement.Import(m, q.From)
@@ -253,7 +244,7 @@ func (in *initializer) newPlan(q *placementv1.InitRequest) (*nodev1.InitPlan, er
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	m.TokenLead = placement.TokenLead(floor, now)
+	m.TokenLead, m.TokenMark = placement.TokenLead(floor, now), floor
 	return &nodev1.InitPlan{Map: m, TokenFloor: floor}, nil
 }
 
@@ -289,7 +280,7 @@ func (in *initializer) spreadLeaders(ctx context.Context, m *placementv1.Map) {
 				if _, err := target.TransferLeader(ctx, q); err == nil {
 					return
 				}
-				receive(ctx, time.After(spreadLeadersBackoff))
+				await.Sleep(ctx, spreadLeadersBackoff)
 			}
 		})
 	}

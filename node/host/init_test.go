@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
@@ -125,7 +125,7 @@ func TestRejectedJoinSuggestsNoInit(t *testing.T) {
 // planAt stores an init plan on a node, as if the init had been interrupted.
 func planAt(t *testing.T, n *Node) *nodev1.InitPlan {
 	t.Helper()
-	p, err := n.initializer.newPlan(&placementv1.InitRequest{Shards: new(uint32(2))})
+	p, err := n.initializer.newPlan(t.Context(), &placementv1.InitRequest{Shards: new(uint32(2))})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,7 +145,7 @@ func TestConflictingInitPlans(t *testing.T) {
 	q := &placementv1.InitRequest{Shards: new(uint32(2))}
 	for desc, q := range map[string]*placementv1.InitRequest{
 		"nodes": {Nodes: new(uint32(4))}, "shards": {Shards: new(uint32(3))},
-		"token_floor": {TokenFloor: new(uint64(7))},
+		"token_floor": {TokenFloor: new(uint64(1<<52 - 1))},
 		"replicas":    {Replicas: new(uint32(3))},
 	} {
 		if _, err := (placementService{n: c.nodes[2]}).Init(t.Context(), q); status.Code(err) != codes.Aborted ||
@@ -258,7 +258,7 @@ func TestBootstrapRetry(t *testing.T) {
 
 func mapOf(t *testing.T, cluster string) *placementv1.Map {
 	t.Helper()
-	m, err := placement.InitialMap(cluster, []placement.NodeInfo{{Name: "n1", Address: "127.0.0.1:1", Region: "eu"}}, 1,
+	m, err := placement.InitialMap(cluster, []*placementv1.Node{{Name: "n1", Address: "127.0.0.1:1", Region: "eu"}}, 1,
 		0)
 	if err != nil {
 		t.Fatal(err)

@@ -91,7 +91,14 @@ func TestRestoredDirectoryIsQuarantined(t *testing.T) {
 	})
 	c.shutDown(2)
 	c.runUntilFatal(old, func(*Node) {}, "lost entries that it acknowledged")
-	mustNotOpen(t, old, "move the directory away")
+	n, err := Open(old)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = n.Kill() }()
+	if q := n.status().Quarantine; n.clusterID() != "" || !strings.Contains(q.GetReason(), "lost entries") {
+		t.Errorf("after a restart the node is in cluster %q, and has set aside %v", n.clusterID(), q)
+	}
 	g.acquire(m, 1, "afterwards")
 }
 

@@ -7,26 +7,30 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/mortise-lock/mortise/node/internal/gossip"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/proto/await"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 const (
 	discoveryInterval = time.Second
 	discoveryTimeout  = time.Second
 	joinTimeout       = 5 * time.Second
+	// quietFailures is the number of attempts that may fail while an init or an election is in progress.
+	quietFailures = 15
 )
 
 // discover joins an empty node to the cluster that it finds through gossip. It stops the node if a live node of that
 // cluster has the same name. If that node is down, the placement driver decides whether this one replaces it.
 func (b *bootstrapper) discover() {
-	lastError := ""
-	for b.member() == nil && receive(b.proc.ctx, time.After(discoveryInterval)) {
+	lastError, failures := "", 0
+	for b.member() == nil && await.Sleep(b.proc.ctx, discoveryInterval) {
 		m, err := b.discoverMap()
 		if err := placement.CheckVersion(m); m != nil && err != nil {
 			b.proc.fatal(err)
@@ -35,21 +39,26 @@ func (b *bootstrapper) discover() {
 		switch conflicts := b.peers.gossip.NameConflicts(); {
 		case err != nil || m == nil:
 		case b.awaitsBootstrap(m):
-			err = fmt.Errorf("mortise server init has yet to bootstrap this node into cluster %s; if that command "+
-				"failed, rerun it against the same endpoint", m.ClusterId)
+			err = status.Errorf(codes.Unavailable, "mortise server init has yet to bootstrap this node into cluster "+
+				"%s; if that command failed, rerun it against the same endpoint", m.ClusterId)
 		default:
 			if i := slices.IndexFunc(conflicts, b.hasOwnName); i >= 0 && b.member() == nil {
-				b.proc.fatal(fmt.Errorf("cluster %s already has a node of this name: %v; configure a unique name and "+
+				b.proc.fatal(fmt.Errorf("cluster %s already has a node of this name: %v; if this node is meant for "+
+					"another cluster, correct gossip.join and the cluster key; otherwise configure a unique name and "+
 					"data_dir", m.ClusterId, conflicts[i]))
 				return
 			}
 			err = b.join(m.ClusterId)
 		}
-		if err != nil && b.proc.ctx.Err() == nil {
-			if text := status.Convert(err).Message(); text != lastError {
-				lastError = text
-				b.proc.log.Warn("failed to join the cluster; retrying", "error", text)
-			}
+		if err == nil || b.proc.ctx.Err() != nil {
+			continue
+		}
+		if failures++; status.Code(err) == codes.Unavailable && failures < quietFailures {
+			continue
+		}
+		if text := status.Convert(err).Message(); text != lastError {
+			lastError = text
+			b.proc.log.Warn("failed to join the cluster; retrying", "error", text)
 		}
 	}
 }
@@ -60,9 +69,8 @@ func (b *bootstrapper) hasOwnName(c gossip.NameConflict) bool { return c.Known.N
 func (b *bootstrapper) awaitsBootstrap(m *placementv1.Map) bool {
 	self := placement.NodeByNonce(m, b.nonce)
 	return self != nil && slices.ContainsFunc(m.Shards, func(s *placementv1.Shard) bool {
-		return slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool {
-			return r.Node == self.Id && !r.Learner
-		})
+		r := placement.ReplicaOn(s, self.Id)
+		return r != nil && !r.Learner
 	})
 }
 
@@ -104,9 +112,11 @@ func (b *bootstrapper) loadNonce() error {
 // join obtains a node ID from the cluster and starts the node.
 func (b *bootstrapper) join(cluster string) error {
 	q := &nodev1.JoinRequest{
-		ClusterId: cluster, Nonce: b.nonce, KeyCheck: b.proc.cfg.ClusterKeys.Keys().Check(),
-		Name: b.proc.cfg.Name, Region: b.proc.cfg.Region, Zone: b.proc.cfg.Zone,
-		Address: b.proc.address, GatewayAddress: b.proc.cfg.GatewayAddress, HttpAddress: b.proc.cfg.HTTPAddress,
+		ClusterId: cluster, KeyCheck: b.proc.cfg.ClusterKeys.Keys().Check(),
+		Node: &placementv1.Node{
+			JoinNonce: b.nonce, Name: b.proc.cfg.Name, Region: b.proc.cfg.Region, Zone: b.proc.cfg.Zone,
+			Address: b.proc.address, GatewayAddress: b.proc.cfg.GatewayAddress, HttpAddress: b.proc.cfg.HTTPAddress,
+		},
 	}
 	var r *nodev1.JoinResponse
 	err := status.Error(codes.Unavailable, "no node of the cluster is reachable")

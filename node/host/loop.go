@@ -5,13 +5,15 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/mortise-lock/mortise/node/eventloop"
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/proto/await"
 	"github.com/mortise-lock/mortise/proto/bootclock"
-	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Limits of a loop's inbox. The readers of gateway streams block when one is reached.
+// Limits of a loop's inbox. The readers of gateway streams block when one is reached. Each step empties the inbox.
 const (
 	maxInboxRequests       = 1 << 16
 	maxInboxRenewalBatches = 1 << 10
@@ -29,8 +31,6 @@ type loop struct {
 	notFull sync.Cond // signaled when the inbox is emptied or the loop ends
 	inbox   *worker.Input
 	calls   []func(*worker.Worker)
-	// backlog counts the requests taken from the inbox that the worker may still have queued.
-	backlog int
 	ended   bool
 	wake    chan struct{}
 	stop    chan struct{}
@@ -55,39 +55,31 @@ func newLoop(w *worker.Worker) *loop {
 // post calls the given function, under the lock, to add events to the input of the next step. It does nothing after the
 // loop has ended.
 func (l *loop) post(add func(*worker.Input)) {
+	l.postUnless(func(*worker.Input) bool { return false }, add)
+}
+
+// postUnless is like post, but blocks while the inbox is full.
+func (l *loop) postUnless(full func(*worker.Input) bool, add func(*worker.Input)) {
 	l.mu.Lock()
+	for !l.ended && full(l.inbox) {
+		l.notFull.Wait()
+	}
 	if !l.ended {
 		add(l.inbox)
 	}
 	l.mu.Unlock()
-	notify(l.wake)
+	await.Notify(l.wake)
 }
 
-// postRequests queues requests, and blocks while the inbox is full.
 func (l *loop) postRequests(rs []worker.Request) {
-	l.mu.Lock()
-	for len(l.inbox.Requests)+l.backlog >= maxInboxRequests && !l.ended {
-		l.notFull.Wait()
-	}
-	if !l.ended {
-		l.inbox.Requests = append(l.inbox.Requests, rs...)
-	}
-	l.mu.Unlock()
-	notify(l.wake)
+	l.postUnless(func(in *worker.Input) bool { return len(in.Requests) >= maxInboxRequests },
+		func(in *worker.Input) { in.Requests = append(in.Requests, rs...) })
 }
 
-// postRenewals queues renewals, and blocks while the inbox is full. Blocking harms no lease, since a worker with such a
-// backlog is not acknowledging renewals anyway.
+// postRenewals may block without harm to a lease, since a worker with such a backlog acknowledges no renewals anyway.
 func (l *loop) postRenewals(r worker.Renewals) {
-	l.mu.Lock()
-	for len(l.inbox.Renewals) >= maxInboxRenewalBatches && !l.ended {
-		l.notFull.Wait()
-	}
-	if !l.ended {
-		l.inbox.Renewals = append(l.inbox.Renewals, r)
-	}
-	l.mu.Unlock()
-	notify(l.wake)
+	l.postUnless(func(in *worker.Input) bool { return len(in.Renewals) >= maxInboxRenewalBatches },
+		func(in *worker.Input) { in.Renewals = append(in.Renewals, r) })
 }
 
 // call runs f between two steps and waits for it. It returns false if the loop has ended.
@@ -100,7 +92,7 @@ func (l *loop) call(f func(*worker.Worker)) bool {
 	}
 	l.calls = append(l.calls, func(w *worker.Worker) { f(w); close(ran) })
 	l.mu.Unlock()
-	notify(l.wake)
+	await.Notify(l.wake)
 	select {
 	case <-ran:
 		return true
@@ -143,7 +135,7 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 		}
 		l.mu.Lock()
 		in, calls := l.inbox, l.calls
-		l.inbox, l.calls, l.backlog = spare, nil, l.w.Backlog()+len(in.Requests)
+		l.inbox, l.calls = spare, nil
 		l.mu.Unlock()
 		l.notFull.Broadcast()
 
@@ -159,10 +151,16 @@ func (l *loop) run(proc *process, dispatch func(*loop, *worker.Output), stepSeco
 		in.Ticks = min(in.Ticks, eventloop.MaxTicksPerStep)
 		in.Draining = proc.draining.Load()
 		in.DiskStalled = proc.diskStall.Load() != nil
+		fit := proc.fitness.Load()
+		in.Impairment, in.LowOnSpace, in.SlowPeers = fit.impairment, fit.lowOnSpace, fit.slowPeers
+		in.LowOnMemory = nil
+		if m := proc.lowOnMemory.Load(); m != nil {
+			in.LowOnMemory = *m
+		}
 		l.w.Step(in, out)
 		dispatch(l, out)
 		l.repeaterMu.Lock()
-		l.repeater.Record(now+worker.Time(time.Since(wall)), in.Ticks, out.Messages)
+		l.repeater.Record(now+time.Since(wall), in.Ticks, out.Messages)
 		l.repeaterMu.Unlock()
 		for _, f := range calls {
 			f(l.w)

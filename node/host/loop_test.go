@@ -10,7 +10,7 @@ import (
 func TestStalledWorker(t *testing.T) {
 	c := newTestClusterOf(t, 3, func(_ int, cfg *Config) { cfg.Workers = 1 })
 	(&testGateway{c: c}).acquire(c.init(1), 1, "held")
-	lead := c.nodes[0].leaders.get(1).Leader
+	lead := worker.NodeID(c.leader() + 1)
 	n, other := c.nodes[lead-1], c.nodes[lead%3]
 	sent := &n.member.Load().transport.Stats.Sent
 	start := sent.Load()

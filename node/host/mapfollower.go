@@ -7,9 +7,9 @@ import (
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/relay"
+	"github.com/mortise-lock/mortise/placement/relay/paths"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/relay"
-	"github.com/mortise-lock/mortise/proto/relay/paths"
 )
 
 // pullMapTimeout bounds the call that fetches a newer map from a peer.

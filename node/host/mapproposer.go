@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mortise-lock/mortise/node/driver"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
@@ -25,51 +26,41 @@ type mapProposer struct {
 	workers *workerPool
 }
 
-// propose commits c and returns the resulting map. It returns FAILED_PRECONDITION if this node is not the leader,
-// INVALID_ARGUMENT if c violates a placement rule, ABORTED if it expects other settings, and UNAVAILABLE after
-// overload or an ambiguous result.
+// propose commits c and returns the resulting map. It returns driver.ErrNotLeader, INVALID_ARGUMENT if c violates a
+// placement rule, ABORTED if it conflicts with another admin's change, and UNAVAILABLE after overload or an ambiguous
+// result.
 func (p *mapProposer) propose(ctx context.Context, c placement.Command) (*placementv1.Map, error) {
 	if !p.leaders.get(0).Ready {
-		return nil, status.Error(codes.FailedPrecondition, "this node does not lead the meta shard")
+		return nil, driver.ErrNotLeader
 	}
 	if err := placement.CheckEnabled(p.maps.get(), c); err != nil {
-		return nil, status.Error(codes.InvalidArgument, err.Error())
+		return nil, driver.ErrorOf(err)
 	}
 	switch c := c.(type) {
-	case placement.AddNode:
-		if placement.NodeByNonce(p.maps.get(), c.Nonce) == nil { // not a retried join
-			p.reclaimAddress(ctx, c.Address, 0)
+	case *placementv1.AddNodeCommand:
+		if placement.NodeByNonce(p.maps.get(), c.Node.JoinNonce) == nil { // not a retried join
+			p.reclaimAddress(ctx, c.Node.Address, 0)
 		}
-	case placement.UpdateNode:
-		p.reclaimAddress(ctx, *cmp.Or(c.Address, new(string)), c.Node)
+	case *placementv1.UpdateNodeCommand:
+		p.reclaimAddress(ctx, c.GetAddress(), c.Node)
 	}
-	done, err := callWorker[worker.MapProposed](ctx, p.workers, 0, func(id uint64, in *worker.Input) {
-		in.MapProposals = append(in.MapProposals, worker.MapProposal{ID: id, Data: placement.EncodeCommand(c)})
-	})
+	done, err := p.workers.call(ctx, worker.Call{Propose: driver.RequestOf(ctx).Entry(c)})
 	switch {
 	case err != nil:
 		return nil, err
 	case done.Err == nil:
 		return done.Map, nil
 	case errors.Is(done.Err, worker.ErrNotLeader):
-		return nil, status.Error(codes.FailedPrecondition, done.Err.Error())
+		return nil, driver.ErrNotLeader
 	case errors.Is(done.Err, worker.ErrOutcomeUnknown), errors.Is(done.Err, worker.ErrOverloaded):
 		return nil, status.Error(codes.Unavailable, done.Err.Error())
-	case errors.Is(done.Err, placement.ErrSettingsChanged):
-		return nil, status.Error(codes.Aborted, done.Err.Error())
-	default:
-		return nil, status.Error(codes.InvalidArgument, done.Err.Error())
 	}
+	return nil, driver.ErrorOf(done.Err)
 }
 
-func (p *mapProposer) updateAddresses(ctx context.Context, q *nodev1.ReportRequest) (*nodev1.ReportResponse, error) {
-	m, err := p.propose(ctx, placement.UpdateNode{
-		Node: q.Node, Address: &q.Address, HTTPAddress: &q.HttpAddress, GatewayAddress: &q.GatewayAddress,
-	})
-	if err != nil {
-		return nil, err
-	}
-	return &nodev1.ReportResponse{Generation: m.Generation}, nil
+func (p *mapProposer) updateNode(ctx context.Context, q *nodev1.UpdateNodeRequest) (*nodev1.UpdateNodeResponse, error) {
+	_, err := p.propose(ctx, cmp.Or(q.Update, new(placementv1.UpdateNodeCommand)))
+	return &nodev1.UpdateNodeResponse{}, err
 }
 
 // reclaimAddress removes an address from the node that the map lists there, if a probe confirms that the claimant now
@@ -90,8 +81,8 @@ func (p *mapProposer) reclaimAddress(ctx context.Context, address string, claima
 	if err != nil || r.Status.GetNode() != claimant {
 		return // the proposal will be rejected as a duplicate address
 	}
-	_, err = p.propose(ctx, placement.UpdateNode{
-		Node: old.Id, Address: new(placement.PlaceholderAddress(old.Id)), HTTPAddress: new(""), GatewayAddress: new(""),
+	_, err = p.propose(ctx, &placementv1.UpdateNodeCommand{
+		Node: old.Id, Address: new(placement.PlaceholderAddress(old.Id)), HttpAddress: new(""), GatewayAddress: new(""),
 	})
 	p.log.Info("clearing a node's address because another node now uses it",
 		"node", old.Name, "address", address, "error", err)

@@ -8,7 +8,6 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"google.golang.org/protobuf/proto"
 )
 
 // mapStore holds the node's copy of the placement map, in memory and on disk. It is safe for concurrent use.
@@ -32,6 +31,7 @@ func (s *mapStore) set(m *placementv1.Map) {
 	}
 	s.current.Store(m)
 	s.storage.proc.cfg.OnPolicy(m.Settings.GetPolicy())
+	s.storage.proc.cfg.Monitor.SetMap(m)
 	close(s.changed)
 	s.changed = make(chan struct{})
 }
@@ -48,22 +48,14 @@ func (s *mapStore) save(m *placementv1.Map) error {
 	if err := placement.CheckVersion(m); err != nil {
 		return err
 	}
-	b, err := proto.Marshal(m)
-	if err != nil {
-		return err
-	}
-	return s.storage.log.PutMeta(metaMap, b)
+	return s.storage.put(metaMap, m)
 }
 
 // load reads the map from disk.
 func (s *mapStore) load() (*placementv1.Map, error) {
-	b, err := s.storage.log.Meta(metaMap)
-	if err != nil {
-		return nil, err
-	}
 	m := new(placementv1.Map)
-	if err := proto.Unmarshal(b, m); err != nil {
-		return nil, fmt.Errorf("%w: decode the stored placement map: %w", logstore.ErrCorrupt, err)
+	if err := s.storage.get(metaMap, m); err != nil {
+		return nil, err
 	}
 	if err := placement.CheckVersion(m); err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", s.storage.proc.cfg.DataDir, err)

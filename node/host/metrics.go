@@ -1,14 +1,19 @@
 package host
 
 import (
+	"cmp"
 	"math"
-	"strings"
+	"reflect"
 	"sync/atomic"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/internal/transport"
-	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/mortise-lock/mortise/node/internal/transport"
+	"github.com/mortise-lock/mortise/node/logstore/disk"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement/observe/scrape"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // sampleInterval is the time between two samples of the workers' statistics.
@@ -19,20 +24,14 @@ const sampleInterval = time.Second
 type metrics struct {
 	n                        *Node
 	syncSeconds, stepSeconds prometheus.Histogram
-	latest                   atomic.Pointer[nodeSample]
+	latest                   atomic.Pointer[workerSample]
 }
 
-type nodeSample struct {
-	workers    []workerSample
-	diskBytes  uint64
-	lowOnSpace bool
-}
-
+// workerSample has the sums over all workers.
 type workerSample struct {
 	worker.Counters
-	replicas, sessions, holds, waits, stateBytes, logBytes, pauses uint64
-	quiescent                                                      uint64
-	fastLocks, fastBytes                                           int
+	replicas, quiescent, holds, waits, stateBytes, logBytes, pauses uint64
+	sessions, fastLocks, fastBytes                                  int
 }
 
 func newMetrics(n *Node) *metrics {
@@ -47,29 +46,37 @@ func newMetrics(n *Node) *metrics {
 		syncSeconds: histogram("sync_seconds", "Latency of writing and syncing one batch of the log."),
 		stepSeconds: histogram("step_seconds", "Duration of one worker step, including the dispatch of its output."),
 	}
-	m.latest.Store(new(nodeSample))
+	m.latest.Store(new(workerSample))
 	return m
 }
 
-// sample takes a new sample. It also logs when the disk becomes, or stops being, low on space.
+// sample takes a new sample.
 func (m *metrics) sample() {
 	n := m.n
-	s := &nodeSample{diskBytes: n.storage.log.Stats().DiskUsage, lowOnSpace: n.storage.log.LowOnSpace()}
-	if wasLow := m.latest.Load().lowOnSpace; s.lowOnSpace && !wasLow {
-		n.proc.log.Warn("the disk is nearly full: the shards that this node leads reject new locks until "+
-			"space is freed", "data_dir", n.proc.cfg.DataDir)
-	} else if wasLow && !s.lowOnSpace {
-		n.proc.log.Info("disk space is available again; accepting new locks", "data_dir", n.proc.cfg.DataDir)
-	}
-	for _, l := range n.loops() {
-		l.call(func(w *worker.Worker) { s.workers = append(s.workers, sampleWorker(w, l.pauses.Load())) })
-	}
+	s, resources := new(workerSample), n.gateways.sampleOutboxes()
+	n.proc.cfg.Monitor.CountLocks(func(teams []*nodev1.AccountReport, totals []*nodev1.AccountTotal) (_, _ uint64) {
+		for _, l := range n.loops() {
+			l.call(func(wk *worker.Worker) {
+				s.add(wk, l.pauses.Load())
+				wk.AddCounts(teams, totals)
+				resources = append(resources, wk.SampleResources()...)
+			})
+		}
+		return s.holds, s.waits
+	})
+	n.proc.cfg.Monitor.Record(resources)
 	m.latest.Store(s)
 }
 
-func sampleWorker(w *worker.Worker, pauses uint64) workerSample {
-	s := workerSample{Counters: w.Counters(), sessions: uint64(w.Sessions()), pauses: pauses}
-	s.fastLocks, s.fastBytes = w.FastLocks()
+func (s *workerSample) add(w *worker.Worker, pauses uint64) {
+	c := w.Counters()
+	longest := max(s.FreezeTimeMax, c.FreezeTimeMax)
+	for field, sum := range reflect.ValueOf(&s.Counters).Elem().Fields() {
+		sum.SetUint(sum.Uint() + reflect.ValueOf(c).FieldByIndex(field.Index).Uint())
+	}
+	s.FreezeTimeMax, s.sessions, s.pauses = longest, s.sessions+w.Sessions(), s.pauses+pauses
+	locks, bytes := w.FastLocks()
+	s.fastLocks, s.fastBytes = s.fastLocks+locks, s.fastBytes+bytes
 	for _, id := range w.Shards() {
 		x, _ := w.Status(id)
 		s.replicas++
@@ -83,220 +90,113 @@ func sampleWorker(w *worker.Worker, pauses uint64) workerSample {
 			s.waits += uint64(x.Waits)
 		}
 	}
-	return s
-}
-
-// add registers mortise_node_<name>, as a counter if the name ends in _total and as a gauge otherwise.
-func (m *metrics) add(name, help string, value func() float64) {
-	opts := prometheus.Opts{Namespace: "mortise", Subsystem: "node", Name: name, Help: help}
-	if strings.HasSuffix(name, "_total") {
-		m.n.proc.cfg.Registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts(opts), value))
-	} else {
-		m.n.proc.cfg.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts(opts), value))
-	}
-}
-
-// sum adds up a value over the latest samples of all workers.
-func (m *metrics) sum(value func(*workerSample) uint64) (total float64) {
-	for _, s := range m.latest.Load().workers {
-		total += float64(value(&s))
-	}
-	return total
 }
 
 func (m *metrics) register() {
-	n, reg := m.n, m.n.proc.cfg.Registry
-	info := prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: "mortise", Subsystem: "node", Name: "info",
-		Help: "Build information; always 1."}, []string{"version"})
-	info.WithLabelValues(n.proc.cfg.Version).Set(1)
-	reg.MustRegister(info, m.syncSeconds, m.stepSeconds)
-	n.gateways.callers.register(reg)
-	for _, x := range workerMetrics {
-		m.add(x.name, x.help, func() float64 { return m.sum(x.value) })
-	}
-	for _, x := range transportMetrics {
-		m.add("transport_"+x.name+"_total", x.help, func() float64 {
-			if mb := n.member.Load(); mb != nil {
-				return float64(x.value(&mb.transport.Stats))
-			}
-			return 0
-		})
-	}
-	m.add("span_freeze_seconds_total", "Total time for which migrated spans were frozen.",
-		func() float64 {
-			return m.sum(func(s *workerSample) uint64 { return s.FreezeTimeSum }) / float64(time.Second)
-		})
-	m.add("span_freeze_max_seconds", "Longest freeze of a migrated span since the process started.",
-		func() (longest float64) {
-			for _, s := range m.latest.Load().workers {
-				longest = max(longest, time.Duration(s.FreezeTimeMax).Seconds())
-			}
-			return longest
-		})
-	m.add("leaders", "Shards whose leader is on this node and ready to serve.", func() float64 {
-		_, _, ready := n.leaders.counts()
-		return float64(ready)
-	})
-	m.add("disk_free_bytes", "Space available on the data directory's file system.", func() float64 {
-		free, err := n.storage.log.DiskFree()
-		if err != nil {
-			return math.NaN()
+	m.n.proc.cfg.Registry.MustRegister(m.syncSeconds, m.stepSeconds, scrape.Func(func(to scrape.Metrics) {
+		to.Prefix = "mortise_node_"
+		m.n.export(to)
+		m.latest.Load().export(to)
+		if mb := m.n.member.Load(); mb != nil {
+			exportTransport(to, &mb.transport.Stats)
+		} else {
+			exportTransport(to, new(transport.Stats))
 		}
-		return float64(free)
-	})
-	m.add("gateway_streams", "Connected gateways.", func() float64 { return float64(n.gateways.streamCount()) })
-	m.add("peers_relayed", "Nodes that this node calls through another node.",
-		func() float64 { return float64(n.peers.conns.Stats().Relayed) })
-	m.add("path_changes_total", "Switches between the direct path to a node and relays.",
-		func() float64 { return float64(n.peers.conns.Stats().Changes) })
-	m.add("relayed_calls_total", "Calls and streams that this node relayed for gateways and other nodes.",
-		func() float64 { return float64(n.peers.conns.Stats().Forwarded) })
-	m.add("slow_gateways_total", "Gateways disconnected because their outbox overflowed.",
-		func() float64 { return float64(n.gateways.slowGateways.Load()) })
-
-	m.add("placement_is_leader", "1 while this node leads the meta shard and runs the placement driver.",
-		func() float64 {
-			mb := n.member.Load()
-			return boolValue(mb != nil && mb.driver.Leads())
-		})
-	m.add("operators", "Replica changes in progress in the cluster.",
-		func() float64 { return float64(len(n.maps.get().GetOperators())) })
-	m.add("migrations", "Migrations in progress in the cluster.",
-		func() float64 { return float64(len(n.maps.get().GetMigrations())) })
-	m.add("map_generation", "Generation of the placement map in use.",
-		func() float64 { return float64(n.maps.get().GetGeneration()) })
-
-	m.add("disk_bytes", "Size of the log store on disk.", func() float64 { return float64(m.latest.Load().diskBytes) })
-	m.add("low_on_space", "1 while new locks are rejected because the disk is nearly full.",
-		func() float64 { return boolValue(m.latest.Load().lowOnSpace) })
-	m.add("disk_stalled_seconds", "Age of the oldest pending file operation; 0 below 2 s.", func() float64 {
-		if s := n.proc.diskStall.Load(); s != nil {
-			return s.Duration.Seconds()
-		}
-		return 0
-	})
-	m.add("slow_file_operations_total", "File operations that took 0.5 s or longer.",
-		func() float64 { return float64(n.storage.log.Stats().SlowOps) })
-	m.add("syncs_total", "Syncs of the log.",
-		func() float64 { return float64(n.storage.log.Stats().Syncs) })
+	}))
 }
 
-func boolValue(b bool) float64 {
-	if b {
-		return 1
+func (n *Node) export(m scrape.Metrics) {
+	m.Labeled("info", "Build information; always 1.", "version")(1, n.proc.cfg.Version)
+	acquires := m.Labeled("acquires_total",
+		"Acquires granted without waiting, by the region of the caller's gateway.", "caller_region")
+	for region, count := range n.gateways.callers.totals() {
+		acquires(count, region)
 	}
-	return 0
+	_, _, leaders := n.leaders.counts()
+	paths, current := n.peers.conns.Stats(), n.maps.get()
+	m.Add("leaders", "Shards whose leader is on this node and ready to serve.", leaders)
+	m.Add("gateway_streams", "Connected gateways.", n.gateways.streamCount())
+	m.Add("slow_gateways_total", "Gateways disconnected because their outbox overflowed.",
+		n.gateways.slowGateways.Load())
+	m.Add("peers_relayed", "Nodes that this node calls through another node.", paths.Relayed)
+	m.Add("path_changes_total", "Switches between the direct path to a node and relays.", paths.Changes)
+	m.Add("relayed_calls_total", "Calls and streams that this node relayed for gateways and other nodes.",
+		paths.Forwarded)
+	m.Add("placement_is_leader", "1 while this node leads the meta shard and runs the placement driver.",
+		n.driver.Leads())
+	m.Add("operators", "Replica changes in progress in the cluster.", len(current.GetOperators()))
+	m.Add("migrations", "Migrations in progress in the cluster.", len(current.GetMigrations()))
+	m.Add("map_generation", "Generation of the placement map in use.", current.GetGeneration())
+
+	store, stall, free := n.storage.log.Stats(), cmp.Or(n.proc.diskStall.Load(), new(disk.Stall)), math.NaN()
+	if bytes, err := n.storage.log.DiskFree(); err == nil {
+		free = float64(bytes)
+	}
+	m.Add("disk_free_bytes", "Space available on the data directory's file system.", free)
+	m.Add("disk_bytes", "Size of the log store on disk.", store.DiskUsage)
+	m.Add("low_on_space", "1 while the disk is nearly full.", n.storage.log.LowOnSpace())
+	m.Add("disk_stalled_seconds", "Age of the oldest pending file operation; 0 below 2 s.", stall.Duration)
+	m.Add("slow_file_operations_total", "File operations that took 0.5 s or longer.", store.SlowOps)
+	m.Add("syncs_total", "Syncs of the log.", store.Syncs)
 }
 
-// metricDef defines a metric whose value is read from a statistics struct of type S.
-type metricDef[S any] struct {
-	name, help string
-	value      func(*S) uint64
+func (s *workerSample) export(m scrape.Metrics) {
+	m.Add("replicas", "Replicas on this node.", s.replicas)
+	m.Add("quiescent_replicas", "Replicas of idle shards, which share one heartbeat per pair of nodes.", s.quiescent)
+	m.Add("sessions", "Sessions registered in any shard on this node.", s.sessions)
+	m.Add("fast_locks", "Fast locks in the shards that this node leads; 0 with the Redis backend.", s.fastLocks)
+	m.Add("fast_lock_bytes", "Memory used by fast locks.", s.fastBytes)
+	m.Add("holds", "Strict holds in the shards that this node leads.", s.holds)
+	m.Add("waits", "Waits in the shards that this node leads.", s.waits)
+	m.Add("state_bytes", "Memory used by state machines.", s.stateBytes)
+	m.Add("log_bytes", "Memory used by Raft logs.", s.logBytes)
+	m.Add("proposals_total", "Entries proposed.", s.Proposals)
+	m.Add("commands_total", "Commands in the entries proposed.", s.Commands)
+	m.Add("applied_entries_total", "Entries applied.", s.AppliedEntries)
+	m.Add("applied_commands_total", "Commands applied.", s.AppliedCommands)
+	m.Add("renewals_total", "Renewals acknowledged.", s.Renewals)
+	m.Add("reads_total", "Reads served.", s.Reads)
+	m.Add("read_rounds_total", "ReadIndex rounds started.", s.ReadIndexRounds)
+	m.Add("expired_total", "Registrations whose lease expired.", s.Expired)
+	m.Add("rejected_total", "Commands rejected because of a limit.", s.Rejected)
+	m.Add("quota_rejected_total", "Commands that a leader rejected because of a quota.", s.QuotaRejected)
+	m.Add("outcome_unknown_total", "Commands with an ambiguous result because the leader stepped down.",
+		s.OutcomeUnknown)
+	m.Add("misdirected_total", "Raft messages dropped for an unknown replica, an unknown sender or invalid content.",
+		s.Misdirected)
+	m.Add("unplanned_elections_total", "Elections won here, other than by a leader transfer or in a newly added shard.",
+		s.UnplannedElections)
+	m.Add("leader_changes_total", "Times that a replica on this node became leader.", s.LeaderChanges)
+	m.Add("member_changes_total", "Conf changes applied by leaders on this node.", s.MembersChanged)
+	m.Add("names_moved_total", "Locks that leaders on this node migrated to other shards.", s.NamesMoved)
+	m.Add("spans_moved_total", "Spans that leaders on this node migrated to other shards.", s.SpansMoved)
+	m.Add("spans_aborted_total", "Spans unfrozen at the source because the destination did not import them in time.",
+		s.SpansUnfrozen)
+	m.Add("snapshots_written_total", "Snapshots written.", s.SnapshotsWritten)
+	m.Add("snapshots_installed_total", "Snapshots installed from peers.", s.SnapshotsInstalled)
+	m.Add("snapshot_errors_total", "Failed snapshot writes.", s.SnapshotErrors)
+	m.Add("process_pauses_total", "Process pauses detected, counted once per worker.", s.pauses)
+	m.Add("disk_stalls_total", "Leaderships given up because of a slow disk.", s.DiskStalls)
+	m.Add("span_freeze_seconds_total", "Total time for which migrated spans were frozen.",
+		time.Duration(s.FreezeTimeSum))
+	m.Add("span_freeze_max_seconds", "Longest freeze of a migrated span since the process started.",
+		time.Duration(s.FreezeTimeMax))
 }
 
-// workerMetrics are summed over the node's workers.
-var workerMetrics = []metricDef[workerSample]{
-	{"replicas", "Replicas on this node.",
-		func(s *workerSample) uint64 { return s.replicas }},
-	{"quiescent_replicas", "Replicas of idle shards, which share one heartbeat per pair of nodes.",
-		func(s *workerSample) uint64 { return s.quiescent }},
-	{"sessions", "Sessions registered in any shard on this node.",
-		func(s *workerSample) uint64 { return s.sessions }},
-	{"fast_locks", "Fast locks in the shards that this node leads; 0 with the Redis backend.",
-		func(s *workerSample) uint64 { return uint64(s.fastLocks) }},
-	{"fast_lock_bytes", "Memory used by fast locks.",
-		func(s *workerSample) uint64 { return uint64(s.fastBytes) }},
-	{"holds", "Strict holds in the shards that this node leads.",
-		func(s *workerSample) uint64 { return s.holds }},
-	{"waits", "Waits in the shards that this node leads.",
-		func(s *workerSample) uint64 { return s.waits }},
-	{"state_bytes", "Memory used by state machines.",
-		func(s *workerSample) uint64 { return s.stateBytes }},
-	{"log_bytes", "Memory used by Raft logs.",
-		func(s *workerSample) uint64 { return s.logBytes }},
-	{"proposals_total", "Entries proposed.",
-		func(s *workerSample) uint64 { return s.Proposals }},
-	{"commands_total", "Commands in the entries proposed.",
-		func(s *workerSample) uint64 { return s.Commands }},
-	{"applied_entries_total", "Entries applied.",
-		func(s *workerSample) uint64 { return s.AppliedEntries }},
-	{"applied_commands_total", "Commands applied.",
-		func(s *workerSample) uint64 { return s.AppliedCommands }},
-	{"renewals_total", "Renewals acknowledged.",
-		func(s *workerSample) uint64 { return s.Renewals }},
-	{"reads_total", "Reads served.",
-		func(s *workerSample) uint64 { return s.Reads }},
-	{"read_rounds_total", "ReadIndex rounds started.",
-		func(s *workerSample) uint64 { return s.ReadIndexRounds }},
-	{"expired_total", "Registrations whose lease expired.",
-		func(s *workerSample) uint64 { return s.Expired }},
-	{"rejected_total", "Commands rejected because of a limit.",
-		func(s *workerSample) uint64 { return s.Rejected }},
-	{"quota_rejected_total", "Commands that a leader rejected because of a quota.",
-		func(s *workerSample) uint64 { return s.QuotaRejected }},
-	{"outcome_unknown_total", "Commands with an ambiguous result because the leader stepped down.",
-		func(s *workerSample) uint64 { return s.OutcomeUnknown }},
-	{"misdirected_total", "Raft messages dropped for an unknown replica, an unknown sender or invalid content.",
-		func(s *workerSample) uint64 { return s.Misdirected }},
-	{"unplanned_elections_total", "Elections won here, other than by a leader transfer or in a newly added shard.",
-		func(s *workerSample) uint64 { return s.UnplannedElections }},
-	{"leader_changes_total", "Times that a replica on this node became leader.",
-		func(s *workerSample) uint64 { return s.LeaderChanges }},
-	{"member_changes_total", "Conf changes applied by leaders on this node.",
-		func(s *workerSample) uint64 { return s.MembersChanged }},
-	{"names_moved_total", "Locks that leaders on this node migrated to other shards.",
-		func(s *workerSample) uint64 { return s.NamesMoved }},
-	{"spans_moved_total", "Spans that leaders on this node migrated to other shards.",
-		func(s *workerSample) uint64 { return s.SpansMoved }},
-	{"spans_aborted_total", "Spans unfrozen at the source because the destination did not import them in time.",
-		func(s *workerSample) uint64 { return s.SpansUnfrozen }},
-	{"snapshots_written_total", "Snapshots written.",
-		func(s *workerSample) uint64 { return s.SnapshotsWritten }},
-	{"snapshots_installed_total", "Snapshots installed from peers.",
-		func(s *workerSample) uint64 { return s.SnapshotsInstalled }},
-	{"snapshot_errors_total", "Failed snapshot writes.",
-		func(s *workerSample) uint64 { return s.SnapshotErrors }},
-	{"process_pauses_total", "Process pauses detected, counted once per worker.",
-		func(s *workerSample) uint64 { return s.pauses }},
-	{"disk_stalls_total", "Leaderships given up because of a slow disk.",
-		func(s *workerSample) uint64 { return s.DiskStalls }},
+func exportTransport(m scrape.Metrics, s *transport.Stats) {
+	m.Prefix += "transport_"
+	m.Add("sent_total", "Raft messages sent to peers.", s.Sent.Load())
+	m.Add("received_total", "Raft messages received from peers.", s.Received.Load())
+	m.Add("dropped_total", "Raft messages dropped because of a full queue or a missing connection.", s.Dropped.Load())
+	m.Add("breaks_total", "Streams to peers that broke.", s.Breaks.Load())
+	m.Add("rejected_total", "Inbound streams and snapshots rejected, for example from another cluster.",
+		s.Rejected.Load())
+	m.Add("malformed_total", "Frames from peers that could not be decoded.", s.Malformed.Load())
+	m.Add("snapshots_sent_total", "Snapshots that a peer installed.", s.SnapshotsSent.Load())
+	m.Add("snapshots_received_total", "Snapshots fully received from peers.", s.SnapshotsReceived.Load())
+	m.Add("snapshots_failed_total", "Failed snapshot transfers to or from peers.", s.SnapshotsFailed.Load())
+	m.Add("snapshots_damaged_total", "Received snapshots that were corrupt; also counted as failed.",
+		s.SnapshotsDamaged.Load())
+	m.Add("snapshot_bytes_sent_total", "Bytes of snapshots sent to peers.", s.SnapshotBytesSent.Load())
+	m.Add("snapshot_bytes_received_total", "Bytes of snapshots received from peers.", s.SnapshotBytesReceived.Load())
 }
-
-var transportMetrics = []metricDef[transport.Stats]{
-	{"sent", "Raft messages sent to peers.",
-		func(s *transport.Stats) uint64 { return s.Sent.Load() }},
-	{"received", "Raft messages received from peers.",
-		func(s *transport.Stats) uint64 { return s.Received.Load() }},
-	{"dropped", "Raft messages dropped because of a full queue or a missing connection.",
-		func(s *transport.Stats) uint64 { return s.Dropped.Load() }},
-	{"breaks", "Streams to peers that broke.",
-		func(s *transport.Stats) uint64 { return s.Breaks.Load() }},
-	{"rejected", "Inbound streams and snapshots rejected, for example from another cluster.",
-		func(s *transport.Stats) uint64 { return s.Rejected.Load() }},
-	{"malformed", "Frames from peers that could not be decoded.",
-		func(s *transport.Stats) uint64 { return s.Malformed.Load() }},
-	{"snapshots_sent", "Snapshots that a peer installed.",
-		func(s *transport.Stats) uint64 { return s.SnapshotsSent.Load() }},
-	{"snapshots_received", "Snapshots fully received from peers.",
-		func(s *transport.Stats) uint64 { return s.SnapshotsReceived.Load() }},
-	{"snapshots_failed", "Failed snapshot transfers to or from peers.",
-		func(s *transport.Stats) uint64 { return s.SnapshotsFailed.Load() }},
-	{"snapshots_damaged", "Received snapshots that were corrupt; also counted as failed.",
-		func(s *transport.Stats) uint64 { return s.SnapshotsDamaged.Load() }},
-	{"snapshot_bytes_sent", "Bytes of snapshots sent to peers.",
-		func(s *transport.Stats) uint64 { return s.SnapshotBytesSent.Load() }},
-	{"snapshot_bytes_received", "Bytes of snapshots received from peers.",
-		func(s *transport.Stats) uint64 { return s.SnapshotBytesReceived.Load() }},
-}
-
-// collector emits metrics that are read when scraped.
-type collector struct {
-	desc *prometheus.Desc
-	emit func(chan<- prometheus.Metric)
-}
-
-// Describe implements prometheus.Collector.
-func (c collector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
-
-// Collect implements prometheus.Collector.
-func (c collector) Collect(ch chan<- prometheus.Metric) { c.emit(ch) }

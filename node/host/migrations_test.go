@@ -84,21 +84,22 @@ func TestStepsFindTheLeader(t *testing.T) {
 	t.Parallel()
 	c := newManualCluster(t, 4)
 	m := c.init(2)
-	step := func(n *Node, id uint32, migration uint64) worker.MigrationStepDone {
-		return n.member.Load().relay.deliver(worker.MigrationStep{
-			Shard: shard.ID(id), Kind: shard.KindBeginMigration, Migration: &shard.Migration{ID: migration, Peer: 99},
+	step := func(n *Node, id uint32, migration uint64) worker.CallResult {
+		return n.member.Load().relay.deliver(worker.Call{
+			Shard: shard.ID(id),
+			Step:  &shard.Command{Kind: shard.KindBeginMigration, Migration: &shard.Migration{ID: migration, Peer: 99}},
 		})
 	}
 	for round := range uint64(2) {
 		for i, n := range c.nodes {
 			for id := uint32(1); id <= 2; id++ {
-				var d worker.MigrationStepDone
+				var d worker.CallResult
 				c.eventually("the step is delivered", func() bool {
 					d = step(n, id, 10+round)
 					return d.Err == nil
 				})
-				if d.Result.Status != shard.StatusOK || d.Result.Migration == nil ||
-					d.Result.Migration.Generation == 0 {
+				if d.Step.Status != shard.StatusOK || d.Step.Migration == nil ||
+					d.Step.Migration.Generation == 0 {
 					t.Fatalf("node %d, shard %d: %+v", i+1, id, d)
 				}
 			}
@@ -116,18 +117,18 @@ func TestStepsFindTheLeader(t *testing.T) {
 			})
 		}
 	}
-	counted := 0
-	for i, n := range c.nodes {
-		q := &nodev1.CountNamesRequest{ClusterId: m.ClusterId, Shard: 1, Names: m.Shards[1].Owns}
-		if r, err := (peerService{n: n}).CountNames(t.Context(), q); err == nil && r.Names == 0 {
-			counted++
-		} else if status.Code(err) != codes.FailedPrecondition {
-			t.Errorf("node %d counts names: %v %v", i+1, r, err)
+	c.eventually("exactly one node serves CountNames", func() bool { // the new leader may not be ready yet
+		counted := 0
+		for i, n := range c.nodes {
+			q := &nodev1.CountNamesRequest{ClusterId: m.ClusterId, Shard: 1, Names: m.Shards[1].Owns}
+			if r, err := (peerService{n: n}).CountNames(t.Context(), q); err == nil && r.Names == 0 {
+				counted++
+			} else if status.Code(err) != codes.FailedPrecondition {
+				t.Fatalf("node %d counts names: %v %v", i+1, r, err)
+			}
 		}
-	}
-	if counted != 1 {
-		t.Errorf("%d nodes served CountNames, want 1", counted)
-	}
+		return counted == 1
+	})
 	if d := step(c.nodes[0], 77, 1); !errors.Is(d.Err, worker.ErrNotLeader) {
 		t.Errorf("unknown shard: got %+v, want ErrNotLeader", d)
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -12,10 +13,11 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 )
 
@@ -123,7 +125,8 @@ func newProxiedCluster(t *testing.T) (*testCluster, []*faultProxy) {
 }
 
 // fill acquires all names, to enlarge a shard's state.
-func fill(t *testing.T, leader *Node, id uint32, names []string, reg uint64) {
+// It starts at index first, and returns the index from which to continue if the node stops leading.
+func fill(t *testing.T, leader *Node, id uint32, names []string, first int, reg uint64) int {
 	t.Helper()
 	conn, err := grpc.NewClient("passthrough:///"+leader.Address(),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -136,7 +139,7 @@ func fill(t *testing.T, leader *Node, id uint32, names []string, reg uint64) {
 		t.Fatal(err)
 	}
 	var echo uint64
-	for first := 0; first < len(names); first += 100 {
+	for ; first < len(names); first += 100 {
 		f := &nodev1.ExchangeRequest{EchoMs: echo}
 		for i := first; i < min(first+100, len(names)); i++ {
 			rid := make([]byte, 16)
@@ -157,17 +160,20 @@ func fill(t *testing.T, leader *Node, id uint32, names []string, reg uint64) {
 			}
 			echo = r.NodeTimeMs
 			for _, x := range r.Responses {
-				if x.GetAcquire().GetGranted() == nil {
+				if codes.Code(x.GetFailure().GetCode()) == codes.Unavailable {
+					return first
+				} else if x.GetAcquire().GetGranted() == nil {
 					t.Fatalf("%v", x)
 				}
 				left--
 			}
 		}
 	}
+	return len(names)
 }
 
 // A lagging replica gets its snapshot even if the first transfer is cut or corrupted, or either node restarts
-// during it (trap T24).
+// during it.
 func TestSnapshotInterrupted(t *testing.T) {
 	t.Parallel()
 	const half = 500 << 10 // of a state of more than 1 MB
@@ -183,8 +189,8 @@ func TestSnapshotInterrupted(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			cl, proxies := newProxiedCluster(t)
 			m := cl.init(1)
-			g := &testGateway{c: cl}
-			leader := int(cl.nodes[0].leaders.get(1).Leader) - 1
+			g := &testGateway{c: cl, ttlMS: 600_000}
+			leader := cl.leader()
 			behind := (leader + 1) % 3
 			if err := cl.nodes[behind].Kill(); err != nil {
 				t.Fatal(err)
@@ -196,7 +202,15 @@ func TestSnapshotInterrupted(t *testing.T) {
 			for i := range 6000 {
 				names = append(names, fmt.Sprintf("%s/%d", strings.Repeat("x", 200), i))
 			}
-			fill(t, cl.nodes[leader], 1, names, reg)
+			for next := 0; next < len(names); { // a starved machine causes elections
+				cl.eventually("shard 1 has a leader", func() bool {
+					leader = slices.IndexFunc(cl.nodes, func(n *Node) bool {
+						return n != nil && n.leaders.get(1).Ready
+					})
+					return leader >= 0
+				})
+				next = fill(t, cl.nodes[leader], 1, names, next, reg)
+			}
 			cl.eventually("the log is compacted beyond the stopped replica", func() bool {
 				for _, r := range cl.nodes[leader].status().Replicas {
 					if r.Shard == 1 && r.FirstIndex > 40 {
@@ -257,7 +271,7 @@ func TestSnapshotInterrupted(t *testing.T) {
 	}
 }
 
-// Nodes that consider each other dead in gossip still serve locks and transfer leaderships (trap T41).
+// Nodes that consider each other dead in gossip still serve locks and transfer leaderships.
 func TestGossipPartition(t *testing.T) {
 	t.Parallel()
 	cl, _ := newProxiedCluster(t)
@@ -281,7 +295,7 @@ func TestGossipPartition(t *testing.T) {
 	for i := range 8 {
 		g.acquire(m, 1, fmt.Sprintf("a/%d", i))
 	}
-	lead := int(cl.nodes[0].leaders.get(1).Leader) - 1
+	lead := cl.leader()
 	if err := cl.nodes[lead].Shutdown(t.Context()); err != nil {
 		t.Fatal(err)
 	}

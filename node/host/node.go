@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,7 +21,7 @@ import (
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/node/snapshot"
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/proto/connlimit"
+	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/rpc"
@@ -40,11 +41,17 @@ type Node struct {
 	leaders     leaderTable
 	gateways    *nodeService
 	identity    *identityChecker
+	witness     *witness
+	leases      *leaseFile
 	boot        *bootstrapper
 	initializer *initializer
+	driver      *driver.Driver
 	metrics     *metrics
+	memory      memoryWatch
 	losses      lossLog
 	history     clusterHistory
+	statusReads statusReads
+	beacons     beacons
 
 	lis    net.Listener
 	server *grpc.Server
@@ -63,7 +70,6 @@ type member struct {
 	transport *transport.Transport
 	relay     *stepRelay
 	proposer  *mapProposer
-	driver    *driver.Driver
 }
 
 // Open starts a node. It returns once the node is listening; its replicas may still be replaying their logs.
@@ -74,18 +80,22 @@ func Open(cfg Config) (*Node, error) {
 	n := &Node{health: health.NewServer()}
 	n.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
 	proc := newProcess(cfg, n.fatal)
-	n.proc, n.storage.proc = proc, proc
+	n.proc, n.storage.proc, n.beacons.n = proc, proc, n
 	n.maps = &mapStore{storage: &n.storage, changed: make(chan struct{})}
 	n.peers = &peerDirectory{proc: proc, maps: n.maps, conns: newPool(proc)}
-	n.gateways = &nodeService{proc: proc, maps: n.maps, leaders: &n.leaders, member: n.member.Load,
-		lowOnSpace: func() bool { return n.storage.log.LowOnSpace() },
-		callers:    newCallerCounts(cfg.Region), streams: map[worker.StreamID]*stream{}}
+	n.witness = &witness{storage: &n.storage, maps: n.maps, rolledBack: func(err error) {
+		err = n.storage.quarantine.impose(err)
+		go n.fatal(err) // which waits for the transport, the caller
+	}}
+	n.leases = &leaseFile{proc: proc, witness: n.witness, wake: make(chan struct{}, 1)}
+	n.gateways = &nodeService{leases: n.leases, proc: proc, maps: n.maps, leaders: &n.leaders, member: n.member.Load,
+		callers: newCallerCounts(cfg.Region), streams: map[worker.StreamID]*stream{}}
 	n.identity = &identityChecker{proc: proc, storage: &n.storage, maps: n.maps, peers: n.peers}
 	n.boot = &bootstrapper{
 		proc: proc, storage: &n.storage, maps: n.maps, peers: n.peers, member: n.member.Load, start: n.start,
 	}
 	n.initializer = &initializer{proc: proc, storage: &n.storage, maps: n.maps, peers: n.peers, boot: n.boot}
-	n.metrics = newMetrics(n)
+	n.driver, n.metrics = newDriver(n), newMetrics(n)
 	if err := n.open(); err != nil {
 		_ = n.stop()
 		return nil, err
@@ -95,6 +105,7 @@ func Open(cfg Config) (*Node, error) {
 
 func (n *Node) open() error {
 	o := n.proc.cfg.Store
+	o.MemoryLimit = n.proc.cfg.Memory().GetLimitBytes()
 	o.OnSynced, o.OnStall = n.onSynced, n.onDiskStall
 	o.ObserveSync = func(d time.Duration) { n.metrics.syncSeconds.Observe(d.Seconds()) }
 	err := n.storage.openLog(o)
@@ -107,6 +118,9 @@ func (n *Node) open() error {
 		return err
 	}
 	if n.storage.snapshots, err = openSnapshots(n.proc, n.storage.log.FS()); err != nil {
+		return err
+	}
+	if err := n.storage.log.Track(filepath.Join(n.proc.cfg.DataDir, snapshotDir), ".snap"); err != nil {
 		return err
 	}
 	states, err := n.storage.log.Load()
@@ -135,7 +149,7 @@ func (n *Node) open() error {
 	n.peers.gossip, err = gossip.Start(gossip.Config{
 		Self: self, Listen: n.proc.cfg.Gossip.Listen, Advertise: n.proc.cfg.Gossip.Advertise,
 		Join: n.proc.cfg.Gossip.Join, Keys: n.proc.cfg.Gossip.Keys, Logger: n.proc.log,
-		Limiter: n.proc.cfg.GossipLimiter,
+		Limiter: n.proc.cfg.GossipLimiter, OnMessage: n.beacons.receive, Locate: n.peers.locateMissing,
 	})
 	if err != nil {
 		return err
@@ -157,19 +171,21 @@ func (n *Node) open() error {
 			"name", n.proc.cfg.Name, "address", n.proc.address)
 		n.proc.work.Go(n.boot.discover)
 	}
-	n.proc.work.Go(func() { n.proc.every(sampleInterval, n.metrics.sample) })
+	n.proc.every(sampleInterval, n.metrics.sample)
+	n.proc.every(memoryInterval, n.checkMemory)
+	n.proc.every(sampleInterval, n.storage.refreshSetAside)
 	monitor := newHealthMonitor(n)
-	n.proc.work.Go(func() { n.proc.every(healthInterval, monitor.evaluate) })
+	n.proc.every(healthInterval, monitor.evaluate)
 	return nil
 }
 
 func (n *Node) serve() {
 	n.server = rpc.NewNodeServer(n.proc.cfg.ServerTLS, n.peers.conns.ServerOption(),
-		connlimit.PeerOption(n.proc.cfg.ServerTLS))
+		connlimit.PeerOption(n.proc.cfg.ServerTLS), grpc.ChainUnaryInterceptor(n.peers.forwardToMetaLeader))
 	healthpb.RegisterHealthServer(n.server, n.health)
 	nodev1.RegisterNodeServiceServer(n.server, n.gateways)
 	nodev1.RegisterPeerServiceServer(n.server, peerService{n: n})
-	placementv1.RegisterPlacementServiceServer(n.server, placementService{n: n})
+	placementv1.RegisterPlacementServiceServer(n.server, placementService{n.driver, n})
 	reflection.Register(n.server)
 	n.proc.work.Go(func() {
 		if err := n.server.Serve(n.lis); err != nil && n.proc.ctx.Err() == nil {
@@ -203,10 +219,13 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	if err := n.identity.checkName(m); err != nil {
 		return err
 	}
+	if err := n.witness.begin(); err != nil {
+		return err
+	}
+	n.leases.load(id)
 	proc, cfg := n.proc, &n.proc.cfg
 	mb := &member{
 		clusterID: id.ClusterID, node: worker.NodeID(id.NodeID), replicas: n.storage.replicaManager(id.NodeID),
-		driver: newDriver(n, id),
 	}
 	proc.log.Info("loading replicas", "count", len(states))
 	replicas, err := mb.replicas.Load(m, states)
@@ -216,6 +235,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	m = lifecycle.StartupMap(m, replicas)
 	n.leaders.reset(replicas)
 	workers, err := eventloop.NewWorkers(worker.Config{Node: mb.node, Replicas: replicas, Snapshots: cfg.Snapshots,
+		MemoryBytes: int64(cfg.Memory().GetLimitBytes()) / int64(cfg.Workers), Limits: cfg.WorkerLimits,
 		DebugLog: proc.log.Enabled(proc.ctx, slog.LevelDebug)}, cfg.Workers)
 	if err != nil {
 		return err
@@ -228,7 +248,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	mb.proposer = &mapProposer{log: proc.log, maps: n.maps, peers: n.peers, leaders: &n.leaders, workers: mb.workers}
 	mb.transport = transport.New(transport.Config{
 		ClusterID: id.ClusterID, Node: mb.node, TLS: cfg.ClientTLS, Logger: proc.log, Files: n.storage.snapshots,
-		Deliver: mb.workers.deliver, Install: n.installSnapshot,
+		Deliver: mb.workers.deliver, Install: n.installSnapshot, Witness: n.witness, Relays: n.peers.conns,
 		SnapshotSent: func(s worker.SnapshotSent) {
 			mb.workers.loopOf(s.Shard).post(func(in *worker.Input) { in.SnapshotsSent = append(in.SnapshotsSent, s) })
 		},
@@ -241,8 +261,10 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	})
 	n.member.Store(mb)
 	n.maps.set(m)
+	n.sampleFitness()
 	mb.workers.start(n.dispatch, n.metrics.stepSeconds)
-	n.proc.work.Go(func() { mb.workers.repeatHeartbeats(mb.transport.Send) })
+	proc.every(fitnessInterval, n.sampleFitness)
+	mb.workers.repeatHeartbeats(mb.transport.Send)
 	n.peers.gossip.SetSelf(func(g *gossip.Member) {
 		g.ClusterID, g.Node, g.MapGeneration, g.Nonce = id.ClusterID, id.NodeID, m.Generation, 0
 	})
@@ -252,12 +274,15 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 		proc: proc, maps: n.maps, peers: n.peers, identity: n.identity, member: mb, onChange: n.updateHealth,
 	}
 	reporter := &addressReporter{
-		proc: proc, maps: n.maps, peers: n.peers, leaders: &n.leaders, identity: n.identity, member: mb,
+		proc: proc, maps: n.maps, peers: n.peers, identity: n.identity, member: mb,
 	}
 	proc.work.Go(follower.run)
 	proc.work.Go(func() { n.peers.conns.Run(proc.ctx) })
 	proc.work.Go(reporter.run)
-	proc.work.Go(func() { mb.driver.Run(proc.ctx) })
+	proc.every(beaconInterval, n.beacons.send)
+	proc.work.Go(func() { n.leases.run(n.maps, mb.workers) })
+	proc.every(witnessInterval, func() { _ = n.witness.save() }) // the log store reports its own failure
+	proc.work.Go(func() { n.driver.Run(proc.ctx, id.NodeID) })
 	return nil
 }
 
@@ -271,7 +296,8 @@ func explainLoadError(err error, dir string, id disk.Identity) error {
 		return fmt.Errorf("data directory %s belongs to node %d of cluster %s, but %w: "+
 			"start with an empty directory to join as a new node", dir, id.NodeID, id.ClusterID, err)
 	case errors.Is(err, logstore.ErrCorrupt):
-		return fmt.Errorf("%w: do not reuse data directory %s; move it away and join as a new node", err, dir)
+		return fmt.Errorf("%w: do not reuse data directory %s; move it away and join as a new node, and keep it "+
+			"until the cluster is healthy", err, dir)
 	}
 	return err
 }

@@ -7,8 +7,10 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -84,6 +86,17 @@ func (c *testCluster) config(i int) Config {
 	return cfg
 }
 
+var loopbackHosts atomic.Uint32
+
+// reusableAddress returns a listen address whose port no other test is given while the node is down, because it has an
+// IP address of its own. Only Linux has more than one loopback address by default.
+func reusableAddress() string {
+	if runtime.GOOS != "linux" {
+		return "127.0.0.1:0"
+	}
+	return fmt.Sprintf("127.0.1.%d:0", 1+loopbackHosts.Add(1)%254)
+}
+
 func (c *testCluster) start(i int) {
 	c.t.Helper()
 	n, err := Open(c.config(i))
@@ -130,6 +143,17 @@ func (c *testCluster) ready() {
 			c.eventually("every shard has a leader", n.Ready)
 		}
 	}
+}
+
+// leader returns the index of the node that leads shard 1, in the view of the first node. A stall can start an election
+// at any time, so it waits until there is a leader.
+func (c *testCluster) leader() (i int) {
+	c.t.Helper()
+	c.eventually("shard 1 has a leader", func() bool {
+		i = int(c.nodes[0].leaders.get(1).Leader) - 1
+		return i >= 0
+	})
+	return i
 }
 
 // testGateway is a minimal gateway that finds leaders by trying every node.
@@ -311,20 +335,24 @@ func TestShutdownTransfersLeaderships(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	m := c.init(6)
-	lead := c.nodes[0].leaders.get(1).Leader
-	i := int(lead) - 1
-	if err := c.nodes[i].Shutdown(t.Context()); err != nil {
-		t.Fatal(err)
+	i := c.leader()
+	stopped := c.nodes[i]
+	lead := stopped.member.Load().node
+	c.shutDown(i)
+	// This view no longer changes, so an election after the shutdown cannot pass for a transfer.
+	for _, s := range m.Shards {
+		if stopped.leaders.get(shardID(s.Id)).Leader == lead {
+			t.Errorf("node %d stopped as the leader of shard %d", lead, s.Id)
+		}
 	}
-	c.nodes[i] = nil
 	for _, n := range c.nodes {
 		if n == nil {
 			continue
 		}
 		for _, s := range m.Shards {
-			if l := n.leaders.get(shardID(s.Id)); l.Leader == lead {
-				t.Errorf("node %d still believes that node %d leads shard %d", n.member.Load().node, lead, s.Id)
-			}
+			c.eventually("the other nodes learn of the transfer", func() bool {
+				return n.leaders.get(shardID(s.Id)).Leader != lead
+			})
 		}
 	}
 	(&testGateway{c: c}).acquire(m, 1, "a")

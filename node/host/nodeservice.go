@@ -9,30 +9,34 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/exchange"
-	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
+
+	"github.com/mortise-lock/mortise/node/exchange"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
+	"github.com/mortise-lock/mortise/proto/await"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/rpc"
 )
 
 // nodeService implements NodeService: it owns the streams of the connected gateways. Lock order: mu, stream.mu,
 // leaderTable.mu.
 type nodeService struct {
 	nodev1.UnimplementedNodeServiceServer
-	proc       *process
-	maps       *mapStore
-	leaders    *leaderTable
-	member     func() *member
-	lowOnSpace func() bool
+	proc    *process
+	maps    *mapStore
+	leaders *leaderTable
+	member  func() *member
+	leases  *leaseFile
 
 	callers      *callerCounts
 	usage        usageLedger
+	reports      gatewayReports
 	slowGateways atomic.Uint64 // streams closed because their outbox overflowed
 
 	mu      sync.RWMutex
@@ -102,7 +106,7 @@ func (ns *nodeService) addStream(cancel context.CancelCauseFunc) *stream {
 	s := &stream{id: ns.lastID, cancel: cancel, wake: make(chan struct{}, 1),
 		outbox: exchange.NewOutbox(func() uint64 { return ns.maps.get().GetGeneration() })}
 	s.outbox.PutLeaders(ns.leaders.hints())
-	notify(s.wake)
+	await.Notify(s.wake)
 	ns.streams[s.id] = s
 	return s
 }
@@ -132,6 +136,17 @@ func (ns *nodeService) outdatedGateways() (outdated []*placementv1.GatewayVersio
 	return outdated
 }
 
+func (ns *nodeService) sampleOutboxes() (samples []share.Sample) {
+	ns.mu.RLock()
+	defer ns.mu.RUnlock()
+	for _, s := range ns.streams {
+		s.mu.Lock()
+		samples = append(samples, s.outbox.Sample())
+		s.mu.Unlock()
+	}
+	return samples
+}
+
 // deliver queues replies on their streams. It takes a stream's lock once per run of consecutive replies.
 func (ns *nodeService) deliver(rs []worker.Reply) {
 	ns.mu.RLock()
@@ -149,7 +164,7 @@ func (ns *nodeService) deliver(rs []worker.Reply) {
 				ns.slowGateways.Add(1)
 				s.cancel(err)
 			}
-			notify(s.wake)
+			await.Notify(s.wake)
 		}
 		rs = rs[k:]
 	}
@@ -163,16 +178,16 @@ func (ns *nodeService) broadcastLeaders(hints []*nodev1.LeaderHint) {
 		s.mu.Lock()
 		s.outbox.PutLeaders(hints)
 		s.mu.Unlock()
-		notify(s.wake)
+		await.Notify(s.wake)
 	}
 }
 
 func (ns *nodeService) writeLoop(ctx context.Context, g gatewayStream, s *stream) error {
-	ticker := time.NewTicker(exchange.HeartbeatInterval)
+	ticker := time.NewTicker(exchange.IdleFrameInterval)
 	defer ticker.Stop()
 	var sentKeys clusterkey.Keys
 	for {
-		heartbeat := false
+		force := false
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -180,10 +195,13 @@ func (ns *nodeService) writeLoop(ctx context.Context, g gatewayStream, s *stream
 			return errStopping
 		case <-s.wake:
 		case <-ticker.C:
-			heartbeat = true
+			force = true
 		}
 		s.mu.Lock()
-		batch := s.outbox.Take(heartbeat)
+		batch := s.outbox.Take(force)
+		if batch.More {
+			await.Notify(s.wake)
+		}
 		s.mu.Unlock()
 		for f := batch.NextFrame(); f != nil; f = batch.NextFrame() {
 			f.NodeTimeMs = ns.proc.uptimeMS()
@@ -221,7 +239,7 @@ func (ns *nodeService) readLoop(g gatewayStream, s *stream, mb *member) error {
 			s.mu.Lock()
 			s.outbox.PutPong(f.Ping)
 			s.mu.Unlock()
-			notify(s.wake)
+			await.Notify(s.wake)
 		}
 		ns.route(s, f, mb.workers.loops)
 		ns.recordCallers(s, f)
@@ -239,14 +257,15 @@ func (ns *nodeService) route(s *stream, f *nodev1.ExchangeRequest, loops []*loop
 	if len(f.Requests) == 0 {
 		return
 	}
-	routed := exchange.Route(s.id, f.Requests, len(loops), ns.lowOnSpace())
+	requests, rejected := ns.leases.admit(s.id, f.Requests)
+	if len(rejected) > 0 {
+		ns.deliver(rejected)
+	}
+	routed := exchange.Route(s.id, requests, len(loops))
 	if len(routed.Locates) > 0 {
 		s.mu.Lock()
 		s.outbox.ExpectLocates(routed.Locates, len(loops))
 		s.mu.Unlock()
-	}
-	if len(routed.Rejected) > 0 {
-		ns.deliver(routed.Rejected)
 	}
 	for i, rs := range routed.ByWorker {
 		if len(rs) > 0 {
@@ -269,12 +288,11 @@ func (ns *nodeService) recordCallers(s *stream, f *nodev1.ExchangeRequest) {
 }
 
 // regionRTTs returns, for each region, the minimum RTT to its connected gateways.
-func (ns *nodeService) regionRTTs() map[string]time.Duration {
+func (ns *nodeService) regionRTTs() (list []*nodev1.RegionRTT) {
 	ns.mu.RLock()
-	open := slices.Collect(maps.Values(ns.streams))
-	ns.mu.RUnlock()
+	defer ns.mu.RUnlock()
 	rtts := make(map[string]time.Duration)
-	for _, s := range open {
+	for _, s := range ns.streams {
 		s.mu.Lock()
 		region, rtt := s.region, s.rtt
 		s.mu.Unlock()
@@ -282,5 +300,8 @@ func (ns *nodeService) regionRTTs() map[string]time.Duration {
 			rtts[region] = rtt
 		}
 	}
-	return rtts
+	for _, region := range slices.Sorted(maps.Keys(rtts)) {
+		list = append(list, &nodev1.RegionRTT{Region: region, RttUs: uint64(rtts[region].Microseconds())})
+	}
+	return list
 }

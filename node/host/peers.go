@@ -3,21 +3,27 @@ package host
 import (
 	"cmp"
 	"context"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/mortise-lock/mortise/node/internal/gossip"
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/relay"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/relay"
 	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
+// locateTimeout bounds the calls of locateMissing.
+const locateTimeout = 2 * time.Second
+
 // peerDirectory resolves node addresses through gossip and the placement map, and provides connections for unary calls.
-// Raft traffic uses the transport's own connections. It is safe for concurrent use.
+// Raft traffic uses them only through relays. It is safe for concurrent use.
 type peerDirectory struct {
 	proc   *process
 	maps   *mapStore
@@ -79,6 +85,29 @@ func (d *peerDirectory) newestMap(m *placementv1.Map) *placementv1.Map {
 		}
 	}
 	return m
+}
+
+// locateMissing returns the gossip addresses of the map's nodes that respond but are not gossip members. It asks each
+// node, because gossip addresses are IP addresses, which can change while the host name in the map stays the same.
+func (d *peerDirectory) locateMissing(ctx context.Context, members []gossip.Member) []string {
+	m := d.maps.get()
+	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
+	defer cancel()
+	addresses := make([]string, len(m.GetNodes()))
+	var calls sync.WaitGroup
+	for i, p := range m.GetNodes() {
+		if slices.ContainsFunc(members, func(g gossip.Member) bool { return g.Name == p.Name }) {
+			continue
+		}
+		calls.Go(func() {
+			r, _ := nodev1.NewPeerServiceClient(d.conns.Conn(p.Address)).Identify(ctx, &nodev1.IdentifyRequest{})
+			if r.GetClusterId() == m.ClusterId { // another cluster may have taken over the address
+				addresses[i] = r.GetGossipAddress()
+			}
+		})
+	}
+	calls.Wait()
+	return slices.DeleteFunc(addresses, func(a string) bool { return a == "" })
 }
 
 // noClusterError returns the error for a call to a node without a cluster. It suggests an init only if gossip shows no

@@ -1,13 +1,14 @@
 package host
 
 import (
+	"cmp"
 	"context"
 
-	"github.com/mortise-lock/mortise/node/driver"
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc"
@@ -27,13 +28,17 @@ type peerService struct {
 	n *Node
 }
 
-// authorize returns the node's member state, or PERMISSION_DENIED unless it belongs to the caller's cluster.
+// authorize returns the node's member state, or PERMISSION_DENIED if it belongs to another cluster than the caller.
 func (s peerService) authorize(clusterID string) (*member, error) {
-	if mb := s.n.member.Load(); mb != nil && mb.clusterID == clusterID {
-		return mb, nil
+	mb := s.n.member.Load()
+	switch {
+	case mb == nil:
+		return nil, errNoCluster
+	case mb.clusterID != clusterID:
+		return nil, status.Errorf(codes.PermissionDenied, "this node belongs to cluster %q, not %q",
+			mb.clusterID, clusterID)
 	}
-	return nil, status.Errorf(codes.PermissionDenied, "this node belongs to cluster %q, not %q",
-		s.n.clusterID(), clusterID)
+	return mb, nil
 }
 
 // Raft implements PeerService.
@@ -54,118 +59,95 @@ func (s peerService) Snapshot(g grpc.ClientStreamingServer[nodev1.SnapshotReques
 
 // Bootstrap implements PeerService.
 func (s peerService) Bootstrap(ctx context.Context, q *nodev1.BootstrapRequest) (*nodev1.BootstrapResponse, error) {
-	if err := s.n.boot.bootstrap(q); err != nil {
-		return nil, err
-	}
-	return &nodev1.BootstrapResponse{}, nil
-}
-
-// ReportFastNames implements PeerService.
-func (s peerService) ReportFastNames(
-	ctx context.Context, q *nodev1.ReportFastNamesRequest,
-) (*nodev1.ReportFastNamesResponse, error) {
-	if _, err := s.authorize(q.ClusterId); err != nil {
-		return nil, err
-	}
-	return callMetaLeader(ctx, s.n, q, (*driver.Driver).ReportFastNames, nodev1.NewPeerServiceClient,
-		nodev1.PeerServiceClient.ReportFastNames)
+	return &nodev1.BootstrapResponse{}, s.n.boot.bootstrap(q)
 }
 
 // Join implements PeerService.
 func (s peerService) Join(ctx context.Context, q *nodev1.JoinRequest) (*nodev1.JoinResponse, error) {
-	if s.n.member.Load() == nil {
-		return nil, errNoCluster
-	}
 	if _, err := s.authorize(q.ClusterId); err != nil {
 		return nil, err
 	}
+	if q.Node == nil {
+		return nil, status.Error(codes.InvalidArgument, "node must be set")
+	}
 	if !s.n.proc.cfg.ClusterKeys.Keys().Compatible(q.KeyCheck) {
 		return nil, status.Errorf(codes.PermissionDenied, "the cluster_key of node %s differs from the cluster's",
-			q.Name)
+			q.Node.Name)
 	}
-	return callMetaLeader(ctx, s.n, q, (*driver.Driver).Join, nodev1.NewPeerServiceClient,
-		nodev1.PeerServiceClient.Join)
+	return s.n.driver.Join(ctx, q)
 }
 
 // Identify implements PeerService.
 func (s peerService) Identify(context.Context, *nodev1.IdentifyRequest) (*nodev1.IdentifyResponse, error) {
 	id, _ := s.n.storage.log.Identity()
 	return &nodev1.IdentifyResponse{
-		ClusterId: id.ClusterID, Node: id.NodeID, Process: s.n.proc.id, UptimeMs: s.n.proc.uptimeMS()}, nil
+		ClusterId: id.ClusterID, Node: id.NodeID, Process: s.n.proc.id, UptimeMs: s.n.proc.uptimeMS(),
+		GossipAddress: s.n.peers.gossip.Addr()}, nil
 }
 
 // Status implements PeerService.
 func (s peerService) Status(context.Context, *nodev1.StatusRequest) (*nodev1.StatusResponse, error) {
-	return &nodev1.StatusResponse{ClusterId: s.n.clusterID(), Status: s.n.status()}, nil
+	return &nodev1.StatusResponse{
+		ClusterId: s.n.clusterID(), Status: s.n.status(), KeyCheck: s.n.proc.cfg.ClusterKeys.Keys().Check(),
+	}, nil
 }
 
-// Report implements PeerService.
-func (s peerService) Report(ctx context.Context, q *nodev1.ReportRequest) (*nodev1.ReportResponse, error) {
+// UpdateNode implements PeerService.
+func (s peerService) UpdateNode(ctx context.Context, q *nodev1.UpdateNodeRequest) (*nodev1.UpdateNodeResponse, error) {
 	mb, err := s.authorize(q.ClusterId)
 	if err != nil {
 		return nil, err
 	}
-	return mb.proposer.updateAddresses(ctx, q)
+	return mb.proposer.updateNode(ctx, q)
 }
 
 // Load implements PeerService.
 func (s peerService) Load(_ context.Context, q *nodev1.LoadRequest) (*nodev1.LoadResponse, error) {
-	if s.n.member.Load() == nil {
-		return nil, errNoCluster
-	}
 	if _, err := s.authorize(q.ClusterId); err != nil {
 		return nil, err
 	}
 	return s.n.loadReport(), nil
 }
 
+// callWorker passes c to the local replica of its shard, for a node of the given cluster.
+func (s peerService) callWorker(ctx context.Context, clusterID string, c worker.Call) (worker.CallResult, error) {
+	mb, err := s.authorize(clusterID)
+	if err != nil {
+		return worker.CallResult{}, err
+	}
+	r, err := mb.workers.call(ctx, c)
+	return r, cmp.Or(err, peerrpc.Error(c.Shard, r))
+}
+
 // SetMembers implements PeerService.
 func (s peerService) SetMembers(ctx context.Context, q *nodev1.SetMembersRequest) (*nodev1.SetMembersResponse, error) {
-	mb, err := s.authorize(q.ClusterId)
-	if err != nil {
-		return nil, err
-	}
-	result, err := callWorker[worker.MembersSet](ctx, mb.workers, shard.ID(q.Shard), func(id uint64, in *worker.Input) {
-		in.SetMembers = append(in.SetMembers, peerrpc.SetMembersInput(id, q))
-	})
-	if err != nil {
-		return nil, err
-	}
-	return peerrpc.SetMembersResponse(q, result)
+	r, err := s.callWorker(ctx, q.ClusterId, worker.Call{Shard: shard.ID(q.Shard), SetMembers: q})
+	return r.Members, err
 }
 
 // DriveMigration implements PeerService.
 func (s peerService) DriveMigration(
 	ctx context.Context, q *nodev1.DriveMigrationRequest,
 ) (*nodev1.DriveMigrationResponse, error) {
-	mb, err := s.authorize(q.ClusterId)
-	if err != nil {
-		return nil, err
-	}
-	leading, _ := placement.LeadingShard(q.Migration)
-	result, err := callWorker[worker.MigrationProgress](ctx, mb.workers, shard.ID(leading),
-		func(id uint64, in *worker.Input) {
-			in.DriveMigration = append(in.DriveMigration, peerrpc.DriveMigrationInput(id, q.Migration))
-		})
-	if err != nil {
-		return nil, err
-	}
-	return peerrpc.DriveMigrationResponse(q.Migration, result)
+	m := cmp.Or(q.Migration, new(placementv1.Migration))
+	leading, _ := placement.LeadingShard(m)
+	r, err := s.callWorker(ctx, q.ClusterId, worker.Call{Shard: shard.ID(leading), DriveMigration: m})
+	return r.Migration, err
 }
 
 // MigrationStep implements PeerService.
 func (s peerService) MigrationStep(
 	ctx context.Context, q *nodev1.MigrationStepRequest,
 ) (*nodev1.MigrationStepResponse, error) {
-	mb, err := s.authorize(q.ClusterId)
-	if err != nil {
-		return nil, err
-	}
 	step, err := peerrpc.DecodeStep(q)
 	if err != nil {
 		return nil, err
 	}
-	return peerrpc.EncodeStepResult(step.Shard, mb.workers.migrationStep(ctx, step))
+	r, err := s.callWorker(ctx, q.ClusterId, step)
+	if err != nil {
+		return nil, err
+	}
+	return peerrpc.EncodeStepResult(step.Shard, r)
 }
 
 // countBatchSize is the number of lock records that CountNames scans between two worker steps, in about a millisecond.
@@ -173,9 +155,6 @@ const countBatchSize = 8192
 
 // CountNames implements PeerService.
 func (s peerService) CountNames(ctx context.Context, q *nodev1.CountNamesRequest) (*nodev1.CountNamesResponse, error) {
-	if s.n.member.Load() == nil {
-		return nil, errNoCluster
-	}
 	mb, err := s.authorize(q.ClusterId)
 	if err != nil {
 		return nil, err

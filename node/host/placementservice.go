@@ -1,21 +1,24 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/driver"
-	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/health"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/mortise-lock/mortise/node/driver"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/observe/health"
+	"github.com/mortise-lock/mortise/proto/await"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 const (
@@ -29,9 +32,9 @@ const (
 	maxResamples  = 2
 )
 
-// placementService implements PlacementService. forward.go has the calls that the placement driver serves.
+// placementService implements PlacementService. The placement driver serves the calls that it does not define.
 type placementService struct {
-	placementv1.UnimplementedPlacementServiceServer
+	*driver.Driver
 	n *Node
 }
 
@@ -51,7 +54,8 @@ func (a placementService) GetMap(
 	if q.GetLatest() {
 		ctx, cancel := context.WithTimeout(ctx, latestMapTimeout)
 		defer cancel()
-		r, err := callDriver(ctx, a.n, q, (*driver.Driver).GetMap, placementClient.GetMap)
+		r, err := callMetaLeader(ctx, a.n.peers, placementv1.PlacementService_GetMap_FullMethodName, q,
+			a.n.driver.GetMap)
 		// A forwarded call must not fall back to this node's copy of the map, because the node that forwarded it treats
 		// any successful response as the leader's.
 		if isForwarded(ctx) {
@@ -99,10 +103,13 @@ func (a placementService) ClusterStatus(
 		return nil, err
 	}
 	nodes := make([]*placementv1.NodeStatus, len(latest.Map.Nodes))
-	return confirmOutage(ctx, func() *placementv1.ClusterStatusResponse {
+	st := confirmOutage(ctx, func() *placementv1.ClusterStatusResponse {
 		a.refreshStatus(ctx, latest.Map, nodes)
 		return health.Evaluate(latest.Map, nodes)
-	}), nil
+	})
+	st.Observer, st.UnixMs = uint64(a.n.member.Load().node), a.n.proc.cfg.wall().UnixMilli()
+	st.Gateways = takeGateways(nodes)
+	return st, nil
 }
 
 // confirmOutage samples again if a shard has no leader or no quorum, which also happens briefly during a routine
@@ -115,7 +122,7 @@ func confirmOutage(
 		if i == maxResamples || len(st.Health.ShardsWithoutLeader)+len(st.Health.ShardsWithoutQuorum) == 0 {
 			return st
 		}
-		if !receive(ctx, time.After(resampleDelay)) {
+		if !await.Sleep(ctx, resampleDelay) {
 			return st
 		}
 	}
@@ -140,14 +147,32 @@ func (a placementService) refreshStatus(ctx context.Context, m *placementv1.Map,
 			switch {
 			case err != nil:
 				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: status.Convert(err).Message()}
+			case r.ClusterId == "":
+				statuses[i] = &placementv1.NodeStatus{
+					Node: p.Id, Error: "a node with an empty data directory is running at its address",
+					EmptyDirectory: true, Quarantine: r.Status.GetQuarantine(),
+				}
 			case r.ClusterId != m.ClusterId || r.Status.GetNode() != p.Id:
-				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: "a different node is running at its address"}
+				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: health.OtherNodeAtAddress}
 			default:
 				statuses[i] = r.Status
+				r.Status.KeyDiffers = !a.n.proc.cfg.ClusterKeys.Keys().Compatible(r.KeyCheck)
 			}
 		})
 	}
 	wg.Wait()
+	// The last report of a node has reached only the nodes that were running, which may not include this one.
+	exits := map[uint64]string{}
+	for _, s := range statuses {
+		for _, l := range s.GetLinks() {
+			exits[l.Node] = cmp.Or(exits[l.Node], l.ExitReason)
+		}
+	}
+	for _, s := range statuses {
+		if s != nil && !s.Reachable && !s.EmptyDirectory && s.Error != health.OtherNodeAtAddress {
+			s.ExitReason = exits[s.Node]
+		}
+	}
 }
 
 // TransferLeader implements PlacementService.

@@ -12,9 +12,9 @@ func TestLatestMapReflectsCompletedWrites(t *testing.T) {
 	c := newTestCluster(t, 3)
 	c.init(1)
 	for limit := uint32(1); limit <= 9; limit++ {
-		a := placementService{n: c.nodes[limit%3]}
+		a := adminOf(c.nodes[limit%3])
 		c.eventually("a write", func() bool {
-			_, err := a.UpdateBalance(t.Context(), &placementv1.UpdateBalanceRequest{MaxOperators: &limit})
+			_, err := a.UpdateSettings(t.Context(), balanceUpdate(&placementv1.Balance{MaxOperators: limit}))
 			return err == nil
 		})
 		var r *placementv1.GetMapResponse
@@ -22,7 +22,7 @@ func TestLatestMapReflectsCompletedWrites(t *testing.T) {
 			r, _ = a.GetMap(t.Context(), &placementv1.GetMapRequest{Latest: true})
 			return r != nil && !r.PossiblyStale
 		})
-		if got := r.Map.Balance.GetMaxOperators(); got != limit {
+		if got := r.Map.Settings.Balance.GetMaxOperators(); got != limit {
 			t.Errorf("read %d after writing %d", got, limit)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/mortise-lock/mortise/node/eventloop"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/proto/bootclock"
+	"github.com/mortise-lock/mortise/proto/await"
 )
 
 // process is the context that all components of a node share: configuration, clock, lifetime and health flags.
@@ -33,6 +33,9 @@ type process struct {
 	draining  atomic.Bool
 	failed    atomic.Bool
 	diskStall atomic.Pointer[disk.Stall] // nil unless a file operation is stalled
+	fitness   atomic.Pointer[fitness]
+	// lowOnMemory is the workers' input of the same name.
+	lowOnMemory atomic.Pointer[map[worker.NodeID]worker.MemoryShortage]
 
 	pausesMu sync.Mutex
 	pauses   eventloop.PauseDetector
@@ -41,6 +44,7 @@ type process struct {
 func newProcess(cfg Config, fatal func(error)) *process {
 	cfg.setDefaults()
 	p := &process{cfg: cfg, log: cfg.Logger, id: randomID(), started: cfg.now(), fatal: fatal}
+	p.fitness.Store(new(fitness))
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	return p
 }
@@ -51,10 +55,6 @@ func randomID() uint64 {
 	_, _ = rand.Read(b[:]) // never fails
 	return binary.BigEndian.Uint64(b[:]) | 1
 }
-
-// bootTime reads the clock for leases and frame ages. It keeps running while the host is suspended, so a suspension is
-// detected like any other process pause.
-func bootTime() worker.Time { return worker.Time(bootclock.Now()) }
 
 // readClock returns the current time and the total length of all process pauses until then.
 func (p *process) readClock() (worker.Time, time.Duration) {
@@ -70,29 +70,7 @@ func (p *process) uptime() time.Duration { return time.Duration(p.cfg.now() - p.
 // on the wire means "none".
 func (p *process) uptimeMS() uint64 { return uint64(p.uptime().Milliseconds()) + 1 }
 
-// every calls f at each interval until the node stops.
+// every starts a goroutine that calls f at each interval until the node stops.
 func (p *process) every(interval time.Duration, f func()) {
-	ticker := time.NewTicker(interval)
-	defer ticker.Stop()
-	for receive(p.ctx, ticker.C) {
-		f()
-	}
-}
-
-// receive waits for ch. It returns false if ctx ends first.
-func receive[T any](ctx context.Context, ch <-chan T) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-ch:
-		return true
-	}
-}
-
-// notify wakes the receiver of ch, which has a buffer of one, without blocking.
-func notify(ch chan<- struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
+	p.work.Go(func() { await.Every(p.ctx, interval, f) })
 }

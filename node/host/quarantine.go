@@ -5,60 +5,87 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"slices"
+	"strings"
 	"sync"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/mortise-lock/mortise/node/logstore/disk"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-// quarantineFile in a data directory prevents the node from starting. It holds the reason as text.
-const quarantineFile = "QUARANTINED"
+const (
+	// quarantineFile in a data directory prevents the use of its files. It holds the reason as text.
+	quarantineFile = "QUARANTINED"
+	// quarantineDir has one subdirectory for each time that the node has set its files aside.
+	quarantineDir = "quarantine"
+)
 
-// quarantine marks a data directory that a peer has proven to be rolled back or diverged. The proof lives in a
-// leader's memory, so without the mark a restarted node would vote again.
+// quarantine marks a data directory that a peer has proven to be rolled back or diverged. The next start sets its files
+// aside, and the node rejoins as an empty one. The files are never deleted: they may be the best copy that is left.
 type quarantine struct {
 	fs   vfs.FS
 	dir  string
 	once sync.Once
 }
 
-// check returns an error with the reason and the remedy if the directory is marked.
-func (q *quarantine) check() error {
-	f, err := q.fs.Open(q.fs.PathJoin(q.dir, quarantineFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
+// reason returns the content of the mark in dir. The error wraps fs.ErrNotExist if there is none.
+func (q *quarantine) reason(dir string) (string, error) {
+	f, err := q.fs.Open(q.fs.PathJoin(dir, quarantineFile))
 	if err != nil {
-		return err
+		return "", err
 	}
 	reason, err := io.ReadAll(io.LimitReader(f, 4<<10))
-	return errors.Join(q.explain(errors.New(string(reason))), err, f.Close())
+	return string(reason), errors.Join(err, f.Close())
+}
+
+// setAside moves the files of a marked directory, which must be closed. The mark moves last, so a crash repeats this.
+func (q *quarantine) setAside(now time.Time) (string, error) {
+	to := q.fs.PathJoin(q.dir, quarantineDir, now.UTC().Format("20060102T150405.000Z"))
+	if err := q.fs.MkdirAll(to, 0o700); err != nil {
+		return "", err
+	}
+	for _, name := range []string{snapshotDir, logDir, quarantineFile} {
+		err := q.fs.Rename(q.fs.PathJoin(q.dir, name), q.fs.PathJoin(to, name))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		for _, dir := range []string{to, q.fs.PathDir(to), q.dir} {
+			err = errors.Join(err, disk.SyncDir(q.fs, dir))
+		}
+		if err != nil {
+			return "", err
+		}
+	}
+	return to, nil
+}
+
+// latest describes the files that were last set aside, or returns nil if an admin has removed them.
+func (q *quarantine) latest() *placementv1.Quarantine {
+	names, _ := q.fs.List(q.fs.PathJoin(q.dir, quarantineDir))
+	if len(names) == 0 {
+		return nil
+	}
+	path := q.fs.PathJoin(q.dir, quarantineDir, slices.Max(names))
+	reason, _ := q.reason(path)
+	return &placementv1.Quarantine{Path: path, Reason: strings.ToValidUTF8(reason, "?")}
 }
 
 // impose marks the directory durably and returns the given error with the remedy added. It is safe for concurrent use.
 func (q *quarantine) impose(reason error) error {
 	var err error
-	q.once.Do(func() { err = q.write(reason.Error()) })
+	q.once.Do(func() {
+		if err = disk.WriteFile(q.fs, q.fs.PathJoin(q.dir, quarantineFile), []byte(reason.Error())); err == nil {
+			err = disk.SyncDir(q.fs, q.dir)
+		}
+	})
 	return errors.Join(q.explain(reason), err)
-}
-
-func (q *quarantine) write(reason string) error {
-	f, err := q.fs.Create(q.fs.PathJoin(q.dir, quarantineFile), vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return err
-	}
-	_, err = io.WriteString(f, reason)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	dir, err := q.fs.OpenDir(q.dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
 }
 
 func (q *quarantine) explain(reason error) error {
 	return fmt.Errorf("data directory %s is quarantined: %w; a node was started on an old copy of its directory, or a "+
-		"disk lost synced writes (see docs/recovery.md): move the directory away and start this node again",
-		q.dir, reason)
+		"disk lost synced writes (see docs/operate/recovery.md): restart this node, which then keeps these files "+
+		"in the subdirectory %s and rejoins", q.dir, reason, quarantineDir)
 }

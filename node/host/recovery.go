@@ -5,14 +5,16 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/mortise-lock/mortise/node/driver"
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/proto/await"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // RecoverShards implements PlacementService. The recovery of a lock shard is an ordinary map change. The meta shard
@@ -25,26 +27,26 @@ func (a placementService) RecoverShards(
 	if m == nil {
 		return nil, n.peers.noClusterError()
 	}
-	if err := placement.CheckActor(q.Actor, q.Reason); err != nil {
-		return nil, status.Error(codes.InvalidArgument, err.Error())
+	if err := driver.CheckActor(q.Actor, q.Reason); err != nil {
+		return nil, err
 	}
 	meta := slices.ContainsFunc(q.Survivors, func(s *placementv1.Survivor) bool { return s.GetShard() == 0 })
 	switch {
-	case q.Actor == "":
-		return nil, status.Error(codes.InvalidArgument, "actor must not be empty")
 	case len(q.Survivors) == 0:
 		return nil, status.Error(codes.InvalidArgument, "survivors must not be empty")
 	case meta && len(q.Survivors) > 1:
 		return nil, status.Error(codes.InvalidArgument,
 			"survivors: the meta shard must be recovered first, in a separate request")
+	case !meta && !n.driver.Leads():
+		return nil, driver.ErrNotLeader
 	case !meta:
-		return callDriver(ctx, n, q, func(d *driver.Driver, ctx context.Context,
-			q *placementv1.RecoverShardsRequest) (*placementv1.RecoverShardsResponse, error) {
-			if _, err := a.checkRecoverable(ctx, q.Survivors); err != nil {
-				return nil, err
-			}
-			return d.RecoverShards(ctx, q)
-		}, placementClient.RecoverShards)
+		if _, err := a.checkRecoverable(ctx, q.Survivors); err != nil {
+			return nil, err
+		}
+		return n.driver.RecoverShards(ctx, q)
+	}
+	if placement.Recovered(m, 0, q.Survivors[0].Replica) {
+		return &placementv1.RecoverShardsResponse{MapGeneration: m.Generation}, nil
 	}
 	r := placement.ReplicaByID(m.Shards[0], q.Survivors[0].Replica)
 	if r == nil {
@@ -78,6 +80,9 @@ func (a placementService) checkRecoverable(
 		}
 	}
 	for _, v := range survivors {
+		if placement.Recovered(st.Map, v.GetShard(), v.GetReplica()) {
+			continue
+		}
 		s := placement.ShardByID(st.Map, v.GetShard())
 		if placement.ReplicaByID(s, v.GetReplica()) == nil {
 			return nil, status.Errorf(codes.InvalidArgument, "survivors: %d is not a replica of shard %d",
@@ -107,6 +112,9 @@ func (a placementService) recoverMeta(
 	if err != nil {
 		return nil, err
 	}
+	if placement.Recovered(m, 0, replica) { // by a concurrent call
+		return &placementv1.RecoverShardsResponse{MapGeneration: m.Generation}, nil
+	}
 	var survivor logstore.ReplicaState
 	ok := false
 	n.member.Load().workers.Inspect(0, func(w *worker.Worker) { survivor, ok = w.Survivor(0, replica, false) })
@@ -114,7 +122,7 @@ func (a placementService) recoverMeta(
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"replica %d of the meta shard is the leader or is uninitialized", replica)
 	}
-	_, meta, err := n.member.Load().replicas.Replay(survivor)
+	_, meta, err := n.member.Load().replicas.Replay(survivor, 0)
 	if err != nil {
 		return nil, status.Errorf(codes.Internal, "the state of the meta shard cannot be read: %v", err)
 	}
@@ -123,7 +131,7 @@ func (a placementService) recoverMeta(
 	if meta.Map().Generation > newest.Generation {
 		newest = meta.Map()
 	}
-	next, err := placement.RecoverMeta(newest, replica)
+	next, err := placement.RecoverMeta(newest, replica, time.Now())
 	if err != nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "the meta shard cannot be recovered: %v", err)
 	}
@@ -132,7 +140,7 @@ func (a placementService) recoverMeta(
 		"replica", replica, "map_generation", newest.Generation, "next_generation", next.Generation)
 	n.maps.set(next)
 	for !n.leaders.get(0).Ready {
-		if !receive(ctx, time.After(leaderPollInterval)) {
+		if !await.Sleep(ctx, leaderPollInterval) {
 			return nil, status.Error(codes.Unavailable,
 				"the recovery of the meta shard has started, but it has no leader yet; see mortise cluster status")
 		}

@@ -3,7 +3,9 @@ package host
 import (
 	"fmt"
 	"testing"
+	"time"
 
+	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/protobuf/proto"
 )
@@ -16,20 +18,22 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	m := c.init(2)
 	g := &testGateway{c: c}
 	var names []string // of shard 1
-	for i := 0; len(names) < 2; i++ {
+	for i := 0; len(names) < 3; i++ {
 		if name := fmt.Sprintf("order/%d", i); shardOf(t, m, name) == 1 {
 			names = append(names, name)
 		}
 	}
 	held := g.acquire(m, 1, names[0]).Token
+	// The second grant carries the commit index of the first to every disk. Its own may not be there.
+	last := g.acquire(m, 1, names[2]).Token
 	c.eventually("all replicas have all entries", func() bool {
-		last := map[uint32]uint64{}
+		index := map[uint32]uint64{}
 		for _, n := range c.nodes {
 			for _, r := range n.status().Replicas {
-				if have, ok := last[r.Shard]; ok && have != r.LastIndex {
+				if have, ok := index[r.Shard]; ok && have != r.LastIndex {
 					return false
 				}
-				last[r.Shard] = r.LastIndex
+				index[r.Shard] = r.LastIndex
 			}
 		}
 		return true
@@ -43,7 +47,7 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	n := c.nodes[0]
 	old := func(shard uint32) uint64 { return placementReplica(n, shard).Id }
 	recoverMeta := func() error {
-		_, err := placementService{n: n}.RecoverShards(t.Context(), &placementv1.RecoverShardsRequest{
+		_, err := adminOf(n).RecoverShards(t.Context(), &placementv1.RecoverShardsRequest{
 			Survivors: []*placementv1.Survivor{{Replica: old(0)}}, Actor: "ops", Reason: "test",
 		})
 		return err
@@ -79,7 +83,11 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 	if d := g.describe(next, names[0]); len(d.Holders) != 1 || d.Holders[0].Token != held {
 		t.Errorf("want a holder with token %d, got %v", held, d)
 	}
-	if token := g.acquire(next, 1, names[1]).Token; token <= held+1<<30 {
+	if d := g.describe(next, names[2]); len(d.Holders) != 1 || d.Holders[0].Token < last {
+		t.Errorf("want a holder with token %d or later, got %v", last, d)
+	}
+	if token := g.acquire(next, 1, names[1]).Token; token <= held+1<<22 ||
+		token > placement.TokenClock(time.Now()) {
 		t.Errorf("token %d after %d", token, held)
 	}
 

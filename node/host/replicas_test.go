@@ -25,6 +25,9 @@ func newManualCluster(t *testing.T, n int) *testCluster {
 		cfg.driverHook = func(env *driver.Env) { env.Term = func() uint64 { return 0 } }
 		if c != nil && c.nodes[i] != nil {
 			cfg.Listen, cfg.Gossip.Listen = c.nodes[i].Address(), c.gossip[i]
+		} else {
+			address := reusableAddress()
+			cfg.Listen, cfg.Gossip.Listen = address, address
 		}
 	})
 	return c

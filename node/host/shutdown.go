@@ -3,14 +3,21 @@ package host
 import (
 	"context"
 	"errors"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/mortise-lock/mortise/node/lifecycle"
+	"github.com/mortise-lock/mortise/placement"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 const (
 	// disconnectTimeout bounds how long a failing node spends closing its connections.
 	disconnectTimeout = 200 * time.Millisecond
+	// reportExitTimeout bounds how long it spends telling its peers why, in at most maxExitReason bytes.
+	reportExitTimeout = time.Second
+	maxExitReason     = 2 << 10
 	// leaderPollInterval is the polling interval of waits for a leadership change.
 	leaderPollInterval = 20 * time.Millisecond
 )
@@ -23,7 +30,11 @@ func (n *Node) fatal(err error) {
 		n.proc.failed.Store(true)
 		n.updateHealth()
 		if mb := n.member.Load(); mb != nil {
-			done := make(chan struct{})
+			done, reported := make(chan struct{}), make(chan struct{})
+			go func() {
+				defer close(reported)
+				n.reportExit(mb, err)
+			}()
 			go func() {
 				defer close(done)
 				n.gateways.disconnect()
@@ -35,9 +46,37 @@ func (n *Node) fatal(err error) {
 			case <-done:
 			case <-time.After(disconnectTimeout):
 			}
+			<-reported
 		}
 		n.proc.cfg.OnFatal(err)
 	})
+}
+
+// reportExit tells the other nodes why this one exits, so that diagnosis can name the cause.
+func (n *Node) reportExit(mb *member, cause error) {
+	conns := newPool(n.proc)
+	defer conns.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), reportExitTimeout)
+	defer cancel()
+	reason := cause.Error()
+	q := &nodev1.ReportExitRequest{ClusterId: mb.clusterID, Node: uint64(mb.node), RunId: n.proc.id,
+		Reason: strings.ToValidUTF8(reason[:min(len(reason), maxExitReason)], "?")}
+	var wg sync.WaitGroup
+	for _, p := range n.maps.get().GetNodes() {
+		if p.Id != q.Node {
+			wg.Go(func() { _, _ = nodev1.NewPeerServiceClient(conns.Conn(n.peers.addressOf(p))).ReportExit(ctx, q) })
+		}
+	}
+	wg.Wait()
+}
+
+// ReportExit implements PeerService.
+func (s peerService) ReportExit(_ context.Context, q *nodev1.ReportExitRequest) (*nodev1.ReportExitResponse, error) {
+	_, err := s.authorize(q.ClusterId)
+	if err == nil && len(q.Reason) <= maxExitReason && placement.NodeByID(s.n.maps.get(), q.Node) != nil {
+		s.n.witness.recordExit(q)
+	}
+	return &nodev1.ReportExitResponse{}, err
 }
 
 // Shutdown transfers all leaderships to other nodes and then stops the node. ctx and lifecycle.DrainTimeout bound only
@@ -72,6 +111,9 @@ func (n *Node) stop() (err error) {
 	} else if n.lis != nil {
 		n.lis.Close()
 	}
+	if mb := n.member.Load(); mb != nil && !n.proc.failed.Load() {
+		n.leases.update(n.maps.get(), mb.workers, true)
+	}
 	for _, l := range n.loops() {
 		l.close()
 	}
@@ -84,6 +126,7 @@ func (n *Node) stop() (err error) {
 	}
 	n.proc.work.Wait()
 	if n.storage.log != nil {
+		_ = n.witness.save() // Close reports a failure of the store
 		err = errors.Join(err, n.storage.log.Close())
 	}
 	return err

@@ -6,8 +6,13 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"sync/atomic"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"golang.org/x/sys/unix"
+	"golang.org/x/time/rate"
+
 	"github.com/mortise-lock/mortise/node/internal/transport"
 	"github.com/mortise-lock/mortise/node/snapshot"
 	"github.com/mortise-lock/mortise/node/worker"
@@ -21,6 +26,8 @@ const (
 	snapshotWriteBurst = 1 << 20
 	// diskReserve is the free space that received snapshots must leave for the log.
 	diskReserve = 256 << 20
+	// writeErrorAge is how long a failed write is reported. The next attempt may be much later.
+	writeErrorAge = time.Minute
 )
 
 // snapshotStore is the snapshot directory, with rate-limited writes. It implements transport.Files.
@@ -28,12 +35,21 @@ type snapshotStore struct {
 	*snapshot.Dir
 	proc  *process
 	fs    vfs.FS
-	pacer *transport.Pacer
+	pacer *rate.Limiter
+	// failure is the last write, unless that succeeded.
+	failure atomic.Pointer[writeFailure]
+}
+
+type writeFailure struct {
+	err error
+	at  time.Time
 }
 
 func openSnapshots(proc *process, fs vfs.FS) (*snapshotStore, error) {
 	dir, err := snapshot.Open(filepath.Join(proc.cfg.DataDir, snapshotDir), fs)
-	return &snapshotStore{dir, proc, fs, transport.NewPacer(snapshotWriteRate, snapshotWriteBurst)}, err
+	return &snapshotStore{
+		Dir: dir, proc: proc, fs: fs, pacer: rate.NewLimiter(snapshotWriteRate, snapshotWriteBurst),
+	}, err
 }
 
 // Open implements transport.Files.
@@ -97,10 +113,32 @@ func (s *snapshotStore) writeAsync(l *loop, q worker.WriteSnapshot) {
 		defer q.Snapshot.Close()
 		done := worker.SnapshotWritten{Shard: q.Shard, File: q.File, Index: q.Index}
 		done.Bytes, done.Err = s.write(q.File, q.Shard, q.Index, func(w io.Writer) (int64, error) {
-			return q.Snapshot.WriteSnapshot(pacedWriter{w, s.proc.ctx, s.pacer})
+			return q.Snapshot.WriteTo(pacedWriter{w, s.proc.ctx, s.pacer})
 		})
+		s.recordWrite(done.Err)
 		l.post(func(in *worker.Input) { in.SnapshotsWritten = append(in.SnapshotsWritten, done) })
 	})
+}
+
+func (s *snapshotStore) recordWrite(err error) {
+	if err == nil {
+		s.failure.Store(nil)
+	} else {
+		s.failure.Store(&writeFailure{err, time.Now()})
+	}
+}
+
+// writeError returns why snapshots cannot be written, or "". Snapshots are rare, so it also asks the file system.
+func (s *snapshotStore) writeError() string {
+	if f := s.failure.Load(); f != nil && time.Since(f.at) < writeErrorAge {
+		return f.err.Error()
+	}
+	for _, dir := range []string{s.proc.cfg.DataDir, filepath.Join(s.proc.cfg.DataDir, snapshotDir)} {
+		if err := unix.Access(dir, unix.W_OK); err != nil && !errors.Is(err, unix.ENOENT) {
+			return dir + ": " + err.Error()
+		}
+	}
+	return ""
 }
 
 func (s *snapshotStore) removeAsync(name string) {
@@ -129,18 +167,18 @@ func (r incomingSnapshot) Commit() error {
 type pacedWriter struct {
 	w     io.Writer
 	ctx   context.Context
-	pacer *transport.Pacer
+	pacer *rate.Limiter
 }
 
 // maxPacedWrite is small enough that the snapshot writers copy the data into their buffer. That is required because a
-// vfs.File may modify the slice that it is given.
+// vfs.File may modify the slice that it is given. It must not exceed snapshotWriteBurst.
 const maxPacedWrite = 32 << 10
 
 // Write splits large writes, so that concurrent writers share the rate fairly.
 func (p pacedWriter) Write(b []byte) (n int, err error) {
 	for len(b) > 0 && err == nil {
 		k := min(len(b), maxPacedWrite)
-		if err = p.pacer.Wait(p.ctx, k); err != nil {
+		if err = p.pacer.WaitN(p.ctx, k); err != nil {
 			return n, err
 		}
 		k, err = p.w.Write(b[:k])

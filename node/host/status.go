@@ -5,17 +5,19 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/driver"
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/load"
+	"github.com/mortise-lock/mortise/placement/observe/health"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/protobuf/proto"
 )
 
 // Ready reports whether the node is a healthy cluster member and every lock shard that it hosts has a leader. The meta
@@ -27,6 +29,9 @@ func (n *Node) Ready() bool { return n.Unready() == "" }
 func (n *Node) Unready() string {
 	if cause := n.condition().Ineligible(); cause != "" {
 		return cause
+	}
+	if n.leases.restored.Load() {
+		return health.OldCopy
 	}
 	if hosted, withLeader, _ := n.leaders.counts(); withLeader < hosted {
 		return fmt.Sprintf("%d of the %d lock shards with a replica on this node have no leader",
@@ -71,16 +76,37 @@ func (n *Node) onDiskStall(s disk.Stall) {
 	n.updateHealth()
 }
 
-// status returns the status of the node and its replicas.
+// statusReads lets concurrent callers share one reading of the status, which interrupts every worker.
+type statusReads struct {
+	started atomic.Uint64
+	mu      sync.Mutex
+	last    *placementv1.NodeStatus
+}
+
+// status returns the status of the node and its replicas, as of some time during the call.
 func (n *Node) status() *placementv1.NodeStatus {
+	r := &n.statusReads
+	arrived := r.started.Load()
+	r.mu.Lock()
+	if r.started.CompareAndSwap(arrived, arrived+1) {
+		r.last = n.readStatus()
+	}
+	s := r.last
+	r.mu.Unlock()
+	return proto.CloneOf(s)
+}
+
+func (n *Node) readStatus() *placementv1.NodeStatus {
 	st := n.storage.log.Stats()
 	s := &placementv1.NodeStatus{
 		Reachable: true, Version: n.proc.cfg.Version, UptimeMs: n.proc.uptimeMS(), Pid: uint64(os.Getpid()),
 		FsyncP50Us: uint64(st.P50 / time.Microsecond), FsyncP99Us: uint64(st.P99 / time.Microsecond),
 		DiskBytes: st.DiskUsage, LowOnSpace: n.storage.log.LowOnSpace(), NotReady: n.Unready(),
-		Certificates: n.proc.cfg.Certificates(),
+		Certificates: n.proc.cfg.Certificates(), Memory: n.memoryStatus(),
 	}
 	s.MaxClusterVersion, s.OutdatedGateways = placement.MaxClusterVersion, n.gateways.outdatedGateways()
+	s.FullResources = n.proc.cfg.Monitor.FullResources()
+	s.Quarantine = n.storage.setAside.Load()
 	s.DiskFreeBytes, _ = n.storage.log.DiskFree() // 0 if unknown
 	if s.NotReady == "" && n.proc.cfg.Unready != nil {
 		s.NotReady = n.proc.cfg.Unready()
@@ -90,6 +116,9 @@ func (n *Node) status() *placementv1.NodeStatus {
 		return s
 	}
 	s.Node = uint64(mb.node)
+	s.Process, s.WriteError = n.proc.cfg.Process(), n.storage.snapshots.writeError()
+	s.Links, s.GossipAddress, s.Strangers = n.beacons.links(), n.peers.gossip.Addr(), n.strangers()
+	s.Gateways = n.gateways.reports.list(s.Node)
 	a := &placementv1.NodeActivity{LatencyBuckets: n.gateways.callers.latencyBuckets()}
 	a.Losses, a.RecentLosses = n.losses.report(time.Now())
 	s.Activity = a
@@ -135,15 +164,15 @@ func voterProgress(members []worker.Member) (voters []*placementv1.VoterProgress
 // loadReport returns the node's report for the placement driver. The node must belong to a cluster.
 func (n *Node) loadReport() *nodev1.LoadResponse {
 	mb := n.member.Load()
-	report := load.Report{Node: uint64(mb.node), Process: n.proc.id, Clock: n.proc.uptime() + 1,
+	r := &nodev1.LoadResponse{
+		Node: uint64(mb.node), Process: n.proc.id, ClockUs: uint64(n.proc.uptime().Microseconds()),
 		MapGeneration: n.maps.get().GetGeneration(), NotReady: n.condition().Ineligible(),
-		Callers: n.gateways.callers.report(n.proc.uptime()), RTTs: n.gateways.regionRTTs()}
-	replicas := 0
-	for _, l := range mb.workers.loops {
-		l.call(func(w *worker.Worker) {
-			replicas += len(w.Shards())
-			w.AddLoad(&report)
-		})
+		LowOnMemory: n.proc.cfg.Memory().GetPressure() != 0, Rtts: n.gateways.regionRTTs(),
+		FastNames: n.gateways.reports.fastNames(),
 	}
-	return driver.EncodeReport(report, replicas)
+	r.Callers, r.CallersWindowMs = n.gateways.callers.report(n.proc.uptime())
+	for _, l := range mb.workers.loops {
+		l.call(func(w *worker.Worker) { w.AddLoad(r) })
+	}
+	return r
 }

@@ -24,14 +24,14 @@ type stepRelay struct {
 }
 
 // send delivers a step in the background and posts the result to l.
-func (r *stepRelay) send(l *loop, s worker.MigrationStep) {
+func (r *stepRelay) send(l *loop, s worker.Call) {
 	r.proc.work.Go(func() {
 		result := r.deliver(s)
-		l.post(func(in *worker.Input) { in.MigrationStepsDone = append(in.MigrationStepsDone, result) })
+		l.post(func(in *worker.Input) { in.StepResults = append(in.StepResults, result) })
 	})
 }
 
-func (r *stepRelay) deliver(s worker.MigrationStep) worker.MigrationStepDone {
+func (r *stepRelay) deliver(s worker.Call) worker.CallResult {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	d := r.router.Start(r.proc.uptime(), r.maps.get(), s, r.leaders.get(s.Shard).Leader)
@@ -47,11 +47,12 @@ func (r *stepRelay) deliver(s worker.MigrationStep) worker.MigrationStepDone {
 	}
 }
 
-func (r *stepRelay) attempt(to worker.NodeID, timeout time.Duration, s worker.MigrationStep) worker.MigrationStepDone {
+func (r *stepRelay) attempt(to worker.NodeID, timeout time.Duration, s worker.Call) worker.CallResult {
 	ctx, cancel := context.WithTimeout(r.proc.ctx, timeout)
 	defer cancel()
 	if to == r.node {
-		return r.workers.migrationStep(ctx, s)
+		result, _ := r.workers.call(ctx, s)
+		return result
 	}
 	client := nodev1.NewPeerServiceClient(r.peers.connByID(uint64(to)))
 	return peerrpc.DecodeStepResult(client.MigrationStep(ctx, peerrpc.EncodeStep(r.maps.get().ClusterId, s)))

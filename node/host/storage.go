@@ -1,16 +1,26 @@
 package host
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"path/filepath"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
+	"github.com/mortise-lock/mortise/proto/await"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -25,6 +35,8 @@ const (
 	metaMap  = "map"       // the newest known placement map
 	metaInit = "init-plan" // the progress of a `mortise server init` started on this node
 	metaJoin = "join"      // the nonce that identifies this directory until it has a node ID
+	// metaPositions has this directory's runs, and the positions of its peers.
+	metaPositions = "positions"
 )
 
 // startupSyncTimeout bounds the wait for the writes of a bootstrap or a recovery.
@@ -36,21 +48,85 @@ type storage struct {
 	log           *disk.Store
 	snapshots     *snapshotStore
 	quarantine    *quarantine
+	setAside      atomic.Pointer[placementv1.Quarantine]
+	verifiedUntil time.Time
 	startupWrites syncCounter
 }
 
-// openLog locks the data directory and opens the log store. It fails if the directory is quarantined.
+// openLog locks the data directory and opens the log store. If the directory is quarantined, it starts an empty one.
 func (s *storage) openLog(o disk.Options) (err error) {
 	o.Dir, o.Logger, o.OnFatal = filepath.Join(s.proc.cfg.DataDir, logDir), s.proc.log, s.proc.fatal
 	if s.log, err = disk.Open(o); err != nil {
 		return err
 	}
-	s.quarantine = &quarantine{fs: s.log.FS(), dir: s.proc.cfg.DataDir}
-	return s.quarantine.check()
+	s.quarantine = &quarantine{fs: cmp.Or(o.FS, vfs.Default), dir: s.proc.cfg.DataDir}
+	reason, err := s.quarantine.reason(s.proc.cfg.DataDir)
+	if errors.Is(err, fs.ErrNotExist) {
+		s.setAside.Store(s.quarantine.latest())
+		return nil
+	}
+	if err := errors.Join(err, s.log.Close()); err != nil {
+		return err
+	}
+	path, err := s.quarantine.setAside(time.Now())
+	if err != nil {
+		return fmt.Errorf("set aside the quarantined files of %s: %w", s.proc.cfg.DataDir, err)
+	}
+	s.proc.log.Warn("moved the quarantined files; rejoining without them", "to", path, "reason", reason)
+	return s.openLog(o)
+}
+
+// refreshSetAside notices that an admin has removed the quarantined files. Status requests must not wait for the disk.
+func (s *storage) refreshSetAside() {
+	if s.setAside.Load() != nil {
+		s.setAside.Store(s.quarantine.latest())
+	}
+}
+
+// verify reads the files from which a shard's replica would restart. The log store is shared, so its result is reused
+// for the other shards of the same `mortise cluster verify`. Calls must not overlap.
+func (s *storage) verify(ctx context.Context, id shard.ID) error {
+	if began := time.Now(); began.After(s.verifiedUntil) {
+		if err := s.log.Verify(ctx); err != nil {
+			return err
+		}
+		s.verifiedUntil = time.Now().Add(max(time.Second, 10*time.Since(began)))
+	}
+	names, err := s.snapshots.Names()
+	for _, name := range names {
+		if !strings.HasPrefix(name, fmt.Sprint(id, "-")) {
+			continue
+		}
+		// The replica may have removed the file. The log store notices if anything else has.
+		if r, err := s.snapshots.Dir.Open(name); err == nil {
+			_ = r.Close()
+		} else if !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return err
+}
+
+// put durably stores a message as metadata.
+func (s *storage) put(key string, m proto.Message) error {
+	b, err := proto.Marshal(m)
+	if err != nil {
+		return err
+	}
+	return s.log.PutMeta(key, b)
+}
+
+// get reads the message that put has stored. Without one, m stays empty.
+func (s *storage) get(key string, m proto.Message) error {
+	b, err := s.log.Meta(key)
+	if err == nil && proto.Unmarshal(b, m) != nil {
+		return fmt.Errorf("%w: the stored %s cannot be decoded", logstore.ErrCorrupt, key)
+	}
+	return err
 }
 
 func (s *storage) replicaManager(node uint64) *lifecycle.Manager {
-	return &lifecycle.Manager{Node: node, Storage: s, Logger: s.proc.log, WallClock: time.Now}
+	return &lifecycle.Manager{Node: node, Storage: s, Logger: s.proc.log, Limits: s.proc.cfg.ShardLimits}
 }
 
 func (s *storage) OpenSnapshot(name string) (io.ReadCloser, error) {
@@ -118,7 +194,7 @@ func (c *syncCounter) wait(ctx context.Context, count int) error {
 		if have >= count {
 			return nil
 		}
-		if !receive(ctx, changed) {
+		if !await.Receive(ctx, changed) {
 			return context.Cause(ctx)
 		}
 	}

@@ -7,26 +7,27 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/worker"
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/proto/bootclock"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
-// A host suspension advances only the boot clock. It expires no lease, and frames sent before it are rejected
-// (trap T30).
+// A host suspension advances only the boot clock. It expires no lease, and frames sent before it are rejected.
 func TestSuspendedHost(t *testing.T) {
 	var slept [3]atomic.Int64
 	c := newTestClusterOf(t, 3, func(i int, cfg *Config) {
-		cfg.now = func() worker.Time { return bootTime() + worker.Time(slept[i].Load()) }
+		cfg.now = func() worker.Time { return bootclock.Now() + worker.Time(slept[i].Load()) }
 	})
 	m := c.init(1)
 	g := &testGateway{c: c}
 	token := g.acquire(m, 1, "held").Token
-	lead := int(c.nodes[0].leaders.get(1).Leader) - 1
+	lead := c.leader()
 	n := c.nodes[lead]
 	was := n.proc.uptimeMS()
 
@@ -78,7 +79,7 @@ func TestSuspendedHost(t *testing.T) {
 
 // The lease clock is not the wall clock.
 func TestBootTime(t *testing.T) {
-	up := time.Duration(bootTime())
+	up := time.Duration(bootclock.Now())
 	if up <= 0 || up > 20*365*24*time.Hour {
 		t.Errorf("got %v, want the time since boot", up)
 	}

@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/placement/quota"
+	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"

@@ -47,6 +47,9 @@ func (s peerService) HashReplica(
 	if err := ctx.Err(); err != nil {
 		return nil, status.FromContextError(err).Err()
 	}
+	if err := s.n.storage.verify(ctx, id); err != nil {
+		return nil, status.Errorf(codes.DataLoss, "the node could not restart from its disk, so replace it: %v", err)
+	}
 	return &nodev1.HashReplicaResponse{Hash: new(view.Hash())}, nil
 }
 

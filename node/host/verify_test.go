@@ -69,8 +69,9 @@ func TestVerifyComparesOwnership(t *testing.T) {
 		})
 	}
 	merge := func(from, to uint32) {
-		propose(placement.BeginMigration{
-			Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: from, To: to, Names: names, Actor: "test",
+		propose(&placementv1.BeginMigrationCommand{
+			Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, FromShard: from, ToShard: to,
+			Names: placement.EncodeSelectors(names), Actor: "test",
 		})
 	}
 	for _, from := range []uint32{1, 2} {

@@ -5,16 +5,17 @@ import (
 	"errors"
 	"sync"
 	"sync/atomic"
-	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/mortise-lock/mortise/node/eventloop"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/proto/await"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
-	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // workerPool runs a node's workers and routes input to them by shard. It implements lifecycle.Workers and is safe for
@@ -22,7 +23,9 @@ import (
 type workerPool struct {
 	proc  *process
 	loops []*loop
-	calls pendingCalls
+	// calls has a channel for the result of each call that is awaited, by ID.
+	calls      sync.Map
+	lastCallID atomic.Uint64
 	// hashing limits the hashing of states to one core.
 	hashing sync.Mutex
 }
@@ -39,12 +42,12 @@ func newWorkerPool(proc *process, workers []*worker.Worker) *workerPool {
 func (p *workerPool) start(dispatch func(*loop, *worker.Output), stepSeconds prometheus.Observer) {
 	for _, l := range p.loops {
 		go l.run(p.proc, dispatch, stepSeconds)
-		notify(l.wake)
+		await.Notify(l.wake)
 	}
-	p.proc.work.Go(p.tick)
+	p.tick()
 }
 
-// tick generates Raft ticks until the node stops. It drops ticks while deliverTicks is behind.
+// tick generates Raft ticks in the background until the node stops.
 func (p *workerPool) tick() {
 	ticker := eventloop.Ticker{Last: p.proc.cfg.now()}
 	p.proc.every(eventloop.TickInterval, func() {
@@ -109,10 +112,10 @@ func (p *workerPool) awaitDrained(ctx context.Context) bool {
 	for {
 		drained := true
 		for _, l := range p.loops {
-			notify(l.wake)
+			await.Notify(l.wake)
 			drained = drained && l.drained.Load()
 		}
-		if drained || !receive(ctx, time.After(leaderPollInterval)) {
+		if drained || !await.Sleep(ctx, leaderPollInterval) {
 			return drained
 		}
 	}
@@ -122,62 +125,38 @@ func (p *workerPool) awaitDrained(ctx context.Context) bool {
 func (p *workerPool) transferLeader(
 	ctx context.Context, q *placementv1.TransferLeaderRequest,
 ) (*placementv1.TransferLeaderResponse, error) {
-	done, err := callWorker[worker.TransferDone](ctx, p, shard.ID(q.Shard), func(id uint64, in *worker.Input) {
-		in.Transfers = append(in.Transfers, worker.Transfer{
-			ID: id, Shard: shard.ID(q.Shard), To: worker.NodeID(q.ToNode),
-		})
-	})
+	done, err := p.call(ctx, worker.Call{Shard: shard.ID(q.Shard), TransferTo: worker.NodeID(q.ToNode)})
 	switch {
 	case err != nil:
 		return nil, err
 	case done.Err == nil:
 		return &placementv1.TransferLeaderResponse{LeaderNode: uint64(done.Leader)}, nil
-	case errors.Is(done.Err, worker.ErrTransferTarget):
+	case errors.Is(done.Err, worker.ErrTransferTarget), errors.Is(done.Err, worker.ErrTransferImpaired):
 		return nil, status.Errorf(codes.FailedPrecondition, "to_node: %v", done.Err)
 	default:
 		return nil, status.Errorf(codes.Unavailable, "shard %d: %v; try again", q.Shard, done.Err)
 	}
 }
 
-// migrationStep submits a migration step to the local replica of its shard, and waits for the result.
-func (p *workerPool) migrationStep(ctx context.Context, s worker.MigrationStep) worker.MigrationStepDone {
-	done, err := callWorker[worker.MigrationStepDone](ctx, p, s.Shard, func(id uint64, in *worker.Input) {
-		s.ID = id
-		in.MigrationSteps = append(in.MigrationSteps, s)
-	})
-	if err != nil {
-		done.Err = worker.ErrOutcomeUnknown
-	}
-	return done
-}
-
-// callWorker makes a request to a shard's worker. The given function adds the request to the worker's input under a new
-// call ID. callWorker waits for the output with that ID, which must have type R. It fails, with a gRPC status error,
-// only if ctx ends.
-func callWorker[R any](
-	ctx context.Context, p *workerPool, s shard.ID, add func(id uint64, in *worker.Input),
-) (zero R, _ error) {
-	id, result := p.calls.lastID.Add(1), make(chan any, 1)
-	p.calls.results.Store(id, result)
-	defer p.calls.results.Delete(id)
-	p.loopOf(s).post(func(in *worker.Input) { add(id, in) })
+// call passes c to the worker of its shard under a new ID, and waits for the result. If ctx ends first, it returns a
+// gRPC status error, and the result is worker.ErrOutcomeUnknown.
+func (p *workerPool) call(ctx context.Context, c worker.Call) (worker.CallResult, error) {
+	c.ID = p.lastCallID.Add(1)
+	result := make(chan worker.CallResult, 1)
+	p.calls.Store(c.ID, result)
+	defer p.calls.Delete(c.ID)
+	p.loopOf(c.Shard).post(func(in *worker.Input) { in.Calls = append(in.Calls, c) })
 	select {
-	case v := <-result:
-		return v.(R), nil
+	case r := <-result:
+		return r, nil
 	case <-ctx.Done():
-		return zero, status.FromContextError(ctx.Err()).Err()
+		return worker.CallResult{Err: worker.ErrOutcomeUnknown}, status.FromContextError(ctx.Err()).Err()
 	}
-}
-
-// pendingCalls tracks the invocations of callWorker that are waiting for a result.
-type pendingCalls struct {
-	lastID  atomic.Uint64
-	results sync.Map // from call ID to chan any
 }
 
 // complete passes a result to its caller, if that is still waiting. It does not block.
-func (c *pendingCalls) complete(id uint64, result any) {
-	if ch, ok := c.results.LoadAndDelete(id); ok {
-		ch.(chan any) <- result
+func (p *workerPool) complete(r worker.CallResult) {
+	if result, ok := p.calls.LoadAndDelete(r.ID); ok {
+		result.(chan worker.CallResult) <- r
 	}
 }

@@ -19,10 +19,10 @@ package lease
 
 import (
 	"cmp"
-	"container/heap"
 	"math"
 	"slices"
 
+	"github.com/mortise-lock/mortise/proto/indexheap"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -32,18 +32,18 @@ type Time = int64
 // Table holds the deadlines of one shard for one leader term. It is not safe for concurrent use.
 type Table struct {
 	entries map[shard.Registration]*entry
-	heap    entryHeap
+	heap    indexheap.Heap[*entry]
 	// shift is the total length of all process pauses. Stored times have it subtracted, which makes Shift O(1).
 	shift int64
 }
 
 type entry struct {
+	indexheap.Slot
 	reg      shard.Registration
 	ttl      int64
 	deadline Time
 	renewed  Time // time of the last Renew; the constant never before the first one
 	key      Time // heap key; math.MaxInt64 while expiring or idle
-	pos      int  // index in the heap
 	expiring bool
 	// recorded is set if a lease checkpoint has included this deadline since the last renewal.
 	recorded bool
@@ -72,7 +72,7 @@ func (t *Table) Grant(reg shard.Registration, ttl int64, now Time) {
 	e := &entry{reg: reg, ttl: ttl, deadline: now + ttl, renewed: never, key: now + ttl}
 
 	t.entries[reg] = e
-	heap.Push(&t.heap, e)
+	t.heap.Set(e)
 }
 
 // Cap lowers the deadline to at most now+remaining. A new leader uses it to restore a lease checkpoint.
@@ -208,7 +208,7 @@ func (t *Table) Next() (Time, bool) {
 func (t *Table) Forget(reg shard.Registration) {
 	if e := t.entries[reg]; e != nil {
 		delete(t.entries, reg)
-		heap.Remove(&t.heap, e.pos)
+		t.heap.Remove(e)
 	}
 }
 
@@ -236,30 +236,8 @@ func (t *Table) Checkpoint(now Time, include func(shard.Registration) bool) []Re
 
 func (t *Table) setKey(e *entry, key Time) {
 	e.key = key
-	heap.Fix(&t.heap, e.pos)
+	t.heap.Set(e)
 }
 
-// entryHeap implements heap.Interface. Ties are broken by registration, for determinism.
-type entryHeap []*entry
-
-func (h entryHeap) Len() int { return len(h) }
-
-func (h entryHeap) Less(i, j int) bool {
-	return h[i].key < h[j].key || h[i].key == h[j].key && h[i].reg < h[j].reg
-}
-
-func (h entryHeap) Swap(i, j int) {
-	h[i], h[j] = h[j], h[i]
-	h[i].pos, h[j].pos = i, j
-}
-
-func (h *entryHeap) Push(x any) {
-	x.(*entry).pos = len(*h)
-	*h = append(*h, x.(*entry))
-}
-
-func (h *entryHeap) Pop() any {
-	e := (*h)[len(*h)-1]
-	*h = slices.Delete(*h, len(*h)-1, len(*h))
-	return e
-}
+// Before breaks ties by registration, for determinism.
+func (e *entry) Before(f *entry) bool { return e.key < f.key || e.key == f.key && e.reg < f.reg }

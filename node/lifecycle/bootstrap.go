@@ -24,7 +24,7 @@ func (mg *Manager) Bootstrap(m *placementv1.Map, floor uint64) ([]logstore.Repli
 	var states []logstore.ReplicaState
 	var writes []logstore.Append
 	for _, s := range m.Shards {
-		if r := mg.localReplica(s); r != nil {
+		if r := placement.ReplicaOn(s, mg.Node); r != nil {
 			replica, err := mg.initialReplica(m, s, r.Id, floor)
 			if err != nil {
 				return nil, err

@@ -1,6 +1,10 @@
 package lifecycle
 
-import "time"
+import (
+	"time"
+
+	"github.com/mortise-lock/mortise/placement/load"
+)
 
 // DrainTimeout bounds how long a graceful shutdown waits for leadership transfers.
 const DrainTimeout = 5 * time.Second
@@ -30,4 +34,28 @@ func (c Condition) Ineligible() string {
 		return "the node has left the cluster and can be shut down"
 	}
 	return ""
+}
+
+// slowSync is the sync latency from which a node hands over its leaders.
+const slowSync = 200 * time.Millisecond
+
+// Resources describes the shortages that a node can survive. The zero value has none.
+type Resources struct {
+	SyncLatency                                   time.Duration // of most recent syncs
+	LowOnSpace, ShortOfMemory, CertificateExpired bool
+}
+
+// Impairment returns the most severe shortage and its description, which is empty if there is none.
+func (r Resources) Impairment() (load.Impairment, string) {
+	switch {
+	case r.LowOnSpace:
+		return load.Rejecting, "the disk is nearly full"
+	case r.CertificateExpired:
+		return load.Rejecting, "the certificate has expired"
+	case r.ShortOfMemory: // any leader of the node's shards rejects new locks, but this one also collects garbage
+		return load.Slowed, "memory is short"
+	case r.SyncLatency >= slowSync:
+		return load.Slowed, "the disk is slow"
+	}
+	return load.Unimpaired, ""
 }

@@ -5,13 +5,12 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"time"
 
 	"github.com/mortise-lock/mortise/node/eventloop"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/quota"
+	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -51,8 +50,6 @@ type Manager struct {
 	Node    uint64
 	Storage Storage
 	Logger  Logger
-	// WallClock is used only to derive lower bounds for fencing tokens; see [placement.TokenBound].
-	WallClock func() time.Time
 	// Limits are those of the shards that the node creates. They must be equal on all nodes.
 	Limits shard.Limits
 }
@@ -73,7 +70,7 @@ func (mg *Manager) Load(m *placementv1.Map, states []logstore.ReplicaState) ([]w
 	var replicas []worker.Replica
 	keep := map[string]bool{}
 	for _, s := range m.Shards {
-		r := mg.localReplica(s)
+		r := placement.ReplicaOn(s, mg.Node)
 		if r == nil {
 			continue
 		}
@@ -106,7 +103,8 @@ func (mg *Manager) Load(m *placementv1.Map, states []logstore.ReplicaState) ([]w
 func (mg *Manager) destroyUnlisted(m *placementv1.Map, states []logstore.ReplicaState) error {
 	var writes []logstore.Append
 	for _, st := range states {
-		if !neverRan(&st) && mg.localReplica(placement.ShardByID(m, uint32(st.Shard))).GetId() != st.Replica {
+		if !neverRan(&st) &&
+			placement.ReplicaOn(placement.ShardByID(m, uint32(st.Shard)), mg.Node).GetId() != st.Replica {
 			writes = append(writes, destroyRecord(&st))
 			mg.Logger.Info("replica destroyed", "shard", uint32(st.Shard), "replica", st.Replica)
 		}
@@ -120,11 +118,19 @@ func (mg *Manager) destroyUnlisted(m *placementv1.Map, states []logstore.Replica
 func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placement, error) {
 	byWorker := make([]*worker.Placement, workers.Count())
 	quotas := quota.NewTable(m.GetSettings().GetQuotas())
+	var drained []worker.NodeID
+	for _, n := range m.Nodes {
+		if !placement.Active(n) {
+			drained = append(drained, worker.NodeID(n.Id))
+		}
+	}
 	for i := range byWorker {
-		byWorker[i] = &worker.Placement{Generation: m.Generation, ClusterVersion: m.ClusterVersion, Quotas: quotas}
+		byWorker[i] = &worker.Placement{
+			Generation: m.Generation, ClusterVersion: m.ClusterVersion, Drained: drained, Quotas: quotas,
+		}
 	}
 	for _, s := range m.Shards {
-		id, r := shard.ID(s.Id), mg.localReplica(s)
+		id, r := shard.ID(s.Id), placement.ReplicaOn(s, mg.Node)
 		placed := worker.PlacedShard{Shard: id, Replicas: peersOf(s)}
 		var err error
 		switch {
@@ -142,11 +148,9 @@ func (mg *Manager) Place(m *placementv1.Map, workers Workers) ([]*worker.Placeme
 			return nil, err
 		}
 		if a := s.Assignment; a != nil {
-			// The bound already includes the jump that the shard adds.
-			bound := placement.TokenBound(m, mg.WallClock())
 			placed.Assign = &shard.Migration{
 				ID: a.Id, CompletedBelow: a.Id, Peer: shard.ID(a.Peer), Owns: placement.Selectors(s),
-				Floor: bound - min(bound, m.TokenLead, shard.AssignTokenJump),
+				Floor: m.TokenMark,
 			}
 		}
 		p := byWorker[eventloop.WorkerOf(id, len(byWorker))]
@@ -176,16 +180,6 @@ func Restore(storage Storage, id shard.ID, file string) (lock *shard.Machine, me
 			logstore.ErrCorrupt, file, lock.ID(), id)
 	}
 	return lock, meta, nil
-}
-
-// localReplica returns this node's replica of s, or nil. A node has at most one replica per shard.
-func (mg *Manager) localReplica(s *placementv1.Shard) *placementv1.Replica {
-	for _, r := range s.GetReplicas() {
-		if r.Node == mg.Node {
-			return r
-		}
-	}
-	return nil
 }
 
 func findState(states []logstore.ReplicaState, id uint32, replica uint64) *logstore.ReplicaState {

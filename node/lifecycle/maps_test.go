@@ -5,13 +5,14 @@ import (
 
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/protobuf/proto"
 )
 
 // A node starts with the newer of its persisted map and the map in its meta snapshot.
 func TestStartupMap(t *testing.T) {
 	old, err := placement.InitialMap("00112233445566778899aabbccddeeff",
-		[]placement.NodeInfo{{ID: 1, Name: "n1", Address: "127.0.0.1:1", Region: "eu"}}, 1, 0)
+		[]*placementv1.Node{{Id: 1, Name: "n1", Address: "127.0.0.1:1", Region: "eu"}}, 1, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -46,7 +46,7 @@ func (mg *Manager) recoverRunning(
 		return nil, nil
 	}
 	if !ok {
-		return nil, fmt.Errorf("shard %d: replica %d is the leader or is uninitialized", s.Id, r.RecoveredFrom)
+		return nil, fmt.Errorf("shard %d: replica %d is uninitialized", s.Id, r.RecoveredFrom)
 	}
 	return mg.recoverReplica(m, s, r, survivor)
 }
@@ -55,7 +55,7 @@ func (mg *Manager) recoverRunning(
 func (mg *Manager) recoverStored(m *placementv1.Map, states []logstore.ReplicaState) error {
 	var writes []logstore.Append
 	for _, s := range m.Shards {
-		r := mg.localReplica(s)
+		r := placement.ReplicaOn(s, mg.Node)
 		if r.GetRecoveredFrom() == 0 {
 			continue
 		}
@@ -81,10 +81,10 @@ func (mg *Manager) recoverReplica(
 	}
 	recovered := newReplica(s, r.Id, last, survivor.HardState.Term+RecoveryTermJump,
 		&raftpb.ConfState{Voters: []uint64{r.Id}})
-	lock, _, err := mg.Replay(survivor) // for the meta shard, m was derived from the replayed state
+	lock, _, err := mg.Replay(survivor, m.TokenMark) // for the meta shard, m was derived from the replayed state
 	if lock != nil {
 		mig := placement.MigrationOf(m, s.Id)
-		lock.Recover(placement.TokenBound(m, mg.WallClock()), cmp.Or(mig.GetId(), m.NextOperatorId), owners(m, mig))
+		lock.Recover(m.TokenMark, cmp.Or(mig.GetId(), m.NextOperatorId), owners(m, mig))
 		lock.RecoverLinks(shardsWithNames(m))
 		recovered.Machine = lock
 	}
@@ -115,9 +115,14 @@ func owners(m *placementv1.Map, mig *placementv1.Migration) (all []shard.Ownersh
 	return all
 }
 
-// Replay restores a survivor's snapshot and applies its entire log. Its results are as for [Restore]. Entries beyond
-// the commit index are applied with a later term, which voids expiries proposed by a deposed leader.
-func (mg *Manager) Replay(survivor logstore.ReplicaState) (lock *shard.Machine, meta *placement.Machine, err error) {
+// Replay restores a survivor's snapshot and applies its entire log. Its results are as for [Restore].
+//
+// Entries beyond the commit index may be those of a deposed leader. They are applied with a later term, which voids
+// their expiries, and they issue tokens from tokenMark on and unused registration numbers. If they did commit, a client
+// that was told the original token sees its hold end, and no other client gets the lock before that.
+func (mg *Manager) Replay(
+	survivor logstore.ReplicaState, tokenMark uint64,
+) (lock *shard.Machine, meta *placement.Machine, err error) {
 	if survivor.Base.Index == 0 {
 		return nil, nil, errors.New("the replica never received its first snapshot")
 	}
@@ -125,25 +130,29 @@ func (mg *Manager) Replay(survivor logstore.ReplicaState) (lock *shard.Machine, 
 		return nil, nil, err
 	}
 	var out shard.ApplyResult
-	for _, e := range survivor.Entries {
-		if e.GetIndex() <= survivor.Base.Index {
-			continue
+	apply := func(after, upTo, minTerm uint64) {
+		for _, e := range survivor.Entries {
+			if err != nil || e.GetIndex() <= after || e.GetIndex() > upTo {
+				continue
+			}
+			data, term := e.GetData(), max(e.GetTerm(), minTerm)
+			if e.GetType() != raftpb.EntryNormal {
+				data = nil // conf changes of the old group are irrelevant
+			}
+			if lock != nil {
+				err = lock.Apply(e.GetIndex(), term, data, &out)
+			} else {
+				_, err = meta.Apply(e.GetIndex(), term, data)
+			}
 		}
-		data, term := e.GetData(), e.GetTerm()
-		if e.GetType() != raftpb.EntryNormal {
-			data = nil // conf changes of the old group are irrelevant
-		}
-		if e.GetIndex() > survivor.HardState.Commit {
-			term = survivor.HardState.Term + RecoveryTermJump
-		}
-		if lock != nil {
-			err = lock.Apply(e.GetIndex(), term, data, &out)
-		} else {
-			_, err = meta.Apply(e.GetIndex(), term, data)
-		}
-		if err != nil {
-			return nil, nil, err
-		}
+	}
+	committed := max(survivor.HardState.Commit, survivor.Base.Index)
+	apply(survivor.Base.Index, committed, 0)
+	if lock != nil {
+		lock.SkipLostNumbers(tokenMark)
+	}
+	if apply(committed, math.MaxUint64, survivor.HardState.Term+RecoveryTermJump); err != nil {
+		return nil, nil, err
 	}
 	return lock, meta, nil
 }

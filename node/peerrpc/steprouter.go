@@ -8,6 +8,7 @@ import (
 
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/relay/paths"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -17,9 +18,9 @@ const (
 	// maxStepsInFlight bounds a node's outgoing steps. A migrating shard has one or two.
 	maxStepsInFlight = 1024
 	// attemptTimeout bounds the call to one node, and stepTimeout all attempts of a step. Both are extended by
-	// timeoutRTTs round trips. stepTimeout matches the time after which the source aborts a span.
-	attemptTimeout = 500 * time.Millisecond
-	stepTimeout    = time.Second
+	// timeoutRTTs round trips. An attempt must outlast a commit and the delay of a link that no relay replaces.
+	attemptTimeout = 500*time.Millisecond + paths.ProbeInterval
+	stepTimeout    = 2 * attemptTimeout
 	timeoutRTTs    = 4
 	// defaultRTT is assumed for a remote region until it has responded. maxRTT caps the estimate.
 	defaultRTT = 300 * time.Millisecond
@@ -45,7 +46,7 @@ func NewStepRouter(node worker.NodeID) *StepRouter {
 // Delivery tracks the attempts to deliver one step. The caller alternates Next and Record until Next returns node 0,
 // then passes Result to the source worker, which is responsible for retrying a failed step.
 type Delivery struct {
-	Result worker.MigrationStepDone
+	Result worker.CallResult
 
 	router   *StepRouter
 	shard    shard.ID
@@ -61,14 +62,14 @@ type Delivery struct {
 // Start begins the delivery of s. leader is the destination's leader according to the local replica, or 0. If too many
 // steps are in flight, the delivery is already complete, with worker.ErrOverloaded.
 func (r *StepRouter) Start(
-	now time.Duration, m *placementv1.Map, s worker.MigrationStep, leader worker.NodeID,
+	now time.Duration, m *placementv1.Map, s worker.Call, leader worker.NodeID,
 ) *Delivery {
 	if r.inFlight >= maxStepsInFlight {
-		return &Delivery{Result: worker.MigrationStepDone{ID: s.ID, Err: worker.ErrOverloaded}, done: true}
+		return &Delivery{Result: worker.CallResult{ID: s.ID, Err: worker.ErrOverloaded}, done: true}
 	}
 	r.inFlight++
 	d := &Delivery{
-		Result: worker.MigrationStepDone{ID: s.ID, Err: worker.ErrNotLeader}, router: r, shard: s.Shard,
+		Result: worker.CallResult{ID: s.ID, Err: worker.ErrNotLeader}, router: r, shard: s.Shard,
 		region: placement.ShardByID(m, uint32(s.Shard)).GetRegion(), hint: cmp.Or(leader, r.leaders[s.Shard]),
 	}
 	if d.region != placement.NodeByID(m, uint64(r.node)).GetRegion() {
@@ -99,7 +100,7 @@ func (d *Delivery) Next(now time.Duration, m *placementv1.Map) (worker.NodeID, t
 }
 
 // Record takes the result of the current attempt. A timeout must be reported as worker.ErrOutcomeUnknown.
-func (d *Delivery) Record(now time.Duration, res worker.MigrationStepDone) {
+func (d *Delivery) Record(now time.Duration, res worker.CallResult) {
 	switch {
 	case errors.Is(res.Err, worker.ErrNotLeader):
 		d.hint, d.Result.Leader = res.Leader, res.Leader

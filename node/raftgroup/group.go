@@ -17,8 +17,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Time is a reading of the node's monotonic clock, or the difference of two, in nanoseconds.
-type Time int64
+// Time is a reading of the node's monotonic clock, or the difference of two.
+type Time = time.Duration
 
 // NodeID identifies a node. Zero means none or unknown.
 type NodeID uint64
@@ -119,7 +119,7 @@ func New(cfg Config, host Host, state *logstore.ReplicaState, peers []Peer) (g *
 func (g *Group) Initialized() bool { return g.Log.Base.Index != 0 }
 
 // ElectionTimeout returns the lower bound of the randomized election timeout.
-func (g *Group) ElectionTimeout() Time { return Time(g.cfg.ElectionTick) * Time(g.cfg.Tick) }
+func (g *Group) ElectionTimeout() Time { return Time(g.cfg.ElectionTick) * g.cfg.Tick }
 
 // LeaderNode returns the node of the leader, or 0 if it is unknown.
 func (g *Group) LeaderNode() NodeID { return g.node(g.Lead) }
@@ -203,5 +203,5 @@ func (g *Group) SyncDelay() Time {
 	if len(g.syncing) == 0 {
 		return 0
 	}
-	return Time(g.ticks-g.syncing[0]) * Time(g.cfg.Tick)
+	return Time(g.ticks-g.syncing[0]) * g.cfg.Tick
 }

@@ -11,7 +11,7 @@ import (
 // CommitNotifyInterval is the time after an append during which no append is sent only to carry the commit index. Such
 // an append costs the follower a sync. The next append or heartbeat carries the index too, and no request waits for a
 // follower to apply.
-const CommitNotifyInterval = Time(100 * time.Millisecond)
+const CommitNotifyInterval = 100 * time.Millisecond
 
 // Leader is the replication state of one term of leadership.
 type Leader struct {
@@ -130,5 +130,5 @@ func (f *follower) redundantHeartbeat(m *raftpb.Message, now Time, cfg *Config) 
 		f.lastReadHeartbeat = now
 		return false
 	}
-	return f.lastReadHeartbeat != 0 && now-f.lastReadHeartbeat < Time(cfg.HeartbeatTick)*Time(cfg.Tick)-Time(cfg.Tick)/2
+	return f.lastReadHeartbeat != 0 && now-f.lastReadHeartbeat < Time(cfg.HeartbeatTick)*cfg.Tick-cfg.Tick/2
 }

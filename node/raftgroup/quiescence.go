@@ -31,7 +31,7 @@ func (b Beat) Heartbeat() *raftpb.Message {
 }
 
 // Quiescence stops raft's clock while a group is idle, and replaces raft's heartbeats with beats. Every input that can
-// change raft's term wakes the group first (W23). See docs/design/quiescence.md.
+// change raft's term wakes the group first (W23). See docs/internals/quiescence.md.
 type Quiescence struct {
 	g      *Group
 	active bool
@@ -155,7 +155,7 @@ func (q *Quiescence) Lead(idle bool) {
 	contact := Time(q.quorum(uint64(now), func(m *quiescentMember) uint64 { return uint64(m.current.lastResponse) }))
 	if contact != 0 && now-contact <= g.ElectionTimeout()/2 {
 		q.active, q.term, q.accepted, q.confirmed = true, s.GetTerm(), Beat{}, 0
-		q.silent = int((now - contact) / Time(g.cfg.Tick))
+		q.silent = int((now - contact) / g.cfg.Tick)
 	}
 }
 

@@ -1,8 +1,6 @@
 package raftgroup
 
 import (
-	"slices"
-
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
@@ -24,14 +22,14 @@ func (l *Leader) CanTransferTo(replica uint64) bool {
 	return replica != l.g.ID && l.g.IsIncomingVoter(replica) && replicating && l.active(replica)
 }
 
-// BestTransferee returns the eligible, reachable voter with the longest log, or 0 if there is none.
-// Successive values of attempt rotate among equally good voters.
-func (l *Leader) BestTransferee(attempt int) uint64 {
+// BestTransferee returns the reachable voter with the longest log among those that the filter accepts, or 0 if there is
+// none. Successive values of attempt rotate among equally good voters.
+func (l *Leader) BestTransferee(attempt int, filter func(Peer) bool) uint64 {
 	var best []uint64
 	var longest uint64
 	for _, p := range l.g.Peers {
 		switch match, _ := l.Progress(p.Replica); {
-		case l.g.host.NodeDown(p.Node) || !l.CanTransferTo(p.Replica):
+		case l.g.host.NodeDown(p.Node) || !filter(p) || !l.CanTransferTo(p.Replica):
 		case match > longest:
 			best, longest = append(best[:0], p.Replica), match
 		case match == longest:
@@ -44,27 +42,20 @@ func (l *Leader) BestTransferee(attempt int) uint64 {
 	return best[(int(l.g.shard)+attempt)%len(best)]
 }
 
-// HasReachableVoter reports whether another voter is on a node that is not known to be down.
-func (g *Group) HasReachableVoter() bool {
-	return slices.ContainsFunc(g.Peers, func(p Peer) bool {
-		return p.Replica != g.ID && g.IsIncomingVoter(p.Replica) && !g.host.NodeDown(p.Node)
-	})
-}
-
 // Transferring reports whether raft has a leadership transfer in progress.
 func (l *Leader) Transferring() bool { return l.g.Raft.BasicStatus().LeadTransferee != raft.None }
 
-// Resign gives up leadership without writing to the local disk. Call it on every tick. It attempts transfers
-// for one election timeout. Then the leader stops sending appends and heartbeats, so that the followers hold an
-// election and CheckQuorum forces a step-down.
-func (l *Leader) Resign() {
+// Resign gives up leadership without writing to the local disk. Call it on every tick. For one election timeout it
+// attempts transfers to the replicas that successor returns, unless that is 0. Then the leader stops sending appends
+// and heartbeats, so that the followers hold an election and CheckQuorum forces a step-down.
+func (l *Leader) Resign(successor func(attempt int) uint64) {
 	now := l.g.host.Now()
 	if !l.Resigning() {
 		l.resigningSince, l.resignAttempts = now, 0
 	}
 	if now-l.resigningSince > l.g.ElectionTimeout() {
 		l.muted = true
-	} else if to := l.BestTransferee(l.resignAttempts); to != 0 && !l.Transferring() {
+	} else if to := successor(l.resignAttempts); to != 0 && !l.Transferring() {
 		l.resignAttempts++
 		l.g.Raft.TransferLeader(to)
 		l.g.host.Wake()

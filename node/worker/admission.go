@@ -3,19 +3,22 @@ package worker
 import (
 	"time"
 
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
+	"github.com/mortise-lock/mortise/proto/fast"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 const (
 	// Each lower priority is guaranteed 1/minShare of the requests of a step.
 	minShare = 16
-	// A step's work budget is recordsPerRequest times Limits.StepRequests. Each applied command and each hold or wait
-	// in an inventory uses one unit. Once the budget is spent, inventories and applying on followers wait for the next
-	// step.
+	// A step's work budget is recordsPerRequest times Limits.StepRequests. Each applied command uses one unit. Once
+	// the budget is spent, applying on followers waits for the next step. Each priority of reads has an equal budget.
 	recordsPerRequest = 4
 	// maxQueueDelay is the time that an acquire may wait for its proposal before it is
 	// rejected. It exceeds the gateways' latency target, since rejecting at a gateway is cheaper.
-	maxQueueDelay = Time(500 * time.Millisecond)
+	maxQueueDelay = 500 * time.Millisecond
 )
 
 type priority int
@@ -31,7 +34,8 @@ const (
 // arrival is a request with the time at which the worker received it.
 type arrival struct {
 	Request
-	at Time
+	at     Time
+	charge charge
 }
 
 // orderKey identifies the commands that must stay in FIFO order.
@@ -60,87 +64,142 @@ func classify(q *nodev1.Request) (priority, orderKey) {
 	return priorityLease, orderKey{}
 }
 
-// admission queues the requests that exceed a step's budget. The host bounds it by
-// not reading from gateways while Worker.Backlog is large. The zero value is ready to use.
+// admission queues the requests that exceed a step's budget. Within a priority, accounts take turns.
 type admission struct {
-	queues [priorities][]arrival
+	*env
+	queues       [priorities]share.Queue[arrival]
+	strict, fast queueBudget
 	// keys records the queue of each key's commands. A command joins earlier ones
 	// with its key regardless of its own priority, which keeps them in order.
 	keys map[orderKey]keyQueue
 }
 
+func newAdmission(e *env) admission {
+	bytes := e.cfg.Limits.QueuedBytes
+	return admission{env: e, strict: newQueueBudget(bytes), fast: newQueueBudget(bytes / 4)}
+}
+
 type keyQueue struct {
 	priority priority
+	account  string
 	count    int
 }
 
 func (a *admission) len() (n int) {
-	for _, q := range a.queues {
-		n += len(q)
+	for p := range a.queues {
+		n += a.queues[p].Len()
 	}
 	return n
 }
 
+// weight returns how many of a step's requests a request counts for.
+func (a *admission) weight(q *nodev1.Request) int {
+	if q.GetLocate() != nil {
+		return max(a.numReplicas, 1) // it visits all replicas
+	}
+	return 1
+}
+
 func (a *admission) push(q arrival) {
 	p, key := classify(q.Req)
+	account := q.Req.Account
 	if key != (orderKey{}) {
 		if a.keys == nil {
 			a.keys = map[orderKey]keyQueue{}
 		}
 		k, queued := a.keys[key]
 		if queued {
-			p = k.priority
+			p, account = k.priority, k.account
 		}
-		a.keys[key] = keyQueue{p, k.count + 1}
+		a.keys[key] = keyQueue{p, account, k.count + 1}
 	}
-	a.queues[p] = append(a.queues[p], q)
+	a.queues[p].Push(account, q)
 }
 
 // pop dequeues requests up to the limit, highest priority first, and calls the given function on each.
 func (a *admission) pop(limit int, serve func(*arrival)) {
 	left := limit
-	for p, queue := range a.queues {
+	for p := range a.queues {
 		n := left
-		for _, lower := range a.queues[p+1:] {
-			n -= min(len(lower), max(limit/minShare, 1))
+		for lower := p + 1; lower < len(a.queues); lower++ {
+			n -= min(a.queues[lower].Len(), max(limit/minShare, 1))
 		}
-		n = min(max(n, 1), len(queue))
-		for i := range n {
-			_, key := classify(queue[i].Req)
+		a.queues[p].Serve(0, max(n, 1), func(q *arrival) (int, bool) {
+			_, key := classify(q.Req)
 			if k := a.keys[key]; k.count > 1 {
-				a.keys[key] = keyQueue{k.priority, k.count - 1}
+				k.count--
+				a.keys[key] = k
 			} else {
 				delete(a.keys, key)
 			}
-			serve(&queue[i])
-		}
-		clear(queue[:n])
-		a.queues[p], left = queue[n:], left-n
+			q.charge.release()
+			serve(q)
+			left -= a.weight(q.Req)
+			return a.weight(q.Req), true
+		})
 	}
 	if a.len() == 0 {
-		*a = admission{} // release the memory of a burst
+		a.keys = nil // release the memory of a burst
 	}
 }
 
 // admit handles this step's share of the new and the queued requests.
 func (w *Worker) admit(requests []Request) {
-	if w.admission.len() == 0 && len(requests) <= w.cfg.Limits.StepRequests {
-		for _, q := range requests {
-			w.request(&arrival{q, w.now})
-		}
-		return
-	}
+	weight := 0
 	for _, q := range requests {
-		if q.Req.GetProbe().GetRenew() {
-			w.request(&arrival{q, w.now}) // a renewal skips the queue, or its lease could expire there
-		} else if w.fastBacklogFull(q.Req) {
-			w.shedFast(q.Stream, q.Req)
+		weight += w.admission.weight(q.Req)
+	}
+	direct := w.admission.len() == 0 && weight <= w.cfg.Limits.StepRequests
+	for _, q := range requests {
+		if direct || q.Req.GetProbe().GetRenew() { // a renewal skips the queue, or its lease could expire there
+			w.request(&arrival{Request: q, at: w.now})
 		} else {
-			w.admission.push(arrival{q, w.now})
+			w.enqueue(arrival{Request: q, at: w.now})
 		}
 	}
-	w.admission.pop(w.cfg.Limits.StepRequests, w.request)
+	if !direct {
+		w.admission.pop(w.cfg.Limits.StepRequests, w.request)
+	}
 }
+
+// enqueue adds a request to the admission queue, or rejects it if its account has used its share.
+func (w *Worker) enqueue(q arrival) {
+	a, req := &w.admission, q.Req
+	pool := a.strict.pool(concernsLease(req))
+	if req.GetFast() != nil {
+		pool = a.fast.pool(concernsFastHold(req.GetFast()))
+	}
+	id, size := shard.ID(req.Shard), requestBytes(req)
+	switch {
+	case q.charge.take(pool, req.Account, size):
+		a.push(q)
+	case req.GetFast() != nil:
+		w.shedFast(q.Stream, req)
+	case req.GetAcquire() == nil:
+		w.rejectOverShare(q.Stream, req, "queued_requests", w.cfg.Limits.QueuedBytes)
+	case w.isNewAcquire(req):
+		w.counters.Rejected++
+		f := overQueueShare(reason.Overloaded, id, "queued_requests", w.cfg.Limits.QueuedBytes)
+		f.Detail.RetryAfterMs = uint64(int64(maxQueueDelay) / ms)
+		w.reject(q.Stream, req.Id, f, nil)
+	case q.charge.take(&a.strict.lease, req.Account, size):
+		a.push(q)
+	default:
+		w.rejectOverloaded(q.Stream, req.Id, id, "queued_requests", w.cfg.Limits.QueuedBytes)
+	}
+}
+
+func concernsFastHold(op *nodev1.Fast) bool { return op.Verb == fast.Extend || op.Verb == fast.Release }
+
+// isNewAcquire reports whether an acquire request is known to refer to no existing hold or wait.
+func (w *Worker) isNewAcquire(req *nodev1.Request) bool {
+	var c shard.Command
+	r := w.lockReplica(shard.ID(req.Shard))
+	return r != nil && r.readyLeader() && command(req, &c) == nil && r.leader.proposer.sheddable(&c)
+}
+
+// stepBudget returns the work budget of a step.
+func (e *env) stepBudget() int { return recordsPerRequest * e.cfg.Limits.StepRequests }
 
 // Backlog returns the number of requests that wait for a later step.
 func (w *Worker) Backlog() int { return w.admission.len() }

@@ -25,7 +25,7 @@ func TestAssignment(t *testing.T) {
 		case 1:
 			s.Assign = &shard.Migration{ID: 9, CompletedBelow: 9, Peer: 2}
 		case 2:
-			s.Assign = &shard.Migration{ID: 9, CompletedBelow: 9, Peer: 1, Owns: all}
+			s.Assign = &shard.Migration{ID: 9, CompletedBelow: 9, Peer: 1, Owns: all, Floor: 1 << 40}
 		}
 	}
 	h.placed = &placed
@@ -87,12 +87,12 @@ func TestMigrationAfterAnAssignment(t *testing.T) {
 		}
 		all := s.owned(1)
 		m := s.migrate(5, 1, 2, all...)
-		s.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Kind == shard.KindImport }
+		s.stepNet.lose = func(st *Call, _ *CallResult) bool { return st.Step.Kind == shard.KindImport }
 		s.until(2*second, "a frozen span", func() bool {
 			m.act()
 			return len(s.leader(1).w.byShard[1].m.FrozenSpans()) > 0
 		})
-		s.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Shard == 2 } // shard 2 is lost
+		s.stepNet.lose = func(st *Call, _ *CallResult) bool { return st.Shard == 2 } // shard 2 is lost
 		for end := s.now + 5*second; s.now < end; s.run(milli) {
 			m.act()
 		}
@@ -120,5 +120,27 @@ func TestMigrationAfterAnAssignment(t *testing.T) {
 			t.Errorf("destination lost=%v: next migration is stuck at %+v, call %+v",
 				lost, next.last, s.leader(1).w.byShard[1].leader.source.call)
 		}
+	}
+}
+
+// A returning shard must not renew holds that a promotion has discarded while its assignment is being committed.
+func TestNoRenewalBeforeAssignment(t *testing.T) {
+	h := newMigrationFixture(t, 45, 60_000)
+	acks, leader := h.watch(), h.leader(1)
+	for _, n := range h.nodes {
+		n.syncTime = 500 * milli
+	}
+	placed := *h.placed
+	placed.Generation, placed.Shards = placed.Generation+1, slices.Clone(placed.Shards)
+	i := slices.IndexFunc(placed.Shards, func(s PlacedShard) bool { return s.Shard == 1 })
+	placed.Shards[i].Assign = &shard.Migration{ID: 9, CompletedBelow: 9, Peer: 2}
+	h.placed = &placed
+	r := leader.w.byShard[1]
+	h.until(5*second, "the leader has the assignment", r.awaitsAssignment)
+	before := acks.byNode[leader.id]
+	h.c.renew(leader)
+	h.run(400 * milli)
+	if !r.awaitsAssignment() || acks.byNode[leader.id] != before {
+		t.Errorf("pending: %t, acks: %d; want true and 0", r.awaitsAssignment(), acks.byNode[leader.id]-before)
 	}
 }

@@ -12,7 +12,10 @@ import (
 
 // Config configures a Worker. Zero values select the defaults.
 type Config struct {
-	Node NodeID
+	// MemoryBytes, if set, is the worker's part of the node's memory limit. It lowers Limits and Snapshots so that the
+	// logs and the ended minimum holds take at most an eighth of it each, and the fast locks a sixteenth.
+	MemoryBytes int64
+	Node        NodeID
 	// Replicas are the initial replicas, in any order and at most one per shard.
 	Replicas []Replica
 
@@ -45,20 +48,31 @@ type Replica struct {
 }
 
 // Limits bounds a worker's queues and batches. Zero values select the defaults.
+//
+// Accounts share the queues and tables by the rule of package share. In each queue, the requests that renew or free
+// locks have a second budget of the same size.
 type Limits struct {
-	// PendingCommands and PendingBytes bound a shard's admitted but unapplied commands. New acquires are
-	// rejected at the limit, other commands at 1.25 times the limit. Default: 32,768 and 16 MiB.
+	// QueuedBytes bounds the strict requests that wait for a later step. Fast operations get another quarter of it.
+	// Default: 16 MiB.
+	QueuedBytes int
+	// PendingCommands and PendingBytes bound a shard's admitted but unapplied commands. Default: 32,768 and 16 MiB.
 	PendingCommands, PendingBytes int
 	// StepRequests bounds the requests that one step admits, over all shards. Short
 	// steps keep a backlog from delaying raft messages, renewals and expiries. Default: 2,048.
 	StepRequests int
-	// Reads bounds the reads per shard that wait for a ReadIndex round. Renewals are accepted up to twice the
-	// limit. Default: 65,536.
-	Reads int
-	// BlockedDescribes bounds the Describes, over all shards, that wait for a change. Default: 32,768.
-	BlockedDescribes int
-	// MinHolds is the number of a shard's locks within the minimum hold of an ended hold at which acquires with a
-	// minimum hold are rejected. Default: 1,000,000.
+	// ReadBytes bounds the reads per shard that wait for a ReadIndex round or for their turn. Default: 16 MiB.
+	ReadBytes int
+	// WatchBytes bounds the Describes, over all shards, that wait for a change. Default: 16 MiB.
+	WatchBytes int
+	// TickRenewals bounds the renewals of one tick, each of which counts once and again for each shard that it lists.
+	// Default: 262,144.
+	TickRenewals int
+	// RenewalListBytes bounds the cached renewal lists. Default: 128 MiB.
+	RenewalListBytes int
+	// AckDetailBytes bounds the events and inventories in the acks of one tick. A client can request the same ones with
+	// every renewal. Default: 4 MiB.
+	AckDetailBytes int
+	// MinHolds bounds a shard's minimum holds that have not elapsed. Default: 1,000,000.
 	MinHolds int
 	// BatchCommands and BatchBytes bound one log entry. Default: 4,096 and
 	// 256 KiB.
@@ -112,8 +126,12 @@ func (c *Config) setDefaults() {
 	orDefault(&c.Limits.PendingCommands, 32768)
 	orDefault(&c.Limits.PendingBytes, 16<<20)
 	orDefault(&c.Limits.StepRequests, 2048)
-	orDefault(&c.Limits.Reads, 65536)
-	orDefault(&c.Limits.BlockedDescribes, 32768)
+	orDefault(&c.Limits.QueuedBytes, 16<<20)
+	orDefault(&c.Limits.ReadBytes, 16<<20)
+	orDefault(&c.Limits.WatchBytes, 16<<20)
+	orDefault(&c.Limits.TickRenewals, 1<<18)
+	orDefault(&c.Limits.RenewalListBytes, 128<<20)
+	orDefault(&c.Limits.AckDetailBytes, 4<<20)
 	orDefault(&c.Limits.MinHolds, 1_000_000)
 	orDefault(&c.Limits.BatchCommands, 4096)
 	orDefault(&c.Limits.BatchBytes, 256<<10)
@@ -131,6 +149,9 @@ func (c *Config) setDefaults() {
 	orDefault(&c.Snapshots.KeepEntries, 4096)
 	orDefault(&c.Snapshots.KeepBytes, 2<<20)
 	orDefault(&c.Snapshots.Concurrent, 2)
+	if most := int(c.MemoryBytes / 16); most > 0 {
+		c.Limits.FastBytes = min(c.Limits.FastBytes, most)
+	}
 }
 
 func (c *Config) validate() error {

@@ -25,18 +25,6 @@ func shardIDs(ids []shard.ID) []uint32 {
 	return out
 }
 
-func modeName(m shard.Mode) string {
-	switch m {
-	case shard.Exclusive:
-		return "exclusive"
-	case shard.Shared:
-		return "shared"
-	case shard.Counted:
-		return "counted"
-	}
-	return "none"
-}
-
 func holders(hs []shard.HolderView) []*lockv1.Holder {
 	if len(hs) == 0 {
 		return nil

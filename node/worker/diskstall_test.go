@@ -2,7 +2,7 @@ package worker
 
 import "testing"
 
-// A leader with a stalled disk resigns, and the shard becomes available again (trap T12).
+// A leader with a stalled disk resigns, and the shard becomes available again.
 func TestDiskStall(t *testing.T) {
 	s := newSim(t, 12, 3, 1)
 	n := s.waitLeader(1)

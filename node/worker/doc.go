@@ -6,7 +6,9 @@
 // # Structure
 //
 //	Worker               routes input, admits requests, schedules replicas
+//	  admission          queues the requests that exceed a step's budget
 //	  heartbeats         one message per node for all quiescent groups
+//	  readScheduler      serves confirmed reads, fairly among accounts
 //	  replica            one shard
 //	    raftgroup.Group  RawNode, log, elections, conf changes, quiescence
 //	    stateMachine     the lock table, or the meta shard's placement map
@@ -19,20 +21,25 @@
 //	      reader, lister   linearizable reads
 //	      migrationSource  outbound migrations
 //	      fastServer       the fast tier's locks
-//	      loadStats
+//	      stateShares      each account's share of the state's limits
+//	      loadStats        load reports
+//
+// Worker, replica and leader route events. Each has a context for its components: env, shardEnv and termEnv. A
+// component embeds one of these, and is given the other components that it needs. It uses only their methods, which
+// TestComponentsKeepTheirState checks.
 //
 // # Steps
 //
 // A step handles a new placement map, raft messages, completed writes, ticks, renewals and requests, in that
 // order. Each replica with work then proposes, handles raft's Ready, applies committed entries inline and
-// responds, until it is idle. A leader's appends are sent before the local sync. Acknowledgements of appends
-// and votes wait for Input.Synced.
+// responds, until it is idle. Confirmed reads are served last. A leader's appends are sent before the local sync.
+// Acknowledgements of appends and votes wait for Input.Synced.
 //
 // # Overload
 //
 // Raft messages, ticks, renewals and expiries are handled in every step. Requests beyond Limits.StepRequests
 // wait in priority queues (admission.go), and an acquire that has waited for too long is rejected before it
-// is proposed. See docs/design/overload.md.
+// is proposed. Every queue is divided among the accounts of its requests (budget.go). See docs/internals/overload.md.
 //
 // # Membership
 //
@@ -111,7 +118,7 @@
 //	    the state machine. No strict request reads the table of fast locks.
 //	W23 A round of beats counts as a ReadIndex round once a majority of the voters has
 //	    accepted it or a later one. A replica accepts a beat only in the beat's term, and
-//	    wakes before any input that can change its term (docs/design/quiescence.md).
+//	    wakes before any input that can change its term (docs/internals/quiescence.md).
 //
 // # Time
 //

@@ -28,46 +28,60 @@ func notEnabled(k shard.Kind) *lockv1.Failure {
 		"this operation needs cluster version %d; see mortise cluster upgrade status", k.ClusterVersion())
 }
 
-func (w *Worker) reject(s StreamID, id uint64, f *lockv1.Failure, leader *nodev1.LeaderHint) {
-	w.respond(s, &nodev1.Response{Id: id, Failure: f, Leader: leader})
+func (e *env) reject(s StreamID, id uint64, f *lockv1.Failure, leader *nodev1.LeaderHint) {
+	e.respond(s, &nodev1.Response{Id: id, Failure: f, Leader: leader})
 }
 
-func (w *Worker) respond(s StreamID, resp *nodev1.Response) {
+func (e *env) respond(s StreamID, resp *nodev1.Response) {
 	if s == 0 {
 		return
 	}
-	w.out.Replies = append(w.out.Replies, Reply{Stream: s, Response: resp})
+	e.out.Replies = append(e.out.Replies, Reply{Stream: s, Response: resp})
 }
 
-func (r *replica) failAmbiguous(s StreamID, id uint64) {
-	r.w.counters.OutcomeUnknown++
+func (r *shardEnv) failAmbiguous(s StreamID, id uint64) {
+	r.counters.OutcomeUnknown++
 	f := fail(codes.Unavailable, reason.OutcomeUnknown,
 		"the leader of shard %d changed before the outcome was known; retry the same request", r.shard)
 	f.Detail.Shard = uint32(r.shard)
-	r.w.reject(s, id, f, r.leaderHint())
+	r.reject(s, id, f, r.leaderHint())
 }
 
-func (r *replica) rejectOverloaded(s StreamID, id uint64, limit string, value int) {
-	r.w.counters.Rejected++
-	f := fail(codes.ResourceExhausted, reason.ShardOverloaded, "shard %d has reached the limit %s of %d; retry later",
-		r.shard, limit, value)
-	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(r.shard), 100
+func (e *env) rejectOverloaded(s StreamID, id uint64, of shard.ID, limit string, value int) {
+	e.counters.Rejected++
+	e.reject(s, id, overQueueShare(reason.ShardOverloaded, of, limit, value), nil)
+}
+
+// rejectOverShare rejects a request other than an acquire because its account has used its share of a queue. The
+// gateway retries one that concerns a lease, and passes the rejection of any other to the client.
+func (e *env) rejectOverShare(s StreamID, req *nodev1.Request, limit string, value int) {
+	if concernsLease(req) {
+		e.rejectOverloaded(s, req.Id, shard.ID(req.Shard), limit, value)
+	} else {
+		e.reject(s, req.Id, overQueueShare(reason.LimitReached, shard.ID(req.Shard), limit, value), nil)
+	}
+}
+
+func overQueueShare(cause string, of shard.ID, limit string, value int) *lockv1.Failure {
+	f := fail(codes.ResourceExhausted, cause,
+		"this client has used its share of the limit %s of %d in shard %d; retry later", limit, value, of)
+	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(of), 100
 	f.Detail.LimitName, f.Detail.LimitValue = limit, uint64(value)
-	r.w.reject(s, id, f, nil)
+	return f
 }
 
-func (r *replica) shed(s StreamID, id uint64) {
-	r.w.counters.Rejected++
-	f := fail(codes.ResourceExhausted, reason.Overloaded, "shard %d is overloaded; retry later", r.shard)
-	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(r.shard), uint64(int64(maxQueueDelay)/ms)
-	r.w.reject(s, id, f, nil)
+func (e *env) shed(s StreamID, id uint64, of shard.ID) {
+	e.counters.Rejected++
+	f := fail(codes.ResourceExhausted, reason.Overloaded, "shard %d is overloaded; retry later", of)
+	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(of), uint64(int64(maxQueueDelay)/ms)
+	e.reject(s, id, f, nil)
 }
 
-// Errors in the responses to control requests, such as MapProposed and TransferDone.
+// Errors of a CallResult.
 var (
 	// ErrNotLeader means that the request was not proposed and should be sent to the leader.
 	ErrNotLeader = errors.New("this node does not lead the shard")
-	// ErrInvalid means that a placement command could not be decoded and was not proposed.
+	// ErrInvalid means that a placement command could not be encoded and was not proposed.
 	ErrInvalid = errors.New("invalid placement command")
 	// ErrOverloaded means that a queue is full and the request was not proposed.
 	ErrOverloaded = errors.New("too many pending requests")
@@ -77,6 +91,8 @@ var (
 	ErrTransferBusy = errors.New("a leadership transfer or membership change of this shard is in progress")
 	// ErrTransferTarget means that the target is not a voter, lags, or is unreachable.
 	ErrTransferTarget = errors.New("the target is not a caught-up voter of the shard")
+	// ErrTransferImpaired means that the target would hand the shard over to another voter.
+	ErrTransferImpaired = errors.New("the target is impaired and accepts no leaders; see mortise cluster diagnose")
 	// ErrTransferFailed means that the transfer timed out or was aborted.
 	ErrTransferFailed = errors.New("the target did not take over in time")
 	// ErrOtherLeader means that leadership moved, but not to the target.
@@ -84,36 +100,34 @@ var (
 )
 
 // remoteLeader returns the leader's node, or 0 if it is unknown or this node.
-func (r *replica) remoteLeader() NodeID {
-	if n := r.group.LeaderNode(); n != r.w.cfg.Node {
+func (r *shardEnv) remoteLeader() NodeID {
+	if n := r.group.LeaderNode(); n != r.cfg.Node {
 		return n
 	}
 	return 0
 }
 
 // leaderHint returns the hint that redirects a gateway. It never points to this node.
-func (r *replica) leaderHint() *nodev1.LeaderHint {
+func (r *shardEnv) leaderHint() *nodev1.LeaderHint {
 	return &nodev1.LeaderHint{Shard: uint32(r.shard), Term: r.group.Term, Node: uint64(r.remoteLeader())}
 }
 
-func (r *replica) rejectNotLeader(s StreamID, id uint64) {
+func (r *shardEnv) rejectNotLeader(s StreamID, id uint64) {
 	r.group.Expedite()
-	f := fail(codes.Unavailable, reason.NotLeader, "node %d does not lead shard %d", r.w.cfg.Node, r.shard)
+	f := fail(codes.Unavailable, reason.NotLeader, "node %d does not lead shard %d", r.cfg.Node, r.shard)
 	f.Detail.Shard = uint32(r.shard)
 	if r.remoteLeader() == 0 {
 		f.Detail.RetryAfterMs = 50
 	}
-	r.w.reject(s, id, f, r.leaderHint())
+	r.reject(s, id, f, r.leaderHint())
 }
 
 // failProposal reports an unknown outcome for all commands of an unapplied proposal.
-func (r *replica) failProposal(p *proposal) {
+func (r *shardEnv) failProposal(p *proposal) {
 	for i := range p.ops {
-		switch o, out := &p.ops[i], r.w.out; {
-		case o.mapID != 0:
-			out.MapProposed = append(out.MapProposed, MapProposed{ID: o.mapID, Err: ErrOutcomeUnknown})
-		case IsMigrationStep(o.kind):
-			out.MigrationStepsDone = append(out.MigrationStepsDone, MigrationStepDone{ID: o.id, Err: ErrOutcomeUnknown})
+		switch o := &p.ops[i]; {
+		case o.call != 0:
+			r.out.complete(CallResult{ID: o.call, Err: ErrOutcomeUnknown})
 		case o.stream != 0:
 			r.failAmbiguous(o.stream, o.id)
 		}
@@ -121,15 +135,11 @@ func (r *replica) failProposal(p *proposal) {
 }
 
 // rejectQueued rejects the commands that a former leader never proposed.
-func (r *replica) rejectQueued(queue []queued) {
+func (r *shardEnv) rejectQueued(queue []queued) {
 	for i := range queue {
-		switch o, out := &queue[i].op, r.w.out; {
-		case o.mapID != 0:
-			out.MapProposed = append(out.MapProposed, MapProposed{ID: o.mapID, Err: ErrNotLeader})
-		case IsMigrationStep(o.kind):
-			out.MigrationStepsDone = append(out.MigrationStepsDone, MigrationStepDone{
-				ID: o.id, Err: ErrNotLeader, Leader: r.remoteLeader(),
-			})
+		switch o := &queue[i].op; {
+		case o.call != 0:
+			r.out.complete(CallResult{ID: o.call, Err: ErrNotLeader, Leader: r.remoteLeader()})
 		case o.stream != 0:
 			r.rejectNotLeader(o.stream, o.id)
 		}
@@ -137,12 +147,12 @@ func (r *replica) rejectQueued(queue []queued) {
 }
 
 // rejectResult responds to a command that the state machine rejected.
-func (r *replica) rejectResult(o *op, res *shard.Result) {
-	r.w.respond(o.stream, &nodev1.Response{Id: o.id, Failure: r.failure(o, res), MovedTo: uint32(res.Shard)})
+func (r *shardEnv) rejectResult(o *op, res *shard.Result) {
+	r.respond(o.stream, &nodev1.Response{Id: o.id, Failure: r.failure(o, res), MovedTo: uint32(res.Shard)})
 }
 
 // failure converts a state machine status other than StatusOK to its wire form.
-func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
+func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 	var f *lockv1.Failure
 	switch res.Status {
 	case shard.StatusNoRegistration:
@@ -181,7 +191,8 @@ func (r *replica) failure(o *op, res *shard.Result) *lockv1.Failure {
 	case shard.StatusSessionEnded:
 		f = sessionEnded(res)
 	case shard.StatusModeConflict:
-		f = fail(codes.FailedPrecondition, reason.ModeConflict, "the lock is in use in mode %s", modeName(res.Mode))
+		f = fail(codes.FailedPrecondition, reason.ModeConflict, "the lock is in use in mode %s",
+			lockv1.Mode(res.Mode).Name())
 		f.Detail.Field, f.Detail.Rule = "mode", "must be compatible with the mode in use"
 	case shard.StatusPermitLimitMismatch:
 		f = fail(codes.FailedPrecondition, reason.LimitMismatch, "the lock is in use with limit %d", res.Limit)
@@ -211,7 +222,7 @@ func explainSetLimit(f *lockv1.Failure, res *shard.Result) {
 	}
 }
 
-func (r *replica) limitReached(name string, value uint64) *lockv1.Failure {
+func (r *shardEnv) limitReached(name string, value uint64) *lockv1.Failure {
 	f := fail(codes.ResourceExhausted, reason.LimitReached, "shard %d has reached the limit %s of %d",
 		r.shard, name, value)
 	f.Detail.Shard, f.Detail.LimitName, f.Detail.LimitValue, f.Detail.RetryAfterMs = uint32(r.shard), name, value, 1000

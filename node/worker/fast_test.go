@@ -40,8 +40,8 @@ func TestFastOperationsWriteNothing(t *testing.T) {
 		t.Errorf("%d entries, %d registrations and %d ReadIndex rounds, want none",
 			after.LastIndex-before.LastIndex, after.Sessions, n.w.Counters().ReadIndexRounds-reads)
 	}
-	if n.w.fastBudget.Bytes != 0 {
-		t.Errorf("expired locks use %d bytes", n.w.fastBudget.Bytes)
+	if n.w.fastBudget.Bytes.Used() != 0 {
+		t.Errorf("expired locks use %d bytes", n.w.fastBudget.Bytes.Used())
 	}
 }
 
@@ -73,7 +73,7 @@ func TestFastLocksAreDroppedOnLeaderChange(t *testing.T) {
 	s.partition(old.id)
 	s.run(5 * second)
 	id := s.send(old, 9, 1, fastReq(fast.Extend, "x", 1))
-	if s.run(10 * milli); reason.Of(s.responses[id][0].Failure) != reason.NotLeader || old.w.fastBudget.Bytes != 0 {
+	if s.run(10 * milli); reason.Of(s.responses[id][0].Failure) != reason.NotLeader || old.w.fastBudget.Locks != 0 {
 		t.Errorf("the partitioned leader responded with %v and uses %+v", s.responses[id], old.w.fastBudget)
 	}
 	s.expectFast(1, fast.Extend, "x", 1, false)
@@ -106,7 +106,7 @@ func TestFastLocksAreDroppedOnMigration(t *testing.T) {
 
 func TestFastLocksAreBounded(t *testing.T) {
 	s := newSim(t, 65, 3, 1)
-	s.waitLeader(1).w.fastBudget.MaxBytes = 200
+	s.waitLeader(1).w.fastBudget.Bytes.Capacity = 200
 	s.expectFast(1, fast.Acquire, "x", 1, true)
 	if f := s.do(1, 9, fastReq(fast.Acquire, "y", 1)).Failure; f.GetDetail().GetLimitName() != "fast_lock_bytes" {
 		t.Errorf("acquire beyond the limit: %v", f)
@@ -119,16 +119,17 @@ func TestFastBacklogDoesNotDelayStrictWork(t *testing.T) {
 	c := s.client(1, 1_000)
 	n.w.cfg.Limits.StepRequests = 4
 	var ids []uint64
-	for i := range maxFastBacklog {
+	const flood = 16384
+	for i := range flood {
 		ids = append(ids, s.send(n, 9, 1, fastReq(fast.Acquire, fmt.Sprint(i), 1)))
 	}
 	c.mustAcquire("strict")
-	if backlog := n.w.Backlog(); backlog == 0 || backlog > maxFastBacklog/2 {
+	if backlog := n.w.Backlog(); backlog == 0 || backlog == flood {
 		t.Fatalf("%d fast acquires are queued after the strict grant", backlog)
 	}
 	s.until(60*second, "the backlog to drain", func() bool { return n.w.Backlog() == 0 })
 	s.run(10 * milli)
-	for _, id := range []uint64{ids[maxFastBacklog/2-1], ids[maxFastBacklog/2]} { // delayed, and not queued
+	for _, id := range []uint64{ids[flood/2], ids[flood-1]} { // delayed, and not queued
 		if r := s.responses[id][0]; reason.Of(r.Failure) != reason.Overloaded {
 			t.Errorf("got %v, want OVERLOADED", r)
 		}
@@ -142,9 +143,11 @@ func TestFastBacklogDoesNotDelayStrictWork(t *testing.T) {
 func TestFastOperationsLeaveRoomForReadsAtNewLeader(t *testing.T) {
 	s := newSim(t, 67, 3, 1)
 	n := s.waitLeader(1)
-	n.w.cfg.Limits.Reads, n.w.byShard[1].leader.ready = 8, false
+	l := n.w.byShard[1].leader
+	small := newQueueBudget(8 * requestOverhead)
+	l.reads.budget, n.w.admission.fast, l.ready = small, small, false
 	var ids []uint64
-	for range 2 * n.w.cfg.Limits.Reads {
+	for range 16 {
 		ids = append(ids, s.send(n, 9, 1, fastReq(fast.Extend, "x", 1)))
 	}
 	read := s.send(n, 9, 1, &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: "x"}}})
@@ -154,7 +157,6 @@ func TestFastOperationsLeaveRoomForReadsAtNewLeader(t *testing.T) {
 	if r := s.responses[read][0]; r.Failure != nil || n.w.Counters().Rejected != 0 {
 		t.Fatalf("strict read: %v; %d rejections marked the node as overloaded", r, n.w.Counters().Rejected)
 	}
-	// A gateway responds to SHARD_OVERLOADED by suspending all requests to the shard.
 	first, last := s.responses[ids[0]][0], s.responses[ids[len(ids)-1]][0]
 	if first.Failure != nil || reason.Of(last.Failure) != reason.Overloaded {
 		t.Errorf("first fast operation: %v; last: %v, want OVERLOADED", first, last)

@@ -140,7 +140,7 @@ func TestCommitsPiggybackOnAppends(t *testing.T) {
 	s.checkReplicas()
 }
 
-// Renewals keep sessions alive without writing log entries (trap T33).
+// Renewals keep sessions alive without writing log entries.
 func TestRenewalsWriteNothing(t *testing.T) {
 	s := newSim(t, 33, 3, 1)
 	n := s.waitLeader(1)

@@ -8,44 +8,33 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// serveInventories serves at least one waiting inventory, and more while the step's work budget lasts.
-func (rd *reader) serveInventories() {
-	for len(rd.inventories) > 0 {
-		rd.serve(&rd.inventories[0])
-		if rd.inventories = rd.inventories[1:]; rd.w.budget <= 0 {
-			rd.r.yield()
-			return
-		}
-	}
-}
-
 // inventory sends a registration's holds and waits in parts, and leaves the last part in resp.
-func (rd *reader) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Response) {
+func (r *shardEnv) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Response) {
 	reg := shard.Registration(q.Registration)
-	delta, isDelta := rd.r.m.InventorySince(reg, q.SinceEpoch, rd.w.cfg.Limits.InventoryBytes/binary.MaxVarintLen64)
+	delta, isDelta := r.m.InventorySince(reg, q.SinceEpoch, r.cfg.Limits.InventoryBytes/binary.MaxVarintLen64)
 	ok := isDelta
 	if !isDelta {
-		delta.Epoch, delta.Holds, delta.Waits, ok = rd.r.m.Inventory(reg)
+		delta.Epoch, delta.Holds, delta.Waits, ok = r.m.Inventory(reg)
 	}
 	if !ok {
 		res := shard.Result{Status: shard.StatusNoRegistration}
-		if to := rd.r.m.MovedTo(reg); len(to) > 0 {
+		if to := r.m.MovedTo(reg); len(to) > 0 {
 			res.Status, res.Shard = shard.StatusMoved, to[len(to)-1]
 		}
-		resp.Failure, resp.MovedTo = rd.r.failure(&op{reg: reg}, &res), uint32(res.Shard)
+		resp.Failure, resp.MovedTo = r.failure(&op{reg: reg}, &res), uint32(res.Shard)
 		return
 	}
-	parts := rd.r.inventoryParts(reg, &delta, isDelta)
+	parts := r.inventoryParts(reg, &delta, isDelta)
 	for _, part := range parts[:len(parts)-1] {
-		rd.w.respond(s, &nodev1.Response{Id: resp.Id, Result: &nodev1.Response_Inventory{Inventory: part}})
+		r.respond(s, &nodev1.Response{Id: resp.Id, Result: &nodev1.Response_Inventory{Inventory: part}})
 	}
 	resp.Result = &nodev1.Response_Inventory{Inventory: parts[len(parts)-1]}
 }
 
 // ackInventory returns the inventory for a renewal ack: the registration's changes after an epoch or, if those are
 // unknown, all of its holds and waits. It returns nil if there are too many.
-func (r *replica) ackInventory(reg shard.Registration, since uint64) *lockv1.InventoryEvent {
-	limit := r.w.cfg.Limits.AckInventory
+func (r *shardEnv) ackInventory(reg shard.Registration, since uint64) *lockv1.InventoryEvent {
+	limit := r.cfg.Limits.AckInventory
 	if delta, ok := r.m.InventorySince(reg, since, limit); ok {
 		return onlyPart(r.inventoryParts(reg, &delta, true))
 	}
@@ -67,10 +56,10 @@ func onlyPart(parts []*lockv1.InventoryEvent) *lockv1.InventoryEvent {
 }
 
 // inventoryParts converts an inventory to one or more messages.
-func (r *replica) inventoryParts(
+func (r *shardEnv) inventoryParts(
 	reg shard.Registration, delta *shard.Delta, isDelta bool,
 ) (parts []*lockv1.InventoryEvent) {
-	r.w.budget -= len(delta.Holds) + len(delta.Waits) + len(delta.Scope)
+	r.workLeft -= len(delta.Holds) + len(delta.Waits) + len(delta.Scope)
 	moved, _ := r.m.Destinations(reg)
 	movedTo := shardIDs(moved)
 	var inv *lockv1.InventoryEvent
@@ -84,7 +73,7 @@ func (r *replica) inventoryParts(
 	}
 	reserve := func(name string) {
 		const overhead = 24
-		if size += len(name) + overhead; size > r.w.cfg.Limits.InventoryBytes {
+		if size += len(name) + overhead; size > r.cfg.Limits.InventoryBytes {
 			inv.More = true
 			startPart()
 		}

@@ -6,15 +6,15 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/quota"
+	"github.com/mortise-lock/mortise/placement/load"
+	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Time is the node's monotonic clock in nanoseconds since an arbitrary start;
-// the worker never reads a clock itself.
+// Time is the node's monotonic clock since an arbitrary start. The worker never reads a clock itself.
 type Time = raftgroup.Time
 
 // StreamID identifies a gateway stream on this node. IDs are non-zero and never reused.
@@ -41,6 +41,7 @@ type RaftMessage struct {
 	Msg  *raftpb.Message
 	// Beats makes the message a round of beats (MsgHeartbeat) or the response to one (MsgHeartbeatResp). Msg.Index is
 	// then the round's number, and Shard is unused: the host passes each beat to the worker of its own shard.
+	// Reports of impairments use the same form.
 	Beats []Beat
 	// SnapshotFile is set on MsgSnap only. Outbound: the local file to stream.
 	// Inbound: the received and verified local file, already durable.
@@ -58,7 +59,7 @@ type Request struct {
 	Req    *nodev1.Request
 }
 
-// Renewals is a batch of session heartbeats from a gateway stream. A worker ignores the shards that it does not host.
+// Renewals is a batch of session renewals from a gateway stream. A worker ignores the shards that it does not host.
 type Renewals struct {
 	Stream StreamID
 	Batch  *nodev1.RenewBatch
@@ -82,20 +83,6 @@ type SnapshotSent struct {
 	Damaged bool
 }
 
-// Transfer requests a leadership transfer. ID must not be 0. The result is reported in Output.Transfers.
-type Transfer struct {
-	ID    uint64
-	Shard shard.ID
-	To    NodeID
-}
-
-// TransferDone is the result of a Transfer. Err is nil if the target became the leader.
-type TransferDone struct {
-	ID     uint64
-	Leader NodeID
-	Err    error
-}
-
 // Placement is the part of the placement map that describes all of this worker's shards. Unlisted local replicas are
 // destroyed, and missing learners are created. The host must persist the map first, so that a restart does not revert
 // it. Old generations are ignored.
@@ -104,6 +91,8 @@ type Placement struct {
 	// ClusterVersion determines the commands that leaders may propose.
 	ClusterVersion uint32
 	Shards         []PlacedShard
+	// Drained lists the nodes that are draining or decommissioning.
+	Drained []NodeID
 	// Quotas are the cluster's quotas. Nil keeps the current ones.
 	Quotas *quota.Table
 }
@@ -120,108 +109,41 @@ type PlacedShard struct {
 	Assign *shard.Migration
 }
 
-// SetMembers requests a membership for a shard. The leader proposes the next conf change towards it, unless
-// one is pending, and reports the current members in Output.MembersSet. Repeat the request until [MembersSet.Settled]
-// is set.
-type SetMembers struct {
-	ID      uint64
-	Shard   shard.ID
-	Members []Peer
-	// Configuration is the fingerprint from the response on which Members is based. A request with a stale
-	// fingerprint changes nothing.
-	Configuration uint64
-}
-
-// MembersSet is the response to a SetMembers. It describes the applied configuration.
-type MembersSet struct {
-	ID uint64
-	// Err is ErrNotLeader, or ErrOverloaded; then only Leader and Term are set.
-	Err     error
-	Leader  NodeID
-	Term    uint64
-	Members []Member
-	// Joint is set in a joint configuration, which the group leaves automatically.
-	Joint bool
-	// Settled is set if the members are as requested and no conf change is pending.
-	Settled bool
-	// Rejected is the reason why the leader declined to propose the change, or empty.
-	Rejected string
-	// Configuration is a fingerprint of the members and their roles.
-	Configuration uint64
-}
-
-// DriveMigration requests that a shard migrate names to another shard. The leader keeps starting spans as
-// long as the request is repeated at least every 5 s. It reports progress in Output.MigrationProgress after a
-// ReadIndex round.
-type DriveMigration struct {
+// Call is a request of the control plane to a shard's leader. Output.Results gets one [CallResult] with its ID.
+type Call struct {
+	// ID must not be 0.
 	ID    uint64
 	Shard shard.ID
-	// Migration is the migration's ID. A shard takes part in one migration at a time, so its migrations with lower IDs
-	// are completed.
-	Migration uint64
-	To        shard.ID // the destination
-	// Remote is set if the destination is in another region.
-	Remote bool
-	// Names must be disjoint.
-	Names []shard.Selector
-	// Stop completes the migration without starting further spans.
-	Stop bool
-	// Abandon completes the migration without To, which has lost its quorum and serves no name until this shard has
-	// responded. Shard may then be the destination. It keeps the names that it owns, including frozen ones.
-	Abandon bool
+
+	// Exactly one of the remaining fields is set.
+
+	// TransferTo is the node that should take over the leadership.
+	TransferTo NodeID
+	// Propose is a command for the meta shard.
+	Propose placement.Command
+	// SetMembers makes the leader propose the next conf change towards the requested members, unless one is pending.
+	SetMembers *nodev1.SetMembersRequest
+	// DriveMigration is a migration whose [placement.LeadingShard] is Shard. The leader keeps starting spans as long
+	// as the call is repeated at least every 5 s.
+	DriveMigration *placementv1.Migration
+	// Step is a command of a migration's source for its destination; see IsMigrationStep. The source resends lost
+	// steps.
+	Step *shard.Command
 }
 
-// MigrationProgress is the response to a DriveMigration.
-type MigrationProgress struct {
+// CallResult is the result of the [Call] with the same ID.
+type CallResult struct {
 	ID uint64
-	// Err is ErrNotLeader or ErrOverloaded; then only Leader and Term are set.
-	Err    error
-	Leader NodeID
-	Term   uint64
-	// Moved is the subset of the requested names that the shard no longer owns.
-	Moved []shard.Selector
-	// Completed is set once no span of the migration is frozen and no delayed command can freeze one.
-	Completed bool
-	// NamesMoved counts the locks that this leader has migrated. NamesTotal estimates that count at completion.
-	NamesMoved, NamesTotal uint64
-	// BlockedReason describes why the migration is blocked, or is empty.
-	BlockedReason string
-	// ExceededLimit is the limit of the destination that rejected the latest span, or empty.
-	ExceededLimit string
-}
-
-// MigrationStep is a Begin, Import or Reject command for a migration's destination. The host delivers it from
-// the source leader's Output to the Input of the destination's leader. The source resends lost steps.
-type MigrationStep struct {
-	// ID is unique among the steps of one worker since its start.
-	ID        uint64
-	Shard     shard.ID
-	Kind      shard.Kind
-	Migration *shard.Migration
-}
-
-// MigrationStepDone is the response to a MigrationStep.
-type MigrationStepDone struct {
-	ID uint64
-	// Err is ErrNotLeader (with Leader, if known) or ErrOverloaded if the step was not proposed, and
-	// ErrOutcomeUnknown if it may have applied. If Err is nil, Result and Result.Migration are set.
-	Err    error
-	Leader NodeID
-	Result shard.Result
-}
-
-// MapProposal proposes a change of the placement map (meta shard only).
-type MapProposal struct {
-	ID uint64
-	// Data is a placement command, encoded by package placement.
-	Data []byte
-}
-
-// MapProposed is the result of a MapProposal. After ErrOutcomeUnknown, check the map before retrying.
-type MapProposed struct {
-	ID  uint64
-	Map *placementv1.Map
+	// Err is one of this package's errors, or the *placement.RuleError that rejected a proposed command.
 	Err error
+	// Leader is the leader's node, if known. It is set with ErrNotLeader, and after a transfer.
+	Leader NodeID
+	// Map is the map after a proposed command has applied.
+	Map *placementv1.Map
+	// These are set for the corresponding calls, unless Err is.
+	Members   *nodev1.SetMembersResponse
+	Migration *nodev1.DriveMigrationResponse
+	Step      *shard.Result
 }
 
 // Input holds the events since the last step. The caller may reuse the slices after Step, but not the values
@@ -246,21 +168,24 @@ type Input struct {
 	// Unreachable are peers to which a message was dropped.
 	Unreachable []NodeID
 	// PeersDown are nodes whose connection just failed. Followers of leaders on them campaign early.
-	PeersDown      []NodeID
-	Transfers      []Transfer
-	MapProposals   []MapProposal
-	SetMembers     []SetMembers
-	DriveMigration []DriveMigration
-	// MigrationSteps are requests to local destination shards. MigrationStepsDone are the responses to
-	// Output.MigrationSteps.
-	MigrationSteps     []MigrationStep
-	MigrationStepsDone []MigrationStepDone
+	PeersDown []NodeID
+	Calls     []Call
+	// StepResults are the results of Output.MigrationSteps.
+	StepResults []CallResult
 	// Placement is nil when there is no newer map.
 	Placement *Placement
 	// Draining makes the worker transfer all leaderships away. It must be set in every step of a drain.
 	Draining bool
 	// DiskStalled is set while a file operation on this node hangs. All leaders resign, including idle ones.
 	DiskStalled bool
+	// Impairment is the reason, other than those two, for which the node should not lead.
+	Impairment load.Impairment
+	// SlowPeers are the nodes that currently respond late or not at all. The slice must not be modified afterwards.
+	SlowPeers []NodeID
+	// LowOnSpace is set while this node's disk is nearly full. LowOnMemory has the nodes under memory pressure, which
+	// may include this one; the worker does not modify it. Both make leaders reject new locks.
+	LowOnSpace  bool
+	LowOnMemory map[NodeID]MemoryShortage
 }
 
 // Reply is a message for one gateway stream.
@@ -270,6 +195,8 @@ type Reply struct {
 	Response *nodev1.Response
 	Renewed  *nodev1.Renewed
 	Push     *nodev1.Push
+	// Account is that of the request, if Response is the result of a read or Renewed has events or an inventory.
+	Account string
 }
 
 // WriteSnapshot instructs the host to write a snapshot to File atomically and durably, in the background, and
@@ -279,10 +206,13 @@ type WriteSnapshot struct {
 	File  string
 	Index uint64
 	// Snapshot may be used from another goroutine. The host must close it.
-	Snapshot interface {
-		WriteSnapshot(w io.Writer) (int64, error)
-		Close()
-	}
+	Snapshot MachineSnapshot
+}
+
+// MachineSnapshot is the state of a shard at one index.
+type MachineSnapshot interface {
+	io.WriterTo
+	StateView
 }
 
 // LeaderChange reports a replica's new view of its shard's leader.
@@ -309,22 +239,20 @@ type Log struct {
 // Messages without waiting for the disk. The next Step reuses the slices, but never modifies the values that their
 // elements point to.
 type Output struct {
-	Appends           []logstore.Append
-	Messages          []RaftMessage
-	Replies           []Reply
-	Snapshots         []WriteSnapshot
-	RemoveFiles       []string
-	Leaders           []LeaderChange
-	Transfers         []TransferDone
-	MapProposed       []MapProposed
-	MembersSet        []MembersSet
-	MigrationProgress []MigrationProgress
-	// MigrationSteps must be delivered to the leaders of their shards, which may be on this node.
-	// MigrationStepsDone are the responses to Input.MigrationSteps.
-	MigrationSteps     []MigrationStep
-	MigrationStepsDone []MigrationStepDone
-	// Losses are the holds that expired or that an admin ended, in the shards led here. Their time is not set.
-	Losses []*placementv1.Loss
+	Appends     []logstore.Append
+	Messages    []RaftMessage
+	Replies     []Reply
+	Snapshots   []WriteSnapshot
+	RemoveFiles []string
+	Leaders     []LeaderChange
+	Results     []CallResult
+	// MigrationSteps must be delivered to the leaders of their shards, which may be on this node. Their IDs are unique
+	// among the steps of this worker since its start.
+	MigrationSteps []Call
+	// Losses are the holds that expired or that an admin ended, in the shards led here.
+	Losses []Loss
+	// Waits are the waits that ended in those shards.
+	Waits []EndedWait
 	// Map is set when a newer placement map was applied (meta shard).
 	Map  *placementv1.Map
 	Logs []Log
@@ -340,12 +268,13 @@ type Output struct {
 func (o *Output) reset() {
 	*o = Output{
 		Appends: emptied(o.Appends), Messages: emptied(o.Messages), Replies: emptied(o.Replies),
-		Snapshots: emptied(o.Snapshots), MapProposed: emptied(o.MapProposed), MembersSet: emptied(o.MembersSet),
-		MigrationProgress: emptied(o.MigrationProgress), MigrationSteps: emptied(o.MigrationSteps),
-		MigrationStepsDone: emptied(o.MigrationStepsDone), Losses: emptied(o.Losses),
-		RemoveFiles: o.RemoveFiles[:0], Leaders: o.Leaders[:0], Transfers: o.Transfers[:0], Logs: o.Logs[:0],
+		Snapshots: emptied(o.Snapshots), Results: emptied(o.Results), MigrationSteps: emptied(o.MigrationSteps),
+		Losses: emptied(o.Losses), Waits: emptied(o.Waits),
+		RemoveFiles: o.RemoveFiles[:0], Leaders: o.Leaders[:0], Logs: o.Logs[:0],
 	}
 }
+
+func (o *Output) complete(r CallResult) { o.Results = append(o.Results, r) }
 
 // emptied truncates s for reuse and drops the references of its elements.
 func emptied[T any](s []T) []T {

@@ -1,26 +1,24 @@
 package worker
 
 import (
-	"time"
-
 	"github.com/mortise-lock/mortise/node/fastlock"
-	"github.com/mortise-lock/mortise/node/raftgroup"
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// leader holds the state of one term of leadership. It is created on election and dropped on step-down, so no
-// field needs resetting. The meta shard uses only the fields raft, ready, proposer and reads.
+// leader holds the state of one term of leadership, and routes events between its components. It is created on election
+// and dropped on step-down, so no field needs resetting. The meta shard uses only proposer, reads and handover.
 //
 // The struct still exists while the Ready that deposes it is handled. The group's Term may then already be the
 // successor's.
 type leader struct {
-	w    *Worker
-	r    *replica
-	raft *raftgroup.Leader
-	// ready is set once the term's first entry has applied, and with it all entries of earlier terms (W3).
-	ready bool
-	clock leaderClock
+	termEnv
+	transfer  *transfer
+	quotas    *nameQuotas
+	scheduler *readScheduler
+	scheduled int // items in the scheduler
+	handover  handover
 
 	proposer  proposer
 	responder responder
@@ -30,48 +28,42 @@ type leader struct {
 	lists     lister
 	source    migrationSource
 	fast      fastServer
+	shares    stateShares
 	stats     loadStats
-}
-
-// owners links a component of a leader to the objects that contain it.
-type owners struct {
-	w *Worker
-	r *replica
-	l *leader
-}
-
-// leaderClock maps the node's clock to leader time. It holds simultaneous readings of the two.
-type leaderClock struct {
-	base     shard.LeaderTime
-	nodeTime Time
-}
-
-// leaderTime returns the current leader time, which continues from the largest time in the log.
-func (l *leader) leaderTime() shard.LeaderTime {
-	return l.clock.base + shard.LeaderTime(l.w.now-l.clock.nodeTime)
 }
 
 // becomeLeader creates the leader state. entries are those of the Ready that reported the election.
 func (r *replica) becomeLeader(entries []*raftpb.Entry) {
-	r.leader = new(leader)
-	o := owners{r.w, r, r.leader}
-	*r.leader = leader{
-		w:         r.w,
-		r:         r,
-		raft:      r.group.BecomeLeader(entries),
-		clock:     leaderClock{base: r.sm.Time(), nodeTime: r.w.now},
-		proposer:  proposer{owners: o, lastProposed: r.w.now},
-		responder: responder{owners: o, waiters: map[waitKey][]waiter{}, streams: map[shard.Registration]StreamID{}},
-		leases:    lessor{owners: o},
-		reads:     reader{owners: o},
-		watches:   watcher{owners: o, byName: map[string]*watchedLock{}},
-		lists:     lister{owners: o},
-		source:    migrationSource{owners: o},
-		fast:      fastServer{owners: o, table: fastlock.NewTable(&r.w.fastBudget)},
+	w, l, limits := r.w, new(leader), &r.cfg.Limits
+	t := &l.termEnv
+	r.leader = l
+	*l = leader{
+		termEnv: termEnv{shardEnv: &r.shardEnv, raft: r.group.BecomeLeader(entries),
+			clock: leaderClock{base: r.sm.Time(), nodeTime: r.now}, transferActive: r.transfer.active},
+		transfer:  &r.transfer,
+		quotas:    &w.quotas,
+		scheduler: &w.reads,
+		handover:  handover{notBefore: r.ticks + settleTicks},
+
+		proposer: proposer{termEnv: t, lastProposed: r.now, budget: newQueueBudget(limits.PendingBytes)},
+		responder: responder{termEnv: t, leases: &l.leases, shares: &l.shares, stats: &l.stats, closed: &w.closed,
+			waiters: map[waitKey][]waiter{}, streams: map[shard.Registration]StreamID{}},
+		leases: lessor{termEnv: t, proposer: &l.proposer, reads: &l.reads, renewals: &w.renewals},
+		reads: reader{termEnv: t, dispatch: l.dispatchRead, fastBudget: &w.admission.fast,
+			budget: newQueueBudget(limits.ReadBytes)},
+		watches: watcher{termEnv: t, schedule: l.scheduleRead, budget: &w.watchBudget,
+			byName: map[string]*watchedLock{}},
+		lists:  lister{termEnv: t},
+		source: migrationSource{termEnv: t, proposer: &l.proposer, leases: &l.leases, lists: &l.lists},
+		fast: fastServer{termEnv: t, quotas: &w.quotas, budget: &w.fastBudget,
+			table: fastlock.NewTable(&w.fastBudget)},
+		shares: stateShares{termEnv: t, proposer: &l.proposer,
+			minHolds: share.Pool[string]{Capacity: int64(limits.MinHolds)}},
+		stats: loadStats{termEnv: t},
 	}
-	r.w.counters.LeaderChanges++
+	r.counters.LeaderChanges++
 	if r.group.Term != r.plannedTerm {
-		r.w.counters.UnplannedElections++
+		r.counters.UnplannedElections++
 	}
 }
 
@@ -86,21 +78,23 @@ func (r *replica) stepDown() {
 	l.responder.failWaiters()
 	l.reads.failAll()
 	l.watches.failAll()
-	l.lists.failAll()
+	if l.scheduled > 0 {
+		l.scheduler.failAll(l)
+	}
 	r.transfer.steppedDown(l.proposer.queue)
 	r.rejectQueued(l.proposer.internal)
-	l.source.span.closeExport()
-	l.fast.table.Clear()
+	l.source.stop()
+	l.fast.stop()
 }
 
 // maybeBecomeReady starts serving if the applied entry e is the first of the term.
 func (l *leader) maybeBecomeReady(e *raftpb.Entry) {
-	if e.GetIndex() != l.raft.FirstIndex || e.GetTerm() != l.r.group.Term {
+	if e.GetIndex() != l.raft.FirstIndex || e.GetTerm() != l.group.Term {
 		return
 	}
 	l.ready = true
-	if t := l.r.sm.Time(); t > l.leaderTime() {
-		l.clock = leaderClock{base: t, nodeTime: l.w.now}
+	if t := l.sm.Time(); t > l.leaderTime() {
+		l.clock = leaderClock{base: t, nodeTime: l.now}
 	}
 	if l.servesLocks() {
 		l.leases.start()
@@ -108,31 +102,19 @@ func (l *leader) maybeBecomeReady(e *raftpb.Entry) {
 	}
 }
 
-// servesLocks reports whether this is the ready leader of a lock shard.
-func (l *leader) servesLocks() bool { return l.ready && l.r.m != nil }
-
-// leaving reports whether the leader is giving up leadership. It then proposes no commands: raft drops
-// proposals during a transfer, and a lease checkpoint must remain the last entry.
-func (l *leader) leaving() bool {
-	return l.r.transfer.active() || l.raft.Resigning() || l.raft.Outgoing()
-}
-
 // idle reports whether the leader needs raft only for heartbeats, which quiescence requires.
 func (l *leader) idle() bool {
-	return l.servesLocks() && l.r.sm.Applied() == l.raft.LastIndex && l.reads.queue.Idle() && !l.leaving() &&
+	return l.servesLocks() && l.sm.Applied() == l.raft.LastIndex && l.reads.queue.Idle() && !l.leaving() &&
 		!l.source.busy()
 }
 
 // advance submits the proposals and the ReadIndex round that are due.
 func (l *leader) advance() {
 	l.leases.expire()
-	l.r.transfer.advance()
+	l.transfer.advance()
 	l.source.advance()
-	l.r.sm.propose(&l.proposer)
-	// Raft would postpone a ReadIndex until the term's first entry has committed.
-	if l.ready && l.reads.queue.Start(l.r.group) {
-		l.w.counters.ReadIndexRounds++
-	}
+	l.sm.propose(&l.proposer)
+	l.reads.advance()
 }
 
 // nextDeadline returns the next time at which [leader.advance] has work without new input, or 0.
@@ -147,35 +129,16 @@ func (l *leader) nextDeadline() Time {
 func (l *leader) tick() {
 	l.fast.tick()
 	l.watches.tick()
-	l.checkDisk()
+	l.shares.tick()
+	l.maybeResign()
 	if l.ready {
-		l.raft.MaybeLeaveJoint(l.r.sm.Applied())
+		l.raft.MaybeLeaveJoint(l.sm.Applied())
 	}
-}
-
-// checkDisk resigns while the local disk is stalled. Followers could still commit entries, but this leader
-// could not apply them or respond.
-func (l *leader) checkDisk() {
-	delay := time.Duration(l.r.group.SyncDelay())
-	if delay < l.w.cfg.DiskStall && !l.w.in.DiskStalled {
-		l.raft.CancelResign()
-		return
-	}
-	if !l.raft.Resigning() {
-		l.w.counters.DiskStalls++
-		l.r.Log(raftgroup.LevelWarn, "disk is slow: giving up the leadership", "stalled_ms", delay.Milliseconds())
-		if l.r.transfer.active() {
-			l.r.transfer.abort(ErrTransferFailed)
-		}
-	}
-	l.r.group.Quiescence.Wake()
-	l.raft.Resign()
 }
 
 // applied responds to the commands of an applied lock shard entry and delivers its events.
 func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
-	l.stats.Commands += uint64(len(out.Results))
-	l.stats.Bytes += uint64(size)
+	l.stats.recordEntry(len(out.Results), size)
 	l.maybeBecomeReady(e)
 	// A leader that is deposed before it is ready has no lease table to respond from, although its proposals
 	// may apply in the same step. They fail as OUTCOME_UNKNOWN.
@@ -188,8 +151,8 @@ func (l *leader) applied(e *raftpb.Entry, size int, out *shard.ApplyResult) {
 	}
 	for i := range out.Events {
 		l.responder.notify(&out.Events[i], p.at)
-		l.reportLosses(&out.Events[i])
 	}
+	l.reportLosses(out.Losses)
 	l.watches.applied(p.ops, out)
 	l.leases.maybeUnblock(e)
 }
@@ -199,18 +162,18 @@ func (l *leader) complete(o *op, res *shard.Result, proposed Time) {
 	switch o.kind {
 	case shard.KindExpire:
 		if res.Status != shard.StatusOK {
-			l.leases.table.CancelExpiry(o.reg) // retried if the deadline is still in the past
+			l.leases.expiryFailed(o.reg)
 		}
 	case shard.KindWaitTimeout, shard.KindDropIdle, shard.KindEndLockDelay:
-		l.proposer.pendingTimers--
+		l.proposer.timerApplied()
 	case shard.KindLeaseCheckpoint:
 	case shard.KindFreeze, shard.KindPurge, shard.KindUnfreeze, shard.KindAssign:
 		l.source.applied(o, res, proposed)
 		l.fast.applied(o.kind)
 	case shard.KindBeginMigration, shard.KindImport, shard.KindRejectSpan, shard.KindActivate:
 		l.fast.applied(o.kind)
-		l.w.out.MigrationStepsDone = append(l.w.out.MigrationStepsDone, MigrationStepDone{ID: o.id, Result: *res})
+		l.out.complete(CallResult{ID: o.call, Step: new(*res)})
 	default:
-		l.responder.respond(o, res, proposed)
+		l.responder.complete(o, res, proposed)
 	}
 }

@@ -12,7 +12,11 @@ const maxIdleRegistrations = 150_000
 
 // lessor renews and expires the leases of a lock shard during one term.
 type lessor struct {
-	owners
+	*termEnv
+	proposer *proposer
+	reads    *reader
+	renewals *renewalTable
+
 	table *lease.Table // nil until the leader is ready
 	// barrier is a log index, or 0. It is set when a lease checkpoint records the deadlines. Renewals are
 	// blocked until an entry of this term with a greater index applies (W6).
@@ -32,14 +36,14 @@ type leaseCheckpoint struct {
 // start builds the lease table. Every registration gets a full TTL, unless a lease checkpoint directly
 // precedes the term's first entry and records less (W7).
 func (ls *lessor) start() {
-	r, now := ls.r, int64(ls.w.now)
-	ls.table = lease.NewTable(int(r.m.Stats().Registrations))
-	for v := range r.m.Registrations {
+	now := int64(ls.now)
+	ls.table = lease.NewTable(int(ls.m.Stats().Registrations))
+	for v := range ls.m.Registrations {
 		ls.table.Grant(v.Registration, v.TTL, now)
 	}
-	if r.checkpoint.index == ls.l.raft.FirstIndex-1 {
-		for _, c := range r.checkpoint.remaining {
-			if v, ok := r.m.Get(c.Registration); ok && v.Epoch == c.Epoch {
+	if ls.lastCheckpoint.index == ls.raft.FirstIndex-1 {
+		for _, c := range ls.lastCheckpoint.remaining {
+			if v, ok := ls.m.Get(c.Registration); ok && v.Epoch == c.Epoch {
 				ls.table.Cap(c.Registration, c.Remaining, now)
 			}
 		}
@@ -52,7 +56,7 @@ func (ls *lessor) blocked() bool { return ls.table == nil || ls.barrier != 0 }
 
 // maybeUnblock resumes renewals if the applied entry e is of this term and follows the barrier index (W6).
 func (ls *lessor) maybeUnblock(e *raftpb.Entry) {
-	if ls.barrier != 0 && e.GetTerm() == ls.r.group.Term && e.GetIndex() > ls.barrier {
+	if ls.barrier != 0 && e.GetTerm() == ls.group.Term && e.GetIndex() > ls.barrier {
 		ls.table.Shift(ls.deferredPause)
 		ls.barrier, ls.deferredPause = 0, 0
 		ls.resumeDeferred()
@@ -63,9 +67,9 @@ func (ls *lessor) maybeUnblock(e *raftpb.Entry) {
 // their leases from the earlier send time.
 func (ls *lessor) resumeDeferred() {
 	for _, it := range ls.deferred {
-		ls.table.Renew(it.reg, int64(ls.w.now))
-		ls.l.reads.queue.Add(it)
-		ls.l.reads.queue.Flush()
+		ls.table.Renew(it.reg, int64(ls.now))
+		ls.reads.add(it)
+		ls.reads.flush()
 	}
 	ls.deferred = nil
 }
@@ -81,7 +85,7 @@ func (ls *lessor) extendForPause(d int64) {
 
 // observe updates the lease table for an applied event.
 func (ls *lessor) observe(ev *shard.Event) {
-	switch now := int64(ls.w.now); ev.Kind {
+	switch now := int64(ls.now); ev.Kind {
 	case shard.EventRegistered:
 		ls.table.Grant(ev.Registration, ev.TTL, now)
 		if ev.Shard != 0 { // created by a migration; a later EventImported sets the deadline
@@ -99,15 +103,28 @@ func (ls *lessor) activate(reg shard.Registration, proposed Time) {
 	ls.table.Activate(reg, int64(proposed), ls.barrier != 0)
 }
 
+// remaining returns the lease time that a registration has left at the given time, in nanoseconds.
+func (ls *lessor) remaining(reg shard.Registration, at Time) int64 {
+	left, _ := ls.table.Remaining(reg, int64(at))
+	return left
+}
+
+// expiryFailed handles an Expire that had no effect. It is retried if the deadline is still in the past.
+func (ls *lessor) expiryFailed(reg shard.Registration) { ls.table.CancelExpiry(reg) }
+
 // expire queues an Expire for each registration whose deadline has passed. The command has no effect in
 // another term or epoch, so a deposed leader cannot expire a registration (W5).
 func (ls *lessor) expire() {
-	w, m, p := ls.w, ls.r.m, &ls.l.proposer
-	if ls.blocked() || !p.canPropose() || len(p.internal) > 0 {
+	m, p := ls.m, ls.proposer
+	if ls.blocked() || !p.canPropose() || p.hasInternal() {
 		return
 	}
-	w.expired = ls.table.Expired(int64(w.now), w.cfg.Limits.ExpirePerEntry, w.expired[:0])
-	for _, reg := range w.expired {
+	// One entry's worth at a time, so that client commands get their turn during a mass expiry.
+	for n, size := 0, 0; n < ls.cfg.Limits.ExpirePerEntry && size < ls.cfg.Limits.BatchBytes; n++ {
+		if ls.expired = ls.table.Expired(int64(ls.now), 1, ls.expired[:0]); len(ls.expired) == 0 {
+			return
+		}
+		reg := ls.expired[0]
 		switch v, ok := m.Get(reg); {
 		case !ok:
 			ls.table.Forget(reg)
@@ -119,8 +136,8 @@ func (ls *lessor) expire() {
 			// waits may have lost their queue positions.
 			ls.table.Suspend(reg)
 		default:
-			p.enqueueInternal(shard.Command{
-				Kind: shard.KindExpire, Registration: reg, Epoch: v.Epoch, Term: ls.r.group.Term,
+			size += p.enqueueInternal(shard.Command{
+				Kind: shard.KindExpire, Registration: reg, Epoch: v.Epoch, Term: ls.group.Term,
 			}, 0)
 		}
 	}
@@ -129,13 +146,13 @@ func (ls *lessor) expire() {
 // checkpoint returns the remaining lease times of the registrations that were not renewed within a third of
 // their TTL. It omits registrations that need no lease, so that an acquire in flight can still raise their deadlines.
 func (ls *lessor) checkpoint() []shard.LeaseRemainder {
-	left := ls.table.Checkpoint(int64(ls.w.now), func(reg shard.Registration) bool {
-		v, ok := ls.r.m.Get(reg)
+	left := ls.table.Checkpoint(int64(ls.now), func(reg shard.Registration) bool {
+		v, ok := ls.m.Get(reg)
 		return ok && v.NeedsLease()
 	})
 	out := make([]shard.LeaseRemainder, 0, len(left))
 	for _, l := range left {
-		if v, ok := ls.r.m.Get(l.Registration); ok {
+		if v, ok := ls.m.Get(l.Registration); ok {
 			out = append(out, shard.LeaseRemainder{
 				Registration: l.Registration, Epoch: v.Epoch, Remaining: l.Remaining,
 			})
@@ -155,11 +172,9 @@ func (ls *lessor) proposeCheckpoint() bool {
 	if len(c.LeaseCheckpoint) == 0 || len(c.LeaseCheckpoint) > maxCheckpointLeases {
 		return true
 	}
-	b := shard.Batch{Time: ls.l.leaderTime(), WallMS: ls.w.in.WallMS, Commands: []shard.Command{c}}
-	if !ls.l.proposer.proposeEntry(op{kind: c.Kind}, b.AppendTo(nil), commandSize(&c)) {
+	if !ls.proposer.proposeAlone(c) {
 		return false
 	}
-	ls.l.proposer.account(1, commandSize(&c))
-	ls.barrier = ls.l.raft.LastIndex
+	ls.barrier = ls.raft.LastIndex
 	return true
 }

@@ -20,7 +20,7 @@ func TestAckAfterLeaseCheckpoint(t *testing.T) {
 	c.renew()
 	s.run(4 * second)
 	to := s.nodes[int(n.id)%3]
-	n.in.Transfers = append(n.in.Transfers, Transfer{ID: 1, Shard: 1, To: to.id})
+	n.in.Calls = append(n.in.Calls, Call{ID: 1, Shard: 1, TransferTo: to.id})
 	// The checkpoint is replicated, but MsgTimeoutNow is lost.
 	s.until(second, "the lease checkpoint", func() bool { return n.w.byShard[1].transfer.phase == transferStarted })
 	s.net = nil
@@ -31,9 +31,9 @@ func TestAckAfterLeaseCheckpoint(t *testing.T) {
 	acked := acks.covered[c.stream] == num
 	n.crash()
 	s.until(5*second, "a new leader", func() bool { return s.leader(1) != nil })
-	if l := s.leader(1).w.byShard[1]; l.checkpoint.index != l.leader.raft.FirstIndex-1 {
+	if l := s.leader(1).w.byShard[1]; l.lastCheckpoint.index != l.leader.raft.FirstIndex-1 {
 		t.Fatalf("the lease checkpoint at %d does not directly precede the new leader's first entry %d",
-			l.checkpoint.index, l.leader.raft.FirstIndex)
+			l.lastCheckpoint.index, l.leader.raft.FirstIndex)
 	}
 	for c.live() && s.now-sent < 5*second {
 		s.run(10 * milli)
@@ -56,7 +56,7 @@ func TestPauseAfterLeaseCheckpoint(t *testing.T) {
 	c.renew()
 	s.run(4 * second)
 	r := n.w.byShard[1]
-	n.in.Transfers = append(n.in.Transfers, Transfer{ID: 1, Shard: 1, To: s.nodes[int(n.id)%3].id})
+	n.in.Calls = append(n.in.Calls, Call{ID: 1, Shard: 1, TransferTo: s.nodes[int(n.id)%3].id})
 	s.until(second, "the lease checkpoint", func() bool { return r.transfer.phase == transferStarted })
 	s.net = nil
 	before, at := r.left(c), s.now // node time runs in steps of a millisecond or two
@@ -87,8 +87,8 @@ func TestOldLeaseCheckpoint(t *testing.T) {
 	c.mustAcquire(s.nameIn(1, 1))
 	s.run(4 * second)
 	to := s.nodes[int(n.id)%3]
-	n.in.Transfers = append(n.in.Transfers, Transfer{ID: 1, Shard: 1, To: to.id})
-	s.until(second, "the transfer", func() bool { return s.transfers[1].Leader == to.id })
+	n.in.Calls = append(n.in.Calls, Call{ID: 1, Shard: 1, TransferTo: to.id})
+	s.until(second, "the transfer", func() bool { return s.results[1].Leader == to.id })
 	s.run(100 * milli)
 	num := c.renew()
 	sent := s.now
@@ -118,9 +118,11 @@ func TestNewLeaderHonoursEmptyLease(t *testing.T) {
 
 // The ack of an abbreviated renewal refers to positions in a list, so the node must not substitute another list.
 func TestUnknownRenewalListIsIgnored(t *testing.T) {
-	var table renewalTable
+	e := new(env)
+	e.cfg.setDefaults()
+	table := newRenewalTable(e)
 	session := make([]byte, len(shard.SessionID{}))
-	table.begin(1, &nodev1.Renew{SessionId: session, ListId: 1, Known: []*lockv1.KnownEpoch{{Shard: 1}}})
+	table.cache(table.begin(1, &nodev1.Renew{SessionId: session, ListId: 1, Known: []*lockv1.KnownEpoch{{}}}))
 	for id, want := range map[uint64]bool{1: true, 2: false} {
 		if got := table.begin(1, &nodev1.Renew{SessionId: session, ListId: id}) != nil; got != want {
 			t.Errorf("list %d: accepted %v, want %v", id, got, want)
@@ -228,7 +230,7 @@ func TestNewStreamGen(t *testing.T) {
 	}
 }
 
-// A leader that was deposed during a process pause serves no stale read (trap T11).
+// A leader that was deposed during a process pause serves no stale read.
 func TestStaleReadAfterPause(t *testing.T) {
 	for seed := range uint64(8) {
 		s := newSim(t, seed, 3, 1)

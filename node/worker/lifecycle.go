@@ -26,6 +26,7 @@ func (w *Worker) applyPlacement(p *Placement) {
 	}
 	w.mapGeneration, w.clusterVersion = p.Generation, p.ClusterVersion
 	w.setQuotas(p.Quotas)
+	w.condition.drained = p.Drained
 	listed := make(map[shard.ID][]Peer, len(p.Shards))
 	for _, s := range p.Shards {
 		listed[s.Shard] = s.Replicas
@@ -67,14 +68,11 @@ func (w *Worker) applyPlacement(p *Placement) {
 	for i := range p.Shards {
 		s := &p.Shards[i]
 		if r := w.byShard[s.Shard]; r != nil && (s.Assign != nil || r.assign != nil) {
-			r.assign = s.Assign
+			r.setAssignment(s.Assign)
 			r.Wake()
 		}
 	}
 }
-
-// enabled reports whether every replica can decode commands of kind k. A stale cluster version errs on the safe side.
-func (w *Worker) enabled(k shard.Kind) bool { return k.ClusterVersion() <= max(1, w.clusterVersion) }
 
 // createLearner adds an uninitialized replica that waits for a snapshot. Its first write precedes all of its
 // responses and replaces any state left by an abandoned bootstrap.
@@ -113,6 +111,7 @@ func (w *Worker) addReplica(c *Replica) *replica {
 		return cmp.Compare(r.shard, id)
 	})
 	w.replicas = slices.Insert(w.replicas, i, r)
+	w.numReplicas++
 	r.group.Submit(logstore.Append{
 		Base: new(c.State.Base), HardState: new(c.State.HardState), ResetLog: true, NeedSync: true,
 	})
@@ -137,10 +136,11 @@ func (w *Worker) destroy(r *replica) {
 	}
 	r.transfer.finish(0, ErrTransferFailed)
 	w.sessions.removeAll(r)
-	w.timers.set(r, 0)
+	r.setTimer(0)
 	is := func(o *replica) bool { return o == r }
 	w.dirty, w.yielded = slices.DeleteFunc(w.dirty, is), slices.DeleteFunc(w.yielded, is)
 	w.replicas = slices.DeleteFunc(w.replicas, is)
+	w.numReplicas--
 	delete(w.byShard, r.shard)
 
 	d := destroyedReplica{shard: r.shard, replica: r.group.ID}
@@ -164,10 +164,11 @@ func (w *Worker) destroy(r *replica) {
 // group.
 //
 // If isolate is set, the replica stops exchanging messages, so that the state is final (W19). Survivor returns false if
-// the replica is absent, uninitialized or the leader. Call it only between steps.
+// the replica is absent or uninitialized, or if it is the leader and isolate is not set. A recovery that is already in
+// the map cannot be withdrawn, and the old group may have elected the survivor since. Call it only between steps.
 func (w *Worker) Survivor(id shard.ID, replica uint64, isolate bool) (logstore.ReplicaState, bool) {
 	r := w.byShard[id]
-	if r == nil || r.group.ID != replica || r.leader != nil || !r.group.Initialized() {
+	if r == nil || r.group.ID != replica || r.leader != nil && !isolate || !r.group.Initialized() {
 		return logstore.ReplicaState{}, false
 	}
 	if isolate {

@@ -15,17 +15,26 @@ import (
 const (
 	// maxListedLocks and maxListedRegistrations bound the size of one page.
 	maxListedLocks, maxListedRegistrations = 1000, 10_000
-	// maxLists bounds the concurrent List requests per shard. Further ones are rejected.
-	maxLists = 16
 	// scanPerStep is the number of lock records that a scan visits per step, which takes at most about 1 ms.
 	scanPerStep = 8192
 )
 
-// lister serves List requests in FIFO order, spreading each scan over several steps.
+// lister serves List requests, spreading each scan over several steps.
 type lister struct {
-	owners
-	active []listing
+	*termEnv
+	active     int  // in the readScheduler
+	rejectedAt Time // when a migration last made a List fail, or 0
 }
+
+func (ls *lister) begin() { ls.active++ }
+
+func (ls *lister) end() {
+	ls.active--
+	ls.yield() // a migration may be waiting for the list
+}
+
+// status returns the time at which a migration last made a List fail, or 0, and whether any List is running.
+func (ls *lister) status() (rejectedAt Time, running bool) { return ls.rejectedAt, ls.active > 0 }
 
 // listing is a List in progress. Its read index has applied, and later entries may apply during the scan.
 type listing struct {
@@ -44,40 +53,36 @@ func pageSize(v uint32, limit int) int {
 	return int(v)
 }
 
-func (ls *lister) start(s StreamID, id uint64, q *nodev1.List) {
-	if len(ls.active) >= maxLists {
-		ls.r.rejectOverloaded(s, id, "lists", maxLists)
-		return
+// advance scans up to scanPerStep lock records for a List request, and reports whether it has responded.
+func (ls *lister) advance(rd *scheduledRead) (done bool) {
+	if rd.list == nil {
+		q := rd.req.GetList()
+		ls.counters.Reads++
+		rd.list = &listing{rd.stream, rd.req.Id, shard.NewListing(q.Prefix, q.After, pageSize(q.Max, maxListedLocks)),
+			q.Prefix, ls.m.Generation()}
+		if len(q.Session) == len(shard.SessionID{}) {
+			rd.list.cursor.Session = new(shard.SessionID(q.Session))
+		}
+		if rd.list.cursor.WithWaiters = q.WithWaiters; !ls.checkOwnership(rd.list) {
+			return true
+		}
 	}
-	x := listing{
-		s, id, shard.NewListing(q.Prefix, q.After, pageSize(q.Max, maxListedLocks)), q.Prefix, ls.r.m.Generation(),
-	}
-	x.cursor.WithWaiters = q.WithWaiters
-	if ls.checkOwnership(&x) {
-		ls.active = append(ls.active, x)
-		ls.r.Wake()
-	}
+	cursor := rd.list.cursor
+	before := cursor.Scanned()
+	done = ls.m.ScanListing(cursor, scanPerStep)
+	ls.workLeft -= cursor.Scanned() - before
+	return done && ls.finish(rd.list)
 }
 
 // checkOwnership rejects the list and returns false if names under its prefix are frozen or have migrated
 // since it started.
 func (ls *lister) checkOwnership(x *listing) bool {
-	ok, _ := ls.r.m.Listable(x.prefix, x.generation)
+	ok := ls.m.Listable(x.prefix, x.generation)
 	if !ok {
-		ls.l.source.job.listRejectedAt = ls.w.now
-		ls.r.rejectResult(&op{stream: x.stream, id: x.id}, &shard.Result{Status: shard.StatusFrozen})
+		ls.rejectedAt = ls.now
+		ls.rejectResult(&op{stream: x.stream, id: x.id}, &shard.Result{Status: shard.StatusFrozen})
 	}
 	return ok
-}
-
-// scan advances the oldest List request by scanPerStep lock records.
-func (ls *lister) scan() {
-	if len(ls.active) > 0 && ls.r.m.ScanListing(ls.active[0].cursor, scanPerStep) && ls.finish(&ls.active[0]) {
-		ls.active = slices.Delete(ls.active, 0, 1)
-	}
-	if len(ls.active) > 0 {
-		ls.r.yield()
-	}
 }
 
 // finish responds to a list whose scan is complete. If the page is empty but more names follow, it starts a
@@ -86,11 +91,11 @@ func (ls *lister) finish(x *listing) bool {
 	if !ls.checkOwnership(x) {
 		return true
 	}
-	locks, last, more := ls.r.m.ListingPage(x.cursor)
-	res := &nodev1.ListResult{More: more, Owns: placement.EncodeSelectors(ls.r.m.Selectors())}
+	locks, last, more := ls.m.ListingPage(x.cursor)
+	res := &nodev1.ListResult{More: more, Owns: placement.EncodeSelectors(ls.m.Selectors())}
 	for i := range locks {
 		// Skip locks whose lock-delay has elapsed since the last entry.
-		if d := ls.l.describe(locks[i]); len(d.Holders) > 0 || d.Waiters > 0 || d.DelayedMs > 0 {
+		if d := ls.describeLock(locks[i]); len(d.Holders) > 0 || d.Waiters > 0 || d.DelayedMs > 0 {
 			res.Locks = append(res.Locks, d)
 		}
 	}
@@ -98,15 +103,8 @@ func (ls *lister) finish(x *listing) bool {
 		x.cursor = x.cursor.After(last)
 		return false
 	}
-	ls.w.respond(x.stream, &nodev1.Response{Id: x.id, Result: &nodev1.Response_List{List: res}})
+	ls.respond(x.stream, &nodev1.Response{Id: x.id, Result: &nodev1.Response_List{List: res}})
 	return true
-}
-
-// failAll rejects all lists on step-down.
-func (ls *lister) failAll() {
-	for _, x := range ls.active {
-		ls.r.rejectNotLeader(x.stream, x.id)
-	}
 }
 
 // listRegistrations returns one page of matching registrations, in the order in which gateways merge them, so that a

@@ -10,8 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Lists of a large shard are scanned incrementally and do not block other requests. Lists beyond maxLists are
-// rejected.
+// Lists of a large shard are scanned incrementally and do not block other requests.
 func TestListsDoNotBlockRequests(t *testing.T) {
 	s := newSim(t, 34, 3, 1)
 	n := s.waitLeader(1)
@@ -29,7 +28,7 @@ func TestListsDoNotBlockRequests(t *testing.T) {
 		return s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_List{List: &nodev1.List{Max: 1000}}})
 	}
 	var ids []uint64
-	for range maxLists + 3 {
+	for range 16 {
 		ids = append(ids, request())
 	}
 	s.until(second, "the first list", func() bool { return len(s.responses[ids[0]]) > 0 })
@@ -37,24 +36,19 @@ func TestListsDoNotBlockRequests(t *testing.T) {
 	c.seq++
 	id := s.send(n, c.stream, 1, c.acquireReq(c.seq, s.nameIn(1, locks), 0))
 	s.until(second, "the acquire", func() bool { return len(s.responses[id]) > 0 })
-	if len(s.responses[ids[maxLists-1]]) > 0 {
+	if len(s.responses[ids[15]]) > 0 {
 		t.Error("the acquire waited for all lists")
 	}
-	s.until(second, "the last list", func() bool { return len(s.responses[ids[maxLists-1]]) > 0 })
+	s.until(second, "the last list", func() bool { return len(s.responses[ids[15]]) > 0 })
 	for i, id := range ids {
 		resp := s.responses[id][0]
-		if i < maxLists {
-			if res := resp.GetList(); len(res.GetLocks()) != 1000 || !res.More {
-				t.Fatalf("list %d: %d locks, more %v, %v", i, len(res.GetLocks()), res.GetMore(), resp.GetFailure())
-			}
-		} else if d := resp.GetFailure().GetDetail(); d.GetReason() != reason.ShardOverloaded ||
-			d.GetLimitName() != "lists" {
-			t.Errorf("list %d exceeds the limit but got %v", i, resp)
+		if res := resp.GetList(); len(res.GetLocks()) != 1000 || !res.More {
+			t.Fatalf("list %d: %d locks, more %v, %v", i, len(res.GetLocks()), res.GetMore(), resp.GetFailure())
 		}
 	}
 	// A list gets a response even if the leader steps down.
 	id = request()
-	s.until(second, "a list in progress", func() bool { return len(n.w.byShard[1].leader.lists.active) > 0 })
+	s.until(second, "a list in progress", func() bool { return n.w.byShard[1].leader.lists.active > 0 })
 	s.partition(n.id)
 	s.until(5*second, "a response", func() bool { return len(s.responses[id]) > 0 })
 	if d := s.responses[id][0].GetFailure().GetDetail(); s.responses[id][0].GetList() == nil &&

@@ -1,12 +1,14 @@
 package worker
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/placement/load"
 	"github.com/mortise-lock/mortise/placement/sketch"
-	"github.com/mortise-lock/mortise/shard"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"google.golang.org/protobuf/proto"
 )
 
 // A leader counts the acquires of its busiest lock names over a sliding time window. It tracks more names than it
@@ -19,7 +21,8 @@ const (
 
 // loadStats measures a shard's load during one term, for the placement driver.
 type loadStats struct {
-	load.Counters
+	*termEnv
+	nodev1.LoadCounters
 	// histogram counts acquires over the hash range [first, last]. It is nil until the first acquire.
 	first, last uint64
 	histogram   []uint64
@@ -29,13 +32,13 @@ type loadStats struct {
 
 // recordAttempt counts an acquire before rate limiting, which shows the load that the name would cause in a
 // shard of its own.
-func (t *loadStats) recordAttempt(now Time, m *shard.Machine, name string) {
+func (t *loadStats) recordAttempt(name string) {
 	if t.histogram == nil {
-		t.first, t.last = hashRange(m.Selectors())
+		t.first, t.last = load.HashRange(t.m.Selectors())
 		t.histogram = make([]uint64, load.Buckets)
-		t.names = sketch.NewWindow(namesWindow, trackedNames, time.Duration(now))
+		t.names = sketch.NewWindow(namesWindow, trackedNames, t.now)
 	}
-	t.names.Add(time.Duration(now), name, 1)
+	t.names.Add(t.now, name, 1)
 }
 
 // recordAdmitted counts an admitted acquire by the hash of its name. recordAttempt must precede it.
@@ -46,68 +49,70 @@ func (t *loadStats) recordAdmitted(hash uint64) {
 	}
 }
 
-// hashRange returns the smallest hash range that contains all selectors.
-func hashRange(owned []shard.Selector) (first, last uint64) {
-	for i, s := range owned {
-		if i == 0 || s.HashFirst < first {
-			first = s.HashFirst
-		}
-		last = max(last, s.HashLast)
-	}
-	return first, last
+// recordQueued counts an acquire that has to wait.
+func (t *loadStats) recordQueued() { t.Waits++ }
+
+// recordEntry counts an applied entry.
+func (t *loadStats) recordEntry(commands, bytes int) {
+	t.Commands += uint64(commands)
+	t.Bytes += uint64(bytes)
 }
+
+// detail returns nil unless the name is observed in detail.
+func (t *loadStats) detail(name string) *nameDetail { return t.details[name] }
 
 // AddLoad adds this worker's share to a node's load report. The node counts as overloaded if requests were rejected for
 // lack of capacity since the previous call. Call it only between steps.
-func (w *Worker) AddLoad(r *load.Report) {
+func (w *Worker) AddLoad(r *nodev1.LoadResponse) {
 	c := w.Counters()
-	r.Leads = append(r.Leads, w.Loads()...)
+	r.Replicas += uint32(len(w.replicas))
+	r.LedShards = append(r.LedShards, w.Loads()...)
+	r.Total = cmp.Or(r.Total, new(nodev1.LoadCounters))
 	r.Total.Commands += c.AppliedCommands
 	r.Total.Acquires += c.Acquires
 	r.Total.Waits += c.Waits
 	r.Total.Bytes += c.AppliedBytes
+	r.Impairment = max(r.Impairment, uint32(w.reportedImpairment()))
 	r.Overloaded = r.Overloaded || w.gatewayShed || c.Rejected > w.reportedRejections
 	w.reportedRejections, w.gatewayShed = c.Rejected, false
 }
 
 // Loads returns a report for each shard with a ready leader on this worker, in shard order. Call it only between steps.
-func (w *Worker) Loads() []load.ShardReport {
-	var out []load.ShardReport
+func (w *Worker) Loads() (out []*nodev1.ShardLoadReport) {
 	for _, r := range w.replicas {
 		if r.readyLeader() {
-			out = append(out, r.leader.loadReport())
+			out = append(out, r.leader.stats.report())
 		}
 	}
 	return out
 }
 
-func (l *leader) loadReport() load.ShardReport {
-	t := &l.stats
-	s := load.ShardReport{
-		Shard: uint32(l.r.shard), Term: l.r.group.Term, Counters: t.Counters,
-		PendingConfChange: l.raft.ConfChangePending() || !l.r.group.MatchesPeers(),
+func (t *loadStats) report() *nodev1.ShardLoadReport {
+	s := &nodev1.ShardLoadReport{
+		Shard: uint32(t.shard), Term: t.group.Term, Counters: proto.CloneOf(&t.LoadCounters),
+		ConfChangePending: t.raft.ConfChangePending() || !t.group.MatchesPeers(),
 	}
-	for _, m := range l.raft.Members() {
+	for _, m := range t.raft.Members() {
 		if m.Voter && !m.CaughtUp() {
-			s.Ineligible = append(s.Ineligible, uint64(m.Node))
+			s.IneligibleNodes = append(s.IneligibleNodes, uint64(m.Node))
 		}
 	}
-	if l.servesLocks() {
-		s.CompletedBelow, s.Holds = l.r.m.CompletedBelow(), uint64(l.r.m.Stats().Holds)
+	if t.servesLocks() {
+		s.CompletedBelow, s.Holds = t.m.CompletedBelow(), uint64(t.m.Stats().Holds)
 	}
 	if t.histogram == nil {
 		return s
 	}
-	if first, last := hashRange(l.r.m.Selectors()); first != t.first || last != t.last {
+	if first, last := load.HashRange(t.m.Selectors()); first != t.first || last != t.last {
 		t.first, t.last = first, last // ownership changed, so the buckets no longer apply
 		clear(t.histogram)
 	}
 	s.Histogram = slices.Clone(t.histogram)
-	now := time.Duration(l.w.now)
+	now := t.now
 	recent := t.names.Recent(now)
-	if s.Busiest = recent.Top(reportedNames); len(s.Busiest) > 0 {
-		s.Window, s.Counted = t.names.Covers(now), recent.Total()
+	if s.HotNames = load.HotNames(recent.Top(reportedNames)); len(s.HotNames) > 0 {
+		s.WindowMs, s.WindowAcquires = uint64(t.names.Covers(now).Milliseconds()), recent.Total()
 	}
-	s.Details = t.details.report(now, s.Busiest)
+	t.details.describe(now, s.HotNames)
 	return s
 }

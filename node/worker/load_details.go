@@ -1,11 +1,10 @@
 package worker
 
 import (
-	"maps"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/load"
 	"github.com/mortise-lock/mortise/placement/sketch"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 const (
@@ -20,7 +19,7 @@ const (
 // nameDetails observes the busiest names of the previous load report.
 type nameDetails map[string]*nameDetail
 
-// nameDetail accumulates a load.NameDetail. The record methods accept a nil receiver.
+// nameDetail accumulates the details of a nodev1.HotName. The record methods accept a nil receiver.
 type nameDetail struct {
 	clients *sketch.Window
 	// The sums cover the time from since. They are halved whenever that period reaches detailWindow.
@@ -30,7 +29,7 @@ type nameDetail struct {
 
 func (d *nameDetail) recordAttempt(now Time, client string) {
 	if d != nil && client != "" {
-		d.clients.Add(time.Duration(now), client, 1)
+		d.clients.Add(now, client, 1)
 	}
 }
 
@@ -46,36 +45,31 @@ func (d *nameDetail) recordRejection() {
 	}
 }
 
-// report describes the observed names that are still among the busiest, and starts observing the others.
-func (t *nameDetails) report(now time.Duration, busiest []sketch.Item) map[string]load.NameDetail {
-	var out map[string]load.NameDetail
-	for _, it := range busiest {
-		if it.Count-it.Error < minDetailedAcquires {
+// describe adds the details of the observed names that are still among the busiest, and starts observing the others.
+func (t *nameDetails) describe(now time.Duration, busiest []*nodev1.HotName) {
+	observed := nameDetails{}
+	for _, n := range busiest {
+		if n.Count-n.ErrorBound < minDetailedAcquires {
 			continue
 		}
-		if out == nil {
-			out = map[string]load.NameDetail{}
+		d := (*t)[n.Name]
+		if d == nil {
+			d = &nameDetail{clients: sketch.NewWindow(namesWindow, trackedClients, now), since: now}
 		}
-		if *t == nil {
-			*t = nameDetails{}
-		}
-		if (*t)[it.Name] == nil {
-			(*t)[it.Name] = &nameDetail{clients: sketch.NewWindow(namesWindow, trackedClients, now), since: now}
-		}
-		out[it.Name] = (*t)[it.Name].report(now)
+		d.describe(now, n)
+		observed[n.Name] = d
 	}
-	maps.DeleteFunc(*t, func(name string, _ *nameDetail) bool { _, ok := out[name]; return !ok })
-	return out
+	*t = observed
 }
 
-func (d *nameDetail) report(now time.Duration) (r load.NameDetail) {
+func (d *nameDetail) describe(now time.Duration, n *nodev1.HotName) {
 	if top := d.clients.Recent(now).Top(1); len(top) > 0 {
-		r.BusiestClient = top[0].Name
+		n.BusiestClient = top[0].Name
 	}
 	period := now - d.since
-	r.MeanWait, r.RejectedRate = time.Duration(d.waited/max(d.waits, 1)), d.rejected/max(period, time.Second).Seconds()
+	n.MeanWaitUs = uint64(time.Duration(d.waited / max(d.waits, 1)).Microseconds())
+	n.RejectedRate = d.rejected / max(period, time.Second).Seconds()
 	if period >= detailWindow {
 		d.since, d.waited, d.waits, d.rejected = now-period/2, d.waited/2, d.waits/2, d.rejected/2
 	}
-	return r
 }

@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/mortise-lock/mortise/placement/load"
-	"github.com/mortise-lock/mortise/placement/sketch"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 // A leader reports its load, its busiest names, ineligible voters, and differences between its members and
@@ -26,24 +26,24 @@ func TestLoads(t *testing.T) {
 		c.release(c.seq, name, c.mustAcquire(name))
 	}
 	s.run(second)
-	report := func() load.ShardReport {
+	report := func() *nodev1.ShardLoadReport {
 		t.Helper()
-		i := slices.IndexFunc(l.w.Loads(), func(r load.ShardReport) bool { return r.Shard == 1 })
+		i := slices.IndexFunc(l.w.Loads(), func(r *nodev1.ShardLoadReport) bool { return r.Shard == 1 })
 		if i < 0 {
 			t.Fatal("the leader does not report its shard")
 		}
 		return l.w.Loads()[i]
 	}
 	r := report()
-	if r.Acquires != 12 || r.Waits != 0 || r.Commands < 25 || r.Bytes == 0 || r.PendingConfChange ||
-		len(r.Ineligible) != 0 {
+	if c := r.Counters; c.Acquires != 12 || c.Waits != 0 || c.Commands < 25 || c.Bytes == 0 || r.ConfChangePending ||
+		len(r.IneligibleNodes) != 0 {
 		t.Errorf("report %+v", r)
 	}
-	if len(r.Busiest) != 2 || r.Busiest[0] != (sketch.Item{Name: hot, Count: 9}) || r.Counted != 12 || r.Window <= 0 ||
-		r.Window > time.Minute {
-		t.Errorf("names %+v", r.Busy)
+	if len(r.HotNames) != 2 || !proto.Equal(r.HotNames[0], &nodev1.HotName{Name: hot, Count: 9}) ||
+		r.WindowAcquires != 12 || r.WindowMs == 0 || r.WindowMs > 60_000 {
+		t.Errorf("names %+v", r)
 	}
-	first, last := hashRange(l.w.byShard[1].m.Selectors())
+	first, last := load.HashRange(l.w.byShard[1].m.Selectors())
 	if r.Histogram[load.BucketOf(first, last, shard.HashName(hot))] < 9 {
 		t.Errorf("histogram %v", r.Histogram)
 	}
@@ -55,12 +55,12 @@ func TestLoads(t *testing.T) {
 	other := s.nodes[l.id%3]
 	other.crash()
 	s.run(3 * second)
-	if r := report(); !slices.Equal(r.Ineligible, []uint64{uint64(other.id)}) {
-		t.Errorf("node %d is down, but the ineligible nodes are %v", other.id, r.Ineligible)
+	if r := report(); !slices.Equal(r.IneligibleNodes, []uint64{uint64(other.id)}) {
+		t.Errorf("node %d is down, but the ineligible nodes are %v", other.id, r.IneligibleNodes)
 	}
 	peers := l.w.byShard[1].group.Peers
 	l.w.byShard[1].group.Peers = append(slices.Clone(peers), Peer{Replica: 99, Node: 99, Learner: true})
-	if !report().PendingConfChange {
+	if !report().ConfChangePending {
 		t.Error("a listed replica that is not a member was not reported")
 	}
 }
@@ -76,7 +76,7 @@ func BenchmarkCountAcquire(b *testing.B) {
 	b.ReportAllocs()
 	i := 0
 	for b.Loop() {
-		r.leader.stats.recordAttempt(s.now, r.m, names[i%len(names)])
+		r.leader.stats.recordAttempt(names[i%len(names)])
 		r.leader.stats.recordAdmitted(shard.HashName(names[i%len(names)]))
 		i++
 	}

@@ -8,40 +8,41 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// maxLossesPerEvent bounds the records for one ended registration, so that one session cannot displace all others from
+// maxRecordsPerLoss bounds the records for one ended registration, so that one session cannot displace all others from
 // the history.
-const maxLossesPerEvent = 4
+const maxRecordsPerLoss = 4
 
-// reportLosses counts the holds that an event took from their session, and adds them to Output.Losses.
-func (l *leader) reportLosses(ev *shard.Event) {
-	var holds int
-	var lost []shard.LostHold
-	switch {
-	case ev.Kind == shard.EventLost && ev.Reason == shard.ReasonForced:
-		holds, lost = 1, []shard.LostHold{{Name: ev.Name, Token: ev.Token}}
-	case ev.Kind == shard.EventRegistrationEnded &&
-		(ev.Reason == shard.ReasonExpired || ev.Reason == shard.ReasonRevoked):
-		ended, _ := l.r.m.Ended(ev.Session)
-		holds, lost = ended.Holds, ended.Lost
+// Loss is a loss in a shard that this worker leads.
+type Loss struct {
+	Shard shard.ID
+	shard.Loss
+}
+
+// reportLosses counts the lost holds, and adds them to Output.Losses.
+func (l *leader) reportLosses(losses []shard.Loss) {
+	for _, loss := range losses {
+		if loss.Reason == shard.ReasonExpired {
+			l.counters.HoldsExpired += uint64(loss.Holds)
+		} else {
+			l.counters.HoldsForced += uint64(loss.Holds)
+		}
+		l.out.Losses = append(l.out.Losses, Loss{l.shard, loss})
 	}
-	if holds == 0 {
-		return
-	}
-	if ev.Reason == shard.ReasonExpired {
-		l.w.counters.HoldsExpired += uint64(holds)
-	} else {
-		l.w.counters.HoldsForced += uint64(holds)
-	}
+}
+
+// Records returns the loss's entries in the history. Their time is not set.
+func (l *Loss) Records() (records []*placementv1.Loss) {
+	lost := l.Listed
 	if len(lost) == 0 {
-		lost = []shard.LostHold{{}} // the shard does not list more than shard.MaxLostListed holds
+		lost = []shard.LostHold{{}}
 	}
-	for _, h := range lost[:min(len(lost), maxLossesPerEvent)] {
-		l.w.out.Losses = append(l.w.out.Losses, &placementv1.Loss{
-			Shard: uint32(l.r.shard), Client: ev.Client, Session: hex.EncodeToString(ev.Session[:]),
-			Holds: uint64(holds), Hold: &lockv1.LostHold{
-				Name: h.Name, Token: uint64(h.Token), Reason: lostReason(ev.Reason),
-				Actor: ev.Actor, Comment: ev.Comment,
+	for _, h := range lost[:min(len(lost), maxRecordsPerLoss)] {
+		records = append(records, &placementv1.Loss{
+			Shard: uint32(l.Shard), Client: l.Client, Session: hex.EncodeToString(l.Session[:]), Holds: uint64(l.Holds),
+			Hold: &lockv1.LostHold{
+				Name: h.Name, Token: uint64(h.Token), Reason: lostReason(l.Reason), Actor: l.Actor, Comment: l.Comment,
 			},
 		})
 	}
+	return records
 }

@@ -1,33 +1,41 @@
 package worker
 
-import "github.com/mortise-lock/mortise/node/raftgroup"
+import (
+	"github.com/mortise-lock/mortise/node/raftgroup"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+)
 
-// setMembers queues a SetMembers for a ReadIndex round, because a deposed leader would report stale members.
-func (w *Worker) setMembers(q SetMembers) {
-	if r := w.byShard[q.Shard]; r != nil {
-		r.admitRead(readItem{members: &q})
-	} else {
-		w.out.MembersSet = append(w.out.MembersSet, MembersSet{ID: q.ID, Err: ErrNotLeader})
+// changeMembers proposes the next conf change towards the requested members and returns the current ones.
+func (l *leader) changeMembers(q *nodev1.SetMembersRequest) *nodev1.SetMembersResponse {
+	g := l.group
+	resp := &nodev1.SetMembersResponse{
+		LeaderNode: uint64(l.cfg.Node), Term: g.Term, Joint: g.Joint(),
+		Configuration: raftgroup.Fingerprint(g.Log.Conf),
 	}
-}
-
-// changeMembers proposes the next conf change towards the requested members and responds with the current ones.
-func (l *leader) changeMembers(q *SetMembers) {
-	g := l.r.group
-	resp := MembersSet{ID: q.ID, Leader: l.w.cfg.Node, Term: g.Term, Members: l.raft.Members(), Joint: g.Joint(),
-		Configuration: raftgroup.Fingerprint(g.Log.Conf)}
-	if !l.raft.ConfChangePending() {
-		switch cc := raftgroup.NextConfChange(g.Log.Conf, q.Members); {
-		case len(cc.Changes) == 0:
-			resp.Settled = true
-		case q.Configuration != resp.Configuration: // stale request
-		case l.leaving():
-			resp.Rejected = transferInProgress
-		default:
-			if resp.Rejected = l.raft.CheckMembers(q.Members); resp.Rejected == "" && !l.raft.ProposeConfChange(cc) {
-				resp.Rejected = "the leader is stepping down"
-			}
+	for _, m := range l.raft.Members() {
+		resp.Members = append(resp.Members, &nodev1.MemberStatus{
+			Replica: m.Replica, Node: uint64(m.Node), Voter: m.Voter, Learner: m.Learner,
+			Replicating: m.Replicating, Active: m.Active, Match: m.Match, LagEntries: m.Lag,
+			NeedsSnapshot: m.NeedsSnapshot,
+		})
+	}
+	if l.raft.ConfChangePending() {
+		return resp
+	}
+	var members []Peer
+	for _, r := range q.Members {
+		members = append(members, Peer{Replica: r.GetId(), Node: NodeID(r.GetNode()), Learner: r.GetLearner()})
+	}
+	switch cc := raftgroup.NextConfChange(g.Log.Conf, members); {
+	case len(cc.Changes) == 0:
+		resp.Converged = true
+	case q.Configuration != resp.Configuration: // stale request
+	case l.leaving():
+		resp.RejectReason = transferInProgress
+	default:
+		if resp.RejectReason = l.raft.CheckMembers(members); resp.RejectReason == "" && !l.raft.ProposeConfChange(cc) {
+			resp.RejectReason = "the leader is stepping down"
 		}
 	}
-	l.w.out.MembersSet = append(l.w.out.MembersSet, resp)
+	return resp
 }

@@ -90,8 +90,7 @@ func TestDestroyRemovesSnapshotFiles(t *testing.T) {
 	})
 }
 
-// The leader crashes before a learner learns of its promotion, and the election needs that learner's vote
-// (trap T26).
+// The leader crashes before a learner learns of its promotion, and the election needs that learner's vote.
 func TestPromotedLearnerVotes(t *testing.T) {
 	for seed := range uint64(8) {
 		s := newSim(t, seed, 4, 1, withSpare(1))
@@ -116,7 +115,7 @@ func TestPromotedLearnerVotes(t *testing.T) {
 }
 
 // The leader, or every node, crashes at each point of a conf change. All replicas must agree on the result,
-// also after another restart (trap T26).
+// also after another restart.
 func TestCrashDuringConfChange(t *testing.T) {
 	for at := range Time(24) {
 		for _, all := range []bool{false, true} {
@@ -151,7 +150,7 @@ func TestCrashDuringConfChange(t *testing.T) {
 	}
 }
 
-// An unreachable learner is not promoted, does not block commits, and can be removed (trap T26).
+// An unreachable learner is not promoted, does not block commits, and can be removed.
 func TestLearnerThatNeverCatchesUp(t *testing.T) {
 	s := newSim(t, 5, 4, 1, withSpare(1))
 	s.waitLeader(1)
@@ -168,8 +167,8 @@ func TestLearnerThatNeverCatchesUp(t *testing.T) {
 	m.step = moveSwap
 	id := s.setMembers(n, 1, m.target())
 	s.run(100 * milli)
-	if a := s.membersSet[id]; !strings.Contains(a.Rejected, "has not caught up") &&
-		!strings.Contains(a.Rejected, "transfer the leadership first") {
+	if a := s.results[id]; !strings.Contains(a.Members.GetRejectReason(), "has not caught up") &&
+		!strings.Contains(a.Members.GetRejectReason(), "transfer the leadership first") {
 		t.Fatalf("unexpected result: %+v", a)
 	}
 	(&move{s: s, id: 1, from: m.to, step: moveRemove}).finish()
@@ -196,7 +195,7 @@ func TestLearnerNeedsASnapshotOfItsOwn(t *testing.T) {
 	s.checkReplicas()
 }
 
-// A follower that missed a conf change takes the configuration from a later snapshot (trap T26).
+// A follower that missed a conf change takes the configuration from a later snapshot.
 func TestConfChangeArrivesInSnapshot(t *testing.T) {
 	s := newSim(t, 6, 5, 1, withSpare(1), func(s *sim) { s.policy = SnapshotPolicy{Entries: 20, KeepEntries: 2} })
 	lead := s.waitLeader(1)
@@ -247,9 +246,11 @@ func TestRejectedMembers(t *testing.T) {
 	} {
 		id := s.setMembers(n, 1, c.target)
 		s.run(50 * milli)
-		a, ok := s.membersSet[id]
-		if !ok || a.Err != nil || a.Leader != n.id || a.Settled != (c.want == "") ||
-			(c.want == "") != (a.Rejected == "") || !strings.Contains(a.Rejected, c.want) {
+		a, ok := s.results[id]
+		if !ok || a.Err != nil || NodeID(a.Members.GetLeaderNode()) != n.id ||
+			a.Members.GetConverged() != (c.want == "") ||
+			(c.want == "") != (a.Members.GetRejectReason() == "") ||
+			!strings.Contains(a.Members.GetRejectReason(), c.want) {
 			t.Errorf("%v: %+v, want %q", c.target, a, c.want)
 		}
 	}
@@ -260,15 +261,15 @@ func TestRejectedMembers(t *testing.T) {
 	other := s.nodes[others[1].Node-1]
 	oid := s.setMembers(other, 1, voters)
 	s.run(50 * milli)
-	if a := s.membersSet[id]; !strings.Contains(a.Rejected, "only 1 of the 2 voters") {
+	if a := s.results[id]; !strings.Contains(a.Members.GetRejectReason(), "only 1 of the 2 voters") {
 		t.Errorf("unexpected result: %+v", a)
 	}
-	if a := s.membersSet[oid]; a.Err != ErrNotLeader || a.Leader != n.id {
+	if a := s.results[oid]; a.Err != ErrNotLeader || a.Leader != n.id {
 		t.Errorf("follower returned %+v, want ErrNotLeader with a hint", a)
 	}
 	id = s.setMembers(n, 1, append(slices.Clone(voters), promoted))
 	s.run(50 * milli)
-	if a := s.membersSet[id]; a.Rejected != "" || a.Settled {
+	if a := s.results[id]; a.Members.GetRejectReason() != "" || a.Members.GetConverged() {
 		t.Errorf("a fourth voter: %+v", a)
 	}
 }
@@ -287,10 +288,11 @@ func TestStaleSetMembers(t *testing.T) {
 		target[i].Learner = target[i].Node != n.id
 	}
 	s.nextID++
-	n.in.SetMembers = append(n.in.SetMembers, SetMembers{ID: s.nextID, Shard: 1, Members: target, Configuration: late})
+	n.in.Calls = append(n.in.Calls, Call{ID: s.nextID, Shard: 1, SetMembers: membersRequest(target, late)})
 	s.run(100 * milli)
-	a := s.membersSet[s.nextID]
-	if a.Err != nil || a.Settled || a.Rejected != "" || a.Configuration == late || len(a.Members) != 4 {
+	a := s.results[s.nextID]
+	if m := a.Members; m == nil || m.Converged || m.RejectReason != "" || m.Configuration == late ||
+		len(m.Members) != 4 {
 		t.Errorf("unexpected result: %+v", a)
 	}
 	if c := n.w.byShard[1].group.Log.Conf; len(c.Voters) != 3 {
@@ -299,7 +301,7 @@ func TestStaleSetMembers(t *testing.T) {
 	id := s.setMembers(n, 1, target)
 	s.run(100 * milli)
 	if c := n.w.byShard[1].group.Log.Conf; len(c.Voters) != 1 {
-		t.Errorf("request with the current fingerprint: %+v, configuration %v, want one voter", s.membersSet[id], c)
+		t.Errorf("request with the current fingerprint: %+v, configuration %v, want one voter", s.results[id], c)
 	}
 }
 
@@ -329,7 +331,7 @@ func TestSilentRejection(t *testing.T) {
 }
 
 // A voter that missed its own removal cannot disrupt the leader by campaigning. Its messages are dropped once
-// the map no longer lists it (trap T25).
+// the map no longer lists it.
 func TestRemovedVoterCannotDisruptLeader(t *testing.T) {
 	s := newSim(t, 9, 4, 1, withSpare(1))
 	s.waitLeader(1)
@@ -354,7 +356,7 @@ func TestRemovedVoterCannotDisruptLeader(t *testing.T) {
 	s.until(5*second, "the voter's removal", func() bool {
 		id := s.setMembers(s.waitLeader(1), 1, rest)
 		s.run(20 * milli)
-		return s.membersSet[id].Settled
+		return s.results[id].Members.GetConverged()
 	})
 	lead = s.waitLeader(1)
 	st, _ := lead.w.Status(1)
@@ -394,7 +396,7 @@ func TestRemovedVoterCannotDisruptLeader(t *testing.T) {
 	}
 }
 
-// An uninitialized replica follows the leader's term but does not vote, also after a restart (W13, trap T25).
+// An uninitialized replica follows the leader's term but does not vote, also after a restart (W13).
 func TestNoVoteWithoutState(t *testing.T) {
 	s := newSim(t, 10, 4, 1, withSpare(1))
 	s.snapshotOK = func(NodeID) bool { return false }
@@ -442,7 +444,7 @@ func TestDestroyFailsPendingRequests(t *testing.T) {
 	s.partition(n.id)
 	proposed := s.send(n, b.stream, 1, b.acquireReq(2, s.nameIn(1, 2), 0))
 	s.run(milli)
-	n.in.Transfers = append(n.in.Transfers, Transfer{ID: 1, Shard: 1, To: n.id%3 + 1})
+	n.in.Calls = append(n.in.Calls, Call{ID: 1, Shard: 1, TransferTo: n.id%3 + 1})
 	s.run(milli)
 	queued := s.send(n, b.stream, 1, b.acquireReq(3, s.nameIn(1, 3), 0))
 	members := s.setMembers(n, 1, s.listed(1))
@@ -458,8 +460,8 @@ func TestDestroyFailsPendingRequests(t *testing.T) {
 			t.Errorf("request %d: %v, want %s", id, rs, want)
 		}
 	}
-	if s.transfers[1].Err == nil || s.membersSet[members].Err == nil {
-		t.Errorf("transfer %v, members %v", s.transfers[1], s.membersSet[members])
+	if s.results[1].Err == nil || s.results[members].Err == nil {
+		t.Errorf("transfer %v, members %v", s.results[1], s.results[members])
 	}
 	if r := n.w; len(r.sessions) != 0 || len(r.timers) > 1 {
 		t.Errorf("%d sessions and %d timers are left", len(r.sessions), len(r.timers))
@@ -483,11 +485,11 @@ func TestRestartWithoutRemovedVoter(t *testing.T) {
 			n := s.waitLeader(1)
 			id := s.setMembers(n, 1, target)
 			s.run(milli)
-			s.until(second, "a response", func() bool { _, ok := s.membersSet[id]; return ok })
-			if a := s.membersSet[id]; a.Rejected != "" && a.Leader == m.from.Node {
-				n.in.Transfers = append(n.in.Transfers, Transfer{ID: id, Shard: 1, To: 4})
+			s.until(second, "a response", func() bool { _, ok := s.results[id]; return ok })
+			if a := s.results[id]; a.Members.GetRejectReason() != "" && n.id == m.from.Node {
+				n.in.Calls = append(n.in.Calls, Call{ID: 1 << 40, Shard: 1, TransferTo: 4})
 			}
-			return s.membersSet[id].Settled
+			return s.results[id].Members.GetConverged()
 		})
 		s.relist(1, target)
 		old := s.nodes[m.from.Node-1]
@@ -510,17 +512,17 @@ func TestRestartWithoutRemovedVoter(t *testing.T) {
 func TestUnlistedMember(t *testing.T) {
 	s := newSim(t, 7, 6, 1, withSpare(3))
 	n := s.waitLeader(1)
-	request := func(target []Peer) (a MembersSet) {
+	request := func(target []Peer) (a CallResult) {
 		id := s.setMembers(n, 1, target)
 		s.run(100 * milli)
-		return s.membersSet[id]
+		return s.results[id]
 	}
 	settle := func(target []Peer) {
 		t.Helper()
-		if a := request(target); a.Rejected != "" || a.Err != nil {
+		if a := request(target); a.Members.GetRejectReason() != "" || a.Err != nil {
 			t.Fatalf("%v: %+v", target, a)
 		}
-		if a := request(target); !a.Settled {
+		if a := request(target); !a.Members.GetConverged() {
 			t.Fatalf("%v: %+v", target, a)
 		}
 	}
@@ -530,8 +532,8 @@ func TestUnlistedMember(t *testing.T) {
 		s.relist(1, append(slices.Clone(voters), fresh))
 		s.run(100 * milli)
 		var target []Peer
-		for _, m := range request(nil).Members {
-			target = append(target, m.Peer)
+		for _, m := range request(nil).Members.GetMembers() {
+			target = append(target, Peer{Replica: m.Replica, Node: NodeID(m.Node), Learner: m.Learner})
 		}
 		settle(append(target, fresh))
 	}

@@ -50,14 +50,14 @@ func TestRaftLogReachesOutput(t *testing.T) {
 				return g.Level == level && g.Shard == 1 && strings.Contains(g.Message, text)
 			})
 		}
-		if !logged(raftgroup.LevelWarn, "quorum is not active") ||
+		if !logged(raftgroup.LevelInfo, "quorum is not active") ||
 			logged(raftgroup.LevelDebug, "became follower") != debug {
 			t.Errorf("debug=%v: logged %v", debug, logs)
 		}
 	}
 }
 
-// Malformed and misdirected messages are counted and dropped without a panic (trap T42).
+// Malformed and misdirected messages are counted and dropped without a panic.
 func TestInvalidMessages(t *testing.T) {
 	for seed := range uint64(40) {
 		s := newSim(t, seed, 3, 1)

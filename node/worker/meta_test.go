@@ -9,6 +9,7 @@ import (
 
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -16,12 +17,12 @@ import (
 func TestMapProposal(t *testing.T) {
 	s := newSim(t, 41, 3, 1, func(s *sim) { s.policy = SnapshotPolicy{Entries: 10, KeepEntries: 2} })
 	n := s.waitLeader(0)
-	propose := func(n *simNode, id uint64, c placement.Command) MapProposed {
-		n.in.MapProposals = append(n.in.MapProposals, MapProposal{ID: id, Data: placement.EncodeCommand(c)})
-		s.until(second, "the proposal", func() bool { _, ok := s.proposed[id]; return ok })
-		return s.proposed[id]
+	propose := func(n *simNode, id uint64, c placement.Command) CallResult {
+		n.in.Calls = append(n.in.Calls, Call{ID: id, Propose: c})
+		s.until(second, "the proposal", func() bool { _, ok := s.results[id]; return ok })
+		return s.results[id]
 	}
-	p := propose(n, 1, placement.UpdateNode{Node: 2, Zone: new("z9")})
+	p := propose(n, 1, &placementv1.UpdateNodeCommand{Node: 2, Zone: new("z9")})
 	if p.Err != nil || p.Map.GetGeneration() != 2 {
 		t.Fatalf("unexpected result: %+v", p)
 	}
@@ -32,16 +33,17 @@ func TestMapProposal(t *testing.T) {
 		}
 	}
 	var rule *placement.RuleError
-	if p := propose(n, 2, placement.UpdateNode{Node: 77, Zone: new("z9")}); !errors.As(p.Err, &rule) ||
+	if p := propose(n, 2, &placementv1.UpdateNodeCommand{Node: 77, Zone: new("z9")}); !errors.As(p.Err, &rule) ||
 		p.Map.GetGeneration() != 2 {
 		t.Fatalf("unexpected result: %+v", p)
 	}
 	// An undecodable command must not be proposed.
-	if p := propose(n, 4, placement.UpdateNode{Node: 2,
+	if p := propose(n, 4, &placementv1.UpdateNodeCommand{Node: 2,
 		Zone: new(strings.Repeat("z", placement.MaxCommandBytes))}); !errors.Is(p.Err, ErrInvalid) {
 		t.Errorf("a command that is too long to be applied: %v, want ErrInvalid", p.Err)
 	}
-	if p := propose(s.nodes[int(n.id)%3], 3, placement.UpdateNode{Node: 2, Zone: new("z1")}); !errors.Is(p.Err,
+	if p := propose(s.nodes[int(n.id)%3], 3, &placementv1.UpdateNodeCommand{Node: 2,
+		Zone: new("z1")}); !errors.Is(p.Err,
 		ErrNotLeader) {
 		t.Fatalf("unexpected result: %+v", p)
 	}
@@ -50,7 +52,7 @@ func TestMapProposal(t *testing.T) {
 	away.crash()
 	for i := range uint64(30) {
 		zone := []string{"za", "zb"}[i%2]
-		if p := propose(s.waitLeader(0), 100+i, placement.UpdateNode{Node: 2, Zone: &zone}); p.Err != nil {
+		if p := propose(s.waitLeader(0), 100+i, &placementv1.UpdateNodeCommand{Node: 2, Zone: &zone}); p.Err != nil {
 			t.Fatalf("unexpected result: %+v", p)
 		}
 	}
@@ -88,13 +90,11 @@ func TestMetaShardSpansRegions(t *testing.T) {
 			var took []Time
 			for i := range uint64(60) {
 				at := s.now
-				n.in.MapProposals = append(n.in.MapProposals, MapProposal{
-					ID: i, Data: placement.EncodeCommand(placement.UpdateNode{
-						Node: 2, Zone: new([]string{"za", "zb"}[i%2]),
-					}),
+				n.in.Calls = append(n.in.Calls, Call{
+					ID: i + 1, Propose: &placementv1.UpdateNodeCommand{Node: 2, Zone: new([]string{"za", "zb"}[i%2])},
 				})
-				s.until(5*second, "a change of the map", func() bool { _, ok := s.proposed[i]; return ok })
-				if p := s.proposed[i]; p.Err != nil {
+				s.until(5*second, "a change of the map", func() bool { _, ok := s.results[i+1]; return ok })
+				if p := s.results[i+1]; p.Err != nil {
 					t.Fatalf("%d ms delay, seed %d: %v", way/milli, seed, p.Err)
 				}
 				took = append(took, s.now-at)

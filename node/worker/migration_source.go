@@ -6,30 +6,33 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/node/raftgroup"
+	"github.com/mortise-lock/mortise/placement"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
 const (
 	// destinationLiveness is how long a destination is assumed to have a quorum, measured from the sending of
 	// a step that it committed (W15).
-	destinationLiveness = Time(time.Second)
+	destinationLiveness = time.Second
 	// A destination in another region whose RTT is at least remoteRTT gets spans of about remoteSpanNames locks,
 	// because a mostly idle TCP connection has a small congestion window. Each fast import doubles the number of spans
 	// that are frozen together, up to maxSpansPerFreeze; that many still fit in one Import chunk.
-	remoteSpanNames, maxSpansPerFreeze, remoteRTT = 50, 32, Time(10 * time.Millisecond)
+	remoteSpanNames, maxSpansPerFreeze, remoteRTT = 50, 32, 10 * time.Millisecond
 	// For other destinations, up to localSpansPerFreeze spans make up Limits.SpanNames. An import is fast within
 	// fastLocalImport, and slow beyond twice that time. Frozen names are unavailable, so a loaded cluster must
 	// freeze fewer of them at once.
-	localSpansPerFreeze, fastLocalImport = 4, Time(100 * time.Millisecond)
+	localSpansPerFreeze, fastLocalImport = 4, 100 * time.Millisecond
 	// maxRTT caps the RTT estimate of a slow destination.
-	maxRTT = Time(time.Second)
+	maxRTT = time.Second
 	// driveTimeout is the time after the last DriveMigration request during which new spans may start.
-	driveTimeout = Time(5 * time.Second)
+	driveTimeout = 5 * time.Second
 	// Bounds of the exponential backoff after a failed span.
-	minSpanBackoff, maxSpanBackoff = Time(time.Second), Time(15 * time.Second)
+	minSpanBackoff, maxSpanBackoff = time.Second, 15 * time.Second
 	// After a migration made a List fail, the next span waits listRetryGap for the retry, and up to
 	// maxListGap while lists are running. Otherwise no list could complete during a migration.
-	listRetryGap, maxListGap = Time(50 * time.Millisecond), Time(500 * time.Millisecond)
+	listRetryGap, maxListGap = 50 * time.Millisecond, 500 * time.Millisecond
 	// sealSpan is an unused span number. An Unfreeze with it marks the migration as completed.
 	sealSpan = 1<<32 - 1
 )
@@ -37,7 +40,11 @@ const (
 // migrationSource migrates lock names to another shard, one span at a time. Progress is recorded in the state
 // machines of both shards, so a new leader can resume without this state.
 type migrationSource struct {
-	owners
+	*termEnv
+	proposer *proposer
+	leases   *lessor
+	lists    *lister
+
 	job migrationJob
 	// span may belong to a migration other than the current job's, if an earlier leader froze it.
 	span frozenSpan
@@ -50,9 +57,25 @@ type migrationSource struct {
 	destGeneration uint64    // from the destination's last response
 }
 
+// migrationRequest is a migration as its [placement.LeadingShard] sees it.
+type migrationRequest struct {
+	// Migration is the migration's ID. A shard takes part in one migration at a time, so its migrations with lower IDs
+	// are completed.
+	Migration uint64
+	To        shard.ID // the other shard
+	// Remote is set if the destination is in another region.
+	Remote bool
+	Names  []shard.Selector
+	// Stop completes the migration without starting further spans.
+	Stop bool
+	// Abandon completes the migration without To, which has lost its quorum and serves no name until this shard has
+	// responded. This shard may then be the destination. It keeps the names that it owns, including frozen ones.
+	Abandon bool
+}
+
 // migrationJob is the progress of the newest migration requested by the placement driver.
 type migrationJob struct {
-	req         *DriveMigration // nil if there is none
+	req         *migrationRequest // nil if there is none
 	requestedAt Time
 	completed   bool // no further span can be frozen (W17)
 
@@ -71,7 +94,6 @@ type migrationJob struct {
 	backoff, notBefore Time
 	blockedReason      string
 	exceededLimit      string // the destination's limit that rejected the latest span
-	listRejectedAt     Time   // when a migration last made a List fail, or 0
 }
 
 // is reports whether the job belongs to the migration with the given ID.
@@ -134,56 +156,51 @@ func (j *migrationJob) split(m *shard.Machine, locksPerFreeze int) {
 	}
 }
 
-// driveMigration queues a DriveMigration for a ReadIndex round. A deposed leader could report names as
-// migrated that the shard has since imported.
-func (w *Worker) driveMigration(q DriveMigration) {
-	switch r := w.byShard[q.Shard]; {
-	case r == nil:
-		w.out.MigrationProgress = append(w.out.MigrationProgress, MigrationProgress{ID: q.ID, Err: ErrNotLeader})
-	case r.m == nil:
-		r.rejectRead(&readItem{migration: &q}, ErrNotLeader)
-	default:
-		r.admitRead(readItem{migration: &q})
+// drive starts or continues a migration and returns its progress.
+func (s *migrationSource) drive(m *placementv1.Migration) *nodev1.DriveMigrationResponse {
+	j, names := &s.job, placement.DecodeSelectors(m.Names)
+	leading, other := placement.LeadingShard(m)
+	if j.req == nil || j.req.Migration < m.Id {
+		*j = migrationJob{req: &migrationRequest{
+			Migration: m.Id, To: shard.ID(other), Names: names,
+			Remote: m.Kind == placementv1.MigrationKind_MIGRATION_KIND_HOME, Abandon: m.RecoveringShard != 0,
+		}}
 	}
-}
-
-// drive starts or continues the requested migration and responds with its progress.
-func (s *migrationSource) drive(q *DriveMigration) {
-	j := &s.job
-	if j.req == nil || j.req.Migration < q.Migration {
-		*j = migrationJob{req: q}
+	moved := shard.WithoutAll(names, s.m.Selectors())
+	if leading == m.ToShard { // the names that the destination lacks are those that have not moved
+		moved = shard.WithoutAll(names, moved)
 	}
-	resp := MigrationProgress{
-		ID: q.ID, Leader: s.w.cfg.Node, Term: s.r.group.Term, Moved: shard.WithoutAll(q.Names, s.r.m.Selectors()),
+	resp := &nodev1.DriveMigrationResponse{
+		LeaderNode: uint64(s.cfg.Node), Term: s.group.Term, Moved: placement.EncodeSelectors(moved),
 	}
-	if j.is(q.Migration) {
-		j.requestedAt = s.w.now
-		j.req.Stop = j.req.Stop || q.Stop // a delayed request must not undo a stop
-		resp.Completed, resp.NamesMoved, resp.NamesTotal = j.completed, j.moved, j.total
+	if j.is(m.Id) {
+		j.requestedAt = s.now
+		j.req.Stop = j.req.Stop || m.CancelReason != "" // a delayed request must not undo a stop
+		resp.Completed, resp.NamesMoved, resp.Names = j.completed, j.moved, j.total
 		resp.ExceededLimit = j.exceededLimit
 		switch {
 		case j.completed:
 		case !s.mayFreeze():
-			resp.BlockedReason = transferInProgress
+			resp.BlockedOn = transferInProgress
 		default:
-			resp.BlockedReason = j.blockedReason
+			resp.BlockedOn = j.blockedReason
 		}
 	}
-	s.w.out.MigrationProgress = append(s.w.out.MigrationProgress, resp)
+	return resp
 }
 
 // mayFreeze is false if the leader is about to step down, which would leave the span frozen until its
 // successor resolves it.
-func (s *migrationSource) mayFreeze() bool { return !s.l.leaving() && !s.w.draining }
+func (s *migrationSource) mayFreeze() bool { return !s.leaving() && !s.draining }
 
 // advance takes the next action. In order of priority, that is a pending assignment, the activation of a purged
 // span, a span frozen in any term, or the next span of the job.
 func (s *migrationSource) advance() {
-	if !s.l.servesLocks() || s.commandPending {
+	if !s.servesLocks() || s.commandPending {
 		return
 	}
-	if s.r.awaitsAssignment() {
-		s.enqueue(shard.KindAssign, new(*s.r.assign))
+	if s.awaitsAssignment() {
+		s.enqueue(shard.KindAssign, new(*s.assign))
 		return
 	}
 	if j := &s.job; j.req != nil && j.req.Abandon && !j.completed {
@@ -195,7 +212,7 @@ func (s *migrationSource) advance() {
 		return
 	}
 	running := s.job.req != nil && !s.job.completed
-	frozen := slices.DeleteFunc(s.r.m.FrozenSpans(), func(f shard.FrozenSpan) bool { return f.Incoming })
+	frozen := slices.DeleteFunc(s.m.FrozenSpans(), func(f shard.FrozenSpan) bool { return f.Incoming })
 	if len(frozen) > 0 {
 		s.advanceSpan(&frozen[0])
 		return
@@ -207,10 +224,13 @@ func (s *migrationSource) advance() {
 	}
 }
 
+// stop releases the export of the frozen span, if any.
+func (s *migrationSource) stop() { s.span.closeExport() }
+
 // busy reports whether a span is frozen or a migration is being driven.
 func (s *migrationSource) busy() bool {
 	j := &s.job
-	return s.span.migration != 0 || j.req != nil && !j.completed && s.w.now-j.requestedAt <= driveTimeout
+	return s.span.migration != 0 || j.req != nil && !j.completed && s.now-j.requestedAt <= driveTimeout
 }
 
 // nextDeadline returns the time of the next retry, timeout or end of a backoff, or 0.
@@ -222,8 +242,9 @@ func (s *migrationSource) nextDeadline() (at Time) {
 	if s.span.exporting() {
 		at = earliest(at, s.span.trackedAt+j.timeout(importTimeout))
 	}
-	for _, t := range []Time{j.notBefore, j.listRejectedAt + listRetryGap, j.listRejectedAt + maxListGap} {
-		if j.req != nil && t > s.w.now {
+	listRejectedAt, _ := s.lists.status()
+	for _, t := range []Time{j.notBefore, listRejectedAt + listRetryGap, listRejectedAt + maxListGap} {
+		if j.req != nil && t > s.now {
 			at = earliest(at, t)
 		}
 	}
@@ -232,10 +253,10 @@ func (s *migrationSource) nextDeadline() (at Time) {
 
 // advanceJob prepares the next Freeze, or completes the migration.
 func (s *migrationSource) advanceJob() {
-	j, req, now := &s.job, s.job.req, s.w.now
+	j, req, now := &s.job, s.job.req, s.now
 	if len(j.unsplit)+len(j.spans) == 0 {
 		// Start a pass over the requested names that the shard still owns. Later passes retry unfrozen spans.
-		j.unsplit, j.total = shard.WithoutAll(req.Names, shard.WithoutAll(req.Names, s.r.m.Selectors())), j.moved
+		j.unsplit, j.total = shard.WithoutAll(req.Names, shard.WithoutAll(req.Names, s.m.Selectors())), j.moved
 	}
 	switch {
 	case req.Stop || len(j.unsplit)+len(j.spans) == 0:
@@ -247,9 +268,9 @@ func (s *migrationSource) advanceJob() {
 	case j.rtt != 0 && len(j.unsplit) > 0: // wait until s.scan has divided the names into spans
 	case j.rtt == 0 || j.liveAt == 0 || now-j.liveAt >= destinationLiveness+j.rtt:
 		s.startCall(req.To, shard.KindBeginMigration, &shard.Migration{
-			ID: req.Migration, CompletedBelow: req.Migration, Peer: s.r.shard,
+			ID: req.Migration, CompletedBelow: req.Migration, Peer: s.shard,
 		})
-	case s.l.proposer.canPropose():
+	case s.proposer.canPropose():
 		s.freeze()
 	}
 }
@@ -266,8 +287,8 @@ func (s *migrationSource) seal() {
 }
 
 func (s *migrationSource) yieldsToLists() bool {
-	at := s.job.listRejectedAt
-	return at != 0 && (s.w.now < at+listRetryGap || len(s.l.lists.active) > 0 && s.w.now < at+maxListGap)
+	at, running := s.lists.status()
+	return at != 0 && (s.now < at+listRetryGap || running && s.now < at+maxListGap)
 }
 
 // scan does one step's share of exporting the frozen span or of splitting the job into spans.
@@ -278,12 +299,12 @@ func (s *migrationSource) scan() {
 	case s.span.exporting():
 		s.exportChunk()
 	case s.span.migration == 0 && s.job.rtt != 0 && len(s.job.unsplit) > 0:
-		s.job.split(s.r.m, s.w.cfg.Limits.SpanNames)
+		s.job.split(s.m, s.cfg.Limits.SpanNames)
 	default:
 		return
 	}
 	if s.call == nil {
-		s.r.yield()
+		s.yield()
 	}
 }
 
@@ -293,7 +314,7 @@ func (s *migrationSource) freeze() {
 	m := &shard.Migration{
 		ID: req.Migration, CompletedBelow: req.Migration, Span: 1, Peer: req.To, Selector: s.job.nextSpan(),
 	}
-	for _, v := range s.r.m.Migrations() {
+	for _, v := range s.m.Migrations() {
 		if v.ID == m.ID {
 			m.Span = uint32(len(v.Spans)) + 1
 		}
@@ -303,9 +324,9 @@ func (s *migrationSource) freeze() {
 
 // enqueue queues a Freeze, Purge, Unfreeze or Assign for this shard's log.
 func (s *migrationSource) enqueue(k shard.Kind, m *shard.Migration) {
-	m.Generation = s.r.m.Generation()
+	m.Generation = s.m.Generation()
 	s.commandPending = true
-	s.l.proposer.enqueueInternal(shard.Command{Kind: k, Migration: m}, 0)
+	s.proposer.enqueueInternal(shard.Command{Kind: k, Migration: m}, 0)
 }
 
 // applied handles the result of a Freeze, Purge, Unfreeze or Assign.
@@ -316,29 +337,30 @@ func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
 	case o.kind == shard.KindAssign:
 		// An assignment cancels earlier migrations and their frozen spans.
 		s.span.closeExport()
-		s.span, s.call, j.req, s.r.assign = frozenSpan{}, nil, nil, nil
-		s.r.Log(raftgroup.LevelWarn, "applied ownership assignment from the placement map",
+		s.span, s.call, j.req = frozenSpan{}, nil, nil
+		s.setAssignment(nil)
+		s.Log(raftgroup.LevelWarn, "applied ownership assignment from the placement map",
 			"assignment", m.ID, "status", res.Status)
 	case res.Status == shard.StatusWrongGeneration: // s.advance retries with the current generation
 	case m.Span == sealSpan:
 		if current {
 			j.completed = true
-			s.r.Log(raftgroup.LevelInfo, "migration completed", "migration", m.ID, "to_shard", uint32(m.Peer),
+			s.Log(raftgroup.LevelInfo, "migration completed", "migration", m.ID, "to_shard", uint32(m.Peer),
 				"names_moved", j.moved)
 		}
 	case o.kind == shard.KindPurge && res.Status != shard.StatusOK: // the span is no longer frozen
 	case o.kind == shard.KindPurge:
 		s.activate()
-		s.w.counters.SpansMoved++
-		s.w.counters.NamesMoved += s.span.names
+		s.counters.SpansMoved++
+		s.counters.NamesMoved += s.span.names
 		if current {
 			j.moved, j.exceededLimit = j.moved+s.span.names, ""
 			j.total, j.backoff, j.blockedReason = max(j.total, j.moved), 0, ""
 		}
 	case o.kind == shard.KindUnfreeze:
-		s.w.counters.SpansUnfrozen++
+		s.counters.SpansUnfrozen++
 		j.spansPerFreeze /= 2
-		j.backOff(s.w.now, j.blockedReason)
+		j.backOff(s.now, j.blockedReason)
 	case res.Status == shard.StatusOK: // this and the remaining cases are results of a Freeze
 		s.frozeAt = proposed
 		if current {
@@ -348,6 +370,6 @@ func (s *migrationSource) applied(o *op, res *shard.Result, proposed Time) {
 		j.req.Stop = true // an earlier leader completed the migration
 	case current:
 		j.spans = nil // split the names again
-		j.backOff(s.w.now, fmt.Sprintf("shard %d cannot freeze the span: %s", s.r.shard, rejection(res)))
+		j.backOff(s.now, fmt.Sprintf("shard %d cannot freeze the span: %s", s.shard, rejection(res)))
 	}
 }

@@ -1,7 +1,6 @@
 package worker
 
 import (
-	"slices"
 	"testing"
 
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
@@ -58,7 +57,7 @@ func TestMigration(t *testing.T) {
 			t.Fatalf("%s at its old shard: %v", name, r)
 		}
 	}
-	if moved < 10 || moved > 30 || m.last.NamesMoved != uint64(moved) || m.last.NamesTotal != uint64(moved) {
+	if moved < 10 || moved > 30 || m.last.NamesMoved != uint64(moved) || m.last.Names != uint64(moved) {
 		t.Fatalf("%d names moved, %+v", moved, m.last)
 	}
 	c := n.w.Counters()
@@ -82,11 +81,11 @@ func TestStaleSource(t *testing.T) {
 
 	s.partition(n.id)
 	s.net = nil // keep the old leader from learning of the new term
-	q := DriveMigration{ID: 1 << 40, Shard: 1, Migration: 6, To: 2, Names: slices.Clone(names)}
-	n.in.DriveMigration = append(n.in.DriveMigration, q)
+	q := migrationRequest{Migration: 6, To: 2, Names: names}.call(1<<40, 1)
+	n.in.Calls = append(n.in.Calls, q)
 	n.resume()
 	s.run(5 * second)
-	if a, ok := s.stepNet.moved[q.ID]; !ok || a.Err == nil {
+	if a, ok := s.results[q.ID]; !ok || a.Err == nil {
 		t.Errorf("deposed leader returned %+v, want an error", a)
 	}
 	s.heal()

@@ -11,7 +11,7 @@ import (
 )
 
 // importTimeout, plus an allowance for the RTT, is how long a span may stay frozen before the source aborts its import.
-const importTimeout = Time(time.Second)
+const importTimeout = time.Second
 
 // frozenSpan tracks a span from its freeze to its activation.
 type frozenSpan struct {
@@ -47,7 +47,7 @@ func (f *frozenSpan) closeExport() {
 // advanceSpan purges or unfreezes a span once the destination has imported or rejected it (W16). Until then it handles
 // retries and the timeout.
 func (s *migrationSource) advanceSpan(frozen *shard.FrozenSpan) {
-	f, now := &s.span, s.w.now
+	f, now := &s.span, s.now
 	if f.migration != frozen.Migration || f.number != frozen.Span {
 		f.closeExport()
 		*f = frozenSpan{migration: frozen.Migration, number: frozen.Span, to: frozen.Peer, names: uint64(frozen.Names),
@@ -57,7 +57,7 @@ func (s *migrationSource) advanceSpan(frozen *shard.FrozenSpan) {
 	m := &shard.Migration{ID: f.migration, CompletedBelow: f.migration, Span: f.number, Peer: f.to}
 	switch {
 	case f.outcome == shard.SpanImported:
-		f.sessions = s.r.m.SpanSessions(f.migration, f.number)
+		f.sessions = s.m.SpanSessions(f.migration, f.number)
 		s.enqueue(shard.KindPurge, m)
 	case f.outcome == shard.SpanRejected:
 		s.enqueue(shard.KindUnfreeze, m)
@@ -72,7 +72,7 @@ func (s *migrationSource) advanceSpan(frozen *shard.FrozenSpan) {
 func (s *migrationSource) exportChunk() {
 	f := &s.span
 	if f.export == nil {
-		f.export = s.r.m.Export(f.migration, f.number)
+		f.export = s.m.Export(f.migration, f.number)
 	}
 	cmd, done := f.export.Next(scanPerStep)
 	if cmd == nil || cmd.Migration.Chunk <= f.ackedChunks {
@@ -81,7 +81,7 @@ func (s *migrationSource) exportChunk() {
 	if f.exported = done; done {
 		f.closeExport()
 	}
-	f.sentAt = cmp.Or(f.sentAt, s.w.now)
+	f.sentAt = cmp.Or(f.sentAt, s.now)
 	cmd.Migration.Generation, cmd.Migration.CompletedBelow = s.destGeneration, f.migration
 	s.startCall(f.to, shard.KindImport, cmd.Migration)
 }
@@ -93,7 +93,7 @@ func (s *migrationSource) abortImport(reason string) {
 	f.closeExport()
 	f.aborting, s.job.blockedReason = true, reason
 	s.startCall(f.to, shard.KindRejectSpan, &shard.Migration{
-		ID: f.migration, CompletedBelow: f.migration, Span: f.number, Peer: s.r.shard, Generation: s.destGeneration,
+		ID: f.migration, CompletedBelow: f.migration, Span: f.number, Peer: s.shard, Generation: s.destGeneration,
 	})
 }
 
@@ -103,7 +103,7 @@ func (s *migrationSource) handleSpanResult(c *stepCall, res *shard.Result) {
 	case m.SpanState == shard.SpanImported:
 		f.closeExport()
 		f.outcome = m.SpanState
-		s.job.adjustSpansPerFreeze(s.w.now - f.sentAt)
+		s.job.adjustSpansPerFreeze(s.now - f.sentAt)
 	case m.SpanState == shard.SpanRejected:
 		f.closeExport()
 		f.outcome = m.SpanState
@@ -131,7 +131,7 @@ func (s *migrationSource) activate() {
 	f := &s.span
 	var leases []shard.SpanLease
 	for session, reg := range f.sessions {
-		left, _ := s.l.leases.table.Remaining(reg, int64(s.w.now))
+		left := s.leases.remaining(reg, s.now)
 		leases = append(leases, shard.SpanLease{Session: session, Remaining: left})
 	}
 	// Keep the shortest leases, since an omitted session gets a full TTL.
@@ -140,14 +140,14 @@ func (s *migrationSource) activate() {
 	})
 	f.outcome = shard.SpanPurged
 	s.startCall(f.to, shard.KindActivate, &shard.Migration{
-		ID: f.migration, CompletedBelow: f.migration, Span: f.number, Peer: s.r.shard, Generation: s.destGeneration,
+		ID: f.migration, CompletedBelow: f.migration, Span: f.number, Peer: s.shard, Generation: s.destGeneration,
 		Leases: leases[:min(len(leases), shard.MaxSpanLeases)],
 	})
 }
 
 // resume repeats the Activate of a span that an earlier leader purged, because the log does not record the response.
 func (s *migrationSource) resume() {
-	for _, v := range s.r.m.Migrations() {
+	for _, v := range s.m.Migrations() {
 		if n := len(v.Spans); n > 0 && v.Spans[n-1] == shard.SpanPurged {
 			s.span = frozenSpan{migration: v.ID, number: uint32(n), to: v.Peer}
 			s.activate()
@@ -157,9 +157,9 @@ func (s *migrationSource) resume() {
 
 // finishSpan handles the destination's response to an Activate.
 func (s *migrationSource) finishSpan() {
-	if at, c := s.span.frozenAt, &s.w.counters; at != 0 {
-		c.FreezeTimeSum += uint64(s.w.now - at)
-		c.FreezeTimeMax = max(c.FreezeTimeMax, uint64(s.w.now-at))
+	if at, c := s.span.frozenAt, &s.counters; at != 0 {
+		c.FreezeTimeSum += uint64(s.now - at)
+		c.FreezeTimeMax = max(c.FreezeTimeMax, uint64(s.now-at))
 	}
 	s.span, s.job.blockedReason = frozenSpan{}, ""
 }

@@ -36,7 +36,7 @@ func newMigrationFixture(t *testing.T, seed uint64, ttlMS uint64) *migrationFixt
 // freeze drops all Imports and runs until the names are frozen.
 func (h *migrationFixture) freeze() *simNode {
 	h.t.Helper()
-	h.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool { return st.Kind == shard.KindImport }
+	h.stepNet.lose = func(st *Call, _ *CallResult) bool { return st.Step.Kind == shard.KindImport }
 	h.until(2*second, "a frozen span", func() bool { h.act(); return len(h.frozen()) > 0 })
 	return h.leader(1)
 }
@@ -130,8 +130,8 @@ func TestWaitOutlivesItsRegistration(t *testing.T) {
 	b := h.client(1, 2_000)
 	b.seq++
 	wait := h.send(h.leader(1), b.stream, 1, b.acquireReq(b.seq, h.names[0], 60_000))
-	h.stepNet.lose = func(st *MigrationStep, resp *MigrationStepDone) bool {
-		return resp != nil && st.Kind != shard.KindBeginMigration
+	h.stepNet.lose = func(st *Call, resp *CallResult) bool {
+		return resp != nil && st.Step.Kind != shard.KindBeginMigration
 	}
 	h.until(10*second, "the end of the registration", func() bool { h.act(); return len(h.responses[wait]) > 1 })
 	again := h.send(h.leader(1), b.stream, 1, b.acquireReq(b.seq, h.names[0], 60_000))
@@ -171,7 +171,7 @@ func TestImportTimeoutUnfreezesSpan(t *testing.T) {
 	if a, b := times[1]-times[0], times[2]-times[1]; a < 2*second || b < a+second {
 		t.Errorf("retried after %d and %d ms, want exponential backoff", a/milli, b/milli)
 	}
-	if h.last.BlockedReason == "" {
+	if h.last.BlockedOn == "" {
 		t.Error("the response gives no reason for the delay")
 	}
 	h.stepNet.lose = nil
@@ -182,7 +182,7 @@ func TestImportTimeoutUnfreezesSpan(t *testing.T) {
 // No span is frozen for an unresponsive destination (W16).
 func TestDeadDestination(t *testing.T) {
 	h := newMigrationFixture(t, 50, 60_000)
-	h.stepNet.lose = func(*MigrationStep, *MigrationStepDone) bool { return true }
+	h.stepNet.lose = func(*Call, *CallResult) bool { return true }
 	for end := h.now + 4*second; h.now < end; h.run(milli) {
 		if h.act(); len(h.frozen()) > 0 {
 			t.Fatal("a span was frozen")
@@ -197,8 +197,8 @@ func TestDeadDestination(t *testing.T) {
 // source purges the span.
 func TestLostImportResponses(t *testing.T) {
 	h := newMigrationFixture(t, 53, 60_000)
-	h.stepNet.lose = func(st *MigrationStep, d *MigrationStepDone) bool {
-		return st.Kind == shard.KindImport && d != nil
+	h.stepNet.lose = func(st *Call, d *CallResult) bool {
+		return st.Step.Kind == shard.KindImport && d != nil
 	}
 	h.finish(5 * second)
 	h.checkHeldAt(2)
@@ -211,7 +211,7 @@ func TestLostImportResponses(t *testing.T) {
 func TestLostAndDuplicatedSteps(t *testing.T) {
 	for seed := range uint64(10) {
 		h := newMigrationFixture(t, 60+seed, 60_000)
-		h.stepNet.lose = func(*MigrationStep, *MigrationStepDone) bool { return h.rng.IntN(2) == 0 }
+		h.stepNet.lose = func(*Call, *CallResult) bool { return h.rng.IntN(2) == 0 }
 		h.dup = 0.5
 		h.finish(120 * second)
 		h.checkHeldAt(2)
@@ -242,7 +242,7 @@ func TestFailoverDuringMigration(t *testing.T) {
 func TestCompletedMigrationCannotRestart(t *testing.T) {
 	h := newMigrationFixture(t, 54, 60_000)
 	h.freeze()
-	late := h.q
+	late := h.q.call(1<<40, h.from)
 	h.q.Stop = true
 	h.finish(10 * second)
 	if len(h.last.Moved) != 0 {
@@ -252,14 +252,13 @@ func TestCompletedMigrationCannotRestart(t *testing.T) {
 	h.leader(1).crash()
 	n := h.waitLeader(1)
 	for range 20 {
-		late.ID = 1 << 40
-		n.in.DriveMigration = append(n.in.DriveMigration, late)
+		n.in.Calls = append(n.in.Calls, late)
 		h.run(100 * milli)
 		if len(h.frozen()) > 0 {
 			t.Fatal("a delayed request froze a span")
 		}
 	}
-	if a := h.stepNet.moved[late.ID]; !a.Completed {
+	if a := h.results[late.ID]; !a.Migration.GetCompleted() {
 		t.Fatalf("unexpected result: %+v", a)
 	}
 	h.nodes[0].restart()
@@ -294,7 +293,7 @@ func TestNoFreezeWhileDraining(t *testing.T) {
 			t.Fatal("a draining leader froze a span")
 		}
 	}
-	if m.last.BlockedReason == "" {
+	if m.last.BlockedOn == "" {
 		t.Error("the response gives no reason for the delay")
 	}
 	n.draining = false
@@ -348,8 +347,8 @@ func TestEmptiedRegistrationExpires(t *testing.T) {
 func TestIncomingHoldsOutliveTheirLease(t *testing.T) {
 	for _, failover := range []bool{false, true} {
 		h := newMigrationFixture(t, 57, 5_000)
-		h.stepNet.lose = func(st *MigrationStep, resp *MigrationStepDone) bool {
-			return resp != nil && st.Kind != shard.KindBeginMigration
+		h.stepNet.lose = func(st *Call, resp *CallResult) bool {
+			return resp != nil && st.Step.Kind != shard.KindBeginMigration
 		}
 		for end := h.now + 15*second; h.now < end; h.run(500 * milli) {
 			h.act()
@@ -360,8 +359,8 @@ func TestIncomingHoldsOutliveTheirLease(t *testing.T) {
 		}
 		h.c.renew()
 		renewed, limit := h.now, 5500*milli
-		h.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool {
-			return failover && st.Kind == shard.KindActivate
+		h.stepNet.lose = func(st *Call, _ *CallResult) bool {
+			return failover && st.Step.Kind == shard.KindActivate
 		}
 		if failover {
 			h.until(2*second, "the purge", func() bool { return len(h.frozen()) == 0 })
@@ -382,8 +381,8 @@ func TestIncomingHoldsOutliveTheirLease(t *testing.T) {
 // Until then, acks report no orphans for them.
 func TestExpiryBesideIncomingHolds(t *testing.T) {
 	h := newMigrationFixture(t, 57, 60_000)
-	h.stepNet.lose = func(st *MigrationStep, resp *MigrationStepDone) bool {
-		return resp != nil && st.Kind != shard.KindBeginMigration
+	h.stepNet.lose = func(st *Call, resp *CallResult) bool {
+		return resp != nil && st.Step.Kind != shard.KindBeginMigration
 	}
 	there := h.client(2, 2_000)
 	there.session, there.seq, there.streamGen = h.c.session, 100, h.c.streamGen
@@ -512,9 +511,9 @@ func TestImportTimeoutShrinksFreezes(t *testing.T) {
 	}
 	h.run(50 * milli)
 	first := 0
-	h.stepNet.lose = func(st *MigrationStep, _ *MigrationStepDone) bool {
-		first = cmp.Or(first, len(st.Migration.Data))
-		return len(st.Migration.Data) > first*3/2
+	h.stepNet.lose = func(st *Call, _ *CallResult) bool {
+		first = cmp.Or(first, len(st.Step.Migration.Data))
+		return len(st.Step.Migration.Data) > first*3/2
 	}
 	h.finish(60 * second)
 	if k := h.leader(1).w.Counters(); k.SpansUnfrozen == 0 || k.NamesMoved != names {

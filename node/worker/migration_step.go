@@ -9,12 +9,12 @@ import (
 
 const (
 	// A migration step is resent after stepTimeout without a response, or stepErrorBackoff after an error.
-	stepTimeout, stepErrorBackoff = Time(250 * time.Millisecond), Time(50 * time.Millisecond)
+	stepTimeout, stepErrorBackoff = 250 * time.Millisecond, 50 * time.Millisecond
 	// maxTrackedAttempts is the number of recent attempts whose responses are accepted.
 	maxTrackedAttempts = 8
 )
 
-// stepCall is a MigrationStep that the source retries until the destination responds to one of the attempts.
+// stepCall is a migration step that the source retries until the destination responds to one of the attempts.
 type stepCall struct {
 	to                 shard.ID
 	kind               shard.Kind
@@ -36,28 +36,28 @@ func IsMigrationStep(k shard.Kind) bool {
 
 // startCall sends a step to the destination and abandons the previous call.
 func (s *migrationSource) startCall(to shard.ID, k shard.Kind, m *shard.Migration) {
-	s.call = &stepCall{to: to, kind: k, migration: m, startedAt: s.w.now}
+	s.call = &stepCall{to: to, kind: k, migration: m, startedAt: s.now}
 	s.maybeSend()
 }
 
 // maybeSend sends the next attempt of the current call if it is due.
 func (s *migrationSource) maybeSend() {
-	c, w := s.call, s.w
-	if w.now < c.retryAt {
+	c := s.call
+	if s.now < c.retryAt {
 		return
 	}
-	w.lastStepID++
-	if c.attempts = append(c.attempts, stepAttempt{w.lastStepID, w.now}); len(c.attempts) > maxTrackedAttempts {
+	s.lastStepID++
+	if c.attempts = append(c.attempts, stepAttempt{s.lastStepID, s.now}); len(c.attempts) > maxTrackedAttempts {
 		c.attempts = c.attempts[1:]
 	}
-	c.retryAt = w.now + s.job.timeout(stepTimeout)
-	w.out.MigrationSteps = append(w.out.MigrationSteps, MigrationStep{
-		ID: w.lastStepID, Shard: c.to, Kind: c.kind, Migration: c.migration,
+	c.retryAt = s.now + s.job.timeout(stepTimeout)
+	s.out.MigrationSteps = append(s.out.MigrationSteps, Call{
+		ID: s.lastStepID, Shard: c.to, Step: &shard.Command{Kind: c.kind, Migration: c.migration},
 	})
 }
 
 // migrationStepDone routes a destination's response to the leader that sent the step.
-func (w *Worker) migrationStepDone(d *MigrationStepDone) {
+func (w *Worker) migrationStepDone(d *CallResult) {
 	for _, r := range w.replicas {
 		if r.leader == nil || r.leader.source.call == nil {
 			continue
@@ -72,11 +72,11 @@ func (w *Worker) migrationStepDone(d *MigrationStepDone) {
 	}
 }
 
-func (s *migrationSource) handleResponse(d *MigrationStepDone, latency Time) {
-	c, j, res := s.call, &s.job, &d.Result
+func (s *migrationSource) handleResponse(d *CallResult, latency Time) {
+	c, j, res := s.call, &s.job, d.Step
 	if d.Err != nil {
 		j.blockedReason = fmt.Sprintf("the request to shard %d failed: %v", c.to, d.Err)
-		c.retryAt = min(c.retryAt, s.w.now+stepErrorBackoff)
+		c.retryAt = min(c.retryAt, s.now+stepErrorBackoff)
 		return
 	}
 	s.call, s.destGeneration = nil, res.Migration.Generation
@@ -98,32 +98,32 @@ func (s *migrationSource) handleResponse(d *MigrationStepDone, latency Time) {
 	case res.Status == shard.StatusOK:
 		j.blockedReason = ""
 	default:
-		j.backOff(s.w.now, fmt.Sprintf("shard %d rejected the migration: %s", c.to, rejection(res)))
+		j.backOff(s.now, fmt.Sprintf("shard %d rejected the migration: %s", c.to, rejection(res)))
 	}
 }
 
 // admitMigrationStep queues a step at the destination's leader. It goes ahead of client commands, because
 // frozen names are unavailable until it applies.
-func (w *Worker) admitMigrationStep(q *MigrationStep) {
-	d := MigrationStepDone{ID: q.ID}
-	switch r := w.lockReplica(q.Shard); {
+func (w *Worker) admitMigrationStep(c *Call) {
+	q, d := c.Step, CallResult{ID: c.ID}
+	switch r := w.lockReplica(c.Shard); {
 	case r == nil:
 		d.Err = ErrNotLeader
 	case r.leader == nil:
 		r.group.Expedite() // the source's span stays frozen until this shard has a leader
 		d.Err, d.Leader = ErrNotLeader, r.remoteLeader()
-	case !IsMigrationStep(q.Kind) || q.Migration.Validate(q.Kind, q.Shard) != nil:
-		d.Result = shard.Result{
+	case !IsMigrationStep(q.Kind) || q.Migration.Validate(q.Kind, c.Shard) != nil:
+		d.Step = &shard.Result{
 			Status: shard.StatusInvalid, Migration: &shard.MigrationResult{Generation: r.m.Generation()},
 		}
-	case r.leader.proposer.pendingCommands >= w.cfg.Limits.PendingCommands*5/4,
-		r.leader.proposer.pendingBytes >= w.cfg.Limits.PendingBytes*5/4:
+	case r.leader.proposer.internalBytes() >= w.cfg.Limits.PendingBytes,
+		(q.Kind == shard.KindBeginMigration || q.Kind == shard.KindImport) && r.lowOnMemory():
 		w.counters.Rejected++
 		d.Err = ErrOverloaded
 	default:
-		r.leader.proposer.enqueueInternal(shard.Command{Kind: q.Kind, Migration: q.Migration}, q.ID)
+		r.leader.proposer.enqueueInternal(shard.Command{Kind: q.Kind, Migration: q.Migration}, c.ID)
 		r.Wake()
 		return
 	}
-	w.out.MigrationStepsDone = append(w.out.MigrationStepsDone, d)
+	w.out.complete(d)
 }

@@ -17,27 +17,29 @@ const maxOrphans = 64
 // queues the probe for the next ReadIndex round.
 func (r *replica) admitProbe(s StreamID, req *nodev1.Request) {
 	q := req.GetProbe()
-	// Plain reads, and the more expensive probes that name holds, must not crowd out the normal renewals.
-	limit := r.w.cfg.Limits.Reads
-	if len(q.Holds) == 0 {
-		limit *= 2
-	}
+	it := readItem{stream: s, req: req}
 	switch {
 	case len(q.SessionId) != len(shard.SessionID{}):
-		r.w.reject(s, req.Id, invalid("session_id", "must be 16 bytes"), nil)
+		r.reject(s, req.Id, invalid("session_id", "must be 16 bytes"), nil)
 	case r.leader == nil:
 		r.rejectNotLeader(s, req.Id)
-	case r.leader.reads.pending() >= limit:
-		r.rejectOverloaded(s, req.Id, "pending_reads", limit)
 	case r.leader.leases.blocked():
-		r.w.reject(s, req.Id, retryProbe(), nil)
+		r.reject(s, req.Id, retryProbe(), nil)
+	case !r.leader.reads.reserve(&it):
+		r.rejectRead(&it, ErrOverloaded)
 	default:
-		v, live := r.m.Lookup(shard.SessionID(q.SessionId))
-		if live && q.Renew {
-			r.leader.leases.table.Renew(v.Registration, int64(r.w.now)-probeAge(q, v.TTL))
-		}
-		r.leader.reads.enqueue(readItem{stream: s, req: req, reg: v.Registration})
+		it.reg = r.leader.leases.startProbe(q)
+		r.leader.reads.enqueue(it)
 	}
+}
+
+// startProbe renews the lease, if requested, and returns the session's live registration or 0.
+func (ls *lessor) startProbe(q *nodev1.Probe) shard.Registration {
+	v, live := ls.m.Lookup(shard.SessionID(q.SessionId))
+	if live && q.Renew {
+		ls.table.Renew(v.Registration, int64(ls.now)-probeAge(q, v.TTL))
+	}
+	return v.Registration
 }
 
 func probeAge(q *nodev1.Probe, ttl int64) int64 { return int64(min(q.AgeMs, uint64(ttl/ms))) * ms }
@@ -51,30 +53,30 @@ func retryProbe() *lockv1.Failure {
 // probe arrived, or 0.
 func (ls *lessor) serveProbe(q *nodev1.Probe, regAtArrival shard.Registration, resp *nodev1.Response) {
 	session := shard.SessionID(q.SessionId)
-	v, live := ls.r.m.Lookup(session)
+	v, live := ls.m.Lookup(session)
 	if live && (v.Registration != regAtArrival || ls.table.Expiring(regAtArrival)) {
 		resp.Failure = retryProbe()
 		return
 	}
-	left, _ := ls.table.Remaining(v.Registration, int64(ls.w.now))
+	left := ls.remaining(v.Registration, ls.now)
 	if live && q.Renew {
 		left = v.TTL - probeAge(q, v.TTL)
-		ls.w.counters.Renewals++
+		ls.counters.Renewals++
 	}
 	res := &nodev1.ProbeResult{Registration: uint64(v.Registration), Epoch: v.Epoch, LeaseMs: uint64(left / ms),
 		Holds: uint64(v.Holds), Waits: uint64(v.Waits)}
 	resp.Result = &nodev1.Response_Probe{Probe: res}
-	ls.w.budget -= len(q.Holds)
+	ls.workLeft -= len(q.Holds)
 	for _, h := range q.Holds {
-		res.Named = append(res.Named, probeHold(ls.r.m, v.Registration, h))
+		res.Named = append(res.Named, probeHold(ls.m, v.Registration, h))
 	}
-	for _, s := range ls.r.m.HoldSums(v.Registration) {
+	for _, s := range ls.m.HoldSums(v.Registration) {
 		res.Sums = append(res.Sums, &nodev1.HoldSum{Count: s.Count, Checksum: s.Checksum})
 	}
 	if q.FindOrphans {
-		res.Orphans = findOrphans(ls.r.m, v.Registration, q.Holds)
+		res.Orphans = findOrphans(ls.m, v.Registration, q.Holds)
 	}
-	e, ended := ls.r.m.Ended(session)
+	e, ended := ls.m.Ended(session)
 	if ended {
 		res.Ended = &nodev1.EndedRegistration{Registration: uint64(e.Registration), Reason: lostReason(e.Reason),
 			Actor: e.Actor, Comment: e.Comment}
@@ -83,16 +85,16 @@ func (ls *lessor) serveProbe(q *nodev1.Probe, regAtArrival shard.Registration, r
 		}
 	}
 	for _, reg := range []shard.Registration{v.Registration, e.Registration} {
-		moved, frozen := ls.r.m.Destinations(reg)
+		moved, frozen := ls.m.Destinations(reg)
 		res.MovedTo, res.FrozenTo = append(res.MovedTo, shardIDs(moved)...), append(res.FrozenTo, shardIDs(frozen)...)
 	}
-	for _, l := range ls.r.m.Links(session) {
+	for _, l := range ls.m.Links(session) {
 		res.Links = append(res.Links, &nodev1.Link{Shard: uint32(l.Shard), Version: l.Version, Active: l.Active,
-			Old: int64(ls.l.leaderTime())-l.Version >= int64(ls.r.m.Limits().Retention.Idle)})
+			Old: int64(ls.leaderTime())-l.Version >= int64(ls.m.Limits().Retention.Idle)})
 	}
 	if q.LossesAfter != nil {
-		res.Losses = lossesAfter(ls.r.m, v.Registration, q.LossesAfter)
-		res.UnnamedLossEpoch = ls.r.m.UnlistedLossEpoch(v.Registration)
+		res.Losses = lossesAfter(ls.m, v.Registration, q.LossesAfter)
+		res.UnnamedLossEpoch = ls.m.UnlistedLossEpoch(v.Registration)
 	}
 }
 

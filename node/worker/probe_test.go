@@ -30,14 +30,14 @@ func TestProbeReportsEvictedLoss(t *testing.T) {
 	}
 }
 
-func TestNamedProbesDoNotStarveRenewals(t *testing.T) {
+func TestReadsDoNotStarveRenewals(t *testing.T) {
 	s := newSim(t, 31, 3, 1)
 	n, c := s.waitLeader(1), s.client(1, 10_000)
-	n.w.cfg.Limits.Reads = 4
+	n.w.byShard[1].leader.reads.budget = newQueueBudget(4 * requestOverhead)
 	for range 20 {
-		c.probe(n, "x")
+		s.send(n, c.stream, 1, describeReq("x"))
 	}
-	id := c.probe(n, "")
+	id := c.probe(n, "x")
 	if s.run(second); s.responses[id][0].Failure != nil {
 		t.Error(s.responses[id][0])
 	}

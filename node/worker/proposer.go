@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -11,27 +12,31 @@ import (
 const (
 	// timeEntryInterval is how often an idle leader logs its leader time while the state machine has a
 	// timeout running. It bounds the elapsed time that a failover forgets.
-	timeEntryInterval = Time(5 * time.Second)
+	timeEntryInterval = 5 * time.Second
 	// maxTimerCommands bounds the commands for due state machine timers that are in flight at once.
 	maxTimerCommands = 1024
 	// maxEnqueueDelay is how long acquires that can only join a lock's queue wait to share an entry. This
 	// delays no grant, because a release triggers an entry.
-	maxEnqueueDelay = Time(5 * time.Millisecond)
+	maxEnqueueDelay = 5 * time.Millisecond
 	// maxDelayedCommands is the largest batch that is delayed. A larger one justifies its own entry.
 	maxDelayedCommands = 64
 	// minQueueingWait is the wait timeout from which an acquire counts as queueing rather than polling.
 	minQueueingWait = int64(time.Second)
+	// endedRecordBytes is the size that a command counts for each record that it visits to end a registration. That
+	// bounds the time to apply an entry, and an account's share of it.
+	endedRecordBytes = 32
 )
 
 // proposer batches a leader's commands into entries and tracks them until they apply.
 type proposer struct {
-	owners
+	*termEnv
 	queue    []queued // client commands
 	internal []queued // expiry, timer and migration commands; proposed before client commands
 	inflight []proposal
-	// pendingCommands and pendingBytes are totals over both queues and the proposals in flight.
-	pendingCommands, pendingBytes int
-	pendingTimers                 int // unapplied commands from Machine.Due
+	budget   queueBudget // for the unapplied client commands
+	// pendingCommands is the total over both queues and the proposals in flight.
+	pendingCommands int
+	pendingTimers   int // unapplied commands from Machine.Due
 
 	lastProposed Time
 	needEntry    bool // propose an entry even if there are no commands
@@ -41,13 +46,15 @@ type proposer struct {
 // op identifies a command and the recipient of its result.
 type op struct {
 	stream    StreamID // 0 unless the command came from a gateway
-	id        uint64   // of the request or MigrationStep
-	mapID     uint64   // of the MapProposal
+	id        uint64   // of the request
+	call      uint64   // the ID of the Call, if the command came from one
 	kind      shard.Kind
 	reg       shard.Registration
 	acq       shard.AcquireID
 	name      string
 	migration *shard.Migration
+	minHold   time.Duration
+	charge    charge
 }
 
 // queued is a command that has not been proposed yet.
@@ -56,6 +63,7 @@ type queued struct {
 	cmd  shard.Command
 	data []byte // replaces cmd on the meta shard
 	at   Time   // admission time
+	size int    // see proposer.sizeOf
 }
 
 // proposal is an entry of this leader that has not applied yet.
@@ -64,7 +72,6 @@ type proposal struct {
 	term  uint64
 	at    Time
 	ops   []op
-	bytes int
 }
 
 // commandSize estimates the encoded size of a command, in bytes.
@@ -80,97 +87,134 @@ func commandSize(c *shard.Command) int {
 	return n
 }
 
-func (p *proposer) account(commands, bytes int) {
-	p.pendingCommands += commands
-	p.pendingBytes += bytes
+// sizeOf returns the bytes that a command counts against the limits of the queue and of an entry.
+func (p *proposer) sizeOf(c *shard.Command) int {
+	if c.Kind != shard.KindClose && c.Kind != shard.KindExpire {
+		return commandSize(c)
+	}
+	reg := c.Registration
+	if v, ok := p.m.Lookup(c.Session); ok && reg == 0 {
+		reg = v.Registration
+	}
+	return commandSize(c) + endedRecordBytes*p.m.RecordsToEnd(reg)
 }
 
-// admit queues or rejects a client command. admissionDelay is the time that it spent in the admission queue.
-func (p *proposer) admit(stream StreamID, id uint64, c *shard.Command, admissionDelay Time) {
-	r, limits := p.r, &p.w.cfg.Limits
-	commands, bytes := limits.PendingCommands, limits.PendingBytes
-	late := admissionDelay+p.queueDelay() > maxQueueDelay
-	// Rejecting a resent wait would cost it its queue position, in this shard or in the one that its lock is migrating
-	// to.
-	sheddable := c.Kind == shard.KindAcquire && (late || p.pendingCommands >= commands || p.pendingBytes >= bytes) &&
-		r.m.Owns(c.Name) && !r.m.HasAcquire(c.Registration, c.Acquire, c.Name)
-	if !sheddable {
-		// Other commands get 25% headroom, since most of them free resources.
-		commands, bytes = commands+commands/4, bytes+bytes/4
-	}
+// minCharge is the least charge of a command, which makes the budget enforce Limits.PendingCommands.
+func (p *proposer) minCharge() int {
+	return max(p.cfg.Limits.PendingBytes/p.cfg.Limits.PendingCommands, 1)
+}
+
+// pendingOf returns an upper bound on an account's unapplied commands in one pool of the budget.
+func (p *proposer) pendingOf(account string, lease bool) int {
+	return int(p.budget.pool(lease).UsedBy(account)) / p.minCharge()
+}
+
+// sheddable reports whether an acquire is new. Rejecting a resent wait would cost it its queue position, in this shard
+// or in the one that its lock is migrating to.
+func (p *proposer) sheddable(c *shard.Command) bool {
+	return p.m.Owns(c.Name) && !p.m.HasAcquire(c.Registration, c.Acquire, c.Name)
+}
+
+// admit queues a client command, or rejects it and returns false. admissionDelay is the time that it spent in the
+// admission queue.
+func (p *proposer) admit(stream StreamID, req *nodev1.Request, c *shard.Command, admissionDelay Time) bool {
+	o := op{stream: stream, id: req.Id, kind: c.Kind, reg: c.Registration, acq: c.Acquire, name: c.Name,
+		minHold: time.Duration(c.MinHold)}
+	size, acquire := p.sizeOf(c), c.Kind == shard.KindAcquire
+	bytes := max(size, p.minCharge())
+	late := admissionDelay > maxQueueDelay ||
+		admissionDelay+p.queueDelay() > maxQueueDelay && !p.budget.modest(req.Account, bytes)
 	switch {
-	case !p.w.enabled(c.Kind):
-		p.w.reject(stream, id, notEnabled(c.Kind), nil)
-	case p.pendingCommands >= commands:
-		r.rejectOverloaded(stream, id, "pending_commands", limits.PendingCommands)
-	case p.pendingBytes >= bytes:
-		r.rejectOverloaded(stream, id, "pending_bytes", limits.PendingBytes)
-	case sheddable && p.l.ready:
-		r.shed(stream, id)
+	case !p.enabled(c.Kind):
+		p.reject(stream, req.Id, notEnabled(c.Kind), nil)
+	case acquire && late && p.ready && p.sheddable(c):
+		p.budget.general.Deny(req.Account)
+		p.shed(stream, req.Id, p.shard)
+	case o.charge.take(p.budget.pool(!acquire), req.Account, bytes),
+		acquire && !p.sheddable(c) && o.charge.take(&p.budget.lease, req.Account, bytes):
+		p.enqueue(queued{op: o, cmd: *c, at: p.now, size: size})
+		return true
 	default:
-		if c.Kind == shard.KindAcquire {
-			p.l.stats.recordAdmitted(shard.HashName(c.Name))
-			p.w.counters.Acquires++
-		}
-		p.account(1, commandSize(c))
-		p.queue = append(p.queue, queued{
-			op: op{stream: stream, id: id, kind: c.Kind, reg: c.Registration, acq: c.Acquire, name: c.Name}, cmd: *c,
-			at: p.w.now,
-		})
-		r.Wake()
+		p.rejectOverloaded(stream, req.Id, p.shard, "pending_commands", p.cfg.Limits.PendingCommands)
 	}
+	return false
+}
+
+func (p *proposer) enqueue(q queued) {
+	p.pendingCommands++
+	p.queue = append(p.queue, q)
+	p.Wake()
 }
 
 // queueDelay returns the age of the oldest queued command. It is 0 if the queue is short or stopped for a
 // leadership transfer: such a delay is not caused by load, and rejecting acquires would not reduce it.
 func (p *proposer) queueDelay() Time {
-	if len(p.queue) < p.w.cfg.Limits.StepRequests || p.r.transfer.active() {
+	if len(p.queue) < p.cfg.Limits.StepRequests || p.transferActive() {
 		return 0
 	}
-	return p.w.now - p.queue[0].at
+	return p.now - p.queue[0].at
 }
 
-// enqueueInternal queues a command ahead of all client commands. stepID is the ID of its MigrationStep, or 0.
-func (p *proposer) enqueueInternal(c shard.Command, stepID uint64) {
-	p.account(1, commandSize(&c))
+// enqueueInternal queues a command ahead of all client commands, and returns its size. call is the ID of its Call,
+// or 0.
+func (p *proposer) enqueueInternal(c shard.Command, call uint64) (size int) {
+	size = p.sizeOf(&c)
+	p.pendingCommands++
 	p.internal = append(p.internal, queued{
-		op: op{id: stepID, kind: c.Kind, reg: c.Registration, acq: c.Acquire, migration: c.Migration}, cmd: c,
+		op: op{call: call, kind: c.Kind, reg: c.Registration, acq: c.Acquire, migration: c.Migration}, cmd: c,
+		size: size,
 	})
+	return size
+}
+
+func (p *proposer) hasInternal() bool { return len(p.internal) > 0 }
+
+// internalBytes returns the size of the internal commands that have not been proposed.
+func (p *proposer) internalBytes() (n int) {
+	for i := range p.internal {
+		n += p.internal[i].size
+	}
+	return n
 }
 
 // enqueueTimers queues the commands for the state machine's due timers, unless an earlier batch is unapplied.
 func (p *proposer) enqueueTimers() {
-	if !p.l.ready || p.pendingTimers > 0 {
+	if !p.ready || p.pendingTimers > 0 {
 		return
 	}
-	if at, ok := p.r.m.NextDue(); ok && at <= p.l.leaderTime() {
-		for _, c := range p.r.m.Due(p.l.leaderTime(), maxTimerCommands) {
+	if at, ok := p.m.NextDue(); ok && at <= p.leaderTime() {
+		for _, c := range p.m.Due(p.leaderTime(), maxTimerCommands) {
 			p.enqueueInternal(c, 0)
 			p.pendingTimers++
 		}
 	}
 }
 
+func (p *proposer) timerApplied() { p.pendingTimers-- }
+
+// requireEntry makes the next proposal due, even if it has no commands.
+func (p *proposer) requireEntry() { p.needEntry = true }
+
 // entryDue reports whether an entry is needed regardless of client commands.
 func (p *proposer) entryDue() bool {
 	return len(p.internal) > 0 || p.needEntry ||
-		p.l.ready && p.w.now-p.lastProposed >= timeEntryInterval && p.r.m.HasClientTimers()
+		p.ready && p.now-p.lastProposed >= timeEntryInterval && p.m.HasClientTimers()
 }
 
 // nextDeadline returns the next time at which a proposal becomes due, or 0.
 func (p *proposer) nextDeadline() Time {
 	at := p.delayedUntil
-	if p.r.m.HasClientTimers() {
+	if p.m.HasClientTimers() {
 		at = earliest(at, p.lastProposed+timeEntryInterval)
 	}
-	if due, ok := p.r.m.NextDue(); ok && p.pendingTimers == 0 {
-		at = earliest(at, max(p.l.clock.nodeTime+Time(due-p.l.clock.base), 1))
+	if due, ok := p.m.NextDue(); ok && p.pendingTimers == 0 {
+		at = earliest(at, max(p.clock.nodeTime+Time(due-p.clock.base), 1))
 	}
 	return at
 }
 
 func (p *proposer) canPropose() bool {
-	return !p.l.leaving() && len(p.inflight) < p.w.cfg.Limits.InflightEntries
+	return !p.leaving() && len(p.inflight) < p.cfg.Limits.InflightEntries
 }
 
 // proposeBatches proposes a lock shard's queued commands, unless they can wait for a later entry.
@@ -189,7 +233,7 @@ func (p *proposer) proposeBatches() {
 // for further commands. If so, it sets delayedUntil.
 func (p *proposer) delayEnqueues() bool {
 	until, inflight := p.queue[0].at+maxEnqueueDelay, p.pendingCommands-len(p.queue)
-	if !p.l.ready || len(p.queue) > maxDelayedCommands || until <= p.w.now {
+	if !p.ready || len(p.queue) > maxDelayedCommands || until <= p.now {
 		return false
 	}
 	for i := range p.queue {
@@ -198,7 +242,7 @@ func (p *proposer) delayEnqueues() bool {
 			return false
 		}
 		// The commands in flight could free the lock only if they outnumber its waiters.
-		if waiters, held := p.r.m.Queue(c.Name); !held || inflight > waiters {
+		if waiters, held := p.m.Queue(c.Name); !held || inflight > waiters {
 			return false
 		}
 	}
@@ -222,20 +266,21 @@ func (p *proposer) hasPending(c *shard.Command) bool {
 // flush proposes as many queued commands as the limits allow in one MsgProp, usually as one entry. If raft
 // drops the proposal, the commands stay queued.
 func (p *proposer) flush() {
-	w, limits := p.w, &p.w.cfg.Limits
+	limits := &p.cfg.Limits
 	var entries []*raftpb.Entry
-	batch := shard.Batch{Time: p.l.leaderTime(), WallMS: w.in.WallMS, Commands: w.commands}
+	batch := shard.Batch{Time: p.leaderTime(), WallMS: p.in.WallMS, Commands: p.commands}
 	internal, queue, inflight := p.internal, p.queue, p.inflight
 	// Raft copies proposed data, so the buffer can be reused (see TestProposalsAreCopied).
-	w.scratch = w.scratch[:0]
+	p.scratch = p.scratch[:0]
 	for len(entries) == 0 || len(internal)+len(queue) > 0 && len(inflight) < limits.InflightEntries {
-		next := proposal{index: p.l.raft.LastIndex + uint64(len(entries)) + 1, term: p.r.group.Term, at: w.now,
+		next := proposal{index: p.raft.LastIndex + uint64(len(entries)) + 1, term: p.group.Term, at: p.now,
 			ops: make([]op, 0, min(len(internal)+len(queue), limits.BatchCommands))}
 		batch.Commands = batch.Commands[:0]
+		size := 0
 		fill := func(qs []queued) []queued {
 			for len(qs) > 0 && len(next.ops) < limits.BatchCommands &&
-				(next.bytes+commandSize(&qs[0].cmd) <= limits.BatchBytes || len(next.ops) == 0) {
-				next.bytes += commandSize(&qs[0].cmd)
+				(size+qs[0].size <= limits.BatchBytes || len(next.ops) == 0) {
+				size += qs[0].size
 				next.ops = append(next.ops, qs[0].op)
 				batch.Commands = append(batch.Commands, qs[0].cmd)
 				qs = qs[1:]
@@ -245,20 +290,20 @@ func (p *proposer) flush() {
 		if internal = fill(internal); len(internal) == 0 {
 			queue = fill(queue)
 		}
-		start := len(w.scratch)
-		w.scratch = batch.AppendTo(w.scratch)
+		start := len(p.scratch)
+		p.scratch = batch.AppendTo(p.scratch)
 		clear(batch.Commands)
-		w.commands = batch.Commands
-		entries = append(entries, &raftpb.Entry{Data: slices.Clip(w.scratch[start:])})
+		p.commands = batch.Commands
+		entries = append(entries, &raftpb.Entry{Data: slices.Clip(p.scratch[start:])})
 		inflight = append(inflight, next)
 	}
-	if !p.l.raft.Propose(entries...) {
+	if !p.raft.Propose(entries...) {
 		return
 	}
-	w.counters.Proposals += uint64(len(entries))
-	w.counters.Commands += uint64(len(p.internal) - len(internal) + len(p.queue) - len(queue))
+	p.counters.Proposals += uint64(len(entries))
+	p.counters.Commands += uint64(len(p.internal) - len(internal) + len(p.queue) - len(queue))
 	p.internal, p.queue, p.inflight = compact(p.internal, internal), compact(p.queue, queue), inflight
-	p.lastProposed, p.needEntry = w.now, false
+	p.lastProposed, p.needEntry = p.now, false
 }
 
 // compact moves the given suffix of buf to the front of buf and drops the rest. It releases a large buffer once it is
@@ -272,14 +317,31 @@ func compact(buf, suffix []queued) []queued {
 	return buf[:n]
 }
 
-// proposeEntry proposes an entry with one encoded command, and returns false if raft drops it. The caller
-// accounts for the command, with the given size.
-func (p *proposer) proposeEntry(o op, data []byte, size int) bool {
-	if !p.l.raft.Propose(&raftpb.Entry{Data: data}) {
+// proposeAlone proposes a command in an entry of its own, ahead of the queues. It returns false if raft drops it.
+func (p *proposer) proposeAlone(c shard.Command) bool {
+	b := shard.Batch{Time: p.leaderTime(), WallMS: p.in.WallMS, Commands: []shard.Command{c}}
+	ok := p.proposeEntry(op{kind: c.Kind}, b.AppendTo(nil))
+	if ok {
+		p.pendingCommands++
+	}
+	return ok
+}
+
+// proposeEach proposes one entry for each queued command of the meta shard.
+func (p *proposer) proposeEach() {
+	for len(p.queue) > 0 && p.canPropose() && p.proposeEntry(p.queue[0].op, p.queue[0].data) {
+		p.counters.Proposals++
+		p.queue = compact(p.queue, p.queue[1:])
+	}
+}
+
+// proposeEntry proposes an entry with one encoded command, and returns false if raft drops it.
+func (p *proposer) proposeEntry(o op, data []byte) bool {
+	if !p.raft.Propose(&raftpb.Entry{Data: data}) {
 		return false
 	}
 	p.inflight = append(p.inflight, proposal{
-		index: p.l.raft.LastIndex, term: p.r.group.Term, at: p.w.now, ops: []op{o}, bytes: size,
+		index: p.raft.LastIndex, term: p.group.Term, at: p.now, ops: []op{o},
 	})
 	return true
 }
@@ -290,11 +352,14 @@ func (p *proposer) take(e *raftpb.Entry) proposal {
 	for len(p.inflight) > 0 && p.inflight[0].index <= e.GetIndex() {
 		first := p.inflight[0]
 		p.inflight = slices.Delete(p.inflight, 0, 1)
-		p.account(-len(first.ops), -first.bytes)
+		p.pendingCommands -= len(first.ops)
+		for i := range first.ops {
+			first.ops[i].charge.release()
+		}
 		if first.index == e.GetIndex() && first.term == e.GetTerm() {
 			return first
 		}
-		p.r.failProposal(&first)
+		p.failProposal(&first)
 	}
 	return proposal{}
 }

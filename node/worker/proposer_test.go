@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"testing"
 
-	"github.com/mortise-lock/mortise/placement/load"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"go.etcd.io/raft/v3/raftpb"
@@ -24,6 +23,25 @@ func TestProposalsAreCopied(t *testing.T) {
 	data[0] = 'X'
 	if !bytes.Equal(got, []byte("some bytes")) {
 		t.Fatal("raft keeps the proposer's buffer")
+	}
+}
+
+// A queue that consists of one account's releases is no reason to shed the acquires of another.
+func TestReleaseFloodShedsOnlyItsAccount(t *testing.T) {
+	s := newSim(t, 75, 3, 1, func(s *sim) { s.limits = Limits{StepRequests: 64, BatchCommands: 1, InflightEntries: 1} })
+	n := s.waitLeader(1)
+	hostile, victim := s.client(1, 600_000), s.client(1, 600_000)
+	for range 2000 {
+		hostile.sendAs(n, "hostile", &nodev1.Request{Op: &nodev1.Request_Release{
+			Release: &nodev1.Release{Name: "x", Token: 1}}})
+	}
+	p := &n.w.byShard[1].leader.proposer
+	s.until(second, "a standing queue", func() bool { return p.queueDelay() > maxQueueDelay })
+	shed := hostile.sendAs(n, "hostile", hostile.acquireReq(1, "a", 0))
+	id := victim.sendAs(n, "victim", victim.acquireReq(1, "b", 0))
+	s.until(60*second, "the responses", func() bool { return len(s.responses[id]) > 0 && len(s.responses[shed]) > 0 })
+	if s.responses[id][0].Failure != nil || s.responses[shed][0].Failure == nil {
+		t.Errorf("the cause got %v, and the other account %v", s.responses[shed], s.responses[id])
 	}
 }
 
@@ -58,10 +76,10 @@ func TestFlowControl(t *testing.T) {
 			rejected++
 		}
 	}
-	if rejected != 100 {
-		t.Errorf("%d acquires rejected, want 100", rejected)
+	if rejected != 120 { // one account gets four fifths
+		t.Errorf("%d acquires rejected, want 120", rejected)
 	}
-	var first, next load.Report
+	var first, next nodev1.LoadResponse
 	n.w.AddLoad(&first)
 	n.w.AddLoad(&next)
 	if !first.Overloaded || next.Overloaded {
@@ -70,9 +88,9 @@ func TestFlowControl(t *testing.T) {
 	if s.responses[rel][0].GetDone() == nil {
 		t.Errorf("the release got %v", s.responses[rel])
 	}
-	if r := n.w.byShard[1]; r.leader.proposer.pendingCommands != 0 || r.leader.proposer.pendingBytes != 0 {
-		t.Errorf("idle shard has %d pending commands and %d bytes, want 0",
-			r.leader.proposer.pendingCommands, r.leader.proposer.pendingBytes)
+	p := &n.w.byShard[1].leader.proposer
+	if p.pendingCommands != 0 || p.budget.general.Used()+p.budget.lease.Used() != 0 {
+		t.Errorf("idle shard has %d pending commands and the budget %+v, want none", p.pendingCommands, p.budget)
 	}
 }
 

@@ -64,7 +64,7 @@ func (s *sim) othersThan(n *simNode) []*simNode {
 	return slices.DeleteFunc(slices.Clone(s.nodes), func(o *simNode) bool { return o == n })
 }
 
-// Idle shards cost messages per pair of nodes, also with renewals, lost rounds, a dead node or a restart (trap T14).
+// Idle shards cost messages per pair of nodes, also with renewals, lost rounds, a dead node or a restart.
 func TestIdleShardsStayQuiescent(t *testing.T) {
 	s := newSim(t, 1, 3, 300)
 	s.waitQuiescent()
@@ -209,6 +209,21 @@ func TestIsolatedReplicaAcceptsNoBeat(t *testing.T) {
 	s.traffic(second, func() { c.renew(leader) })
 	if acks.byNode[leader.id] > 0 {
 		t.Error("isolated replicas confirmed a renewal")
+	}
+}
+
+// A survivor that was elected after its recovery had been committed must still be replaced.
+func TestIsolatedLeaderIsSurvivor(t *testing.T) {
+	s := newSim(t, 12, 3, 1)
+	c, acks := s.client(1, 60_000), s.watch()
+	s.waitQuiescent()
+	leader := s.leader(1)
+	if _, ok := leader.w.Survivor(1, s.replicaID(1, leader.id), true); !ok {
+		t.Fatal("the leader's state was refused")
+	}
+	s.traffic(second, func() { c.renew(leader) })
+	if acks.byNode[leader.id] > 0 {
+		t.Error("an isolated leader acknowledged a renewal")
 	}
 }
 

@@ -3,16 +3,11 @@ package worker
 import (
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/quota"
+	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
-	"google.golang.org/grpc/codes"
 )
-
-// One account may have 1/registrationShare of a shard's registrations.
-const registrationShare = 4
 
 // exemptionPace is the rate at which a client that is over quota may repeat a command on one hold or wait. Retries
 // after a failover stay far below it. Without a bound, one hold would let a client write to the log at any rate.
@@ -29,11 +24,22 @@ type exemption struct {
 	token   shard.Token     // of a release
 }
 
+// nameQuotas enforces the quotas of lock names for all leaders of a worker.
+type nameQuotas struct {
+	*env
+	table *quota.Table
+	// The tiers' locks are independent. Buckets are keyed by name, since a client could craft a hash collision.
+	rates, fastRates quota.Buckets[string]
+	exemptions       quota.Buckets[exemption]
+}
+
+func (q *nameQuotas) set(t *quota.Table) { q.table = t }
+
 func (w *Worker) setQuotas(t *quota.Table) {
 	if t == nil {
 		return
 	}
-	w.quotas = t
+	w.quotas.set(t)
 	for _, r := range w.replicas {
 		if r.m != nil && len(t.CountedPrefixes()) == 0 {
 			r.m.TrackPrefixes(nil) // AddCounts starts the tracking when it is needed
@@ -41,53 +47,54 @@ func (w *Worker) setQuotas(t *quota.Table) {
 	}
 }
 
-// checkQuotas returns the rejection of a client command that exceeds a quota, or nil. overQuota is the gateway's
-// verdict on the quotas of the client and the prefixes.
-func (l *leader) checkQuotas(c *shard.Command, overQuota *lockv1.Failure) *lockv1.Failure {
+// checkQuotas returns the rejection of a client command that exceeds a quota or a share, or nil. req.OverQuota is
+// the gateway's verdict on the quotas of the client and the prefixes.
+func (l *leader) checkQuotas(c *shard.Command, req *nodev1.Request) *lockv1.Failure {
 	if c.Kind == shard.KindRegister {
-		return l.checkRegistrationShare(c)
+		return l.shares.check(c, req.Account)
 	}
-	f := overQuota
+	f := req.OverQuota
 	var detail *nameDetail
 	if c.Kind == shard.KindAcquire {
-		l.stats.recordAttempt(l.w.now, l.r.m, c.Name)
+		l.stats.recordAttempt(c.Name)
 	}
 	if c.Kind == shard.KindAcquire && f == nil {
-		if detail = l.stats.details[c.Name]; detail != nil {
-			reg, _ := l.r.m.Get(c.Registration)
-			detail.recordAttempt(l.w.now, reg.Client)
+		if detail = l.stats.detail(c.Name); detail != nil {
+			reg, _ := l.m.Get(c.Registration)
+			detail.recordAttempt(l.now, reg.Client)
 		}
-		f = l.checkNameQuota(c)
+		if f = l.shares.check(c, req.Account); f == nil {
+			f = l.quotas.check(l.m, c)
+		}
 	}
-	if f == nil || l.mayConcernHold(c) && (overQuota == nil || l.takeExemption(c)) {
+	// Commands on a migrating lock or at a new leader take no exemption, because the gateway repeats them until the
+	// shard can serve them.
+	if f == nil || l.mayConcernHold(c) &&
+		(req.OverQuota == nil || !l.servesLocally(c.Name) || l.quotas.takeExemption(c)) {
 		return nil
 	}
 	detail.recordRejection()
 	return f
 }
 
-// takeExemption reports whether a command that is over quota is within exemptionPace. Commands on a migrating lock or
-// at a new leader are not counted, because the gateway repeats them until the shard can serve them.
-func (l *leader) takeExemption(c *shard.Command) bool {
-	if !l.servesLocally(c.Name) {
-		return true
-	}
+// takeExemption reports whether a command that is over quota is within exemptionPace.
+func (q *nameQuotas) takeExemption(c *shard.Command) bool {
 	key := exemption{kind: c.Kind, name: c.Name, reg: c.Registration, owner: c.Owner, token: c.Token}
 	if c.Kind != shard.KindRelease { // a release is exempt whatever its ID
 		key.acquire = c.Acquire
 	}
-	return l.w.exemptions.Take(time.Duration(l.w.now), key, exemptionPace) == 0
+	return q.exemptions.Take(q.now, key, exemptionPace) == 0
 }
 
 func (l *leader) servesLocally(name string) bool {
-	place, _ := l.r.m.Locate(name)
+	place, _ := l.m.Locate(name)
 	return l.ready && place == shard.LocationLocal
 }
 
 // mayConcernHold reports whether an acquire, cancel or release may refer to an existing hold or wait, here or in the
 // destination of a migration. No quota rejects such a command, so a failover costs no waiter its queue position.
 func (l *leader) mayConcernHold(c *shard.Command) bool {
-	m := l.r.m
+	m := l.m
 	if !l.servesLocally(c.Name) {
 		return true
 	}
@@ -98,21 +105,18 @@ func (l *leader) mayConcernHold(c *shard.Command) bool {
 	return m.HoldsOrWaits(c.Registration, c.Acquire, c.Name) || c.Acquire.Seq == 0 && l.proposer.hasPending(c)
 }
 
-// checkNameQuota charges an acquire to the quota of its lock. It also applies Limits.MinHolds, which the state machine
-// cannot enforce because the count differs between replicas.
-func (l *leader) checkNameQuota(c *shard.Command) *lockv1.Failure {
-	if limit := l.w.cfg.Limits.MinHolds; c.MinHold > 0 && l.r.m.MinHolds() >= limit {
-		return l.r.limitReached("min_holds", uint64(limit))
-	}
+// check charges an acquire to the quota of its lock.
+func (q *nameQuotas) check(m *shard.Machine, c *shard.Command) *lockv1.Failure {
 	s := quota.Subject{Scope: quota.Name, Name: c.Name}
-	limits := l.w.quotas.Limits(s)
-	if limits.MaxTTL > 0 {
-		if reg, _ := l.r.m.Get(c.Registration); time.Duration(reg.TTL) > limits.MaxTTL {
-			return quota.Exceeded(s, limits, quota.MaxTTL, 0)
+	limits := q.table.Limits(s)
+	if limits.MaxTTL > 0 || c.MinHold > 0 {
+		reg, _ := m.Get(c.Registration)
+		if f := quota.CheckDurations(s, limits, time.Duration(reg.TTL), time.Duration(c.MinHold)); f != nil {
+			return f
 		}
 	}
 	if limits.Holds > 0 || limits.Waiters > 0 {
-		switch u := l.r.m.NameUsage(c.Name); {
+		switch u := m.NameUsage(c.Name); {
 		case limits.Holds > 0 && u.Holds+u.Waits >= int(limits.Holds):
 			return quota.Exceeded(s, limits, quota.Holds, 0)
 		case limits.Waiters > 0 && c.Wait > 0 && u.Waits >= int(limits.Waiters):
@@ -123,40 +127,23 @@ func (l *leader) checkNameQuota(c *shard.Command) *lockv1.Failure {
 	if c.Wait >= minQueueingWait {
 		pace.Burst++ // try-lock loops cannot use this slot, so they cannot starve queueing acquires
 	}
-	if retryAfter := l.w.nameRates.Take(time.Duration(l.w.now), c.Name, pace); retryAfter > 0 {
+	if retryAfter := q.rates.Take(q.now, c.Name, pace); retryAfter > 0 {
 		return quota.Exceeded(s, limits, quota.Rate, retryAfter)
 	}
 	return nil
 }
 
-// checkFastQuota charges an acquire of the fast tier to the quota of its lock.
-func (w *Worker) checkFastQuota(name string, ttl time.Duration) *lockv1.Failure {
+// checkFast charges an acquire of the fast tier to the quota of its lock.
+func (q *nameQuotas) checkFast(name string, ttl time.Duration) *lockv1.Failure {
 	s := quota.Subject{Scope: quota.Name, Name: name}
-	limits := w.quotas.Limits(s)
-	if limits.MaxTTL > 0 && ttl > limits.MaxTTL {
-		return quota.Exceeded(s, limits, quota.MaxTTL, 0)
+	limits := q.table.Limits(s)
+	if f := quota.CheckDurations(s, limits, ttl, 0); f != nil {
+		return f
 	}
-	if retryAfter := w.fastNameRates.Take(time.Duration(w.now), name, limits.Pace()); retryAfter > 0 {
+	if retryAfter := q.fastRates.Take(q.now, name, limits.Pace()); retryAfter > 0 {
 		return quota.Exceeded(s, limits, quota.Rate, retryAfter)
 	}
 	return nil
-}
-
-// checkRegistrationShare keeps one client from filling the shard's registrations. It ignores unapplied commands, which
-// Limits.PendingCommands bounds.
-func (l *leader) checkRegistrationShare(c *shard.Command) *lockv1.Failure {
-	m := l.r.m
-	limit := max(int(m.Limits().Registrations)/registrationShare, 1)
-	if _, registered := m.Lookup(c.Session); registered || !l.ready ||
-		m.AccountUsage(shard.AccountOf(c.Session, c.Client)).Registrations < limit {
-		return nil
-	}
-	f := fail(codes.ResourceExhausted, reason.LimitReached,
-		"this client has reached the limit registrations_per_client of %d in shard %d; reuse sessions and close "+
-			"them after use", limit, l.r.shard)
-	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(l.r.shard), 1000
-	f.Detail.LimitName, f.Detail.LimitValue = "registrations_per_client", uint64(limit)
-	return f
 }
 
 // AddCounts adds the sessions, holds and waits in the shards that this worker leads to the totals of the accounts that
@@ -165,7 +152,7 @@ func (w *Worker) AddCounts(accounts []*nodev1.AccountReport, totals []*nodev1.Ac
 	var machines []*shard.Machine
 	for _, r := range w.replicas {
 		if r.leader != nil && r.leader.servesLocks() {
-			r.m.TrackPrefixes(w.quotas.CountedPrefixes())
+			r.m.TrackPrefixes(w.quotas.table.CountedPrefixes())
 			machines = append(machines, r.m)
 		}
 	}
@@ -174,7 +161,7 @@ func (w *Worker) AddCounts(accounts []*nodev1.AccountReport, totals []*nodev1.Ac
 			continue
 		}
 		add := func(u shard.Usage) {
-			totals[i].UnarySessions += uint64(u.Homes)
+			totals[i].UnarySessions += uint64(u.Roots)
 			totals[i].Holds += uint64(u.Holds)
 			totals[i].Waits += uint64(u.Waits)
 		}

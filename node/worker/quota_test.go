@@ -1,10 +1,12 @@
 package worker
 
 import (
+	"bytes"
 	"fmt"
 	"testing"
+	"time"
 
-	"github.com/mortise-lock/mortise/placement/quota"
+	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -123,6 +125,44 @@ func TestNameCountsAndTTL(t *testing.T) {
 	}
 }
 
+// The longest minimum hold survives a snapshot and an election, and a quota lowers the bound.
+func TestLongestMinHold(t *testing.T) {
+	s := newSim(t, 4, 3, 1)
+	n := s.waitLeader(1)
+	c := s.client(1, 1_000)
+	acquire := func(name string, minHold time.Duration) *nodev1.Response {
+		id := s.send(n, c.stream, 1, c.nextAcquire(name, func(q *nodev1.Acquire) {
+			q.MinHoldMs = uint64(minHold.Milliseconds())
+		}))
+		s.run(50 * milli)
+		return s.responses[id][0]
+	}
+	const longest = time.Duration(shard.MaxMinHold)
+	n.w.setQuotas(nameQuota("short", &placementv1.Quota{MaxMinHoldMs: new(uint32(60_000))}))
+	if r := acquire("short", time.Hour); r.Failure.GetDetail().GetLimitName() != "name_max_min_hold" {
+		t.Errorf("over the quota: %v", r)
+	}
+	if r := acquire("x", longest+time.Millisecond); r.Failure.GetDetail().GetField() != "min_hold_ms" {
+		t.Errorf("over the bound: %v", r)
+	}
+	if r := acquire("x", longest); r.GetAcquire().GetGranted() == nil {
+		t.Fatalf("at the bound: %v", r)
+	}
+	n.crash()
+	s.run(10 * second) // the session expires
+	var snapshot bytes.Buffer
+	if _, err := s.waitLeader(1).w.Machine(1).Snapshot().WriteTo(&snapshot); err != nil {
+		t.Fatal(err)
+	}
+	m, err := shard.Restore(&snapshot)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if v := m.Describe("x"); len(v.Holders) > 0 || time.Duration(v.Delayed) < longest-time.Minute {
+		t.Errorf("got %+v, want a delay of about %v", v, longest)
+	}
+}
+
 // A gateway's quota rejection applies, without a log entry, only to commands that concern no hold or wait.
 func TestOverQuotaSparesHoldsAndWaits(t *testing.T) {
 	s := newSim(t, 4, 3, 1)
@@ -176,7 +216,7 @@ func TestOverQuotaSparesHoldsAndWaits(t *testing.T) {
 	}
 }
 
-// One client gets a quarter of a shard's registrations. An identity cannot get more by changing its client name.
+// One client gets four fifths of a shard's registrations. An identity cannot get more by changing its client name.
 func TestOneClientCannotFillRegistrations(t *testing.T) {
 	s := newSim(t, 4, 3, 1, func(s *sim) { s.shardLimits.Registrations = 20 })
 	s.waitLeader(1)
@@ -188,11 +228,16 @@ func TestOneClientCannotFillRegistrations(t *testing.T) {
 	}
 	for n := uint64(1); n <= 20; n++ {
 		want := ""
-		if n > 5 {
-			want = "registrations_per_client"
+		if n > 16 {
+			want = "share_registrations"
 		}
-		if a, b := register("", "greedy", n), register("team", fmt.Sprint(n), n); a != want || b != want {
-			t.Errorf("session %d: got the limits %q and %q, want %q", n, a, b, want)
+		if got := register("team", fmt.Sprint(n), n); got != want {
+			t.Errorf("session %d: got the limit %q, want %q", n, got, want)
+		}
+	}
+	for n := uint64(1); n <= 4; n++ {
+		if got := register("", "greedy", n); (got == "share_registrations") != (n == 4) {
+			t.Errorf("session %d without an identity: got the limit %q", n, got)
 		}
 	}
 	if again, other := register("", "greedy", 1), register("", "other", 99); again+other != "" {

@@ -3,9 +3,9 @@ package worker
 import (
 	"encoding/hex"
 	"math"
-	"slices"
 
 	"github.com/mortise-lock/mortise/node/raftgroup"
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -14,31 +14,83 @@ import (
 
 // reader serves the requests that need a ReadIndex round (W3).
 type reader struct {
-	owners
+	*termEnv
+	dispatch   func(*readItem) // receives the items whose read index has applied
+	fastBudget *queueBudget
+
 	queue raftgroup.ReadQueue[readItem]
-	// inventories holds the Inventory requests that have passed their ReadIndex round and wait for a step with work
-	// budget left.
-	inventories []readItem
+	// budget covers all items but renewals, until they are served.
+	budget   queueBudget
+	renewals share.Pool[string] // see pendingRenewals
 	// recent is set if a request has needed a ReadIndex round of its own in this heartbeat interval.
 	recent bool
 }
 
-// readItem is a request that waits for a ReadIndex round. Exactly one of its pointers is set.
+// readItem is a request that waits for a ReadIndex round. Exactly one of its pointers is set, except that a
+// locate also has req.
 type readItem struct {
-	req       *nodev1.Request
-	locate    *locateCall
-	renew     *renewal
-	members   *SetMembers
-	migration *DriveMigration
+	req    *nodev1.Request
+	locate *locateCall
+	renew  *renewal
+	call   *Call // a SetMembers or DriveMigration
 
 	stream StreamID           // source of req
 	entry  int                // index in renew.known
 	reg    shard.Registration // live when the renewal or probe arrived
+	charge charge
+	woken  bool // a Describe that has been blocked
 }
 
-// pending returns the number of requests that count against Limits.Reads.
-func (rd *reader) pending() int {
-	return rd.queue.Len() + len(rd.inventories) + len(rd.l.leases.deferred)
+// pendingRenewals is the number of renewals that may wait for a ReadIndex round without a charge, which would add to
+// the cost of each. Accounts share as many again. A session has about one at a time.
+const pendingRenewals = 1 << 17
+
+// reserveRenewal is like reserve for a renewal, given the number of deferred ones.
+func (rd *reader) reserveRenewal(it *readItem, deferred int) bool {
+	if rd.queue.Len()+deferred < pendingRenewals {
+		return true
+	}
+	rd.renewals.Capacity = pendingRenewals
+	return it.charge.take(&rd.renewals, it.renew.req.Account, 1)
+}
+
+// reserve charges an item to the account of its request, and reports whether that is within its share.
+func (rd *reader) reserve(it *readItem) bool {
+	if op := it.req.GetFast(); op != nil {
+		return it.charge.take(rd.fastBudget.pool(concernsFastHold(op)), it.req.Account, requestBytes(it.req))
+	}
+	return it.charge.take(rd.budget.pool(concernsLease(it.req)), it.req.GetAccount(), requestBytes(it.req))
+}
+
+// add adds an item that can wait for the next heartbeat interval.
+func (rd *reader) add(it readItem) { rd.queue.Add(it) }
+
+// flush makes a ReadIndex round due for the items that were added.
+func (rd *reader) flush() { rd.queue.Flush() }
+
+// advance starts a ReadIndex round if one is due. Raft would postpone it until the term's first entry has committed.
+func (rd *reader) advance() {
+	if rd.ready && rd.queue.Start(rd.group) {
+		rd.counters.ReadIndexRounds++
+	}
+}
+
+// joinRound gives a leader its part in a round. Renewals and batchable inventories share one confirmation per round:
+// the beats, or a ReadIndex round that replaces the plain heartbeat.
+func (rd *reader) joinRound(round uint64, leaderIdle func() bool, send func(NodeID, Beat)) {
+	q := &rd.group.Quiescence
+	if !q.Active() {
+		q.Lead(!rd.recent && leaderIdle())
+		rd.recent = false
+	}
+	if q.Active() {
+		rd.queue.Attach(round, rd.raft.LastIndex)
+		q.Send(round, send)
+		rd.confirmAttached()
+	} else if rd.queue.Idle() && rd.queue.Flush() {
+		// Back-to-back ReadIndex rounds would keep a leader with slow followers from ever becoming quiescent.
+		rd.Wake()
+	}
 }
 
 // enqueue adds an item and starts a ReadIndex round as soon as possible.
@@ -46,7 +98,7 @@ func (rd *reader) enqueue(it readItem) {
 	rd.queue.Add(it)
 	rd.queue.Flush()
 	rd.recent = true
-	rd.r.Wake()
+	rd.Wake()
 }
 
 // admitRead queues an item for a ReadIndex round, or rejects it.
@@ -54,120 +106,118 @@ func (r *replica) admitRead(it readItem) {
 	switch {
 	case r.leader == nil:
 		r.rejectRead(&it, ErrNotLeader)
-	case r.leader.reads.pending() >= r.w.cfg.Limits.Reads:
+	case !r.leader.reads.reserve(&it):
 		r.rejectRead(&it, ErrOverloaded)
 	case it.req.GetInventory().GetBatchable():
-		r.leader.reads.queue.Add(it)
+		r.leader.reads.add(it)
 	default:
 		r.leader.reads.enqueue(it)
 	}
 }
 
 // rejectRead fails an item with ErrNotLeader or ErrOverloaded.
-func (r *replica) rejectRead(it *readItem, err error) {
-	switch out := r.w.out; {
+func (r *shardEnv) rejectRead(it *readItem, err error) {
+	it.charge.release()
+	switch {
 	case it.renew != nil: // dropped: without an ack the client does not extend its lease
-	case it.members != nil:
-		resp := MembersSet{ID: it.members.ID, Err: err, Leader: r.remoteLeader(), Term: r.group.Term}
-		if r.leader != nil {
-			resp.Leader = r.w.cfg.Node
-		}
-		out.MembersSet = append(out.MembersSet, resp)
-	case it.migration != nil:
-		out.MigrationProgress = append(out.MigrationProgress, MigrationProgress{
-			ID: it.migration.ID, Err: err, Leader: r.remoteLeader(), Term: r.group.Term,
-		})
+	case it.call != nil:
+		r.out.complete(CallResult{ID: it.call.ID, Err: err, Leader: r.remoteLeader()})
 	case it.locate != nil:
 		it.locate.result.LeaderHints = append(it.locate.result.LeaderHints, r.leaderHint())
-		it.locate.done(r.w)
-	case err == ErrOverloaded:
-		r.rejectOverloaded(it.stream, it.req.Id, "pending_reads", r.w.cfg.Limits.Reads)
-	default:
+		it.locate.done(r.env)
+	case err != ErrOverloaded:
 		r.rejectNotLeader(it.stream, it.req.Id)
+	case it.req.GetFast() != nil:
+		r.shedFast(it.stream, it.req)
+	default:
+		r.rejectOverShare(it.stream, it.req, "pending_reads", r.cfg.Limits.ReadBytes)
 	}
 }
 
 // failAll rejects all pending items on step-down, oldest round first.
 func (rd *reader) failAll() {
-	rd.queue.Release(math.MaxUint64, func(it *readItem) { rd.r.rejectRead(it, ErrNotLeader) })
-	for _, it := range slices.Concat(rd.inventories, rd.queue.Unconfirmed()) {
-		rd.r.rejectRead(&it, ErrNotLeader)
+	rd.queue.Release(math.MaxUint64, func(it *readItem) { rd.rejectRead(it, ErrNotLeader) })
+	for _, it := range rd.queue.Unconfirmed() {
+		rd.rejectRead(&it, ErrNotLeader)
 	}
 }
 
 // confirm processes a Ready's read states and serves the items whose read index has applied.
 func (rd *reader) confirm(states []raft.ReadState) {
 	rd.queue.Confirm(states)
-	rd.queue.Release(rd.r.sm.Applied(), rd.dispatch)
+	rd.queue.Release(rd.sm.Applied(), rd.dispatch)
 }
 
 // confirmAttached serves the items whose round of beats a quorum has accepted.
 func (rd *reader) confirmAttached() {
-	if rd.queue.ConfirmAttached(rd.r.group) {
+	if rd.queue.ConfirmAttached(rd.group) {
 		rd.confirm(nil)
-		rd.r.Wake()
+		rd.Wake()
 	}
 }
 
-func (rd *reader) dispatch(it *readItem) {
+// dispatchRead routes an item whose read index has applied.
+func (l *leader) dispatchRead(it *readItem) {
 	switch {
-	case it.members != nil:
-		rd.l.changeMembers(it.members)
-	case it.migration != nil:
-		rd.l.source.drive(it.migration)
+	case it.call != nil && it.call.SetMembers != nil:
+		l.out.complete(CallResult{ID: it.call.ID, Members: l.changeMembers(it.call.SetMembers)})
+	case it.call != nil:
+		l.out.complete(CallResult{ID: it.call.ID, Migration: l.source.drive(it.call.DriveMigration)})
 	case it.renew != nil:
-		rd.l.leases.acknowledge(it)
+		l.leases.acknowledge(it)
 	case it.locate != nil:
-		if v, ok := rd.r.m.Lookup(it.locate.session); ok {
+		if v, ok := l.m.Lookup(it.locate.session); ok {
 			it.locate.result.Located = append(it.locate.result.Located, &nodev1.Located{
-				Shard: uint32(rd.r.shard), Registration: uint64(v.Registration), Epoch: v.Epoch,
+				Shard: uint32(l.shard), Registration: uint64(v.Registration), Epoch: v.Epoch,
 				StreamGen: v.StreamGen})
-		} else if e, _ := rd.r.m.Ended(it.locate.session); e.Reason == shard.ReasonRevoked && e.StreamGen != 0 {
+		} else if e, _ := l.m.Ended(it.locate.session); e.Reason == shard.ReasonRevoked && e.StreamGen != 0 {
 			// Without a registration number, this lets a repeated revocation complete a partial one.
 			it.locate.result.Located = append(it.locate.result.Located,
-				&nodev1.Located{Shard: uint32(rd.r.shard), StreamGen: e.StreamGen})
+				&nodev1.Located{Shard: uint32(l.shard), StreamGen: e.StreamGen})
 		}
-		it.locate.done(rd.w)
-	case it.req.GetInventory() != nil:
-		rd.inventories = append(rd.inventories, *it)
+		it.locate.done(l.env)
+	case it.req.GetFast() != nil:
+		l.serveRead(it) // at once, so that later operations do not overtake it
 	default:
-		rd.serve(it)
+		l.scheduleRead(it)
+		return
 	}
+	it.charge.release()
 }
 
-// serve responds to a gateway's read after its ReadIndex round.
-func (rd *reader) serve(it *readItem) {
-	rd.w.counters.Reads++
-	r, resp := rd.r, &nodev1.Response{Id: it.req.Id}
+// serveRead responds to a gateway's read after its ReadIndex round.
+func (l *leader) serveRead(it *readItem) {
+	if !it.woken {
+		l.counters.Reads++
+	}
+	resp := &nodev1.Response{Id: it.req.Id}
 	switch op := it.req.Op.(type) {
 	case *nodev1.Request_Describe:
-		rd.l.watches.describe(it.stream, it.req.Id, op.Describe)
+		l.watches.describe(it)
 		return
 	case *nodev1.Request_CheckToken:
-		if !r.failUnlessServed(op.CheckToken.Name, resp) {
+		if !l.failUnlessServed(op.CheckToken.Name, resp) {
 			resp.Result = &nodev1.Response_CheckToken{CheckToken: &lockv1.CheckTokenResponse{
-				Current: r.m.CheckToken(op.CheckToken.Name, shard.Token(op.CheckToken.Token))}}
+				Current: l.m.CheckToken(op.CheckToken.Name, shard.Token(op.CheckToken.Token))}}
 		}
 	case *nodev1.Request_Fast:
-		rd.l.fast.serve(op.Fast, resp)
+		l.fast.serve(it.req, resp)
 	case *nodev1.Request_Probe:
-		rd.l.leases.serveProbe(op.Probe, it.reg, resp)
-	case *nodev1.Request_List:
-		rd.l.lists.start(it.stream, it.req.Id, op.List)
-		return
+		l.leases.serveProbe(op.Probe, it.reg, resp)
 	case *nodev1.Request_Inventory:
-		rd.inventory(it.stream, op.Inventory, resp)
+		l.inventory(it.stream, op.Inventory, resp)
 	case *nodev1.Request_ListRegistrations:
-		res := listRegistrations(r.m.Registrations, op.ListRegistrations)
+		l.workLeft -= l.m.TotalUsage().Registrations
+		res := listRegistrations(l.m.Registrations, op.ListRegistrations)
 		resp.Result = &nodev1.Response_ListRegistrations{ListRegistrations: res}
 	}
-	rd.w.respond(it.stream, resp)
+	l.respond(it.stream, resp)
 }
 
 // failUnlessServed sets resp.Failure and returns true if the name is invalid, frozen or owned by another
 // shard. It must run after the read index has applied, because ownership can change until then.
-func (r *replica) failUnlessServed(name string, resp *nodev1.Response) bool {
-	if resp.Failure = checkName(name); resp.Failure != nil {
+func (r *shardEnv) failUnlessServed(name string, resp *nodev1.Response) bool {
+	if resp.Failure = ruleFailure(shard.ValidateName(name)); resp.Failure != nil {
 		return true
 	}
 	place, to := r.m.Locate(name)
@@ -184,10 +234,10 @@ func (r *replica) failUnlessServed(name string, resp *nodev1.Response) bool {
 	return true
 }
 
-// describe converts a lock to its wire form. It advances the durations to the current leader time, because
+// describeLock converts a lock to its wire form. It advances the durations to the current leader time, because
 // the state machine's clock stops at the last entry.
-func (l *leader) describe(v shard.LockView) *lockv1.DescribeResponse {
-	elapsed := int64(max(l.leaderTime()-l.r.m.Time(), 0))
+func (t *termEnv) describeLock(v shard.LockView) *lockv1.DescribeResponse {
+	elapsed := int64(max(t.leaderTime()-t.m.Time(), 0))
 	for i := range v.Holders {
 		v.Holders[i].HeldFor += elapsed
 	}
@@ -196,7 +246,7 @@ func (l *leader) describe(v shard.LockView) *lockv1.DescribeResponse {
 	}
 	v.Delayed -= elapsed
 	d := &lockv1.DescribeResponse{Name: v.Name, Holders: holders(v.Holders), Waiters: uint64(v.Waiters),
-		Mode: lockv1.Mode(v.Mode), Limit: v.Limit, Shard: uint32(l.r.shard),
+		Mode: lockv1.Mode(v.Mode), Limit: v.Limit, Shard: uint32(t.shard),
 		DelayedMs: uint64((max(v.Delayed, 0) + ms - 1) / ms), Version: formatVersion(v.Version)}
 	if d.DelayedMs > 0 {
 		d.MinHoldToken = uint64(v.MinHoldToken)
@@ -223,7 +273,8 @@ type locateCall struct {
 }
 
 // locate looks a session up in all lock shards with a local leader, and returns leader hints for the others.
-func (w *Worker) locate(s StreamID, id uint64, q *nodev1.Locate) {
+func (w *Worker) locate(s StreamID, req *nodev1.Request) {
+	id, q := req.Id, req.GetLocate()
 	if len(q.GetSessionId()) != len(shard.SessionID{}) {
 		w.reject(s, id, invalid("session_id", "must be 16 bytes"), nil)
 		return
@@ -235,15 +286,15 @@ func (w *Worker) locate(s StreamID, id uint64, q *nodev1.Locate) {
 	for _, r := range w.replicas {
 		if r.m != nil && r.group.Initialized() {
 			c.pending++
-			r.admitRead(readItem{locate: c})
+			r.admitRead(readItem{locate: c, req: req})
 		}
 	}
-	c.done(w)
+	c.done(&w.env)
 }
 
 // done records that one shard has finished, and responds after the last one.
-func (c *locateCall) done(w *Worker) {
+func (c *locateCall) done(e *env) {
 	if c.pending--; c.pending == 0 {
-		w.respond(c.stream, &nodev1.Response{Id: c.id, Result: &nodev1.Response_Locate{Locate: c.result}})
+		e.respond(c.stream, &nodev1.Response{Id: c.id, Result: &nodev1.Response_Locate{Locate: c.result}})
 	}
 }

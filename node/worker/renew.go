@@ -4,9 +4,10 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
-// renew handles a batch of session heartbeats. Each local leader extends the deadline and acknowledges after
+// renew handles a batch of session renewals. Each local leader extends the deadline and acknowledges after
 // the next ReadIndex round. Followers return a leader hint.
 func (w *Worker) renew(b *Renewals) {
 	for _, req := range b.Batch.GetRenewals() {
@@ -14,11 +15,16 @@ func (w *Worker) renew(b *Renewals) {
 		if x == nil {
 			continue
 		}
+		if !x.abbreviated() {
+			w.renewals.cache(x)
+		}
 		for i, k := range x.known {
 			switch r := w.lockReplica(shard.ID(k.Shard)); {
 			case r == nil:
 			case r.leader != nil:
-				r.leader.leases.renew(x, i)
+				if reg := r.leader.leases.renew(x, i); reg != 0 {
+					r.leader.responder.bindStream(reg, x.stream)
+				}
 			case r.remoteLeader() != 0:
 				reply := x.response()
 				reply.LeaderHints = append(reply.LeaderHints, r.leaderHint())
@@ -32,23 +38,23 @@ func (w *Worker) renew(b *Renewals) {
 // may have been lost with a stream or a leader. It needs no ReadIndex, because an ended registration never
 // becomes live again.
 func (ls *lessor) notifyIfEnded(x *renewal, k *lockv1.KnownEpoch) {
-	m, reg := ls.r.m, shard.Registration(k.Registration)
+	m, reg := ls.m, shard.Registration(k.Registration)
 	if !m.HasEnded(reg) {
 		return
 	}
 	e := &lockv1.RegistrationEndedEvent{
-		Shard: k.Shard, Registration: k.Registration, MovedToShards: ls.r.successors(x.session, reg),
+		Shard: k.Shard, Registration: k.Registration, MovedToShards: ls.successors(x.session, reg),
 	}
 	if v, ok := m.Ended(x.session); ok && v.Registration == reg {
 		e.Reason, e.Actor, e.Comment = lostReason(v.Reason), v.Actor, v.Comment
 	}
-	ls.w.out.Replies = append(ls.w.out.Replies, Reply{Stream: x.stream, Push: &nodev1.Push{SessionId: x.req.SessionId,
+	ls.out.Replies = append(ls.out.Replies, Reply{Stream: x.stream, Push: &nodev1.Push{SessionId: x.req.SessionId,
 		Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: e}}})
 }
 
 // successors returns the shards in which holds or waits of a session's ended registration may live on. That includes
 // this shard if the expiry spared incoming ones.
-func (r *replica) successors(session shard.SessionID, ended shard.Registration) []uint32 {
+func (r *shardEnv) successors(session shard.SessionID, ended shard.Registration) []uint32 {
 	ids := r.m.MigrationTargets(ended)
 	if v, _ := r.m.Lookup(session); v.Incoming > 0 {
 		ids = append(ids, r.shard)
@@ -56,27 +62,26 @@ func (r *replica) successors(session shard.SessionID, ended shard.Registration) 
 	return shardIDs(ids)
 }
 
-// renew renews the session's registration in this shard. entry is the shard's index in x.known.
-func (ls *lessor) renew(x *renewal, entry int) {
+// renew renews the session's registration in this shard and returns it, or 0. entry is the shard's index in x.known.
+func (ls *lessor) renew(x *renewal, entry int) shard.Registration {
 	// The listed number is almost always current, which saves a lookup by session and its cache misses.
-	v, ok := ls.r.m.Get(shard.Registration(x.known[entry].Registration))
+	v, ok := ls.m.Get(shard.Registration(x.known[entry].Registration))
 	if !ok || v.Session != x.session {
 		ls.notifyIfEnded(x, x.known[entry])
-		v, ok = ls.r.m.Lookup(x.session)
+		v, ok = ls.m.Lookup(x.session)
 	}
-	// Reads are rejected at Limits.Reads, so they cannot crowd out renewals.
-	if !ok || superseded(x.req, &v) || ls.l.reads.pending() >= 2*ls.w.cfg.Limits.Reads {
-		return // safe: without an ack the client does not extend its lease
+	it := readItem{renew: x, entry: entry, reg: v.Registration}
+	if !ok || superseded(x.req, &v) || !ls.reads.reserveRenewal(&it, len(ls.deferred)) {
+		return 0 // safe: without an ack the client does not extend its lease
 	}
-	ls.l.responder.bindStream(v.Registration, x.stream)
 	x.pending++
-	switch it := (readItem{renew: x, entry: entry, reg: v.Registration}); {
-	case ls.blocked():
+	if ls.blocked() {
 		ls.deferred = append(ls.deferred, it)
-	default:
-		ls.table.Renew(v.Registration, int64(ls.w.now))
-		ls.l.reads.queue.Add(it)
+	} else {
+		ls.table.Renew(v.Registration, int64(ls.now))
+		ls.reads.add(it)
 	}
+	return v.Registration
 }
 
 // superseded reports whether the session has resumed on a newer stream than the one that sent the renewal.
@@ -89,20 +94,20 @@ func superseded(n *nodev1.Renew, v *shard.RegistrationView) bool {
 // flight.
 func (ls *lessor) acknowledge(it *readItem) {
 	if ls.barrier != 0 {
-		ls.deferred = append(ls.deferred, *it)
+		ls.deferred, it.charge = append(ls.deferred, *it), charge{}
 		return
 	}
 	x := it.renew
-	defer ls.w.renewals.done(x, ls.w.out)
-	v, ok := ls.r.m.Get(it.reg)
+	defer ls.renewals.done(x)
+	v, ok := ls.m.Get(it.reg)
 	if !ok || superseded(x.req, &v) || ls.table.Expiring(it.reg) {
 		return
 	}
-	ls.w.counters.Renewals++
+	ls.counters.Renewals++
 	since, diff := uint64(0), v.Checksum
 	if x.known[it.entry].Registration == uint64(it.reg) {
 		since, diff = x.known[it.entry].Epoch, v.Checksum-x.known[it.entry].Checksum
-		if v.Incoming > 0 && diff == ls.r.m.IncomingChecksum(it.reg) {
+		if v.Incoming > 0 && diff == ls.m.IncomingChecksum(it.reg) {
 			diff = 0 // the client still renews these at the source
 		}
 		if x.abbreviated() && since == v.Epoch && diff == 0 {
@@ -110,9 +115,25 @@ func (ls *lessor) acknowledge(it *readItem) {
 			return
 		}
 	}
-	epoch, events, dropped, _ := ls.r.m.Events(it.reg, since)
-	c := &lockv1.RenewAck{Shard: uint32(ls.r.shard), Registration: uint64(it.reg), Epoch: epoch, EventsDropped: dropped,
+	c := &lockv1.RenewAck{Shard: uint32(ls.shard), Registration: uint64(it.reg), Epoch: v.Epoch,
 		ChecksumDiff: int64(diff)}
+	if since < v.Epoch {
+		ls.addDetails(x, c, since)
+	}
+	reply := x.response()
+	reply.Acks = append(reply.Acks, c)
+}
+
+// addDetails adds the changes after an epoch to an ack. If the account has used its share of this tick, the ack only
+// tells the client to read its inventory, which takes turns with other reads.
+func (ls *lessor) addDetails(x *renewal, c *lockv1.RenewAck, since uint64) {
+	reg, pool := shard.Registration(c.Registration), ls.renewals.ackBudget()
+	if !pool.Take(x.req.Account, 1) {
+		c.EventsDropped = true
+		return
+	}
+	var events []shard.EpochEvent
+	_, events, c.EventsDropped, _ = ls.m.Events(reg, since)
 	for _, e := range events {
 		if e.Change != shard.ChangeLost {
 			// A migration changed the registration. The client must resync to learn which of its holds this shard still
@@ -128,8 +149,9 @@ func (ls *lessor) acknowledge(it *readItem) {
 	if c.EventsDropped {
 		// This saves the client a round trip to each shard of a migration, which a loaded cluster may not complete
 		// within the lease.
-		c.Inventory = ls.r.ackInventory(it.reg, since)
+		c.Inventory = ls.ackInventory(reg, since)
 	}
-	reply := x.response()
-	reply.Acks = append(reply.Acks, c)
+	if len(events) > 0 || c.Inventory != nil {
+		pool.Charge(x.req.Account, int64(proto.Size(c)+ackEventBytes*len(events)))
+	}
 }

@@ -3,16 +3,20 @@ package worker
 import (
 	"time"
 
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
 // listRetention is the minimum time for which an unused renewal list stays cached. A renewal list (Renew.known) names
-// the registrations that a session renews; later heartbeats refer to it by ID.
-const listRetention = Time(30 * time.Second)
+// the registrations that a session renews; later renewals refer to it by ID.
+const listRetention = 30 * time.Second
 
-// renewal is one heartbeat of one session. It collects the acknowledgements of
+// The memory of an entry of a cached list, and of an ack's event without its strings.
+const listEntryBytes, ackEventBytes = 96, 192
+
+// renewal is one RenewOp of one session. It collects the acknowledgements of
 // this worker's shards into one response.
 type renewal struct {
 	stream  StreamID
@@ -43,7 +47,7 @@ func (x *renewal) markUnchanged(entry int) {
 
 func (x *renewal) flush(out *Output) {
 	if x.reply != nil {
-		out.Replies = append(out.Replies, Reply{Stream: x.stream, Renewed: x.reply})
+		out.Replies = append(out.Replies, Reply{Stream: x.stream, Renewed: x.reply, Account: x.req.Account})
 		x.reply = nil
 	}
 }
@@ -55,42 +59,83 @@ type listKey struct {
 	streamGen uint64
 }
 
-// renewalTable caches each session's renewal list and tracks partly acknowledged
-// renewals. The zero value is ready to use.
-type renewalTable struct {
-	// These two maps hold each session's last Renew that carried a list. Every listRetention, t.recent replaces t.old,
-	// which evicts the lists that were not used in that time.
-	recent, old map[listKey]*nodev1.Renew
-	rotated     Time
-	partial     []*renewal
+// cachedList is a session's last Renew that carried a list.
+type cachedList struct {
+	req    *nodev1.Renew
+	charge charge
 }
 
-// begin starts tracking a heartbeat. It returns nil if req is malformed or refers to a list that is not cached.
+// renewalTable caches each session's renewal list and tracks partly acknowledged renewals.
+type renewalTable struct {
+	*env
+	// Every listRetention, t.recent replaces t.old, which evicts the lists that were not used in that time.
+	recent, old map[listKey]cachedList
+	rotated     Time
+	partial     []*renewal
+
+	listBytes         share.Pool[string]
+	work, detailBytes share.Pool[string] // of this tick
+}
+
+func newRenewalTable(e *env) renewalTable {
+	t, l := renewalTable{env: e, recent: map[listKey]cachedList{}}, &e.cfg.Limits
+	t.work.Capacity, t.listBytes.Capacity = int64(l.TickRenewals), int64(l.RenewalListBytes)
+	t.detailBytes.Capacity = int64(l.AckDetailBytes)
+	return t
+}
+
+// ackBudget returns the pool for the events and inventories in the acks of this tick.
+func (t *renewalTable) ackBudget() *share.Pool[string] { return &t.detailBytes }
+
+// begin starts tracking a renewal. It returns nil if req is malformed, refers to a list that is not cached, or
+// exceeds its account's share of this tick. The gateway repeats a renewal that gets no ack.
 func (t *renewalTable) begin(stream StreamID, req *nodev1.Renew) *renewal {
 	if len(req.SessionId) != len(shard.SessionID{}) {
 		return nil
 	}
-	x := &renewal{stream: stream, session: shard.SessionID(req.SessionId), req: req}
-	key, full := listKey{stream, x.session, req.StreamGen}, req
+	x := &renewal{stream: stream, session: shard.SessionID(req.SessionId), req: req, known: req.Known}
 	if x.abbreviated() {
-		if full = t.recent[key]; full == nil {
-			full = t.old[key]
-		}
+		full := t.use(listKey{stream, x.session, req.StreamGen}).req
 		if full == nil || full.ListId != req.ListId {
 			return nil
 		}
+		x.known = full.Known
 	}
-	if t.recent == nil {
-		t.recent = make(map[listKey]*nodev1.Renew, len(t.old))
+	if !t.work.Take(req.Account, int64(1+len(x.known))) {
+		return nil
 	}
-	t.recent[key], x.known = full, full.Known
 	return x
 }
 
+// use returns a cached list, or the zero value, and postpones its eviction.
+func (t *renewalTable) use(key listKey) cachedList {
+	l, ok := t.recent[key]
+	if !ok {
+		if l, ok = t.old[key]; ok {
+			t.recent[key] = l
+			delete(t.old, key)
+		}
+	}
+	return l
+}
+
+// cache stores the list of a renewal that carries one, unless the account has used its share. The gateway then gets
+// no ack for the next abbreviated renewal, and repeats it in full.
+func (t *renewalTable) cache(x *renewal) {
+	key := listKey{x.stream, x.session, x.req.StreamGen}
+	l := t.use(key)
+	l.charge.release()
+	if l.req = x.req; l.charge.take(&t.listBytes, x.req.Account, requestOverhead+listEntryBytes*len(x.known)) {
+		t.recent[key] = l
+	} else {
+		delete(t.recent, key)
+	}
+}
+
 // done records that one shard has finished with x.
-func (t *renewalTable) done(x *renewal, out *Output) {
+func (t *renewalTable) done(x *renewal) {
 	if x.pending--; x.pending == 0 {
-		x.flush(out)
+		x.flush(t.out)
 	} else if !x.partial {
 		x.partial = true
 		t.partial = append(t.partial, x)
@@ -99,14 +144,19 @@ func (t *renewalTable) done(x *renewal, out *Output) {
 
 // tick sends partial responses, so that a shard without a quorum delays the
 // others by at most one tick.
-func (t *renewalTable) tick(now Time, out *Output) {
+func (t *renewalTable) tick() {
 	for _, x := range t.partial {
 		x.partial = false
-		x.flush(out)
+		x.flush(t.out)
 	}
 	clear(t.partial)
 	t.partial = t.partial[:0]
-	if now-t.rotated >= listRetention {
-		t.recent, t.old, t.rotated = nil, t.recent, now
+	t.work.Clear()
+	t.detailBytes.Clear()
+	if t.now-t.rotated >= listRetention {
+		for _, l := range t.old {
+			l.charge.release()
+		}
+		t.recent, t.old, t.rotated = make(map[listKey]cachedList, len(t.recent)), t.recent, t.now
 	}
 }

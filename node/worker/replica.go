@@ -6,6 +6,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/proto/indexheap"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -14,36 +15,31 @@ import (
 // replica binds a raft group to a shard's state machine. It holds the state that outlives a term of
 // leadership, and implements raftgroup.Host.
 type replica struct {
-	w     *Worker
-	shard shard.ID
-	group *raftgroup.Group
-	// Installing a snapshot replaces sm and m, so they must not be cached.
-	sm stateMachine
-	m  *shard.Machine // the lock table behind sm; nil for the meta shard
+	shardEnv
+	w *Worker
 	// leader is nil unless this replica is the leader. handleReady may replace it.
 	leader *leader
 
 	snapshots snapshotter
 	transfer  transfer
-	// checkpoint is the last lease checkpoint applied.
-	checkpoint leaseCheckpoint
-	// assign is the placement map's assignment for this shard, which the leader of any term must propose.
-	assign *shard.Migration
+	incoming  *RaftMessage // the MsgSnap being stepped
 
-	dirty    bool // in Worker.dirty
-	wakeAt   Time // 0 unless in Worker.timers
-	timerPos int
+	dirty  bool // in Worker.dirty
+	wakeAt Time // 0 unless in Worker.timers
+	indexheap.Slot
 
 	reported LeaderChange
 	// plannedTerm is the latest term for which this replica campaigned because of a transfer or a bootstrap.
-	plannedTerm     uint64
-	leaderlessTicks int
-	commits         commitHistory
-	captures        []*Capture
+	plannedTerm               uint64
+	leaderlessTicks           int
+	drainAttempts, drainTicks int
+	commits                   commitHistory
+	captures                  []*Capture
 }
 
 func newReplica(w *Worker, c *Replica) (r *replica, err error) {
-	r = &replica{w: w, shard: c.Shard}
+	r = &replica{w: w}
+	r.shardEnv = shardEnv{env: &w.env, waker: r, shard: c.Shard}
 	switch {
 	case c.State.Base.Index != 0:
 		r.setMachine(c.Machine, c.Meta)
@@ -59,13 +55,10 @@ func newReplica(w *Worker, c *Replica) (r *replica, err error) {
 	if r.group, err = raftgroup.New(cfg, r, &c.State, c.Peers); err != nil {
 		return nil, err
 	}
-	r.snapshots, r.transfer = snapshotter{w: w, r: r, logBytes: r.group.Log.Bytes}, transfer{w: w, r: r}
+	r.snapshots = snapshotter{shardEnv: &r.shardEnv, logBytes: r.group.Log.Bytes}
+	r.transfer = transfer{shardEnv: &r.shardEnv}
 	return r, nil
 }
-
-func (r *replica) Now() Time { return r.w.now }
-
-func (r *replica) NodeDown(n NodeID) bool { return r.w.downUntil[n] != 0 }
 
 // Wake schedules [replica.run] for this step, or for the next one if no step is running.
 func (r *replica) Wake() {
@@ -78,20 +71,16 @@ func (r *replica) Wake() {
 // yield schedules [replica.run] for the next step, to continue long-running work.
 func (r *replica) yield() { r.w.yielded = append(r.w.yielded, r) }
 
-func (r *replica) Log(level int, msg string, args ...any) {
-	r.w.logs = append(r.w.logs, Log{Level: level, Shard: r.shard, Message: msg, Args: args})
-}
-
 func (r *replica) Persist(a logstore.Append) {
-	r.w.out.Appends = append(r.w.out.Appends, a)
+	r.out.Appends = append(r.out.Appends, a)
 }
 
 func (r *replica) Send(to NodeID, m *raftpb.Message) {
 	out := RaftMessage{Shard: r.shard, Peer: to, Msg: m}
 	if to == 0 {
-		r.w.counters.Misdirected++
+		r.counters.Misdirected++
 	} else if m.GetType() != raftpb.MsgSnap || r.snapshots.attachFile(&out) {
-		r.w.out.Messages = append(r.w.out.Messages, out)
+		r.out.Messages = append(r.out.Messages, out)
 	}
 }
 
@@ -113,7 +102,11 @@ func (w *Worker) receive(m *RaftMessage) bool {
 	delete(w.downUntil, m.Peer)
 	switch m.Msg.GetType() {
 	case raftpb.MsgSnap:
-		r.snapshots.receive(m)
+		r.receiveSnapshot(m)
+	case raftpb.MsgPreVote:
+		if !r.ignoresCandidate(m.Peer) {
+			r.group.Step(m.Msg)
+		}
 	case raftpb.MsgTimeoutNow:
 		// Raft ignores this message while a committed conf change is unapplied.
 		if !r.drainReady() {
@@ -143,10 +136,10 @@ func (r *replica) tick(budget *raftgroup.Budget) {
 	if r.leader != nil {
 		r.leader.tick()
 	}
-	if r.group.Quiescence.Active() && r.w.ticks%quiescentPollTicks != 0 {
+	if r.group.Quiescence.Active() && r.ticks%quiescentPollTicks != 0 {
 		return
 	}
-	r.commits.observe(r.w.now, r.group.Log.Hard.Commit)
+	r.commits.observe(r.now, r.group.Log.Hard.Commit)
 	if !r.dirty && (r.snapshots.due() || r.group.Raft.HasReady()) {
 		r.Wake()
 	}
@@ -168,10 +161,10 @@ func (r *replica) run() {
 		if !rn.HasReady() {
 			break
 		}
-		if r.handleReady(); r.w.failed {
+		if r.handleReady(); r.failed {
 			return
 		}
-		if r.w.budget <= 0 && r.leader == nil && rn.HasReady() {
+		if r.workLeft <= 0 && r.leader == nil && rn.HasReady() {
 			// Continue in the next step, because a follower may have any number of entries to apply. A leader need not
 			// yield: admission control bounds its backlog.
 			r.yield()
@@ -180,8 +173,6 @@ func (r *replica) run() {
 	}
 	wakeAt := r.transfer.deadline
 	if l := r.leader; l != nil {
-		l.reads.serveInventories()
-		l.lists.scan()
 		l.source.scan()
 		wakeAt = earliest(wakeAt, l.nextDeadline())
 		if q := &r.group.Quiescence; q.Active() && !l.idle() {
@@ -189,18 +180,18 @@ func (r *replica) run() {
 		}
 	}
 	r.snapshots.maybeWrite()
-	if wakeAt != 0 && wakeAt <= r.w.now {
-		wakeAt = r.w.now + blockedRetryInterval
+	if wakeAt != 0 && wakeAt <= r.now {
+		wakeAt = r.now + blockedRetryInterval
 	}
-	r.w.timers.set(r, wakeAt)
+	r.setTimer(wakeAt)
 }
 
 // drainReady handles all pending Readys. It returns false if the worker has failed.
 func (r *replica) drainReady() bool {
-	for r.group.Raft.HasReady() && !r.w.failed {
+	for r.group.Raft.HasReady() && !r.failed {
 		r.handleReady()
 	}
-	return !r.w.failed
+	return !r.failed
 }
 
 func (r *replica) handleReady() {
@@ -214,14 +205,17 @@ func (r *replica) handleReady() {
 	for _, m := range rd.Messages {
 		switch m.GetTo() {
 		case raft.LocalAppendThread:
-			r.snapshots.beforeAppend(m)
+			if !raft.IsEmptySnap(m.GetSnapshot()) {
+				r.installSnapshot(m.GetSnapshot().GetMetadata())
+			}
+			r.snapshots.appended(m.GetEntries())
 			g.Append(m)
 		case raft.LocalApplyThread:
 			r.apply(m)
 		default:
 			g.Send(m)
 		}
-		if r.w.failed {
+		if r.failed {
 			return
 		}
 	}
@@ -251,5 +245,5 @@ func (r *replica) reportLeader() {
 			"replica", r.group.ID)
 	}
 	r.reported = now
-	r.w.out.Leaders = append(r.w.out.Leaders, now)
+	r.out.Leaders = append(r.out.Leaders, now)
 }

@@ -1,9 +1,9 @@
 package worker
 
 import (
+	"cmp"
+	"errors"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
@@ -12,27 +12,17 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// Request limits. Gateways enforce them first; the check is repeated here to keep invalid commands out of the
-// log. Durations are in milliseconds and lengths in bytes.
-const (
-	minTTL          = 1_000
-	maxTTL          = 600_000
-	maxWait         = 86_400_000
-	maxLockDelay    = 60_000
-	maxDescribeWait = 30_000
-	maxClient       = 256
-	maxText         = 512
-	maxToken        = 1<<53 - 1
-	maxPermits      = 1 << 20
-	ms              = int64(time.Millisecond)
-)
+const ms = int64(time.Millisecond)
+
+// nanos converts milliseconds. It saturates far above any bound, so that no invalid value can wrap into a valid one.
+func nanos(millis uint64) int64 { return int64(min(millis, 1<<40)) * ms }
 
 // request validates a gateway's request and routes it to its shard.
 func (w *Worker) request(q *arrival) {
 	req := q.Req
 	w.gatewayShed = w.gatewayShed || req.GetShedding()
-	if op, ok := req.GetOp().(*nodev1.Request_Locate); ok {
-		w.locate(q.Stream, req.Id, op.Locate)
+	if _, ok := req.GetOp().(*nodev1.Request_Locate); ok {
+		w.locate(q.Stream, req)
 		return
 	}
 	r := w.lockReplica(shard.ID(req.GetShard()))
@@ -64,12 +54,19 @@ func (w *Worker) request(q *arrival) {
 		r.rejectNotLeader(q.Stream, req.Id)
 		return
 	}
-	if f := r.leader.checkQuotas(&c, req.OverQuota); f != nil {
+	if f := r.leader.checkShortage(req, &c); f != nil {
+		w.reject(q.Stream, req.Id, f, nil)
+		return
+	}
+	if f := r.leader.checkQuotas(&c, req); f != nil {
 		w.counters.QuotaRejected++
 		w.reject(q.Stream, req.Id, f, nil)
 		return
 	}
-	r.leader.proposer.admit(q.Stream, req.Id, &c, w.now-q.at)
+	if r.leader.proposer.admit(q.Stream, req, &c, w.now-q.at) && c.Kind == shard.KindAcquire {
+		r.leader.stats.recordAdmitted(shard.HashName(c.Name))
+		w.counters.Acquires++
+	}
 }
 
 func isRead(req *nodev1.Request) bool {
@@ -81,213 +78,93 @@ func isRead(req *nodev1.Request) bool {
 	return false
 }
 
-// NeedsDiskSpace reports whether a node with a nearly full disk must reject the request. That applies to acquires
-// and to registrations of sessions without state. Existing holds can still be released.
-func NeedsDiskSpace(q *nodev1.Request) bool {
-	r := q.GetRegister()
-	return q.GetAcquire() != nil || r != nil && !r.HasState
-}
-
-// DiskFull returns the failure for a request that is rejected because the disk is nearly full.
-func DiskFull() *lockv1.Failure {
-	return &lockv1.Failure{Code: int32(codes.ResourceExhausted),
-		Message: "the disk of this shard's leader is nearly full; new locks are rejected until space is freed",
-		Detail:  &lockv1.ErrorDetail{Reason: reason.DiskFull, RetryAfterMs: 1000}}
-}
-
-// command turns a request into a state machine command, or rejects it.
+// command turns a request into a valid state machine command, or rejects it. Gateways validate requests first, and
+// explain their rejections in more detail.
 func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
+	var f *lockv1.Failure
 	switch op := req.Op.(type) {
 	case *nodev1.Request_Register:
-		c.Kind, c.Home = shard.KindRegister, op.Register.Home
-		return copyRegister(op.Register, c)
+		c.Kind, c.Root = shard.KindRegister, op.Register.Root
+		f = copyRegister(op.Register, c)
 	case *nodev1.Request_UpdateLinks:
-		return updateLinksCommand(op.UpdateLinks, c)
+		q := op.UpdateLinks
+		c.Kind, c.Registration = shard.KindUpdateLinks, shard.Registration(q.Registration)
+		for _, u := range q.Updates {
+			c.Links = append(c.Links,
+				shard.LinkUpdate{Shard: shard.ID(u.Shard), Op: narrow[shard.LinkOp](u.Op), Version: u.Version})
+		}
+		f = copySession(q.SessionId, c)
 	case *nodev1.Request_Acquire:
-		return acquireCommand(op.Acquire, c)
+		q := op.Acquire
+		c.Kind, c.Name, c.Poll, c.Value = shard.KindAcquire, q.Name, q.Poll, q.Value
+		c.Mode = narrow[shard.Mode](q.Mode)
+		c.Wait, c.LockDelay, c.MinHold = nanos(q.WaitMs), nanos(q.LockDelayMs), nanos(q.MinHoldMs)
+		if c.Mode == shard.Counted {
+			c.Permits, c.Limit = q.Permits, q.Limit
+		}
+		f = copyAcquireID(q.Header, q.Id, c)
 	case *nodev1.Request_Cancel:
 		c.Kind, c.Name = shard.KindCancel, op.Cancel.Name
-		copyHeader(op.Cancel.Header, c)
-		if f := checkRegistration(c); f != nil {
-			return f
-		}
-		if f := checkName(c.Name); f != nil {
-			return f
-		}
-		return acquireID(op.Cancel.Id, c, true)
+		f = copyAcquireID(op.Cancel.Header, op.Cancel.Id, c)
 	case *nodev1.Request_Release:
 		q := op.Release
 		c.Kind, c.Name, c.Token, c.Owner = shard.KindRelease, q.Name, shard.Token(q.Token), shard.Owner(q.Owner)
-		copyHeader(q.Header, c)
-		if q.Token == 0 || q.Token > maxToken {
-			return invalid("token", "must be 1 to 9007199254740991")
-		}
-		if f := checkName(c.Name); f != nil {
-			return f
-		}
-		return acquireID(q.Id, c, false)
+		f = copyAcquireID(q.Header, q.Id, c)
 	case *nodev1.Request_Close:
-		c.Kind = shard.KindClose
-		c.Registration, c.StreamGen = shard.Registration(op.Close.Registration), op.Close.StreamGen
-		switch op.Close.Reason {
-		case lockv1.LostReason_LOST_REASON_REVOKED:
-			c.Reason = shard.ReasonRevoked
-		default:
-			c.Reason = shard.ReasonClosed
+		q := op.Close
+		c.Kind, c.Reason = shard.KindClose, shard.ReasonClosed
+		c.Registration, c.StreamGen = shard.Registration(q.Registration), q.StreamGen
+		if q.Reason == lockv1.LostReason_LOST_REASON_REVOKED {
+			c.Reason, c.Actor, c.Comment = shard.ReasonRevoked, q.Actor, q.Comment
 		}
-		if c.Reason == shard.ReasonRevoked {
-			c.Actor, c.Comment = op.Close.Actor, op.Close.Comment
-			if f := checkAuditFields(c); f != nil {
-				return f
-			}
+		if c.Registration == 0 && q.Register != nil {
+			f = copyRegister(q.Register, c)
 		}
-		if c.Registration == 0 && op.Close.Register != nil {
-			return copyRegister(op.Close.Register, c)
-		}
-		return checkRegistration(c)
 	case *nodev1.Request_ForceRelease:
 		q := op.ForceRelease
 		c.Kind, c.Name, c.Token = shard.KindForceRelease, q.Name, shard.Token(q.Token)
 		c.Actor, c.Comment = q.Actor, q.Reason
-		if q.Token > maxToken {
-			return invalid("token", "must be at most 9007199254740991")
-		}
-		if f := checkAuditFields(c); f != nil {
-			return f
-		}
-		return checkName(c.Name)
 	case *nodev1.Request_SetLimit:
 		c.Kind, c.Name, c.Limit = shard.KindSetLimit, op.SetLimit.Name, op.SetLimit.Limit
-		if c.Limit == 0 || c.Limit > maxPermits {
-			return invalid("limit", "must be 1 to 1048576")
-		}
-		return checkName(c.Name)
+	default:
+		return invalid("op", "must be an operation that this node supports")
 	}
-	return invalid("op", "must be an operation that this node supports")
+	return cmp.Or(f, ruleFailure(c.Validate()))
 }
 
-// checkAuditFields validates the actor and comment of an admin command.
-func checkAuditFields(c *shard.Command) *lockv1.Failure {
-	for _, w := range []struct{ field, text string }{{"actor", c.Actor}, {"reason", c.Comment}} {
-		if !isText(w.text, maxText) {
-			return invalid(w.field, "must be 1 to 512 bytes of UTF-8 without control characters")
-		}
-	}
-	return nil
-}
-
-func acquireCommand(q *nodev1.Acquire, c *shard.Command) *lockv1.Failure {
-	c.Kind, c.Name, c.Mode = shard.KindAcquire, q.Name, shard.Mode(q.Mode)
-	c.Wait, c.LockDelay, c.Poll = int64(q.WaitMs)*ms, int64(q.LockDelayMs)*ms, q.Poll
-	c.Value, c.MinHold = q.Value, int64(q.MinHoldMs)*ms
-	copyHeader(q.Header, c)
-	if f := checkRegistration(c); f != nil {
-		return f
-	}
-	if f := checkName(c.Name); f != nil {
-		return f
-	}
-	switch {
-	case q.Mode == lockv1.Mode_MODE_COUNTED && (q.Limit == 0 || q.Limit > maxPermits):
-		return invalid("limit", "must be 1 to 1048576 in mode counted")
-	case q.Mode == lockv1.Mode_MODE_COUNTED && (q.Permits == 0 || q.Permits > q.Limit):
-		return invalid("permits", "must be 1 to limit")
-	case q.Mode != lockv1.Mode_MODE_COUNTED && (q.Limit != 0 || q.Permits > 1):
-		return invalid("permits", "and limit belong to mode counted")
-	case q.Mode < lockv1.Mode_MODE_EXCLUSIVE || q.Mode > lockv1.Mode_MODE_COUNTED:
-		return invalid("mode", "must be exclusive, shared or counted")
-	case q.WaitMs > maxWait:
-		return invalid("wait_ms", "must be at most 86400000")
-	case q.LockDelayMs > maxLockDelay:
-		return invalid("lock_delay_ms", "must be at most 60000")
-	case len(q.Value) > shard.MaxValue:
-		return invalid("value", "must be at most 1024 bytes")
-	case q.MinHoldMs > uint64(shard.MaxMinHold/ms) || q.MinHoldMs > 0 && c.Mode != shard.Exclusive:
-		return invalid("min_hold_ms", "must be at most 3600000, and belongs to mode exclusive")
-	}
-	if c.Mode == shard.Counted {
-		c.Permits, c.Limit = q.Permits, q.Limit
-	}
-	return acquireID(q.Id, c, true)
-}
-
-func copyHeader(a *nodev1.SessionHeader, c *shard.Command) {
-	c.Registration = shard.Registration(a.GetRegistration())
-	c.StreamGen, c.FirstIncompleteSeq = a.GetStreamGen(), a.GetFirstIncompleteSeq()
-}
-
-func acquireID(id *nodev1.AcquireId, c *shard.Command, required bool) *lockv1.Failure {
-	n := len(id.GetRequestId())
-	switch {
-	case n != 0 && n != len(c.Acquire.RequestID):
+func copyAcquireID(h *nodev1.SessionHeader, id *nodev1.AcquireId, c *shard.Command) *lockv1.Failure {
+	c.Registration = shard.Registration(h.GetRegistration())
+	c.StreamGen, c.FirstIncompleteSeq, c.Acquire.Seq = h.GetStreamGen(), h.GetFirstIncompleteSeq(), id.GetSeq()
+	if n := len(id.GetRequestId()); n != 0 && n != len(c.Acquire.RequestID) {
 		return invalid("request_id", "must be 16 bytes")
-	case n != 0 && id.GetSeq() != 0:
-		return invalid("id", "must have seq or request_id, not both")
-	case n == 0 && id.GetSeq() == 0 && required:
-		return invalid("id", "must have seq or request_id")
 	}
-	c.Acquire.Seq = id.GetSeq()
 	copy(c.Acquire.RequestID[:], id.GetRequestId())
-	if c.Acquire == (shard.AcquireID{}) && required {
-		return invalid("request_id", "must not be all zero")
-	}
 	return nil
 }
 
 func copyRegister(q *nodev1.Register, c *shard.Command) *lockv1.Failure {
-	switch {
-	case len(q.SessionId) != len(c.Session):
-		return invalid("session_id", "must be 16 bytes")
-	case q.TtlMs < minTTL || q.TtlMs > maxTTL:
-		return invalid("ttl_ms", "must be 1000 to 600000")
-	case !isText(q.Client, maxClient):
-		return invalid("client", "must be 1 to 256 bytes of UTF-8 without control characters")
-	}
-	c.Session, c.Client, c.TTL, c.StreamGen = shard.SessionID(q.SessionId), q.Client, int64(q.TtlMs)*ms, q.StreamGen
-	return nil
+	c.Client, c.TTL, c.StreamGen = q.Client, nanos(q.TtlMs), q.StreamGen
+	return copySession(q.SessionId, c)
 }
 
-func checkRegistration(c *shard.Command) *lockv1.Failure {
-	if c.Registration == 0 {
-		return invalid("registration", "must not be 0")
-	}
-	return nil
-}
-
-func checkName(name string) *lockv1.Failure {
-	if err := shard.ValidateName(name); err != nil {
-		f := invalid("name", "must be 1 to 512 bytes of UTF-8 without control characters")
-		f.Message = err.Error()
-		return f
-	}
-	return nil
-}
-
-func isText(s string, limit int) bool {
-	if s == "" || len(s) > limit || !utf8.ValidString(s) {
-		return false
-	}
-	for _, c := range s {
-		if unicode.IsControl(c) {
-			return false
-		}
-	}
-	return true
-}
-
-func updateLinksCommand(q *nodev1.UpdateLinks, c *shard.Command) *lockv1.Failure {
-	if len(q.GetSessionId()) != len(c.Session) {
+func copySession(id []byte, c *shard.Command) *lockv1.Failure {
+	if len(id) != len(c.Session) {
 		return invalid("session_id", "must be 16 bytes")
 	}
-	c.Kind, c.Session = shard.KindUpdateLinks, shard.SessionID(q.SessionId)
-	c.Registration = shard.Registration(q.Registration)
-	for _, u := range q.Updates {
-		if u.Op < nodev1.LinkOp_LINK_OP_ADD || u.Op > nodev1.LinkOp_LINK_OP_REMOVE {
-			return invalid("op", "must be add, activate, deactivate or remove")
-		}
-		c.Links = append(c.Links, shard.LinkUpdate{
-			Shard: shard.ID(u.Shard), Op: shard.LinkOp(u.Op), Version: u.Version,
-		})
-	}
-	return checkRegistration(c)
+	c.Session = shard.SessionID(id)
+	return nil
 }
+
+// ruleFailure converts the result of a validator of package shard.
+func ruleFailure(err error) *lockv1.Failure {
+	rule, ok := errors.AsType[*shard.RuleError](err)
+	if !ok {
+		return nil
+	}
+	f := invalid(rule.Field, rule.Rule)
+	f.Message = err.Error()
+	return f
+}
+
+// narrow converts a protobuf enum so that a value out of range stays invalid.
+func narrow[To ~uint8, From ~int32](v From) To { return To(min(uint32(v), 255)) }

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
@@ -13,7 +14,12 @@ import (
 
 // responder sends command results and state machine events to gateway streams.
 type responder struct {
-	owners
+	*termEnv
+	leases *lessor
+	shares *stateShares
+	stats  *loadStats
+	closed *closedStreams
+
 	// waiters holds the requests that receive the final result of each queued acquire, at most one per stream. The
 	// order of arrival does not tell which stream the client still uses: a request can arrive after its retry.
 	waiters map[waitKey][]waiter
@@ -35,14 +41,22 @@ type waiter struct {
 	since  Time
 }
 
-// respond sends the result of a client command that was proposed at the given time.
-func (rs *responder) respond(o *op, res *shard.Result, proposedAt Time) {
+// EndedWait describes an acquire that has left the queue of a lock, with or without a grant.
+type EndedWait struct {
+	Account shard.Account
+	Name    string
+	// Duration restarts when the leader changes or the gateway's stream closes.
+	Duration time.Duration
+}
+
+// complete sends the result of a client command that was proposed at the given time.
+func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 	if o.kind == shard.KindAcquire && res.Status == shard.StatusNoRegistration {
 		rs.sendAcquire(o.stream, o.id, acquireEnded(o.acq, shard.ReasonRegistrationEnded, nil))
 		return
 	}
 	if res.Status != shard.StatusOK {
-		rs.r.rejectResult(o, res)
+		rs.rejectResult(o, res)
 		return
 	}
 	resp := &nodev1.Response{Id: o.id}
@@ -54,7 +68,7 @@ func (rs *responder) respond(o *op, res *shard.Result, proposedAt Time) {
 	case shard.KindCancel, shard.KindRelease:
 		resp.Result = &nodev1.Response_Done{Done: &nodev1.Done{}}
 	case shard.KindUpdateLinks:
-		left, _ := rs.l.leases.table.Remaining(o.reg, int64(proposedAt))
+		left := rs.leases.remaining(o.reg, proposedAt)
 		resp.Result = &nodev1.Response_UpdateLinks{UpdateLinks: &nodev1.UpdateLinksResult{LeaseMs: uint64(left / ms)}}
 	case shard.KindClose:
 		resp.Result = &nodev1.Response_Close{Close: &nodev1.CloseResult{
@@ -73,16 +87,20 @@ func (rs *responder) respond(o *op, res *shard.Result, proposedAt Time) {
 	case shard.KindAcquire:
 		rs.bindStream(o.reg, o.stream)
 		if res.Activated {
-			rs.l.leases.activate(o.reg, proposedAt)
+			rs.leases.activate(o.reg, proposedAt)
+		}
+		if o.minHold > 0 && res.State == shard.AcquireGranted {
+			account, _ := rs.m.UsageOf(o.reg) // empty if the same entry has closed the session
+			rs.shares.chargeMinHold(cmp.Or(account, o.charge.account), o.minHold)
 		}
 		resp.Result = &nodev1.Response_Acquire{Acquire: rs.trackAcquire(o, res, proposedAt)}
 	}
-	rs.w.respond(o.stream, resp)
+	rs.respond(o.stream, resp)
 }
 
 // bindStream directs the registration's future pushes to s, unless s is closed.
 func (rs *responder) bindStream(reg shard.Registration, s StreamID) {
-	if !rs.w.closed.set[s] {
+	if !rs.closed.set[s] {
 		rs.streams[reg] = s
 	}
 }
@@ -92,17 +110,17 @@ func (rs *responder) bindStream(reg shard.Registration, s StreamID) {
 func (rs *responder) trackAcquire(o *op, res *shard.Result, proposedAt Time) *nodev1.AcquireResult {
 	key := waitKey{o.reg, o.acq}
 	if res.State == shard.AcquireWaiting {
-		rs.l.stats.Waits++
-		rs.w.counters.Waits++
-		if !rs.w.closed.set[o.stream] {
-			w, earlier := waiter{o.stream, o.id, o.name, rs.w.now}, rs.waiters[key]
+		rs.stats.recordQueued()
+		rs.counters.Waits++
+		if !rs.closed.set[o.stream] {
+			w, earlier := waiter{o.stream, o.id, o.name, rs.now}, rs.waiters[key]
 			if len(earlier) > 0 {
 				w.since = earlier[0].since
 			}
 			rs.waiters[key] = append(withoutStream(earlier, o.stream), w)
 		}
 		return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Waiting{Waiting: &lockv1.WaitingEvent{
-			Seq: o.acq.Seq, Position: uint64(max(res.Position, 0)), Shard: uint32(rs.r.shard),
+			Seq: o.acq.Seq, Position: uint64(max(res.Position, 0)), Shard: uint32(rs.shard),
 			Registration: uint64(o.reg), Holders: holders(res.Holders)}}}
 	}
 	delete(rs.waiters, key)
@@ -113,7 +131,7 @@ func (rs *responder) trackAcquire(o *op, res *shard.Result, proposedAt Time) *no
 }
 
 func (rs *responder) sendAcquire(s StreamID, id uint64, res *nodev1.AcquireResult) {
-	rs.w.respond(s, &nodev1.Response{Id: id, Result: &nodev1.Response_Acquire{Acquire: res}})
+	rs.respond(s, &nodev1.Response{Id: id, Result: &nodev1.Response_Acquire{Acquire: res}})
 }
 
 // granted builds a grant with the lease time that remained when its entry was proposed. proposedAt is 0 for another
@@ -125,11 +143,11 @@ func (rs *responder) granted(
 	reg shard.Registration, acq shard.AcquireID, token shard.Token, epoch uint64, proposedAt Time,
 ) *nodev1.AcquireResult {
 	var left int64
-	if proposedAt != 0 && rs.l.leases.table != nil {
-		left, _ = rs.l.leases.table.Remaining(reg, int64(proposedAt))
+	if proposedAt != 0 {
+		left = rs.leases.remaining(reg, proposedAt)
 	}
 	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Granted{Granted: &lockv1.GrantedEvent{
-		Seq: acq.Seq, Token: uint64(token), LeaseMs: uint64(left / ms), Shard: uint32(rs.r.shard),
+		Seq: acq.Seq, Token: uint64(token), LeaseMs: uint64(left / ms), Shard: uint32(rs.shard),
 		Registration: uint64(reg), Epoch: epoch}}}
 }
 
@@ -140,14 +158,17 @@ func acquireEnded(acq shard.AcquireID, reason shard.Reason, hs []shard.HolderVie
 
 // notify delivers a state machine event to the affected waiter or registration.
 func (rs *responder) notify(ev *shard.Event, proposedAt Time) {
-	switch r := rs.r; ev.Kind {
+	switch ev.Kind {
 	case shard.EventGranted:
+		if ev.MinHold > 0 {
+			rs.shares.chargeMinHold(shard.AccountOf(ev.Session, ev.Client).String(), time.Duration(ev.MinHold))
+		}
 		for _, w := range rs.takeWaitersOf(ev) {
 			rs.sendAcquire(w.stream, w.id, rs.granted(ev.Registration, ev.Acquire, ev.Token, ev.Epoch, proposedAt))
 		}
 	case shard.EventWaitEnded:
 		for _, w := range rs.takeWaitersOf(ev) {
-			if place, to := r.m.Locate(ev.Name); place != shard.LocationLocal &&
+			if place, to := rs.m.Locate(ev.Name); place != shard.LocationLocal &&
 				ev.Reason == shard.ReasonRegistrationEnded {
 				// The migration's destination may already have imported the wait, which then continues there.
 				rs.redirect(w, to)
@@ -157,14 +178,14 @@ func (rs *responder) notify(ev *shard.Event, proposedAt Time) {
 		}
 	case shard.EventLost:
 		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_Lost{Lost: &lockv1.LostEvent{
-			Shard: uint32(r.shard), Registration: uint64(ev.Registration), Epoch: ev.Epoch,
+			Shard: uint32(rs.shard), Registration: uint64(ev.Registration), Epoch: ev.Epoch,
 			Hold: &lockv1.LostHold{Name: ev.Name, Token: uint64(ev.Token), Seq: ev.Acquire.Seq,
 				Reason: lostReason(ev.Reason), Actor: ev.Actor, Comment: ev.Comment}}}})
 	case shard.EventRegistrationEnded:
 		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_RegistrationEnded{
-			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: uint32(r.shard),
+			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: uint32(rs.shard),
 				Registration: uint64(ev.Registration), Reason: lostReason(ev.Reason),
-				Actor: ev.Actor, Comment: ev.Comment, MovedToShards: r.successors(ev.Session, ev.Registration)}}})
+				Actor: ev.Actor, Comment: ev.Comment, MovedToShards: rs.successors(ev.Session, ev.Registration)}}})
 		delete(rs.streams, ev.Registration)
 	case shard.EventMoved:
 		if rs.redirected != ev.Selector { // all events of a Purge share one selector
@@ -174,12 +195,12 @@ func (rs *responder) notify(ev *shard.Event, proposedAt Time) {
 			}
 		}
 		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_Moved{Moved: &nodev1.Moved{
-			Shard: uint32(r.shard), Registration: uint64(ev.Registration), ToShard: uint32(ev.Shard)}}})
+			Shard: uint32(rs.shard), Registration: uint64(ev.Registration), ToShard: uint32(ev.Shard)}}})
 	}
 }
 
 func (rs *responder) redirect(w waiter, to shard.ID) {
-	rs.r.rejectResult(&op{stream: w.stream, id: w.id}, &shard.Result{Status: shard.StatusMoved, Shard: to})
+	rs.rejectResult(&op{stream: w.stream, id: w.id}, &shard.Result{Status: shard.StatusMoved, Shard: to})
 }
 
 func withoutStream(ws []waiter, s StreamID) []waiter {
@@ -192,7 +213,13 @@ func (rs *responder) takeWaitersOf(ev *shard.Event) []waiter {
 	ws := rs.waiters[key]
 	if len(ws) > 0 {
 		delete(rs.waiters, key)
-		rs.l.stats.details[ws[0].name].recordWait(rs.w.now - ws[0].since)
+		waited, account := rs.now-ws[0].since, shard.Account{Owner: ev.Session.Owner()}
+		if account.Owner == 0 {
+			reg, _ := rs.m.Get(ev.Registration)
+			account.Client = reg.Client
+		}
+		rs.stats.detail(ws[0].name).recordWait(waited)
+		rs.out.Waits = append(rs.out.Waits, EndedWait{account, ws[0].name, waited})
 	}
 	return ws
 }
@@ -215,14 +242,14 @@ func (rs *responder) takeWaiters(match func(name string) bool) (ws []waiter) {
 func (rs *responder) push(ev *shard.Event, p *nodev1.Push) {
 	if s := rs.streams[ev.Registration]; s != 0 {
 		p.SessionId = bytes.Clone(ev.Session[:])
-		rs.w.out.Replies = append(rs.w.out.Replies, Reply{Stream: s, Push: p})
+		rs.out.Replies = append(rs.out.Replies, Reply{Stream: s, Push: p})
 	}
 }
 
 // failWaiters makes all waiters retry at the next leader.
 func (rs *responder) failWaiters() {
 	for _, w := range rs.takeWaiters(func(string) bool { return true }) {
-		rs.r.failAmbiguous(w.stream, w.id)
+		rs.failAmbiguous(w.stream, w.id)
 	}
 }
 

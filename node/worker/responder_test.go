@@ -70,7 +70,7 @@ func TestStepDownFailsWaiters(t *testing.T) {
 	a.mustAcquire(name)
 	id := s.send(n, b.stream, 1, b.acquireReq(1, name, 60_000))
 	s.run(50 * milli)
-	n.in.Transfers = append(n.in.Transfers, Transfer{ID: 1, Shard: 1, To: s.nodes[int(n.id)%3].id})
+	n.in.Calls = append(n.in.Calls, Call{ID: 1, Shard: 1, TransferTo: s.nodes[int(n.id)%3].id})
 	s.run(second)
 	rs := s.responses[id]
 	if len(rs) != 2 || rs[1].GetFailure().GetDetail().GetReason() != reason.OutcomeUnknown {

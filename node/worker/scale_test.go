@@ -54,7 +54,7 @@ func (s *sim) registerMany(id shard.ID, n int, ttlMS uint64) {
 }
 
 // Ten thousand sessions expire at once. The expiries are spread over bounded entries, so live sessions see
-// little extra latency (trap T29).
+// little extra latency.
 func TestMassExpiry(t *testing.T) {
 	const count = 10_000
 	s := newSim(t, 62, 3, 1, func(s *sim) { s.limits = Limits{ExpirePerEntry: 100} })

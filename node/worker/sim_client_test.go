@@ -23,7 +23,6 @@ type client struct {
 	streamGen uint64
 	sent      map[uint64]Time // renewal number -> when sent
 	epoch     uint64
-	covered   Time // send time of the newest acknowledged renewal
 }
 
 var clientSeq uint64
@@ -110,7 +109,7 @@ func (c *client) release(seq uint64, name string, token uint64) *nodev1.Response
 		Name: name, Token: token}}})
 }
 
-// renew sends one heartbeat to the nodes given, or to all that are up.
+// renew sends one renewal to the nodes given, or to all that are up.
 func (c *client) renew(nodes ...*simNode) uint64 {
 	c.number++
 	c.sent[c.number] = c.s.now
@@ -122,7 +121,8 @@ func (c *client) renew(nodes ...*simNode) uint64 {
 			n.in.Renewals = append(n.in.Renewals, Renewals{Stream: c.stream,
 				Batch: &nodev1.RenewBatch{Renewals: []*nodev1.Renew{{
 					SessionId: c.session[:], Number: c.number, ListId: c.number, StreamGen: c.streamGen,
-					Known: []*lockv1.KnownEpoch{{Shard: uint32(c.shard), Registration: c.reg, Epoch: c.epoch}}}}}})
+					Account: fmt.Sprint(c.stream),
+					Known:   []*lockv1.KnownEpoch{{Shard: uint32(c.shard), Registration: c.reg, Epoch: c.epoch}}}}}})
 		}
 	}
 	return c.number

@@ -6,6 +6,8 @@ import (
 
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/raftgroup"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -103,9 +105,9 @@ func (m *move) act() bool {
 		}
 		m.step = moveLearner
 	}
-	if a, ok := s.membersSet[m.requestID]; ok && m.requestID != 0 {
+	if a, ok := s.results[m.requestID]; ok && m.requestID != 0 {
 		m.requestID = 0
-		m.handleResponse(&a)
+		m.handleResponse(a.Members)
 	}
 	if m.requestID != 0 && s.now-m.requestedAt < 2*second || s.now-m.requestedAt < 20*milli {
 		return false
@@ -118,26 +120,34 @@ func (m *move) act() bool {
 
 func (s *sim) setMembers(n *simNode, id shard.ID, target []Peer) uint64 {
 	s.nextID++
-	q := SetMembers{ID: s.nextID, Shard: id, Members: target}
+	var configuration uint64
 	if r := n.w.byShard[id]; r != nil {
-		q.Configuration = raftgroup.Fingerprint(r.group.Log.Conf)
+		configuration = raftgroup.Fingerprint(r.group.Log.Conf)
 	}
-	n.in.SetMembers = append(n.in.SetMembers, q)
+	n.in.Calls = append(n.in.Calls, Call{ID: s.nextID, Shard: id, SetMembers: membersRequest(target, configuration)})
 	return s.nextID
 }
 
-func (m *move) handleResponse(a *MembersSet) {
+func membersRequest(target []Peer, configuration uint64) *nodev1.SetMembersRequest {
+	q := &nodev1.SetMembersRequest{Configuration: configuration}
+	for _, p := range target {
+		q.Members = append(q.Members, &placementv1.Replica{Id: p.Replica, Node: uint64(p.Node), Learner: p.Learner})
+	}
+	return q
+}
+
+func (m *move) handleResponse(a *nodev1.SetMembersResponse) {
 	s := m.s
-	if a.Err != nil {
+	if a == nil {
 		return
 	}
-	m.rejected = a.Rejected
-	if !a.Settled {
-		if a.Rejected != "" && a.Leader == m.from.Node && !a.Joint {
+	m.rejected = a.RejectReason
+	if !a.Converged {
+		if a.RejectReason != "" && NodeID(a.LeaderNode) == m.from.Node && !a.Joint {
 			for _, p := range a.Members { // the leader must transfer leadership before its removal
-				if n := s.nodes[a.Leader-1]; p.Voter && p.Node != a.Leader && n.up {
+				if n := s.nodes[a.LeaderNode-1]; p.Voter && p.Node != a.LeaderNode && n.up {
 					s.nextID++
-					n.in.Transfers = append(n.in.Transfers, Transfer{ID: s.nextID, Shard: m.id, To: p.Node})
+					n.in.Calls = append(n.in.Calls, Call{ID: s.nextID, Shard: m.id, TransferTo: NodeID(p.Node)})
 					if s.rng.IntN(2) == 0 {
 						break
 					}
@@ -148,8 +158,8 @@ func (m *move) handleResponse(a *MembersSet) {
 	}
 	switch m.step {
 	case moveLearner:
-		i := slices.IndexFunc(a.Members, func(x Member) bool { return x.Replica == m.to.Replica })
-		if m.to.Replica != 0 && !a.Members[i].CaughtUp() {
+		i := slices.IndexFunc(a.Members, func(x *nodev1.MemberStatus) bool { return x.Replica == m.to.Replica })
+		if m.to.Replica != 0 && !caughtUp(a.Members[i]) {
 			return
 		}
 	case moveSwap:
@@ -161,6 +171,10 @@ func (m *move) handleResponse(a *MembersSet) {
 	if m.step == moveRemove && m.from.Replica == 0 {
 		m.step = moveDone
 	}
+}
+
+func caughtUp(m *nodev1.MemberStatus) bool {
+	return Member{Replicating: m.Replicating, Active: m.Active, Lag: m.LagEntries}.CaughtUp()
 }
 
 // finish runs the move to completion.

@@ -5,17 +5,22 @@ import (
 	"math"
 	"slices"
 
+	"github.com/mortise-lock/mortise/placement"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
+
+// The IDs of DriveMigration calls and of delivered steps start here, above those of other calls.
+const firstDriveID, firstStepID = 1 << 50, 1 << 60
 
 // stepNetwork delivers migration steps and their responses, with loss, delay and duplication.
 type stepNetwork struct {
 	pending []delivery
 	from    map[uint64]sender // by the id that a step has at its destination
 	nextID  uint64
-	moved   map[uint64]MigrationProgress
 	// lose reports whether to drop a step (resp is nil) or its response.
-	lose func(st *MigrationStep, resp *MigrationStepDone) bool
+	lose func(st *Call, resp *CallResult) bool
 	// sent counts the steps sent, by kind.
 	sent map[shard.Kind]int
 	// extraDelay is added to the one-way latency.
@@ -30,7 +35,7 @@ type delivery struct {
 type sender struct {
 	n    *simNode
 	w    *Worker // identifies the process, which may have restarted since
-	step MigrationStep
+	step Call
 }
 
 func (m *stepNetwork) after(s *sim, d Time, do func()) {
@@ -53,16 +58,13 @@ func (m *stepNetwork) delay(s *sim) Time {
 	return m.extraDelay + milli/5 + Time(s.rng.Int64N(int64(s.delayMax)))
 }
 
-// take collects the migration steps and responses in a worker's output.
+// take collects the migration steps and the results of calls in a worker's output.
 func (m *stepNetwork) take(s *sim, n *simNode, o *Output) {
 	if m.from == nil {
-		m.from, m.moved, m.sent = map[uint64]sender{}, map[uint64]MigrationProgress{}, map[shard.Kind]int{}
-	}
-	for _, a := range o.MigrationProgress {
-		m.moved[a.ID] = a
+		m.from, m.sent = map[uint64]sender{}, map[shard.Kind]int{}
 	}
 	for _, st := range o.MigrationSteps {
-		m.sent[st.Kind]++
+		m.sent[st.Step.Kind]++
 		for {
 			if s.rng.Float64() >= s.drop && (m.lose == nil || !m.lose(&st, nil)) {
 				m.after(s, m.delay(s), func() { m.arrive(s, sender{n, n.w, st}, 3) })
@@ -72,7 +74,11 @@ func (m *stepNetwork) take(s *sim, n *simNode, o *Output) {
 			}
 		}
 	}
-	for _, d := range o.MigrationStepsDone {
+	for _, d := range o.Results {
+		if d.ID < firstStepID {
+			s.results[d.ID] = d
+			continue
+		}
 		from, ok := m.from[d.ID]
 		if !ok {
 			s.t.Fatalf("node %d responded to an unknown step: %+v", n.id, d)
@@ -82,16 +88,16 @@ func (m *stepNetwork) take(s *sim, n *simNode, o *Output) {
 		if s.isCut(n.id, from.n.id) || s.rng.Float64() < s.drop || m.lose != nil && m.lose(&from.step, &d) {
 			continue
 		}
-		if d.Err == nil && d.Result.Migration == nil {
+		if d.Err == nil && d.Step.Migration == nil {
 			s.t.Fatalf("a response without a migration: %+v", d)
 		}
 		m.after(s, m.delay(s), func() { m.respond(from, d) })
 	}
 }
 
-func (m *stepNetwork) respond(from sender, d MigrationStepDone) {
+func (m *stepNetwork) respond(from sender, d CallResult) {
 	if from.n.up && from.n.w == from.w {
-		from.n.in.MigrationStepsDone = append(from.n.in.MigrationStepsDone, d)
+		from.n.in.StepResults = append(from.n.in.StepResults, d)
 	}
 }
 
@@ -100,56 +106,71 @@ func (m *stepNetwork) arrive(s *sim, from sender, tries int) {
 	n := s.leader(from.step.Shard)
 	if n == nil || s.isCut(from.n.id, n.id) {
 		if tries == 0 {
-			m.respond(from, MigrationStepDone{ID: from.step.ID, Err: errors.New("no leader")})
+			m.respond(from, CallResult{ID: from.step.ID, Err: errors.New("no leader")})
 			return
 		}
 		m.after(s, 20*milli, func() { m.arrive(s, from, tries-1) })
 		return
 	}
 	m.nextID++
-	m.from[m.nextID] = from
 	st := from.step
-	st.ID = m.nextID
-	n.in.MigrationSteps = append(n.in.MigrationSteps, st)
+	st.ID = firstStepID + m.nextID
+	m.from[st.ID] = from
+	n.in.Calls = append(n.in.Calls, st)
 }
 
 // migrationDriver requests a migration in the same way as the placement driver.
 type migrationDriver struct {
 	s           *sim
 	from        shard.ID
-	q           DriveMigration
+	q           migrationRequest
 	requestedAt Time
 	ids         []uint64
-	last        MigrationProgress
+	last        *nodev1.DriveMigrationResponse
 }
 
-var lastDriveID uint64
+var lastDriveID uint64 = firstDriveID
+
+// call returns the call with which the placement driver requests the migration.
+func (q migrationRequest) call(id uint64, from shard.ID) Call {
+	m := &placementv1.Migration{
+		Id: q.Migration, FromShard: uint32(from), ToShard: uint32(q.To), Names: placement.EncodeSelectors(q.Names),
+	}
+	if q.Remote {
+		m.Kind = placementv1.MigrationKind_MIGRATION_KIND_HOME
+	}
+	if q.Stop {
+		m.CancelReason = "stop"
+	}
+	return Call{ID: id, Shard: from, DriveMigration: m}
+}
 
 func (s *sim) migrate(migration uint64, from, to shard.ID, names ...shard.Selector) *migrationDriver {
 	return &migrationDriver{
-		s: s, from: from, q: DriveMigration{Shard: from, Migration: migration, To: to, Names: names},
+		s: s, from: from, q: migrationRequest{Migration: migration, To: to, Names: names},
+		last: new(nodev1.DriveMigrationResponse),
 	}
 }
 
 // act repeats the request every 100 ms and reports whether the migration has completed.
 func (m *migrationDriver) act() bool {
 	for _, id := range m.ids {
-		if a, ok := m.s.stepNet.moved[id]; ok && a.Err == nil {
-			if len(m.last.Moved) > 0 && !covered(a.Moved, m.last.Moved) && a.Term >= m.last.Term {
+		if a := m.s.results[id].Migration; a != nil {
+			if !covered(placement.DecodeSelectors(a.Moved), placement.DecodeSelectors(m.last.Moved)) &&
+				a.Term >= m.last.Term {
 				m.s.t.Fatalf("the migrated set shrank from %v to %v", m.last.Moved, a.Moved)
 			}
 			m.last = a
 		}
-		delete(m.s.stepNet.moved, id)
+		delete(m.s.results, id)
 	}
 	if m.last.Completed {
 		return true
 	}
 	if n := m.s.leader(m.from); n != nil && m.s.now-m.requestedAt >= 100*milli {
 		lastDriveID++
-		q := m.q
-		q.ID = lastDriveID
-		n.in.DriveMigration = append(n.in.DriveMigration, q)
+		q := m.q.call(lastDriveID, m.from)
+		n.in.Calls = append(n.in.Calls, q)
 		m.requestedAt, m.ids = m.s.now, append(m.ids, q.ID)
 		m.ids = m.ids[max(len(m.ids)-3, 0):]
 	}

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	milli  = Time(time.Millisecond)
+	milli  = time.Millisecond
 	second = 1000 * milli
 	// startIndex and startTerm are those of the snapshot that replicas begin with.
 	startIndex, startTerm = 10, 5
@@ -49,8 +49,7 @@ type sim struct {
 	limits      Limits
 	shardLimits shard.Limits
 	debugLog    bool
-	transfers   map[uint64]TransferDone
-	proposed    map[uint64]MapProposed
+	results     map[uint64]CallResult
 	snapshotOK  func(to NodeID) bool
 	// snapshotTravel is the time that sending a snapshot takes.
 	snapshotTravel Time
@@ -59,13 +58,13 @@ type sim struct {
 	// snapshotTime is the longest time that a snapshot takes to be written.
 	snapshotTime Time
 	diskFull     bool // snapshots can't be written
+	lowOnMemory  map[NodeID]MemoryShortage
 
 	// spare is the number of nodes, the last in the cluster, that start without replicas.
 	spare int
 	// placed is the newest placement map.
 	placed      *Placement
 	nextReplica uint64
-	membersSet  map[uint64]MembersSet
 
 	stepNet           stepNetwork
 	bootstrapReplicas map[shard.ID]uint64
@@ -144,9 +143,8 @@ func newSim(t testing.TB, seed uint64, nodes, shards int, opts ...func(*sim)) *s
 		cryptotest.SetGlobalRandom(t, seed) // raft's election jitter
 	}
 	s := &sim{t: t, rng: rand.New(rand.NewPCG(seed, 7)), now: second, delayMax: 1 * milli, cut: map[[2]NodeID]bool{},
-		responses: map[uint64][]*nodev1.Response{}, transfers: map[uint64]TransferDone{},
-		proposed:   map[uint64]MapProposed{},
-		membersSet: map[uint64]MembersSet{}, placed: &Placement{Generation: 1}, nextReplica: 1 << 20}
+		responses: map[uint64][]*nodev1.Response{}, results: map[uint64]CallResult{},
+		placed: &Placement{Generation: 1}, nextReplica: 1 << 20}
 	for i := range shards {
 		s.shards = append(s.shards, shard.ID(i+1))
 	}
@@ -473,16 +471,15 @@ func (n *simNode) advance() {
 func (n *simNode) pending() bool {
 	i := &n.in
 	return len(i.Messages)+i.Ticks+len(i.Requests)+len(i.Renewals)+len(i.Synced)+len(i.StreamsClosed)+
-		len(i.SnapshotsSent)+
-		len(i.SnapshotsWritten)+len(i.PeersDown)+len(i.Unreachable)+len(i.Transfers)+len(i.MapProposals)+
-		len(i.SetMembers)+
-		len(i.DriveMigration)+len(i.MigrationSteps)+len(i.MigrationStepsDone) > 0 || i.ProcessPause > 0 ||
+		len(i.SnapshotsSent)+len(i.SnapshotsWritten)+len(i.PeersDown)+len(i.Unreachable)+len(i.Calls)+
+		len(i.StepResults) > 0 || i.ProcessPause > 0 ||
 		i.Placement != nil
 }
 
 func (n *simNode) step() {
 	s := n.s
 	n.in.Now, n.in.WallMS = s.now, int64(s.now/milli)
+	n.in.LowOnMemory = s.lowOnMemory
 	n.w.Step(&n.in, &n.out)
 	if s.trace != nil {
 		s.trace(n, &n.in, &n.out)
@@ -500,7 +497,7 @@ func (n *simNode) step() {
 	}
 	for _, sn := range o.Snapshots {
 		var b bytes.Buffer
-		size, err := sn.Snapshot.WriteSnapshot(&b)
+		size, err := sn.Snapshot.WriteTo(&b)
 		sn.Snapshot.Close()
 		if err != nil {
 			s.t.Fatal(err)
@@ -517,15 +514,6 @@ func (n *simNode) step() {
 	}
 	for _, f := range o.RemoveFiles {
 		delete(n.files, f)
-	}
-	for _, t := range o.Transfers {
-		s.transfers[t.ID] = t
-	}
-	for _, p := range o.MapProposed {
-		s.proposed[p.ID] = p
-	}
-	for _, m := range o.MembersSet {
-		s.membersSet[m.ID] = m
 	}
 	s.stepNet.take(s, n, o)
 	if o.Map != nil {

@@ -2,7 +2,7 @@ package worker
 
 import "testing"
 
-// A follower behind the compacted log gets a snapshot, even if the first attempts fail (trap T24).
+// A follower behind the compacted log gets a snapshot, even if the first attempts fail.
 func TestSnapshotCatchUp(t *testing.T) {
 	fails := 3
 	s := newSim(t, 11, 3, 1, func(s *sim) {
@@ -33,7 +33,7 @@ func TestSnapshotCatchUp(t *testing.T) {
 }
 
 // Compaction retains the entries after a snapshot that is being sent. Otherwise, under load, every slow
-// snapshot would be obsolete on arrival (trap T43).
+// snapshot would be obsolete on arrival.
 func TestSlowSnapshot(t *testing.T) {
 	s := newSim(t, 61, 3, 1, func(s *sim) {
 		s.policy = SnapshotPolicy{Entries: 20, KeepEntries: 2}

@@ -18,7 +18,7 @@ type stateMachine interface {
 	Time() shard.LeaderTime
 	// Registrations iterates over the live registrations.
 	Registrations(yield func(shard.RegistrationView) bool)
-	snapshot() snapshotWriter
+	snapshot() MachineSnapshot
 	// propose encodes the queued commands as entries and proposes them.
 	propose(*proposer)
 	// apply applies a committed entry and, on the leader, responds to its commands. data is nil for a conf change.
@@ -38,7 +38,7 @@ func (r *replica) setMachine(locks *shard.Machine, meta *placement.Machine) {
 func (r *replica) apply(m *raftpb.Message) {
 	for _, e := range m.GetEntries() {
 		if err := r.applyEntry(e); err != nil {
-			r.w.fatal(fmt.Errorf("shard %d replica %d can't apply entry %d of term %d: %w",
+			r.fatal(fmt.Errorf("shard %d replica %d can't apply entry %d of term %d: %w",
 				r.shard, r.group.ID, e.GetIndex(), e.GetTerm(), err))
 			return
 		}
@@ -61,14 +61,14 @@ func (r *replica) applyEntry(e *raftpb.Entry) error {
 	default:
 		return fmt.Errorf("unknown entry type %d", e.GetType())
 	}
-	r.w.counters.AppliedEntries++
-	r.w.counters.AppliedBytes += uint64(len(data))
+	r.counters.AppliedEntries++
+	r.counters.AppliedBytes += uint64(len(data))
 	if r.leader != nil && r.leader.raft.ResolveConfChange(e.GetIndex()) {
 		if e.GetType() == raftpb.EntryNormal {
-			r.w.counters.MembersRejected++
+			r.counters.MembersRejected++
 			r.Log(raftgroup.LevelWarn, "raft rejected a conf change; it must be retried", "index", e.GetIndex())
 		} else {
-			r.w.counters.MembersChanged++
+			r.counters.MembersChanged++
 		}
 	}
 	return r.sm.apply(r, e, data)
@@ -76,16 +76,16 @@ func (r *replica) applyEntry(e *raftpb.Entry) error {
 
 type lockMachine struct{ *shard.Machine }
 
-func (m lockMachine) snapshot() snapshotWriter { return snapshotWriter{m.Snapshot()} }
-func (lockMachine) propose(p *proposer)        { p.proposeBatches() }
+func (m lockMachine) snapshot() MachineSnapshot { return m.Snapshot() }
+func (lockMachine) propose(p *proposer)         { p.proposeBatches() }
 
 func (m lockMachine) apply(r *replica, e *raftpb.Entry, data []byte) error {
-	out := &r.w.applyResult
+	out := &r.applyResult
 	if err := m.Apply(e.GetIndex(), e.GetTerm(), data, out); err != nil {
 		return err
 	}
-	r.w.counters.AppliedCommands += uint64(len(out.Results))
-	r.w.budget -= len(out.Results)
+	r.counters.AppliedCommands += uint64(len(out.Results))
+	r.workLeft -= len(out.Results)
 	// Responses read the lease table, so it is updated for all events first.
 	for i := range out.Events {
 		ev := &out.Events[i]
@@ -95,10 +95,10 @@ func (m lockMachine) apply(r *replica, e *raftpb.Entry, data []byte) error {
 		case shard.EventRegistrationEnded:
 			r.w.sessions.remove(r, ev.Session, ev.Registration)
 			if r.leader != nil && ev.Reason == shard.ReasonExpired {
-				r.w.counters.Expired++
+				r.counters.Expired++
 			}
 		case shard.EventLeaseCheckpoint:
-			r.checkpoint = leaseCheckpoint{index: e.GetIndex(), remaining: slices.Clone(ev.LeaseCheckpoint)}
+			r.lastCheckpoint = leaseCheckpoint{index: e.GetIndex(), remaining: slices.Clone(ev.LeaseCheckpoint)}
 		}
 		if r.readyLeader() {
 			r.leader.leases.observe(ev)

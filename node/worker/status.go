@@ -33,8 +33,6 @@ type Status struct {
 	Pending                int // entries in flight
 	Queued                 int // commands not yet proposed
 	Waiters                int // requests that await a grant
-	// StalledNS is how long the oldest append has waited for its sync.
-	StalledNS int64
 	// PastCommit is an earlier commit index, whose age is about one to two times CommitSampleInterval. It is 0 just
 	// after a start.
 	PastCommit uint64
@@ -52,7 +50,7 @@ type commitHistory struct {
 }
 
 func (h *commitHistory) observe(now Time, commit uint64) {
-	if time.Duration(now-h.sampled) >= CommitSampleInterval {
+	if now-h.sampled >= CommitSampleInterval {
 		*h = commitHistory{past: h.recent, recent: commit, sampled: now}
 	}
 }
@@ -75,7 +73,7 @@ func (w *Worker) Status(id shard.ID) (Status, bool) {
 	s := Status{Shard: id, Replica: r.group.ID, Term: r.group.Term, Leader: r.group.LeaderNode(),
 		Ready: r.readyLeader(), Quiescent: r.group.Quiescence.Active(), Commit: r.group.Log.Hard.Commit,
 		Applied: r.sm.Applied(), LastIndex: r.group.Log.Last(), LogBytes: r.group.Log.Bytes,
-		Queued: len(r.transfer.parked), PastCommit: r.commits.past, StalledNS: int64(r.group.SyncDelay())}
+		Queued: len(r.transfer.parked), PastCommit: r.commits.past}
 	if l := r.leader; l != nil {
 		s.Pending, s.Queued, s.Waiters = len(l.proposer.inflight), len(l.proposer.queue), len(l.responder.waiters)
 		s.Acquires = l.stats.Acquires
@@ -135,7 +133,9 @@ func (w *Worker) Counters() Counters { return w.counters }
 func (w *Worker) Sessions() int { return len(w.sessions) }
 
 // FastLocks returns the number and the memory of the fast locks in the shards led here.
-func (w *Worker) FastLocks() (locks, bytes int) { return w.fastBudget.Locks, w.fastBudget.Bytes }
+func (w *Worker) FastLocks() (locks, bytes int) {
+	return w.fastBudget.Locks, int(w.fastBudget.Bytes.Used())
+}
 
 // Hash returns a replica's applied index and the hash of its state. It takes time linear in the size of the state.
 func (w *Worker) Hash(id shard.ID) (applied, hash uint64, ok bool) {

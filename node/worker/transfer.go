@@ -12,18 +12,25 @@ const transferInProgress = "a leadership transfer is in progress"
 // as its last entry, waits for the target to catch up, and starts raft's transfer. Commands that arrive
 // meanwhile stay queued. A transfer outlives the term, because it ends only when the new leader is known.
 type transfer struct {
-	w *Worker
-	r *replica
+	*shardEnv
+	from transferor // nil unless a transfer is active and has not deposed the leader yet
 
 	phase    transferPhase
-	id       uint64 // of the Transfer request; 0 for a drain
+	id       uint64 // of the Call; 0 for a handover
 	target   uint64 // replica ID
 	deadline Time   // of the current phase; 0 when idle
 	// parked is the former leader's command queue. Its rejection waits for the election, so that it can carry
 	// a leader hint.
 	parked []queued
+}
 
-	drainAttempts, drainTicks int
+// transferor is the leader whose term a transfer ends.
+type transferor interface {
+	// caughtUp reports whether all proposals have applied and have reached the target.
+	caughtUp(target uint64) bool
+	// transferring reports whether raft's transfer is in progress.
+	transferring() bool
+	transferAborted()
 }
 
 type transferPhase uint8
@@ -36,59 +43,77 @@ const (
 )
 
 // requestTransfer starts a transfer, or responds immediately if it is unnecessary or impossible.
-func (w *Worker) requestTransfer(q *Transfer) {
-	done := TransferDone{ID: q.ID, Err: ErrNotLeader}
-	if r := w.byShard[q.Shard]; r != nil {
-		done.Leader = r.group.LeaderNode()
-		switch i := slices.IndexFunc(r.group.Peers, func(p Peer) bool { return p.Node == q.To }); {
-		case done.Leader == q.To && q.To != 0:
-			done.Err = nil
-		case !r.readyLeader():
-		case r.transfer.busy():
-			done.Err = ErrTransferBusy
-		case i < 0:
-			done.Err = ErrTransferTarget
-		default:
-			if done.Err = r.transfer.start(q.ID, r.group.Peers[i].Replica); done.Err == nil {
-				return
-			}
+func (w *Worker) requestTransfer(r *replica, q *Call) {
+	done := CallResult{ID: q.ID, Leader: r.group.LeaderNode()}
+	switch i := slices.IndexFunc(r.group.Peers, func(p Peer) bool { return p.Node == q.TransferTo }); {
+	case done.Leader == q.TransferTo && q.TransferTo != 0:
+	case !r.readyLeader():
+		done.Err = ErrNotLeader
+	case r.leader.transferBusy():
+		done.Err = ErrTransferBusy
+	case i < 0:
+		done.Err = ErrTransferTarget
+	case r.leader.unfitTarget(q.TransferTo):
+		done.Err = ErrTransferImpaired
+	default:
+		if done.Err = r.leader.startTransfer(q.ID, r.group.Peers[i].Replica); done.Err == nil {
+			return
 		}
 	}
-	w.out.Transfers = append(w.out.Transfers, done)
+	w.out.complete(done)
 }
 
 func (t *transfer) active() bool { return t.phase != transferIdle }
 
-// busy reports whether the leader cannot start a transfer now.
-func (t *transfer) busy() bool { return t.r.leader.leaving() || t.r.leader.raft.ConfChangePending() }
+// transferBusy reports whether the leader cannot start a transfer now.
+func (l *leader) transferBusy() bool { return l.leaving() || l.raft.ConfChangePending() }
 
-// start begins a transfer from a ready leader to the target replica.
-func (t *transfer) start(id, target uint64) error {
-	l := t.r.leader
+// startTransfer begins a transfer from a ready leader to the target replica.
+func (l *leader) startTransfer(id, target uint64) error {
 	if !l.raft.CanTransferTo(target) {
 		return ErrTransferTarget
 	}
 	if l.servesLocks() && !l.leases.proposeCheckpoint() {
 		return ErrOverloaded
 	}
-	t.phase, t.id, t.target, t.deadline = transferCatchUp, id, target, t.w.now+t.r.group.ElectionTimeout()
-	t.r.Wake()
+	l.transfer.start(l, id, target)
 	return nil
+}
+
+func (l *leader) caughtUp(target uint64) bool {
+	if len(l.proposer.inflight) > 0 || l.sm.Applied() < l.raft.LastIndex {
+		return false
+	}
+	match, replicating := l.raft.Progress(target)
+	return replicating && match == l.raft.LastIndex
+}
+
+func (l *leader) transferring() bool { return l.raft.Transferring() }
+
+// transferAborted forces an entry after the lease checkpoint, which invalidates the checkpoint for later leaders (W7)
+// and unblocks renewals (W6).
+func (l *leader) transferAborted() {
+	if l.leases.barrier != 0 {
+		l.proposer.requireEntry()
+	}
+}
+
+func (t *transfer) start(from transferor, id, target uint64) {
+	t.from, t.phase, t.id, t.target, t.deadline = from, transferCatchUp, id, target, t.now+t.group.ElectionTimeout()
+	t.Wake()
 }
 
 // advance starts raft's transfer once the target has caught up, and handles timeouts.
 func (t *transfer) advance() {
-	l, now, tick := t.r.leader, t.w.now, Time(t.w.cfg.Tick)
+	now, tick := t.now, t.cfg.Tick
 	switch timedOut := now >= t.deadline; {
 	case t.phase == transferCatchUp && timedOut:
 		t.abort(ErrTransferTarget)
-	case t.phase == transferCatchUp && len(l.proposer.inflight) == 0 && t.r.sm.Applied() >= l.raft.LastIndex:
-		if match, replicating := l.raft.Progress(t.target); replicating && match == l.raft.LastIndex {
-			// Raft aborts a transfer after one election timeout, which it counts in ticks.
-			t.phase, t.deadline = transferStarted, now+t.r.group.ElectionTimeout()+2*tick
-			t.r.group.Raft.TransferLeader(t.target)
-		}
-	case t.phase == transferStarted && timedOut && l.raft.Transferring():
+	case t.phase == transferCatchUp && t.from.caughtUp(t.target):
+		// Raft aborts a transfer after one election timeout, which it counts in ticks.
+		t.phase, t.deadline = transferStarted, now+t.group.ElectionTimeout()+2*tick
+		t.group.Raft.TransferLeader(t.target)
+	case t.phase == transferStarted && timedOut && t.from.transferring():
 		t.deadline = now + tick
 	case t.phase == transferStarted && timedOut:
 		t.abort(ErrTransferFailed)
@@ -97,35 +122,34 @@ func (t *transfer) advance() {
 	}
 }
 
-// abort ends a transfer while this replica is still the leader. It forces an entry after the lease
-// checkpoint, which invalidates the checkpoint for later leaders (W7) and unblocks renewals (W6).
+// abort ends a transfer while this replica is still the leader.
 func (t *transfer) abort(err error) {
-	t.finish(t.w.cfg.Node, err)
-	t.r.leader.proposer.needEntry = t.r.leader.leases.barrier != 0
+	t.from.transferAborted()
+	t.finish(t.cfg.Node, err)
 }
 
 // finish reports the result and rejects the parked commands. It does nothing if no transfer is active.
 func (t *transfer) finish(leader NodeID, err error) {
 	if t.id != 0 {
-		t.w.out.Transfers = append(t.w.out.Transfers, TransferDone{ID: t.id, Leader: leader, Err: err})
+		t.out.complete(CallResult{ID: t.id, Leader: leader, Err: err})
 	}
-	t.r.rejectQueued(t.parked)
-	t.phase, t.id, t.deadline, t.parked = transferIdle, 0, 0, nil
+	t.rejectQueued(t.parked)
+	t.from, t.phase, t.id, t.deadline, t.parked = nil, transferIdle, 0, 0, nil
 }
 
 // steppedDown takes the former leader's command queue. It parks the queue during a transfer and rejects it otherwise.
 func (t *transfer) steppedDown(queue []queued) {
 	if !t.active() {
-		t.r.rejectQueued(queue)
+		t.rejectQueued(queue)
 		return
 	}
-	t.phase, t.deadline, t.parked = transferSteppedDown, t.w.now+3*t.r.group.ElectionTimeout(), queue
+	t.from, t.phase, t.deadline, t.parked = nil, transferSteppedDown, t.now+3*t.group.ElectionTimeout(), queue
 	t.observeLeader()
 }
 
 // observeLeader finishes the transfer if this replica has stepped down and knows the new leader.
 func (t *transfer) observeLeader() {
-	switch g := t.r.group; {
+	switch g := t.group; {
 	case t.phase != transferSteppedDown || g.Lead == raft.None:
 	case g.Lead == t.target:
 		t.finish(g.LeaderNode(), nil)

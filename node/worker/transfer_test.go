@@ -2,7 +2,7 @@ package worker
 
 import "testing"
 
-// Repeated leadership transfers neither keep a dead session alive (trap T10) nor expire a live one.
+// Repeated leadership transfers neither keep a dead session alive nor expire a live one.
 func TestTransfersDoNotExtendLeases(t *testing.T) {
 	s := newSim(t, 7, 3, 1)
 	s.waitLeader(1)
@@ -17,9 +17,9 @@ func TestTransfersDoNotExtendLeases(t *testing.T) {
 		n := s.waitLeader(1)
 		to := NodeID(uint64(n.id)%3 + 1)
 		id++
-		n.in.Transfers = append(n.in.Transfers, Transfer{ID: id, Shard: 1, To: to})
-		s.until(5*second, "the end of the transfer", func() bool { _, ok := s.transfers[id]; return ok })
-		if tr := s.transfers[id]; tr.Err != nil || tr.Leader != to {
+		n.in.Calls = append(n.in.Calls, Call{ID: id, Shard: 1, TransferTo: to})
+		s.until(5*second, "the end of the transfer", func() bool { _, ok := s.results[id]; return ok })
+		if tr := s.results[id]; tr.Err != nil || tr.Leader != to {
 			t.Fatalf("transfer to %d: %+v", to, tr)
 		}
 		moves++
@@ -39,7 +39,7 @@ func TestTransfersDoNotExtendLeases(t *testing.T) {
 	}
 }
 
-// Every request that arrives during a transfer gets exactly one response (trap T23).
+// Every request that arrives during a transfer gets exactly one response.
 func TestTransferUnderLoad(t *testing.T) {
 	s := newSim(t, 8, 3, 1)
 	s.waitLeader(1)
@@ -51,7 +51,7 @@ func TestTransferUnderLoad(t *testing.T) {
 	for round := range 30 {
 		n := s.waitLeader(1)
 		id := uint64(round + 1)
-		n.in.Transfers = append(n.in.Transfers, Transfer{ID: id, Shard: 1, To: NodeID(uint64(n.id)%3 + 1)})
+		n.in.Calls = append(n.in.Calls, Call{ID: id, Shard: 1, TransferTo: NodeID(uint64(n.id)%3 + 1)})
 		for k := range 20 {
 			for _, c := range cs {
 				c.seq++
@@ -59,8 +59,8 @@ func TestTransferUnderLoad(t *testing.T) {
 			}
 			s.run(3 * milli)
 		}
-		s.until(5*second, "the end of the transfer", func() bool { _, ok := s.transfers[id]; return ok })
-		if err := s.transfers[id].Err; err != nil {
+		s.until(5*second, "the end of the transfer", func() bool { _, ok := s.results[id]; return ok })
+		if err := s.results[id].Err; err != nil {
 			t.Fatalf("transfer: %v", err)
 		}
 	}
@@ -87,9 +87,9 @@ func TestTransferAtAnyMoment(t *testing.T) {
 		s.run(850*milli + Time(round)*milli)
 		n, id := s.waitLeader(1), uint64(round+1)
 		to := NodeID(uint64(n.id)%3 + 1)
-		n.in.Transfers = append(n.in.Transfers, Transfer{ID: id, Shard: 1, To: to})
-		s.until(5*second, "the end of the transfer", func() bool { _, ok := s.transfers[id]; return ok })
-		if tr := s.transfers[id]; tr.Err != nil || tr.Leader != to {
+		n.in.Calls = append(n.in.Calls, Call{ID: id, Shard: 1, TransferTo: to})
+		s.until(5*second, "the end of the transfer", func() bool { _, ok := s.results[id]; return ok })
+		if tr := s.results[id]; tr.Err != nil || tr.Leader != to {
 			t.Fatalf("transfer %d to %d: %+v", id, to, tr)
 		}
 	}
@@ -104,12 +104,12 @@ func TestTransferFails(t *testing.T) {
 	name := s.nameIn(1, 1)
 	s.run(4 * second) // no renewal for more than a third of the TTL
 	to := s.nodes[int(n.id)%3]
-	n.in.Transfers = append(n.in.Transfers, Transfer{ID: 1, Shard: 1, To: to.id})
+	n.in.Calls = append(n.in.Calls, Call{ID: 1, Shard: 1, TransferTo: to.id})
 	s.run(milli)
 	to.crash()
 	num := c.renew()
-	s.until(5*second, "the end of the transfer", func() bool { _, ok := s.transfers[1]; return ok })
-	if s.transfers[1].Err == nil {
+	s.until(5*second, "the end of the transfer", func() bool { _, ok := s.results[1]; return ok })
+	if s.results[1].Err == nil {
 		t.Fatal("a transfer to a dead node succeeded")
 	}
 	s.until(2*second, "the acknowledgement", func() bool { return acks.covered[c.stream] == num })

@@ -2,6 +2,7 @@ package worker
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 
 	"github.com/mortise-lock/mortise/node/logstore"
@@ -29,8 +30,11 @@ func TestInvalidRequests(t *testing.T) {
 		},
 		{Op: &nodev1.Request_Register{Register: &nodev1.Register{SessionId: c.session[:], Client: "c", TtlMs: 1}}},
 		{Op: &nodev1.Request_Register{Register: &nodev1.Register{SessionId: c.session[:], TtlMs: 10_000}}},
-		{Op: &nodev1.Request_Release{Release: &nodev1.Release{Name: "x", Token: 1 << 60}}},
-		{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{Name: "x"}}},
+		{Op: &nodev1.Request_Release{Release: &nodev1.Release{Name: "x", Id: &nodev1.AcquireId{Seq: 1}}}},
+		{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{
+			Name: "x", Reason: strings.Repeat("x", shard.MaxText+1)}}},
+		{Op: &nodev1.Request_UpdateLinks{UpdateLinks: &nodev1.UpdateLinks{
+			SessionId: c.session[:], Updates: []*nodev1.LinkUpdate{{}}}}},
 		{Op: &nodev1.Request_Locate{Locate: &nodev1.Locate{}}},
 	}
 	for i, q := range bad {

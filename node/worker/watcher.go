@@ -4,14 +4,11 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
-	"google.golang.org/protobuf/proto"
 )
-
-// watchBytesPerTick bounds the responses that a leader sends to blocked Describes in one tick. Without it, one change
-// of a lock with many holders and many watchers could overflow the outboxes of all gateways.
-const watchBytesPerTick = 4 << 20
 
 // watcher serves Describes, and blocks those that wait for a lock's holders to change.
 //
@@ -19,12 +16,14 @@ const watchBytesPerTick = 4 << 20
 // carries the version that its client has seen. The watcher therefore needs no state that outlives the term: the next
 // leader, or the destination of a migration, makes the same comparison.
 type watcher struct {
-	owners
+	*termEnv
+	schedule func(*readItem)
+	budget   *share.Pool[string]
+
 	byName map[string]*watchedLock
 	locks  []*watchedLock // in order of creation (W9)
 	// stale is set if an entry may have changed locks that it does not name. The next tick checks all of them.
 	stale bool
-	sent  int // bytes since the last tick
 }
 
 // watchedLock holds the blocked calls of one lock.
@@ -32,12 +31,10 @@ type watchedLock struct {
 	name    string
 	version shard.HoldersVersion // as of the last check
 	calls   []blockedCall        // oldest first
-	due     int                  // leading calls that blocked before the last change
 }
 
 type blockedCall struct {
-	stream   StreamID
-	id       uint64
+	readItem
 	deadline Time
 }
 
@@ -45,19 +42,20 @@ type blockedCall struct {
 func formatVersion(v shard.HoldersVersion) string { return fmt.Sprintf("%x-%x", v.Newest, v.Holders) }
 
 // describe responds to a Describe that has passed its ReadIndex round, or blocks it.
-func (wt *watcher) describe(stream StreamID, id uint64, q *nodev1.Describe) {
-	w, resp := wt.w, &nodev1.Response{Id: id}
+func (wt *watcher) describe(it *readItem) {
+	q, resp := it.req.GetDescribe(), &nodev1.Response{Id: it.req.Id}
+	c := blockedCall{*it, wt.now + min(Time(nanos(q.WaitMs)), lockv1.MaxDescribeWait)}
 	switch {
-	case wt.r.failUnlessServed(q.Name, resp):
-	case q.WaitMs == 0 || q.Version != formatVersion(wt.r.m.HoldersVersion(q.Name)):
-		resp.Result = &nodev1.Response_Describe{Describe: wt.l.describe(wt.r.m.Describe(q.Name))}
-	case w.blockedDescribes >= w.cfg.Limits.BlockedDescribes:
-		resp.Failure = wt.r.limitReached("blocked_describes", uint64(w.cfg.Limits.BlockedDescribes))
+	case wt.failUnlessServed(q.Name, resp):
+	case it.woken || q.WaitMs == 0 || q.Version != formatVersion(wt.m.HoldersVersion(q.Name)):
+		resp.Result = &nodev1.Response_Describe{Describe: wt.describeLock(wt.m.Describe(q.Name))}
+	case !c.charge.take(wt.budget, it.req.Account, requestBytes(it.req)):
+		resp.Failure = wt.limitReached("blocked_describes", uint64(wt.cfg.Limits.WatchBytes))
 	default:
-		wt.block(q.Name, blockedCall{stream, id, w.now + Time(min(q.WaitMs, maxDescribeWait))*Time(ms)})
+		wt.block(q.Name, c)
 		return
 	}
-	w.respond(stream, resp)
+	wt.respond(it.stream, resp)
 }
 
 func (wt *watcher) block(name string, c blockedCall) {
@@ -66,30 +64,33 @@ func (wt *watcher) block(name string, c blockedCall) {
 		x = &watchedLock{name: name}
 		wt.byName[name], wt.locks = x, append(wt.locks, x)
 	}
-	wt.check(x)
-	x.calls = append(x.calls, c)
-	wt.w.blockedDescribes++
-}
-
-// check makes a lock's calls due if its holders have changed or it has left the shard, and reports whether it did. The
-// calls of a frozen lock stay blocked until the migration ends, because gateways would poll it.
-func (wt *watcher) check(x *watchedLock) bool {
-	version := wt.r.m.HoldersVersion(x.name)
-	if version == x.version && wt.r.m.Owns(x.name) {
-		return false
+	// Calls that a missed change makes due must wait for the next tick, because the scheduler is running.
+	if version := wt.m.HoldersVersion(name); version != x.version {
+		for i := range x.calls {
+			x.calls[i].deadline = 0
+		}
+		x.version = version
 	}
-	x.version, x.due = version, len(x.calls)
-	return true
+	x.calls = append(x.calls, c)
 }
 
-// applied responds to the calls whose locks an applied entry has changed. ops is empty for another leader's entry.
+// check wakes a lock's calls if its holders have changed or it has left the shard. The calls of a frozen lock stay
+// blocked until the migration ends, because gateways would poll it.
+func (wt *watcher) check(x *watchedLock) {
+	if version := wt.m.HoldersVersion(x.name); version != x.version || !wt.m.Owns(x.name) {
+		x.version = version
+		wt.wake(x, func(*blockedCall) bool { return true })
+	}
+}
+
+// applied wakes the calls whose locks an applied entry has changed. ops is empty for another leader's entry.
 func (wt *watcher) applied(ops []op, out *shard.ApplyResult) {
 	if len(wt.locks) == 0 {
 		return
 	}
 	touch := func(name string) {
-		if x := wt.byName[name]; x != nil && wt.check(x) {
-			wt.respondDue(x)
+		if x := wt.byName[name]; x != nil {
+			wt.check(x)
 		}
 	}
 	wt.stale = wt.stale || len(ops) != len(out.Results)
@@ -104,12 +105,11 @@ func (wt *watcher) applied(ops []op, out *shard.ApplyResult) {
 }
 
 func (wt *watcher) tick() {
-	wt.sent = 0
 	wt.locks = slices.DeleteFunc(wt.locks, func(x *watchedLock) bool {
 		if wt.stale {
 			wt.check(x)
 		}
-		if wt.respondDue(x); len(x.calls) > 0 {
+		if wt.wake(x, func(c *blockedCall) bool { return c.deadline <= wt.now }); len(x.calls) > 0 {
 			return false
 		}
 		delete(wt.byName, x.name)
@@ -118,40 +118,25 @@ func (wt *watcher) tick() {
 	wt.stale = false
 }
 
-// respondDue responds to a lock's calls that are due or have timed out, as far as watchBytesPerTick allows.
-func (wt *watcher) respondDue(x *watchedLock) {
-	var shared *nodev1.Response
-	var size int
-	wt.remove(x, func(c blockedCall, due bool) bool {
-		if !due && c.deadline > wt.w.now || wt.sent >= watchBytesPerTick {
-			return false
-		}
-		if shared == nil {
-			shared = new(nodev1.Response)
-			if !wt.r.failUnlessServed(x.name, shared) {
-				shared.Result = &nodev1.Response_Describe{Describe: wt.l.describe(wt.r.m.Describe(x.name))}
-			}
-			size = proto.Size(shared)
-		}
-		wt.sent += size
-		wt.w.respond(c.stream,
-			&nodev1.Response{Id: c.id, Result: shared.Result, Failure: shared.Failure, MovedTo: shared.MovedTo})
-		return true
+// wake passes the calls of a lock that are due to the readScheduler. They keep their charges until they are served.
+func (wt *watcher) wake(x *watchedLock, due func(*blockedCall) bool) {
+	x.remove(due, func(c *blockedCall) {
+		c.woken = true
+		wt.schedule(&c.readItem)
 	})
 }
 
-// remove drops the calls of a lock for which the callback returns true.
-func (wt *watcher) remove(x *watchedLock, drop func(c blockedCall, due bool) bool) {
-	kept, due := x.calls[:0], x.due
-	for i, c := range x.calls {
-		if !drop(c, i < due) {
-			kept = append(kept, c)
-			continue
-		}
-		if wt.w.blockedDescribes--; i < due {
-			x.due--
+// remove passes the calls that match to a function, and drops them.
+func (x *watchedLock) remove(match func(*blockedCall) bool, removed func(*blockedCall)) {
+	kept := x.calls[:0]
+	for i := range x.calls {
+		if c := &x.calls[i]; match(c) {
+			removed(c)
+		} else {
+			kept = append(kept, *c)
 		}
 	}
+	clear(x.calls[len(kept):])
 	if x.calls = kept; len(kept) < cap(kept)/4 { // so that memory stays proportional to the number of calls
 		x.calls = append([]blockedCall(nil), kept...)
 	}
@@ -160,15 +145,14 @@ func (wt *watcher) remove(x *watchedLock, drop func(c blockedCall, due bool) boo
 // failAll makes all calls retry at the next leader.
 func (wt *watcher) failAll() {
 	for _, x := range wt.locks {
-		wt.remove(x, func(c blockedCall, _ bool) bool {
-			wt.r.rejectNotLeader(c.stream, c.id)
-			return true
-		})
+		for i := range x.calls {
+			wt.rejectRead(&x.calls[i].readItem, ErrNotLeader)
+		}
 	}
 }
 
 func (wt *watcher) streamClosed(s StreamID) {
 	for _, x := range wt.locks {
-		wt.remove(x, func(c blockedCall, _ bool) bool { return c.stream == s })
+		x.remove(func(c *blockedCall) bool { return c.stream == s }, func(c *blockedCall) { c.charge.release() })
 	}
 }

@@ -9,7 +9,9 @@ import (
 	"github.com/mortise-lock/mortise/node/fastlock"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/raftgroup"
-	"github.com/mortise-lock/mortise/placement/quota"
+	"github.com/mortise-lock/mortise/placement/tenancy/quota"
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
+	"github.com/mortise-lock/mortise/proto/indexheap"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -18,57 +20,30 @@ const nodeDownTicks = 20
 
 // Worker runs a set of replicas. It is not safe for concurrent use.
 type Worker struct {
-	cfg      Config
+	env
 	replicas []*replica // in shard order
 	byShard  map[shard.ID]*replica
 	sessions sessionIndex
 
-	now   Time
-	ticks uint64
-	// The input and output of the current step. Both are nil between steps.
-	in  *Input
-	out *Output
-	// logs buffers Output.Logs, because raft also logs outside Step, in New.
-	logs []Log
-
 	dirty   []*replica // to run in this step
 	yielded []*replica // to run in the next step
-	timers  timerHeap
-	// budget is the work left for this step, counted in applied commands and in holds and waits of inventories.
-	budget int
-
-	quotas *quota.Table
-	// The tiers' locks are independent. Buckets are keyed by name, since a client could craft a hash collision.
-	nameRates, fastNameRates quota.Buckets[string]
-	exemptions               quota.Buckets[exemption]
+	timers  indexheap.Heap[*replica]
 
 	heartbeats heartbeats
 	admission  admission
-	renewals   renewalTable
-	closed     closedStreams
-	downUntil  map[NodeID]uint64 // tick until which a node counts as down
 
-	blockedDescribes int // of all leaders
-
-	// fastBudget is shared by the fast lock tables of all leaders.
-	fastBudget fastlock.Budget
+	// These are shared by all leaders.
+	reads       readScheduler
+	quotas      nameQuotas
+	renewals    renewalTable
+	closed      closedStreams
+	watchBudget share.Pool[string] // for blocked Describes
+	fastBudget  fastlock.Budget
 
 	mapGeneration   uint64 // of the last Placement
-	clusterVersion  uint32 // likewise
 	destroyed       []destroyedReplica
 	abandonedWrites []string // snapshot files still being written for destroyed replicas
-	snapshotWrites  int      // in progress
-	lastStepID      uint64   // of the last MigrationStep sent
-	draining        bool
-	failed          bool
 
-	// Buffers shared by all replicas.
-	applyResult shard.ApplyResult
-	scratch     []byte
-	commands    []shard.Command
-	expired     []shard.Registration
-
-	counters Counters
 	// reportedRejections is the number of capacity rejections at the previous AddLoad.
 	reportedRejections uint64
 	// gatewayShed is set if a gateway has rejected acquires for a shard of this worker since the previous AddLoad.
@@ -83,15 +58,14 @@ func New(cfg Config) (*Worker, error) {
 		return nil, err
 	}
 	w := &Worker{
-		cfg:       cfg,
-		quotas:    quota.NewTable(nil),
-		byShard:   make(map[shard.ID]*replica, len(cfg.Replicas)),
-		sessions:  make(sessionIndex),
-		closed:    closedStreams{set: make(map[StreamID]bool)},
-		downUntil: make(map[NodeID]uint64),
+		env:      env{cfg: cfg, numReplicas: len(cfg.Replicas), downUntil: make(map[NodeID]uint64)},
+		byShard:  make(map[shard.ID]*replica, len(cfg.Replicas)),
+		sessions: make(sessionIndex),
+		closed:   closedStreams{set: make(map[StreamID]bool)},
 	}
-	w.heartbeats.w = w
-	w.fastBudget.MaxBytes = cfg.Limits.FastBytes
+	w.heartbeats, w.reads, w.renewals = heartbeats{env: &w.env}, readScheduler{env: &w.env}, newRenewalTable(&w.env)
+	w.admission, w.quotas = newAdmission(&w.env), nameQuotas{env: &w.env, table: quota.NewTable(nil)}
+	w.watchBudget.Capacity, w.fastBudget.Bytes.Capacity = int64(cfg.Limits.WatchBytes), int64(cfg.Limits.FastBytes)
 	for i := range cfg.Replicas {
 		r, err := newReplica(w, &cfg.Replicas[i])
 		if err != nil {
@@ -117,27 +91,31 @@ func (w *Worker) Step(in *Input, out *Output) {
 		return
 	}
 	w.in, w.out, w.now = in, out, max(w.now, in.Now)
-	w.budget = recordsPerRequest * w.cfg.Limits.StepRequests
+	w.workLeft = w.stepBudget()
+	w.observeCondition(in)
 	w.handleEvents(in)
 	w.handleRequests(in)
 	for _, r := range w.yielded {
 		r.Wake()
 	}
 	w.yielded = w.yielded[:0]
-	w.drain()
-	w.timers.fire(w.now)
+	w.handOver()
+	w.fireTimers()
 	for i := 0; i < len(w.dirty) && !w.failed; i++ { // running a replica may append to w.dirty
 		w.dirty[i].dirty = false
 		w.dirty[i].run()
 	}
 	w.dirty = w.dirty[:0]
+	if !w.failed {
+		out.Next = w.reads.run()
+	}
 	w.heartbeats.flush()
 
 	out.Drained = w.draining && !slices.ContainsFunc(w.replicas, (*replica).blocksDrain)
 	if len(w.yielded) > 0 || w.admission.len() > 0 {
 		out.Next = w.now
 	} else if len(w.timers) > 0 {
-		out.Next = w.timers[0].wakeAt
+		out.Next = earliest(out.Next, w.timers[0].wakeAt)
 	}
 	out.Logs = append(out.Logs, w.logs...)
 	w.in, w.out, w.logs = nil, nil, nil
@@ -155,7 +133,7 @@ func (w *Worker) handleEvents(in *Input) {
 	w.applyPlacement(in.Placement)
 	for i := range in.Messages {
 		if m := &in.Messages[i]; m.Beats != nil {
-			w.heartbeats.receive(m)
+			w.receiveBeats(m)
 		} else {
 			w.receive(m)
 		}
@@ -199,25 +177,30 @@ func (w *Worker) handleRequests(in *Input) {
 		w.renew(&in.Renewals[i])
 	}
 	w.admit(in.Requests)
-	for i := range in.Transfers {
-		w.requestTransfer(&in.Transfers[i])
+	for _, c := range in.Calls {
+		w.call(&c)
 	}
-	for _, q := range in.MapProposals {
-		if err := w.admitMapProposal(&q); err != nil {
-			w.out.MapProposed = append(w.out.MapProposed, MapProposed{ID: q.ID, Err: err})
+	for i := range in.StepResults {
+		w.migrationStepDone(&in.StepResults[i])
+	}
+}
+
+// call starts a request of the control plane.
+func (w *Worker) call(c *Call) {
+	switch r := w.byShard[c.Shard]; {
+	case r == nil, c.DriveMigration != nil && r.m == nil:
+		w.out.complete(CallResult{ID: c.ID, Err: ErrNotLeader})
+	case c.SetMembers != nil, c.DriveMigration != nil:
+		// A deposed leader would report stale members, or names as migrated that the shard has since imported.
+		r.admitRead(readItem{call: c})
+	case c.Step != nil:
+		w.admitMigrationStep(c)
+	case c.Propose != nil:
+		if err := w.admitMapProposal(c); err != nil {
+			w.out.complete(CallResult{ID: c.ID, Err: err})
 		}
-	}
-	for _, q := range in.SetMembers {
-		w.setMembers(q)
-	}
-	for _, q := range in.DriveMigration {
-		w.driveMigration(q)
-	}
-	for i := range in.MigrationSteps {
-		w.admitMigrationStep(&in.MigrationSteps[i])
-	}
-	for i := range in.MigrationStepsDone {
-		w.migrationStepDone(&in.MigrationStepsDone[i])
+	default:
+		w.requestTransfer(r, c)
 	}
 }
 
@@ -229,11 +212,6 @@ func (w *Worker) lockReplica(id shard.ID) *replica {
 		return nil
 	}
 	return r
-}
-
-// awaitsAssignment reports whether the map has an assignment for the lock shard that has not applied yet.
-func (r *replica) awaitsAssignment() bool {
-	return r.assign != nil && r.m.CompletedBelow() <= r.assign.ID
 }
 
 // synced handles a write that has become durable.
@@ -263,21 +241,13 @@ func (w *Worker) peerDown(n NodeID) {
 
 func (w *Worker) tick() {
 	w.ticks++
-	w.renewals.tick(w.now, w.out)
+	w.renewals.tick()
 	maps.DeleteFunc(w.downUntil, func(_ NodeID, until uint64) bool { return w.ticks >= until })
 	if w.ticks%uint64(w.cfg.HeartbeatTick) == 0 {
-		w.heartbeats.start()
+		w.startRound()
 	}
 	budget := raftgroup.Budget{Campaigns: w.cfg.Limits.Campaigns, Wakes: w.cfg.Limits.Wakes}
 	for _, r := range w.replicas {
 		r.tick(&budget)
-	}
-}
-
-// fatal stops the worker permanently, because continuing could make replicas diverge.
-func (w *Worker) fatal(err error) {
-	if !w.failed {
-		w.failed = true
-		w.out.Fatal = err
 	}
 }

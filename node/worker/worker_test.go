@@ -177,8 +177,7 @@ func TestExpiry(t *testing.T) {
 	}
 }
 
-// A partitioned leader acks no renewal (trap T5), serves no read (T11), and expires no session after the partition
-// heals (trap T4).
+// A partitioned leader acks no renewal, serves no read, and expires no session after the partition heals.
 func TestDeposedLeader(t *testing.T) {
 	s := newSim(t, 5, 3, 1)
 	n := s.waitLeader(1)
@@ -227,8 +226,7 @@ func TestDeposedLeader(t *testing.T) {
 	s.checkReplicas()
 }
 
-// A process pause of the leader expires no renewing session, whether or not the leader is deposed meanwhile
-// (trap T4).
+// A process pause of the leader expires no renewing session, whether or not the leader is deposed meanwhile.
 func TestLeaderPause(t *testing.T) {
 	for _, stall := range []Time{800 * milli, 6 * second} {
 		s := newSim(t, 6, 3, 1)

@@ -6,32 +6,32 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 )
 
 func TestTablesMatchResults(t *testing.T) {
-	all, err := loadResults("../../docs/benchmarks")
+	all, err := loadResults("../../docs/reference/benchmarks")
 	if err != nil {
 		t.Fatal(err)
 	}
-	page, err := os.ReadFile("../../docs/benchmarks.md")
+	page, err := os.ReadFile("../../docs/reference/benchmarks.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if want, err := fillTables(string(page), all); err != nil || want != string(page) {
-		t.Errorf("docs/benchmarks.md does not match its results: run `make bench-docs` (error: %v)", err)
+		t.Errorf("docs/reference/benchmarks.md does not match its results: run `make bench-docs` (error: %v)", err)
 	}
 }
 
 func TestRatiosAreComputedPerRound(t *testing.T) {
-	var res result
-	for _, round := range [][2]float64{{1000, 500}, {9000, 1000}, {6000, 2000}} {
+	res := result{Rounds: 3}
+	for _, round := range [][2]float64{{1000, 500}, {8000, 1000}, {6000, 1500}} {
 		res.Samples = append(res.Samples,
 			sample{key: key{System: "Mortise"}, PerSecond: round[0]},
 			sample{key: key{System: "etcd"}, PerSecond: round[1]})
 	}
 	// The ratio of the medians would be 6.
-	if got, want := rows[0].table(res), "3.0 (2.0 to 9.0)"; !strings.Contains(got, want) {
+	if got, want := rows[0].ratios(res), "4.00 (0.71 to 22.38)"; !strings.Contains(got, want) {
 		t.Errorf("got\n%swant the ratio %s", got, want)
 	}
 }
@@ -55,13 +55,13 @@ func TestLatestResultOfEachRowWins(t *testing.T) {
 }
 
 func TestSaturation(t *testing.T) {
-	open := trial{system: etcd, load: bench.Load{Rate: 1000}}
+	open := trial{setup: setup{system: etcd}, load: loadgen.Load{Rate: 1000}}
 	for _, c := range []struct {
 		dropped   int
 		perSecond float64
 		want      bool
 	}{{9, 990, false}, {10, 990, true}, {0, 899, true}} {
-		r := bench.Result{Counts: bench.Counts{Offered: 1000, Dropped: c.dropped}, PerSecond: c.perSecond}
+		r := loadgen.Result{Counts: loadgen.Counts{Offered: 1000, Dropped: c.dropped}, PerSecond: c.perSecond}
 		if got := newSample(open, r, resourceUsage{}, resourceUsage{}).Saturated; got != c.want {
 			t.Errorf("%+v: got %v", c, got)
 		}
@@ -74,9 +74,9 @@ func TestTargetRowReportsOverload(t *testing.T) {
 		t.Fatal(err)
 	}
 	target := selected[0]
-	mix := bench.Result{
-		Counts: bench.Counts{Offered: 2700, Dropped: 1466, Lost: 500_000}, PerSecond: 1234, Held: 1_500_000,
-		Fast: &bench.Result{PerSecond: 4321},
+	mix := loadgen.Result{
+		Counts: loadgen.Counts{Offered: 2700, Dropped: 1466, Lost: 500_000}, PerSecond: 1234, Held: 1_500_000,
+		Fast: &loadgen.Result{PerSecond: 4321},
 	}
 	s := newSample(target.trials[1], mix, resourceUsage{}, resourceUsage{servers: members, at: time.Unix(1, 0)})
 	table := target.table(result{Samples: []sample{s}})

@@ -23,6 +23,9 @@ var styles = []struct {
 	unreplicated bool
 }{
 	{mortise, color.RGBA{0x00, 0x72, 0xb2, 0xff}, draw.CircleGlyph{}, false},
+	{independent, color.RGBA{0x56, 0xb4, 0xe9, 0xff}, draw.CrossGlyph{}, false},
+	{unbalanced, color.RGBA{0xe6, 0x9f, 0x00, 0xff}, draw.TriangleGlyph{}, false},
+	{floor, color.RGBA{0x00, 0x00, 0x00, 0xff}, draw.PlusGlyph{}, false},
 	{etcd, color.RGBA{0xd5, 0x5e, 0x00, 0xff}, draw.BoxGlyph{}, false},
 	{zooKeeper, color.RGBA{0x00, 0x9e, 0x73, 0xff}, draw.PyramidGlyph{}, false},
 	{redisServer, color.RGBA{0xcc, 0x79, 0xa7, 0xff}, draw.RingGlyph{}, true},
@@ -76,7 +79,7 @@ func (r row) panel(res result, m metric) (*plot.Plot, error) {
 	for _, style := range styles {
 		var xys plotter.XYs
 		for _, k := range res.keys() {
-			if values := res.series(k, m); k.System == style.system.name && len(values) > 0 {
+			if values := res.series(k, m); k.label() == style.system.name && len(values) > 0 {
 				xys = append(xys, plotter.XY{X: float64(k.X), Y: values.median()})
 				if t := tick(float64(k.X)); !slices.Contains(xTicks, t) {
 					xTicks = append(xTicks, t)
@@ -102,7 +105,11 @@ func (r row) panel(res result, m metric) (*plot.Plot, error) {
 	if len(xTicks) == 0 {
 		return nil, fmt.Errorf("every sample is saturated: repeat the row %s on an idle machine", r.name)
 	}
-	p.X.Scale, p.X.Tick.Marker, p.X.Min, p.X.Max = plot.LogScale{}, xTicks, p.X.Min/1.2, p.X.Max*1.2
+	if r.timeline {
+		p.X.Min = 0
+	} else {
+		p.X.Scale, p.X.Tick.Marker, p.X.Min, p.X.Max = plot.LogScale{}, xTicks, p.X.Min/1.2, p.X.Max*1.2
+	}
 	if r.trials[0].load.Rate > 0 { // latencies span several orders of magnitude
 		var yTicks plot.ConstantTicks
 		low, high := int(math.Floor(math.Log10(p.Y.Min))), int(math.Floor(math.Log10(p.Y.Max)))+1

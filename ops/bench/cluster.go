@@ -13,7 +13,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
+	"github.com/mortise-lock/mortise/shard"
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
@@ -29,11 +30,14 @@ type system struct {
 	version func(context.Context, options) (string, error)
 	// start launches the servers and sets c.endpoints. It must wait for readiness only if dial is nil.
 	start func(ctx context.Context, c *cluster, o options) error
-	dial  bench.Dialer // nil selects Mortise's SDK
-	fast  *system      // serves the fast pairs of a load, if this system has no fast tier
+	dial  loadgen.Dialer // nil selects Mortise's SDK
+	fast  *system        // serves the fast pairs of a load, if this system has no fast tier
 }
 
-var systems = []*system{mortise, mortiseHTTP, etcd, etcdHTTP, etcdAndRedis, zooKeeper, redisServer, postgres}
+var systems = []*system{
+	mortise, mortiseHTTP, independent, unbalanced, floor,
+	etcd, etcdHTTP, etcdAndRedis, zooKeeper, redisServer, postgres,
+}
 
 // systemIndex returns the position of a system in systems, or -1.
 func systemIndex(name string) int {
@@ -45,11 +49,17 @@ type cluster struct {
 	dir       string // data and logs; removed by stop
 	endpoints []string
 	servers   []*server
+
+	// Only for Mortise:
+	nodes []node           // in the order of servers
+	admin []string         // a gRPC endpoint of each Mortise cluster
+	hot   []shard.Selector // the names of a skewed load
 }
 
 type server struct {
 	cmd    *exec.Cmd
 	log    string
+	cgroup string // directory; empty without a CPU limit
 	exited chan struct{}
 }
 
@@ -64,6 +74,9 @@ func startCluster(ctx context.Context, s *system, o options) (*cluster, error) {
 	c := &cluster{dir: dir}
 	if err = s.start(ctx, c, o); err == nil && s.dial != nil {
 		err = c.waitReady(ctx, s.dial)
+	}
+	if err == nil && o.nodes > 0 {
+		err = c.limitCPU(o.cpuLimit)
 	}
 	if err != nil {
 		c.stop()
@@ -102,6 +115,12 @@ func (c *cluster) stop() {
 	for _, s := range c.servers {
 		_ = s.cmd.Process.Signal(s.cmd.SysProcAttr.Pdeathsig) // fails only if the server has exited
 		<-s.exited
+		if s.cgroup == "" {
+			continue
+		}
+		if err := os.Remove(s.cgroup); err != nil {
+			log.Print(err)
+		}
 	}
 	if err := os.RemoveAll(c.dir); err != nil {
 		log.Print(err)
@@ -120,7 +139,7 @@ func (c *cluster) checkRunning() error {
 	return nil
 }
 
-func (c *cluster) waitReady(ctx context.Context, dial bench.Dialer) error {
+func (c *cluster) waitReady(ctx context.Context, dial loadgen.Dialer) error {
 	for _, endpoint := range c.endpoints {
 		for err := probe(ctx, dial, endpoint); err != nil; err = probe(ctx, dial, endpoint) {
 			if exited := c.checkRunning(); exited != nil || ctx.Err() != nil {
@@ -133,10 +152,10 @@ func (c *cluster) waitReady(ctx context.Context, dial bench.Dialer) error {
 }
 
 // probe acquires and releases one lock.
-func probe(ctx context.Context, dial bench.Dialer, endpoint string) error {
+func probe(ctx context.Context, dial loadgen.Dialer, endpoint string) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	cfg := bench.FleetConfig()
+	cfg := loadgen.FleetConfig()
 	cfg.Endpoints = []string{endpoint}
 	client, err := dial(ctx, cfg, 0)
 	if err != nil {

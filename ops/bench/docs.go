@@ -25,11 +25,8 @@ func updateDocs(docsDir, resultsDir string) error {
 		return err
 	}
 	for _, r := range rows {
-		if err := all[r.name].save(dir, r.name); err != nil {
-			return err
-		}
-		if len(r.panels) > 0 {
-			if err := r.saveChart(all[r.name], filepath.Join(dir, r.name+".svg")); err != nil {
+		if res, ok := all[r.name]; ok {
+			if err := r.save(res, dir); err != nil {
 				return err
 			}
 		}
@@ -40,15 +37,26 @@ func updateDocs(docsDir, resultsDir string) error {
 // padding matches the alignment of a table, which only a terminal needs.
 var padding = regexp.MustCompile(`( ) +|(---)-+`)
 
-// fillTables replaces the text between the markers of each table.
+// fillTables replaces the text between the markers of each table. The page has the summary, the tables of the rows that
+// are marked as published, and the charts of those rows with a CPU limit that have been measured.
 func fillTables(page string, all results) (string, error) {
-	tables := map[string]string{"summary": summary(all)}
+	tables := map[string]string{"summary": summary(all), "scale": ""}
 	for _, r := range rows {
 		res, ok := all[r.name]
-		if !ok {
+		if !ok && !r.limited() {
 			return "", fmt.Errorf("row %[1]s has no result: run `make bench ROWS=%[1]s`", r.name)
 		}
-		tables[r.name] = r.table(res)
+		if r.published {
+			tables[r.name] = r.table(res)
+		}
+		if ok && r.limited() {
+			if !r.timeline {
+				tables["scale"] += r.table(res) + r.ratios(res) + "\n"
+			}
+			if len(r.panels) > 0 {
+				tables["scale"] += fmt.Sprintf("**%s**\n\n![%[1]s](benchmarks/%s.svg)\n\n", r.title, r.name)
+			}
+		}
 	}
 	for name, table := range tables {
 		begin, end := "<!-- begin "+name+" -->", "<!-- end "+name+" -->"

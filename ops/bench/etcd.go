@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
@@ -72,20 +72,16 @@ type etcdClient struct {
 	session *concurrency.Session
 }
 
-func dialEtcd(retry bool) bench.Dialer {
-	return func(ctx context.Context, cfg bench.Config, index int) (bench.Client, error) {
+func dialEtcd(retry bool) loadgen.Dialer {
+	return func(ctx context.Context, cfg loadgen.Config, index int) (loadgen.Client, error) {
 		// Like the clients of the other systems, each one connects to a single member.
 		endpoint := cfg.Endpoints[index%len(cfg.Endpoints)]
 		client, err := clientv3.New(clientv3.Config{Context: ctx, Endpoints: []string{endpoint}, Logger: zap.NewNop()})
 		if err != nil {
 			return nil, err
 		}
-		c := &etcdClient{client: client, ttl: int64(cfg.TTL.Seconds()), retry: retry, mu: make(chan struct{}, 1)}
-		if _, err := c.liveSession(ctx); err != nil {
-			client.Close()
-			return nil, err
-		}
-		return c, nil
+		// The first Lock creates the session, because thousands of clients would take minutes to do so in turn.
+		return &etcdClient{client: client, ttl: int64(cfg.TTL.Seconds()), retry: retry, mu: make(chan struct{}, 1)}, nil
 	}
 }
 
@@ -124,7 +120,7 @@ func (c *etcdClient) do(ctx context.Context, call func(context.Context) error) e
 	}
 }
 
-func (c *etcdClient) Lock(ctx context.Context, name string) (bench.Grant, error) {
+func (c *etcdClient) Lock(ctx context.Context, name string) (loadgen.Grant, error) {
 	g := etcdGrant{client: c}
 	err := c.do(ctx, func(ctx context.Context) (err error) {
 		if g.session, err = c.liveSession(ctx); err != nil {
@@ -141,6 +137,9 @@ func (c *etcdClient) Lock(ctx context.Context, name string) (bench.Grant, error)
 
 // Close must not be called concurrently with Lock.
 func (c *etcdClient) Close(ctx context.Context) error {
+	if c.session == nil {
+		return c.client.Close()
+	}
 	c.session.Orphan()
 	_, err := c.client.Revoke(ctx, c.session.Lease())
 	return errors.Join(err, c.client.Close())
@@ -166,7 +165,7 @@ type etcdHTTPClient struct {
 	lease string
 }
 
-func dialEtcdHTTP(ctx context.Context, cfg bench.Config, index int) (bench.Client, error) {
+func dialEtcdHTTP(ctx context.Context, cfg loadgen.Config, index int) (loadgen.Client, error) {
 	c := newJSONClient(cfg, index, "/v3/")
 	var lease struct{ ID string }
 	if err := c.call(ctx, "lease/grant", object{"TTL": int(cfg.TTL.Seconds())}, &lease); err != nil {
@@ -176,7 +175,7 @@ func dialEtcdHTTP(ctx context.Context, cfg bench.Config, index int) (bench.Clien
 	return etcdHTTPClient{c, lease.ID}, nil
 }
 
-func (c etcdHTTPClient) Lock(ctx context.Context, name string) (bench.Grant, error) {
+func (c etcdHTTPClient) Lock(ctx context.Context, name string) (loadgen.Grant, error) {
 	var r struct{ Key string }
 	if err := c.call(ctx, "lock/lock", object{"name": []byte(name), "lease": c.lease}, &r); err != nil {
 		return nil, err

@@ -9,7 +9,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 )
 
 type object = map[string]any
@@ -21,7 +21,7 @@ type jsonClient struct {
 	stopRenewals context.CancelFunc
 }
 
-func newJSONClient(cfg bench.Config, index int, path string) *jsonClient {
+func newJSONClient(cfg loadgen.Config, index int, path string) *jsonClient {
 	return &jsonClient{
 		http:   http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: cfg.MaxPending}},
 		prefix: "http://" + cfg.Endpoints[index%len(cfg.Endpoints)] + path,

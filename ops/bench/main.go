@@ -1,5 +1,6 @@
-// Command bench compares Mortise with etcd, ZooKeeper, Redis and PostgreSQL. It implements `make bench` and
-// `make bench-docs`, and needs Linux. docs/benchmarks.md describes the method.
+// Command bench compares Mortise with etcd, ZooKeeper, Redis, PostgreSQL, a floor and other builds of itself, and
+// measures how it scales with its nodes. It implements `make bench` and `make bench-docs`, and needs Linux. README.md
+// describes the method.
 //
 // A row is one table of the comparison, and consists of trials: a system under one load. Each round measures every
 // trial once, which yields a sample. A row's samples are saved as one JSON file, and tables and charts are derived from
@@ -9,6 +10,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -16,33 +18,41 @@ import (
 	"log"
 	"os"
 	"os/signal"
+	"strings"
 	"syscall"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 )
 
 // options are the settings of a run.
 type options struct {
-	mortise, dataDir, results string
-	rounds, shards            int
-	duration, settle, idle    time.Duration
+	mortise, baseline, dataDir, results string
+	rounds, shards                      int
+	duration, timeline, settle, idle    time.Duration
+	cpuLimit                            float64
+	nodes                               int // of a setup; not a flag
 }
 
 func main() {
 	log.SetFlags(log.Ltime)
 	var o options
 	flag.StringVar(&o.mortise, "mortise", "bin/mortise", "the Mortise `binary`")
+	flag.StringVar(&o.baseline, "baseline", "", "compare with this Mortise `binary` instead of the peers")
 	flag.StringVar(&o.dataDir, "data-dir", "/var/tmp", "parent `directory` of the servers' data; avoid a tmpfs")
-	flag.StringVar(&o.results, "results", ".cache/bench", "`directory` that receives a JSON file for each row")
-	flag.IntVar(&o.rounds, "rounds", 3, "rounds of each throughput row; the other rows have one")
+	flag.StringVar(&o.results, "results", ".cache/bench", "`directory` that receives each row's JSON file and chart")
+	flag.IntVar(&o.rounds, "rounds", 0, "rounds of the rows that have several (default 16; 3 in nodes)")
 	flag.IntVar(&o.shards, "shards", 0, "shards of Mortise, in the rows that do not vary them (default: the server's)")
-	flag.DurationVar(&o.duration, "duration", 3*time.Second, "length of a sample under load, except in target")
+	flag.DurationVar(&o.duration, "duration", 0,
+		"length of a sample under load (default 1s; 3s in latency, 10s in nodes, 5s in skew and grow, 1m in target)")
+	flag.DurationVar(&o.timeline, "timeline", 5*time.Minute, "time under load of each cluster in skew and grow")
+	flag.Float64Var(&o.cpuLimit, "cpu-limit", 0.11, "`cores` of each node in the rows of ROWS=scale")
 	flag.DurationVar(&o.idle, "idle", 6700*time.Millisecond, "length of an idle sample; renewals recur every 3.3s")
 	flag.DurationVar(&o.settle, "settle", 4*time.Second, "wait before an idle sample")
-	names := flag.String("rows", "", "comma-separated `names` of the rows to measure (default: all except target)")
+	names := flag.String("rows", "", "comma-separated `names` of the rows to measure (default: those without *)")
 	docs := flag.String("docs", "", "measure nothing; merge the results into the documents in this `directory`")
 	loadProcess := flag.String("load-process", "", "internal: run as a load process for this `system`")
+	floorServer := flag.String("floor-server", "", "internal: serve the floor; the `addresses` of it and its followers")
 	flag.Usage = usage
 	flag.Parse()
 	selected, err := selectRows(*names)
@@ -56,6 +66,9 @@ func main() {
 	switch {
 	case *loadProcess != "":
 		err = serveLoad(ctx, *loadProcess)
+	case *floorServer != "":
+		addrs := strings.Split(*floorServer, ",")
+		err = serveFloor(ctx, addrs[0], addrs[1:])
 	case *docs != "":
 		err = updateDocs(*docs, o.results)
 	default:
@@ -72,12 +85,18 @@ func usage() {
 
 Starts Mortise and its peers on this machine and measures them in turns. Progress goes to
 standard error and tables to standard output. Ctrl-C stops all servers and keeps the finished
-rows. ZOOKEEPER_JAR overrides the path of Debian's zookeeper.jar. The target row runs only if
-it is named, because it needs about 25 minutes and more than 8 GB of memory.
+rows. ZOOKEEPER_JAR overrides the path of Debian's zookeeper.jar.
+
+Rows with * run only if they are named. target needs about 25 minutes and more than 8 GB of
+memory. ROWS=scale selects nodes, clients, skew and grow, which need over 25 minutes, root
+and the cgroup CPU controller.
 
 Rows:
 `)
 	for _, r := range rows {
+		if r.optional {
+			r.name += " *"
+		}
 		fmt.Fprintf(os.Stderr, "  %-12s %s\n", r.name, r.title)
 	}
 	fmt.Fprintln(os.Stderr, "\nFlags:")
@@ -88,12 +107,23 @@ func (o options) validate() error {
 	switch {
 	case flag.NArg() > 0:
 		return fmt.Errorf("unexpected argument %q; select rows with ROWS or -rows", flag.Arg(0))
-	case o.rounds < 1 || o.shards < 0:
-		return errors.New("-rounds must be at least 1, and -shards at least 0")
-	case o.duration <= 0 || o.idle <= 0 || o.settle < 0:
-		return errors.New("-duration and -idle must be positive, and -settle must not be negative")
+	case o.rounds < 0 || o.shards < 0 || o.duration < 0 || o.settle < 0:
+		return errors.New("-rounds, -shards, -duration and -settle must not be negative")
+	case o.idle <= 0 || o.timeline <= 0:
+		return errors.New("-idle and -timeline must be positive")
+	case o.cpuLimit < 0.01:
+		return errors.New("-cpu-limit must be at least 0.01")
 	}
 	return nil
+}
+
+// of returns the options for the servers and clients of a setup.
+func (o options) of(s setup) options {
+	if s.build != "" {
+		o.mortise = cmp.Or(o.baseline, o.mortise)
+	}
+	o.shards, o.nodes = cmp.Or(s.shards, o.shards), s.nodes
+	return o
 }
 
 func serveLoad(ctx context.Context, name string) error {
@@ -101,5 +131,5 @@ func serveLoad(ctx context.Context, name string) error {
 	if i < 0 {
 		return fmt.Errorf("-load-process: unknown system %q", name)
 	}
-	return bench.Serve(ctx, os.Stdin, os.Stdout, systems[i].dial)
+	return loadgen.Serve(ctx, os.Stdin, os.Stdout, systems[i].dial)
 }

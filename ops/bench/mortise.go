@@ -1,24 +1,29 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
 )
 
 var (
-	mortise     = &system{name: "Mortise", version: mortiseVersion, start: startMortise(false)}
-	mortiseHTTP = &system{
-		name: "Mortise HTTP", version: mortiseVersion, start: startMortise(true), dial: dialMortiseHTTP,
-	}
+	mortise     = &system{name: "Mortise", version: mortiseVersion, start: startMortise}
+	mortiseHTTP = &system{name: "Mortise HTTP", version: mortiseVersion, start: startMortiseHTTP, dial: dialMortiseHTTP}
+	// independent divides its nodes into clusters that share only the machine, which shows how far the machine scales.
+	independent = &system{name: "Mortise, clusters of 3", version: mortiseVersion, start: startIndependent}
+	unbalanced  = &system{name: "Mortise, balancer off", version: mortiseVersion, start: startUnbalanced}
 )
+
+func (s *system) isMortise() bool { return strings.HasPrefix(s.name, "Mortise") }
 
 func mortiseVersion(ctx context.Context, o options) (string, error) {
 	out, err := output(exec.CommandContext(ctx, o.mortise, "version"))
@@ -35,38 +40,89 @@ gossip: {listen: %q, join: ["%s"]}
 gateway: {grpc: %q, http: %q}
 `
 
-func startMortise(useHTTP bool) func(context.Context, *cluster, options) error {
-	return func(ctx context.Context, c *cluster, o options) error {
-		addrs, err := loopback.Addrs(4 * members)
-		if err != nil {
+// A node has the addresses of a Mortise server.
+type node struct{ internal, gossip, grpc, http string }
+
+func startMortise(ctx context.Context, c *cluster, o options) error {
+	return c.initMortise(ctx, o, cmp.Or(o.nodes, members))
+}
+
+func startMortiseHTTP(ctx context.Context, c *cluster, o options) error {
+	err := startMortise(ctx, c, o)
+	for i, n := range c.nodes {
+		c.endpoints[i] = n.http
+	}
+	return err
+}
+
+func startIndependent(ctx context.Context, c *cluster, o options) error {
+	for range o.nodes / members {
+		if err := c.initMortise(ctx, o, members); err != nil {
 			return err
 		}
-		internal, gossip, grpc, http := addrs, addrs[members:2*members], addrs[2*members:3*members], addrs[3*members:]
-		if c.endpoints = grpc; useHTTP {
-			c.endpoints = http
-		}
-		key, join := filepath.Join(c.dir, "cluster.key"), strings.Join(gossip, `", "`)
+	}
+	return nil
+}
+
+func startUnbalanced(ctx context.Context, c *cluster, o options) error {
+	if err := startMortise(ctx, c, o); err != nil {
+		return err
+	}
+	_, err := output(exec.CommandContext(ctx, o.mortise, "shard", "balance", "pause", "--reason", "benchmark", "--yes",
+		"--endpoints", c.admin[0]))
+	return err
+}
+
+// initMortise adds a new Mortise cluster of n nodes.
+func (c *cluster) initMortise(ctx context.Context, o options, n int) error {
+	first := len(c.nodes)
+	if first == 0 {
+		key := filepath.Join(c.dir, "cluster.key")
 		if _, err := output(exec.CommandContext(ctx, o.mortise, "key", "create", key)); err != nil {
 			return err
 		}
-		for i := range members {
-			file := filepath.Join(c.dir, fmt.Sprintf("n%d.yaml", i))
-			text := fmt.Appendf(nil, nodeConfig, i, internal[i], gossip[i], join, grpc[i], http[i])
-			if err := os.WriteFile(file, text, 0o600); err != nil {
-				return err
-			}
-			if err := c.launch(exec.Command(o.mortise, "server", "run", "--config", file)); err != nil {
-				return err
-			}
-		}
-		args := []string{"server", "init", "--endpoints", grpc[0], "--yes", "--nodes", fmt.Sprint(members),
-			"--wait=1m", "--request-timeout", startTimeout.String()}
-		if o.shards > 0 {
-			args = append(args, "--shards", fmt.Sprint(o.shards))
-		}
-		_, err = output(exec.CommandContext(ctx, o.mortise, args...))
-		return errors.Join(err, c.checkRunning())
 	}
+	if err := c.launchNodes(o, n, first); err != nil {
+		return err
+	}
+	c.admin = append(c.admin, c.nodes[first].grpc)
+	args := []string{"server", "init", "--endpoints", c.nodes[first].grpc, "--yes", "--nodes", fmt.Sprint(n),
+		"--replicas", fmt.Sprint(members), "--wait=1m", "--request-timeout", startTimeout.String()}
+	if o.shards > 0 {
+		args = append(args, "--shards", fmt.Sprint(o.shards))
+	}
+	_, err := output(exec.CommandContext(ctx, o.mortise, args...))
+	return errors.Join(err, c.checkRunning())
+}
+
+// launchNodes starts n nodes, which gossip with those from c.nodes[first] on.
+func (c *cluster) launchNodes(o options, n, first int) error {
+	addrs, err := loopback.Addrs(4 * n)
+	if err != nil {
+		return err
+	}
+	for a := range slices.Chunk(addrs, 4) {
+		c.nodes, c.endpoints = append(c.nodes, node{a[0], a[1], a[2], a[3]}), append(c.endpoints, a[2])
+	}
+	var join []string
+	for _, peer := range c.nodes[first:] {
+		join = append(join, peer.gossip)
+	}
+	for i := len(c.nodes) - n; i < len(c.nodes); i++ {
+		a, file := c.nodes[i], filepath.Join(c.dir, fmt.Sprintf("n%d.yaml", i))
+		text := fmt.Appendf(nil, nodeConfig, i, a.internal, a.gossip, strings.Join(join, `", "`), a.grpc, a.http)
+		if err := os.WriteFile(file, text, 0o600); err != nil {
+			return err
+		}
+		cmd := exec.Command(o.mortise, "server", "run", "--config", file, "--set", "lease_file="+file+".leases")
+		if o.nodes > 0 { // as Go would choose if the CPU limit applied from the start
+			cmd.Env = append(os.Environ(), "GOMAXPROCS=2")
+		}
+		if err := c.launch(cmd); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 type mortiseHTTPClient struct {
@@ -75,7 +131,7 @@ type mortiseHTTPClient struct {
 	waitMS  int64
 }
 
-func dialMortiseHTTP(ctx context.Context, cfg bench.Config, index int) (bench.Client, error) {
+func dialMortiseHTTP(ctx context.Context, cfg loadgen.Config, index int) (loadgen.Client, error) {
 	c := newJSONClient(cfg, index, "/v1/LockService/")
 	var opened struct {
 		ID string `json:"session_id"`
@@ -88,7 +144,7 @@ func dialMortiseHTTP(ctx context.Context, cfg bench.Config, index int) (bench.Cl
 	return mortiseHTTPClient{c, opened.ID, cfg.Timeout.Milliseconds()}, nil
 }
 
-func (c mortiseHTTPClient) Lock(ctx context.Context, name string) (bench.Grant, error) {
+func (c mortiseHTTPClient) Lock(ctx context.Context, name string) (loadgen.Grant, error) {
 	var r struct {
 		Granted bool
 		Token   uint64

@@ -10,7 +10,7 @@ import (
 	"syscall"
 
 	"github.com/jackc/pgx/v5/pgxpool"
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
 )
 
@@ -53,14 +53,14 @@ func startPostgres(ctx context.Context, c *cluster, _ options) (err error) {
 
 type postgresClient struct{ pool *pgxpool.Pool }
 
-func dialPostgres(ctx context.Context, cfg bench.Config, _ int) (bench.Client, error) {
+func dialPostgres(ctx context.Context, cfg loadgen.Config, _ int) (loadgen.Client, error) {
 	pool, err := pgxpool.New(ctx,
 		fmt.Sprintf("postgres://bench@%s/postgres?sslmode=disable&pool_max_conns=%d", cfg.Endpoints[0], poolSize))
 	return postgresClient{pool}, err
 }
 
 // Lock keeps a connection until the release, because an advisory lock belongs to its connection.
-func (c postgresClient) Lock(ctx context.Context, name string) (bench.Grant, error) {
+func (c postgresClient) Lock(ctx context.Context, name string) (loadgen.Grant, error) {
 	hash := fnv.New64a()
 	hash.Write([]byte(name))
 	key := int64(hash.Sum64())

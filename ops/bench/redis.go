@@ -8,7 +8,7 @@ import (
 	"os/exec"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
 	"github.com/redis/go-redis/v9"
 )
@@ -33,7 +33,7 @@ type redisClient struct {
 	ttl  time.Duration
 }
 
-func dialRedis(_ context.Context, cfg bench.Config, _ int) (bench.Client, error) {
+func dialRedis(_ context.Context, cfg loadgen.Config, _ int) (loadgen.Client, error) {
 	// The library would log its failures to connect to a server that is still starting.
 	conn, err := net.Dial("tcp", cfg.Endpoints[0])
 	if err != nil {
@@ -46,7 +46,7 @@ func dialRedis(_ context.Context, cfg bench.Config, _ int) (bench.Client, error)
 var compareAndDelete = redis.NewScript(`return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1])`)
 
 // Lock fails if the lock is held, because the recipe has no queue.
-func (c redisClient) Lock(ctx context.Context, name string) (bench.Grant, error) {
+func (c redisClient) Lock(ctx context.Context, name string) (loadgen.Grant, error) {
 	owner := rand.Uint64()
 	if err := c.pool.Do(ctx, "SET", name, owner, "NX", "PX", c.ttl.Milliseconds()).Err(); err != nil {
 		return nil, fmt.Errorf("SET NX %s: %w", name, err)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -9,9 +10,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 )
 
 // results maps the names of rows to their results.
@@ -21,8 +23,9 @@ type results map[string]result
 type result struct {
 	Date     time.Time         `json:"date"`
 	CPUs     int               `json:"cpus"`
-	Versions map[string]string `json:"versions"`         // by system
-	Shards   int               `json:"shards,omitempty"` // 0 if they are the default or the row varies them
+	Versions map[string]string `json:"versions"`            // by key.label
+	Shards   int               `json:"shards,omitempty"`    // 0 if they are the default or the row varies them
+	CPULimit float64           `json:"cpu_limit,omitempty"` // cores of each node
 	Rounds   int               `json:"rounds"`
 	Seconds  float64           `json:"sample_seconds"`
 	Samples  []sample          `json:"samples"` // in the order of measurement
@@ -31,8 +34,12 @@ type result struct {
 // key identifies a trial within its row.
 type key struct {
 	System string `json:"system"`
+	Build  string `json:"build,omitempty"`
 	X      int    `json:"x,omitempty"`
 }
+
+// label names the system and its build.
+func (k key) label() string { return strings.TrimSpace(k.System + " " + k.Build) }
 
 type sample struct {
 	key
@@ -44,6 +51,12 @@ type sample struct {
 	MemoryMB    float64 `json:"server_memory_mb"`                 // resident; mean over the servers
 	ClientCores float64 `json:"client_cores"`
 	Held        int     `json:"held,omitempty"` // long-lived locks at the end of the sample
+	Lost        int     `json:"lost,omitempty"`
+
+	// Only in a counted trial.
+	PerPair     map[string]float64 `json:"per_pair,omitempty"` // sums over the servers
+	RaftLinks   int                `json:"raft_links,omitempty"`
+	ActiveLinks int                `json:"active_links,omitempty"`
 
 	// The fast pairs of a mixed load. PerSecond, P50 and P99 then describe its strict pairs.
 	FastPerSecond float64 `json:"fast_pairs_per_s,omitempty"`
@@ -53,14 +66,15 @@ type sample struct {
 	Saturated bool `json:"saturated,omitempty"`
 }
 
-func newSample(t trial, r bench.Result, before, after resourceUsage) sample {
-	round := func(v float64) float64 { return math.Round(v*100) / 100 }
+func round(v float64) float64 { return math.Round(v*100) / 100 }
+
+func newSample(t trial, r loadgen.Result, before, after resourceUsage) sample {
 	cpu, servers := after.cpuSeconds-before.cpuSeconds, float64(after.servers)
 	s := sample{
-		key: key{t.system.name, t.x}, PerSecond: round(r.PerSecond), P50: r.Acquire.P50, P99: r.Acquire.P99,
+		key: t.key(), PerSecond: round(r.PerSecond), P50: r.Acquire.P50, P99: r.Acquire.P99,
 		CPUPercent:  round(100 * cpu / after.at.Sub(before.at).Seconds() / servers),
 		MemoryMB:    round(float64(after.residentBytes) / 1e6 / servers),
-		ClientCores: round(r.ClientCores), Held: r.Held,
+		ClientCores: round(r.ClientCores), Held: r.Held, Lost: r.Lost,
 	}
 	if r.Fast != nil {
 		s.FastPerSecond, s.FastP99 = round(r.Fast.PerSecond), r.Fast.Acquire.P99
@@ -89,18 +103,25 @@ var (
 	clientCPU  = metric{"client CPU, cores", func(s sample) float64 { return s.ClientCores }}
 	memory     = metric{"memory per server, MB", func(s sample) float64 { return s.MemoryMB }}
 	held       = metric{"held locks", func(s sample) float64 { return float64(s.Held) }}
+	lost       = metric{"lost locks", func(s sample) float64 { return float64(s.Lost) }}
+
+	activeLinks = metric{"active links", func(s sample) float64 { return float64(s.ActiveLinks) }}
+	raftLinks   = metric{"Raft links", func(s sample) float64 { return float64(s.RaftLinks) }}
 
 	fastThroughput = metric{"fast pairs/s", func(s sample) float64 { return s.FastPerSecond }}
 	fastP99        = metric{"fast acquire p99, ms", func(s sample) float64 { return s.FastP99 }}
 )
 
-// keys returns the trials that have a sample, in the order of measurement.
+// keys returns the trials that have a sample, ordered by system, variable and build.
 func (r result) keys() (keys []key) {
 	for _, s := range r.Samples {
 		if !slices.Contains(keys, s.key) {
 			keys = append(keys, s.key)
 		}
 	}
+	slices.SortFunc(keys, func(a, b key) int {
+		return cmp.Or(systemIndex(a.System)-systemIndex(b.System), a.X-b.X, cmp.Compare(a.Build, b.Build))
+	})
 	return keys
 }
 
@@ -137,6 +158,14 @@ func (r result) save(dir, name string) error {
 		return err
 	}
 	return os.WriteFile(filepath.Join(dir, name+".json"), append(text, '\n'), 0o644)
+}
+
+// save writes a result of the row, and its chart if it has one.
+func (r row) save(res result, dir string) error {
+	if err := res.save(dir, r.name); err != nil || len(r.panels) == 0 {
+		return err
+	}
+	return r.saveChart(res, filepath.Join(dir, r.name+".svg"))
 }
 
 // loadResults returns the latest result of each row that has one in any of the directories.

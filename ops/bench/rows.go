@@ -1,33 +1,47 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 )
 
 // privateNames is the number of names of each worker. It is small, so that the warm-up creates all of ZooKeeper's
 // parent nodes, but keeps a single worker below Mortise's default quota for one name.
 const privateNames = 4
 
-// A trial is one system under one load. Without a load, its clients only renew their leases.
-type trial struct {
+// Many short samples resolve a difference better than a few long ones, because the speed of a machine drifts.
+const (
+	defaultRounds = 16
+	defaultSlice  = time.Second
+)
+
+// A setup is servers, clients and held locks. Trials with equal setups share them.
+type setup struct {
 	system         *system
-	x              int // value of the row's variable
-	shards         int // overrides the option
+	build          string // baseline, control, or empty for the build under test and for the peers
+	shards         int    // overrides the option
+	nodes          int    // if not 0, this many nodes run under the CPU limit, and each serves equally many clients
 	clients, locks int
-	load           bench.Load // a zero Duration selects the -duration flag
-	// overload records saturation and missing locks as results, instead of ending the sweep or failing the row.
-	overload bool
 }
 
-// sameSetup reports whether two trials need the same servers, clients and held locks.
-func (t trial) sameSetup(o trial) bool {
-	return t.system == o.system && t.shards == o.shards && t.clients == o.clients && t.locks == o.locks
+// A trial is one setup under one load. Without a load, its clients only renew their leases.
+type trial struct {
+	setup
+	x    int          // value of the row's variable
+	load loadgen.Load // its Duration is the default for -duration
+	// overload records saturation and missing locks as results, instead of ending the sweep or the row.
+	overload bool
+	skewed   bool // the load uses only the shards that one node led at the start
+	counted  bool // the sample has the servers' counts per pair
+	join     int  // nodes that start before the sample
 }
+
+func (t trial) key() key { return key{t.system.name, t.build, t.x} }
 
 func (t trial) idle() bool { return t.load.Workers == 0 && t.load.Rate == 0 }
 
@@ -36,9 +50,11 @@ type row struct {
 	name, title string
 	variable    string // meaning of trial.x, or empty if the trials differ only in their system
 	trials      []trial
-	once        bool     // one round, regardless of the options
+	rounds      int      // the default for -rounds, which does not affect a row of one round
+	timeline    bool     // each trial is repeated for the length of -timeline, and x is the time under load
 	alone       bool     // each setup has a new cluster, and no other cluster runs
 	optional    bool     // measured only if it is selected by name
+	published   bool     // the page of results has the whole table
 	columns     []metric // of the table
 	panels      []metric // of the chart, if there is one
 }
@@ -48,21 +64,21 @@ var rows = []row{
 	closedLoop("workers-64", "64 workers, distinct names", 8, 64, privateNames, allServices...),
 	closedLoop("workers-1", "one worker", 1, 1, privateNames, allServices...),
 	{
-		name: "latency", title: "latency against offered load", variable: "offered pairs/s", once: true,
+		name: "latency", title: "latency against offered load", variable: "offered pairs/s", rounds: 1,
 		columns: []metric{p50, p99}, panels: []metric{p50, p99},
 		trials: sweep(allServices, []int{500, 1000, 2000, 4000, 8000, 16_000, 32_000, 64_000}, func(t *trial) {
-			t.clients, t.load = 8, bench.Load{Rate: t.x, Names: privateNames}
+			t.clients, t.load = 8, loadgen.Load{Rate: t.x, Names: privateNames, Duration: 3 * time.Second}
 		}),
 	},
 	// Each waiter has its own client, because etcd's mutex does not exclude callers that share a session.
 	closedLoop("handover", "hand-overs of one name, 50 waiters", 50, 50, 0, mortise, etcd, zooKeeper, postgres),
 	closedLoop("http", "HTTP/JSON, 64 workers", 8, 64, privateNames, mortiseHTTP, etcdHTTP),
 	{
-		name: "shards", title: "throughput against shards", variable: "shards", alone: true,
+		name: "shards", title: "throughput against shards", variable: "shards",
 		columns: []metric{throughput, p50, p99, cpuPerPair}, panels: []metric{throughput, cpuPerPair},
 		trials: sweep([]*system{mortise}, []int{16, 64, 256}, func(t *trial) {
 			// With many names, every client uses every shard.
-			t.shards, t.clients, t.load = t.x, 8, bench.Load{Workers: 256, Names: 1000}
+			t.shards, t.clients, t.load = t.x, 8, loadgen.Load{Workers: 256, Names: 1000}
 		}),
 	},
 	idleCost("idle", "idle servers against shards", "shards", []int{256, 1024, 4096}, []int{1}, func(t *trial) {
@@ -78,25 +94,47 @@ var rows = []row{
 		t.clients, t.locks = 100, t.x
 	}),
 	{
-		name: "target", title: "the target workload", variable: "offered fast pairs/s", once: true, alone: true,
+		name: "target", title: "the target workload", variable: "offered fast pairs/s", rounds: 1, alone: true,
 		columns: []metric{throughput, p50, p99, fastThroughput, fastP99, held, clientCPU, memory}, optional: true,
-		trials: append(targetTrials(mortise), targetTrials(etcdAndRedis)...),
+		trials: append(targetTrials(mortise), targetTrials(etcdAndRedis)...), published: true,
 	},
+	{
+		name: "nodes", title: "throughput against CPU-limited nodes", variable: "nodes", rounds: 3, alone: true,
+		optional: true, trials: append(nodeTrials(mortise, 3, 6, 12), nodeTrials(independent, 12)...),
+		columns: append([]metric{throughput, serverCPU, cpuPerPair, activeLinks, raftLinks}, countColumns()...),
+		panels:  []metric{throughput, cpuPerPair},
+	},
+	{
+		name: "clients", title: "clients of three CPU-limited nodes", variable: "clients", rounds: 1, alone: true,
+		optional: true, columns: []metric{held, lost, serverCPU, memory},
+		trials: sweep([]*system{mortise, etcd}, []int{2000, 4000, 8000}, func(t *trial) {
+			t.nodes, t.clients, t.locks, t.overload = members, t.x, t.x, true
+			if t.system == mortise { // as in the sessions row
+				t.locks *= 10
+			}
+		}),
+	},
+	timeline("skew", "hot shards on one of six nodes", []*system{mortise, unbalanced}, 6, func(t *trial) {
+		t.shards, t.skewed = 24, true // four hot shards
+	}),
+	timeline("grow", "growing from three to six nodes", []*system{mortise}, 3, func(t *trial) {
+		t.shards, t.join = 12, 3 // the default shards of six nodes
+	}),
 }
 
 var (
-	allServices   = []*system{mortise, etcd, zooKeeper, redisServer, postgres}
+	allServices   = []*system{mortise, etcd, floor, zooKeeper, redisServer, postgres}
 	sessionCounts = []int{100, 400, 1200}
 	lockCounts    = []int{2000, 20_000, 200_000}
 
-	targetFastRate = bench.MixFastRate(bench.FleetRate)
+	targetFastRate = loadgen.MixFastRate(loadgen.FleetRate)
 )
 
 func closedLoop(name, title string, clients, workers, names int, systems ...*system) row {
 	return row{
 		name: name, title: title, columns: []metric{throughput, p50, p99, cpuPerPair, clientCPU, memory},
 		trials: sweep(systems, []int{0}, func(t *trial) {
-			t.clients, t.load = clients, bench.Load{Workers: workers, Names: names}
+			t.clients, t.load = clients, loadgen.Load{Workers: workers, Names: names}
 		}),
 	}
 }
@@ -106,17 +144,73 @@ func idleCost(name, title, variable string, mortiseXs, etcdXs []int, configure f
 	slices.SortStableFunc(trials, func(a, b trial) int { return a.x - b.x })
 	metrics := []metric{serverCPU, memory}
 	return row{
-		name: name, title: title, variable: variable, trials: trials, once: true, alone: true,
+		name: name, title: title, variable: variable, trials: trials, rounds: 1, alone: true,
 		columns: metrics, panels: metrics,
 	}
 }
 
+// onNodes sets a load that saturates n CPU-limited nodes.
+func (t *trial) onNodes(n int, sample time.Duration) {
+	t.nodes, t.clients, t.overload = n, 4*n, true
+	t.load = loadgen.Load{Workers: 128 * n, Names: privateNames, Duration: sample}
+}
+
+// nodeTrials have long samples, because a throttled node takes several tenths of a second for a pair.
+func nodeTrials(s *system, counts ...int) []trial {
+	return sweep([]*system{s}, counts, func(t *trial) {
+		t.onNodes(t.x, 10*time.Second)
+		t.counted = true
+	})
+}
+
+func timeline(name, title string, systems []*system, nodes int, configure func(*trial)) row {
+	return row{
+		name: name, title: title, variable: "seconds under load", optional: true,
+		rounds: 1, timeline: true, alone: true,
+		columns: []metric{throughput, p99, serverCPU, held, lost}, panels: []metric{throughput, p99},
+		trials: sweep(systems, []int{0}, func(t *trial) {
+			t.onNodes(nodes, 5*time.Second)
+			t.locks = 10 * t.clients
+			configure(t)
+		}),
+	}
+}
+
+// limited reports whether the row's nodes run under the CPU limit.
+func (r row) limited() bool { return r.trials[0].nodes > 0 }
+
+// plan returns the trials of one round, and the number of rounds.
+func (r row) plan(o options) (trials []trial, rounds int) {
+	if rounds = cmp.Or(o.rounds, r.rounds, defaultRounds); r.rounds == 1 {
+		rounds = 1
+	}
+	for _, t := range withBuilds(r.trials, o.baseline != "", rounds > 1) {
+		if t.load.Duration = cmp.Or(o.duration, t.load.Duration, defaultSlice); t.idle() {
+			t.load.Duration = o.idle
+		}
+		if !r.timeline {
+			trials = append(trials, t)
+			continue
+		}
+		t.load.Duration = max(t.load.Duration.Round(time.Second), time.Second)
+		samples := max(int(o.timeline/t.load.Duration), 1)
+		for i := range samples {
+			step := t
+			if step.x = (i + 1) * int(t.load.Duration.Seconds()); i != samples/10 {
+				step.join = 0 // nodes join after a tenth of the timeline
+			}
+			trials = append(trials, step)
+		}
+	}
+	return trials, rounds
+}
+
 // targetTrials returns the target workload without and with its fast pairs. The two share a fill, which takes minutes.
 func targetTrials(s *system) []trial {
-	fleet := bench.FleetConfig()
+	fleet := loadgen.FleetConfig()
 	return sweep([]*system{s}, []int{0, targetFastRate}, func(t *trial) {
 		t.clients, t.locks, t.overload = fleet.Clients, fleet.Locks, true
-		t.load = bench.Load{Rate: bench.FleetRate, FastRate: t.x, Duration: time.Minute}
+		t.load = loadgen.Load{Rate: loadgen.FleetRate, FastRate: t.x, Duration: time.Minute}
 	})
 }
 
@@ -124,7 +218,7 @@ func targetTrials(s *system) []trial {
 func sweep(systems []*system, xs []int, configure func(*trial)) (trials []trial) {
 	for _, x := range xs {
 		for _, s := range systems {
-			t := trial{system: s, x: x}
+			t := trial{setup: setup{system: s}, x: x}
 			configure(&t)
 			trials = append(trials, t)
 		}
@@ -132,12 +226,13 @@ func sweep(systems []*system, xs []int, configure func(*trial)) (trials []trial)
 	return trials
 }
 
-// selectRows returns the rows in a comma-separated list, or all but the optional rows if it is empty.
+// selectRows returns the rows in a comma-separated list, or all but the optional rows if it is empty. The name
+// "scale" selects the rows with a CPU limit.
 func selectRows(list string) ([]row, error) {
 	if list == "" {
 		return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return r.optional }), nil
 	}
-	var known []string
+	known := []string{"scale"}
 	for _, r := range rows {
 		known = append(known, r.name)
 	}
@@ -147,5 +242,7 @@ func selectRows(list string) ([]row, error) {
 			return nil, fmt.Errorf("unknown row %q; the rows are %s", name, strings.Join(known, ", "))
 		}
 	}
-	return slices.DeleteFunc(slices.Clone(rows), func(r row) bool { return !slices.Contains(names, r.name) }), nil
+	return slices.DeleteFunc(slices.Clone(rows), func(r row) bool {
+		return !slices.Contains(names, r.name) && !(r.limited() && slices.Contains(names, "scale"))
+	}), nil
 }

@@ -6,28 +6,40 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"math/rand/v2"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"sync"
 	"syscall"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 )
 
 // runner measures rows one at a time.
 type runner struct {
 	options
-	// clusters outlive a row if the next row uses them too, so that ZooKeeper's JVM warms up only once.
-	clusters map[*system]*cluster
-	fleets   map[*system]*bench.Fleet // of the current row
+	clusters map[setup]*cluster
+	fleets   map[setup]*loadgen.Fleet
+	// lostEarly counts the locks that the latest setup lost before its first sample, which reports them.
+	lostEarly int
 }
+
+// errLost fails a row whose result is nevertheless complete.
+var errLost = errors.New("locks were lost")
+
+// jvmWarmUp is the time for which ZooKeeper's throughput rises, until the JIT compiler has finished.
+const jvmWarmUp = 24 * time.Second
 
 // run measures, saves and prints the selected rows. A row that fails does not prevent the others.
 func run(ctx context.Context, o options, selected []row) error {
-	r := &runner{options: o, clusters: map[*system]*cluster{}, fleets: map[*system]*bench.Fleet{}}
+	if o.baseline != "" { // out of reach of `make bench-docs`
+		o.results = filepath.Join(o.results, "baseline")
+	}
+	r := &runner{options: o, clusters: map[setup]*cluster{}, fleets: map[setup]*loadgen.Fleet{}}
 	defer r.stop(nil)
 	start, measured := time.Now(), results{}
 	var failures []error
@@ -38,10 +50,10 @@ func run(ctx context.Context, o options, selected []row) error {
 			failures = append(failures, errors.New("interrupted"))
 			break
 		}
-		if err == nil {
+		if err == nil || errors.Is(err, errLost) {
 			measured[row.name] = res
-			fmt.Println(row.table(res))
-			err = res.save(o.results, row.name)
+			fmt.Println(row.table(res) + row.ratios(res))
+			err = errors.Join(err, row.save(res, o.results))
 		}
 		if err != nil {
 			log.Printf("row %s failed: %v", row.name, err)
@@ -50,73 +62,96 @@ func run(ctx context.Context, o options, selected []row) error {
 		}
 	}
 	fmt.Print(summary(measured))
-	log.Printf("measured %d of %d rows in %v; `make bench-docs` publishes the results in %s",
+	log.Printf("measured %d of %d rows in %v; the results are in %s",
 		len(measured), len(selected), time.Since(start).Round(time.Second), o.results)
 	return errors.Join(failures...)
 }
 
 func (r *runner) measureRow(ctx context.Context, row row) (result, error) {
-	res := result{Date: time.Now().UTC().Truncate(time.Second), CPUs: runtime.NumCPU(), Versions: map[string]string{}}
-	for _, t := range row.trials {
-		if res.Versions[t.system.name] == "" {
-			version, err := t.system.version(ctx, r.options)
-			if err != nil {
-				return res, fmt.Errorf("%s does not run; see `make bench-deps`: %w", t.system.name, err)
-			}
-			res.Versions[t.system.name] = version
-		}
+	trials, rounds := row.plan(r.options)
+	res, err := r.describe(ctx, row, trials, rounds)
+	if err != nil {
+		return res, err
 	}
-	res.Rounds, res.Seconds = r.rounds, r.sampleLength(row.trials[0]).Seconds()
-	if row.once {
-		res.Rounds = 1
-	}
-	if row.trials[0].shards == 0 {
-		res.Shards = r.shards
-	}
-	r.stop(row.trials)
+	r.stop(trials)
 	if row.alone {
 		defer r.stop(nil)
 	}
-	var previous trial
-	for round := range res.Rounds {
-		saturated := map[*system]bool{}
-		for _, t := range row.trials {
-			if saturated[t.system] {
+	var lost error
+	for i, order := range schedule(trials, rounds, rand.New(rand.NewPCG(rand.Uint64(), 0))) {
+		saturated := map[setup]bool{}
+		for j, t := range order {
+			if saturated[t.setup] {
 				continue
 			}
-			if row.alone && !t.sameSetup(previous) {
+			if row.alone && (j == 0 || t.setup != order[j-1].setup) {
 				r.stop(nil)
 			}
-			previous = t
 			s, err := r.measure(ctx, t)
 			if err = cmp.Or(ctx.Err(), err); err != nil {
-				return res, fmt.Errorf("%s: %w", t.system.name, err)
+				return res, fmt.Errorf("%s: %w", t.key().label(), err)
 			}
-			log.Printf("  round %d of %d: %s", round+1, res.Rounds, row.progress(s))
-			res.Samples, saturated[t.system] = append(res.Samples, s), s.Saturated
+			log.Printf("  round %d of %d: %s", i+1, rounds, row.progress(s))
+			res.Samples, saturated[t.setup] = append(res.Samples, s), s.Saturated
+			// Without a load, the trial may have more clients than the cluster admits.
+			if row.limited() && t.system.isMortise() && (s.Lost > 0 || s.Held < t.locks && !t.idle()) {
+				lost = errLost
+			}
+		}
+	}
+	return res, lost
+}
+
+// describe returns a result without samples. It fails if the machine cannot run the row.
+func (r *runner) describe(ctx context.Context, row row, trials []trial, rounds int) (result, error) {
+	res := result{
+		Date: time.Now().UTC().Truncate(time.Second), CPUs: runtime.NumCPU(), Versions: map[string]string{},
+		Rounds: rounds, Seconds: trials[0].load.Duration.Seconds(),
+	}
+	if trials[0].shards == 0 {
+		res.Shards = r.shards
+	}
+	if row.limited() {
+		res.CPULimit = r.cpuLimit
+		if _, err := findCPUController(cgroupRoot); err != nil {
+			return res, err
+		}
+	}
+	for _, t := range trials {
+		if label := t.key().label(); res.Versions[label] == "" {
+			version, err := t.system.version(ctx, r.of(t.setup))
+			if err != nil {
+				return res, fmt.Errorf("%s does not run; see `make bench-deps`: %w", label, err)
+			}
+			res.Versions[label] = version
 		}
 	}
 	return res, nil
-}
-
-func (r *runner) sampleLength(t trial) time.Duration {
-	if t.idle() {
-		return r.idle
-	}
-	return cmp.Or(t.load.Duration, r.duration)
 }
 
 func (r *runner) measure(ctx context.Context, t trial) (sample, error) {
 	if err := r.prepare(ctx, t); err != nil {
 		return sample{}, err
 	}
-	c := r.clusters[t.system]
+	c := r.clusters[t.servers()]
+	if t.join > 0 {
+		log.Printf("  starting %d more nodes", t.join)
+		if err := errors.Join(c.launchNodes(r.of(t.setup), t.join, 0), c.limitCPU(r.cpuLimit)); err != nil {
+			return sample{}, err
+		}
+	}
+	var counts map[string]float64
+	if t.counted {
+		var err error
+		if counts, err = c.readCounts(ctx); err != nil {
+			return sample{}, err
+		}
+	}
 	before, err := c.usage()
 	if err != nil {
 		return sample{}, err
 	}
-	t.load.Duration = r.sampleLength(t)
-	res, err := r.apply(ctx, "sample", t.system, t.load)
+	res, err := r.apply(ctx, "sample", t.setup, t.load)
 	after, usageErr := c.usage()
 	if err = cmp.Or(usageErr, err); err != nil {
 		return sample{}, err
@@ -131,19 +166,34 @@ func (r *runner) measure(ctx context.Context, t trial) (sample, error) {
 	if f := res.Fast; f != nil && f.Failed > 0 {
 		log.Printf("  %s failed %d of %d fast pairs; first error: %s", t.system.name, f.Failed, f.Offered, f.FirstError)
 	}
-	return newSample(t, res, before, after), nil
+	s := newSample(t, res, before, after)
+	s.Lost, r.lostEarly = s.Lost+r.lostEarly, 0
+	if t.counted {
+		err = c.addCounts(ctx, &s, counts, res.Completed)
+	}
+	return s, err
 }
 
+// servers returns the part of a setup that determines its cluster.
+func (s setup) servers() setup {
+	s.clients, s.locks = 0, 0
+	return s
+}
+
+// fast returns the setup that serves the fast pairs of s.
+func (s setup) fast() setup { return setup{system: s.system.fast, clients: s.clients} }
+
 // apply runs one phase. If another system serves the fast pairs, its clients run concurrently.
-func (r *runner) apply(ctx context.Context, name string, s *system, load bench.Load) (bench.Result, error) {
-	if s.fast == nil || load.FastRate == 0 {
+func (r *runner) apply(ctx context.Context, name string, s setup, load loadgen.Load) (loadgen.Result, error) {
+	load.Within = r.clusters[s.servers()].hot
+	if s.system.fast == nil || load.FastRate == 0 {
 		return r.fleets[s].Run(ctx, name, load)
 	}
-	var fast bench.Result
+	var fast loadgen.Result
 	var fastErr error
 	var wg sync.WaitGroup
-	fastLoad := bench.Load{Rate: load.FastRate, Duration: load.Duration}
-	wg.Go(func() { fast, fastErr = r.fleets[s.fast].Run(ctx, name+", fast", fastLoad) })
+	fastLoad := loadgen.Load{Rate: load.FastRate, Duration: load.Duration}
+	wg.Go(func() { fast, fastErr = r.fleets[s.fast()].Run(ctx, name+", fast", fastLoad) })
 	load.FastRate = 0
 	res, err := r.fleets[s].Run(ctx, name, load)
 	wg.Wait()
@@ -153,81 +203,90 @@ func (r *runner) apply(ctx context.Context, name string, s *system, load bench.L
 
 // prepare starts the trial's cluster and clients unless they are running, and warms up new clients.
 func (r *runner) prepare(ctx context.Context, t trial) error {
-	if r.fleets[t.system] != nil {
+	if r.fleets[t.setup] != nil {
 		return nil
 	}
 	if t.system.fast != nil {
 		// One worker for each client opens every connection before the sample.
-		fast := trial{system: t.system.fast, clients: t.clients, load: bench.Load{Workers: t.clients, Names: 1}}
+		fast := trial{setup: t.fast(), load: loadgen.Load{Workers: t.clients, Names: 1}}
 		if err := r.prepare(ctx, fast); err != nil {
 			return err
 		}
 	}
 	warmUp := t.load
-	warmUp.Duration = r.sampleLength(t) / 2
+	warmUp.Duration = max(t.load.Duration/2, 2*time.Second)
 	if t.idle() {
 		warmUp.Duration = r.settle
 	} else if t.load.Rate > 0 && t.load.Names > 0 { // without names, the workers would contend for one
 		warmUp.Workers = 256
 	}
-	if r.clusters[t.system] == nil {
-		o := r.options
-		o.shards = cmp.Or(t.shards, o.shards)
-		c, err := startCluster(ctx, t.system, o)
+	if r.clusters[t.servers()] == nil {
+		c, err := startCluster(ctx, t.system, r.of(t.setup))
 		if err != nil {
 			return err
 		}
-		r.clusters[t.system] = c
-		if t.system == zooKeeper { // its throughput rises until the JIT compiler has finished
-			warmUp.Duration = 8 * r.duration
+		r.clusters[t.servers()] = c
+		if t.system == zooKeeper {
+			warmUp.Duration = jvmWarmUp
 		}
 	}
-	cfg := bench.FleetConfig()
-	cfg.Endpoints, cfg.Clients, cfg.Locks = r.clusters[t.system].endpoints, t.clients, t.locks
+	c := r.clusters[t.servers()]
+	if t.skewed {
+		l, err := readLayout(ctx, c.admin[0])
+		if err != nil {
+			return err
+		}
+		if c.hot, err = l.hotNames(); err != nil {
+			return err
+		}
+	}
+	cfg := loadgen.FleetConfig()
+	cfg.Endpoints, cfg.Clients, cfg.Locks, cfg.Pinned = c.endpoints, t.clients, t.locks, t.nodes > 0
 	cfg.Processes, cfg.InFlight, cfg.MaxPending = max(1+t.clients/1000, t.locks/250_000), 512, 4096
-	if t.overload { // the fill and the samples take minutes
+	if t.locks >= 1_000_000 { // the fill and the samples take minutes
 		cfg.Progress = os.Stderr
 	}
-	fleet, err := bench.Start(cfg, func() *exec.Cmd { return r.loadProcess(t.system) })
+	fleet, err := loadgen.Start(cfg, func() *exec.Cmd { return r.loadProcess(t.setup) })
 	if err != nil {
 		return err
 	}
-	r.fleets[t.system] = fleet
+	r.fleets[t.setup] = fleet
 	if res, err := fleet.Fill(ctx); err != nil {
 		return err
-	} else if res.Held != t.locks {
+	} else if r.lostEarly = res.Lost; res.Held != t.locks {
 		err = fmt.Errorf("acquired %d of %d locks: %s", res.Held, t.locks, res.FirstError)
 		if !t.overload {
 			return err
 		}
 		log.Printf("  %s %v", t.system.name, err)
 	}
-	res, err := r.apply(ctx, "warm-up", t.system, warmUp)
-	if err == nil && res.Lost > 0 && !t.overload {
+	res, err := r.apply(ctx, "warm-up", t.setup, warmUp)
+	if r.lostEarly += res.Lost; err == nil && res.Lost > 0 && !t.overload {
 		err = fmt.Errorf("lost %d locks: %s", res.Lost, res.FirstError)
 	}
 	return err
 }
 
-func (r *runner) loadProcess(s *system) *exec.Cmd {
-	cmd := exec.Command("/proc/self/exe", "-load-process", s.name)
-	if s.dial == nil { // the SDK then has the same version as the servers
-		cmd = exec.Command(r.mortise, "bench", "load-process")
+func (r *runner) loadProcess(s setup) *exec.Cmd {
+	cmd := exec.Command("/proc/self/exe", "-load-process", s.system.name)
+	if s.system.dial == nil { // the SDK then has the same version as the servers
+		cmd = exec.Command(r.of(s).mortise, "bench", "load-process")
 	}
 	cmd.Stderr, cmd.SysProcAttr = os.Stderr, childAttributes(syscall.SIGKILL)
 	return cmd
 }
 
-// stop ends all clients, and the clusters that none of the given trials uses.
+// stop ends all clients and clusters. It keeps ZooKeeper if one of the given trials uses it, so that its JVM warms up
+// only once. The copies of Mortise must be of the same age.
 func (r *runner) stop(keep []trial) {
 	for s, f := range r.fleets {
 		if err := f.Close(); err != nil {
-			log.Printf("stopping the clients of %s: %v", s.name, err)
+			log.Printf("stopping the clients of %s: %v", s.system.name, err)
 		}
 	}
 	clear(r.fleets)
 	for s, c := range r.clusters {
-		if !slices.ContainsFunc(keep, func(t trial) bool { return t.system == s }) {
+		if s.system != zooKeeper || !slices.ContainsFunc(keep, func(t trial) bool { return t.servers() == s }) {
 			c.stop()
 			delete(r.clusters, s)
 		}

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
-
-	"github.com/mortise-lock/mortise/ops/internal/bench"
 )
 
 // number formats a non-negative value with thousands separators, and with decimals only if it is small.
@@ -42,6 +40,18 @@ func (s series) String() string {
 	return fmt.Sprintf("%s (%s to %s)", number(s.median()), number(slices.Min(s)), number(slices.Max(s)))
 }
 
+// ratio formats the ratio of each round as a mean with its confidence interval.
+func (s series) ratio() string {
+	switch len(s) {
+	case 0:
+		return ""
+	case 1:
+		return fmt.Sprintf("%.2f", s[0])
+	}
+	mean, low, high := s.interval()
+	return fmt.Sprintf("%.2f (%.2f to %.2f)", mean, low, high)
+}
+
 // markdown formats a table whose first line is the header. Columns are padded, so that it is legible in a terminal.
 func markdown(lines [][]string) string {
 	widths := make([]int, len(lines[0]))
@@ -64,11 +74,16 @@ func markdown(lines [][]string) string {
 	return b.String()
 }
 
-func (r row) progress(s sample) string {
-	text := s.System
-	if r.variable != "" {
-		text += fmt.Sprintf(", %s %s", integer(s.X), r.variable)
+// describe names a trial.
+func (r row) describe(k key) string {
+	if r.variable == "" {
+		return k.label()
 	}
+	return fmt.Sprintf("%s, %s %s", k.label(), integer(k.X), r.variable)
+}
+
+func (r row) progress(s sample) string {
+	text := r.describe(s.key)
 	for _, m := range r.columns {
 		text += fmt.Sprintf("; %s: %s", m.label, number(m.of(s)))
 	}
@@ -87,13 +102,9 @@ func (r row) table(res result) string {
 	for _, m := range r.columns {
 		header = append(header, m.label)
 	}
-	if r.variable == "" {
-		header = slices.Insert(header, 2, "Mortise ÷ this")
-	}
-	lines, keys := [][]string{header}, res.keys()
-	slices.SortStableFunc(keys, func(a, b key) int { return systemIndex(a.System) - systemIndex(b.System) })
-	for _, k := range keys {
-		line := []string{k.System + " " + res.Versions[k.System]}
+	lines := [][]string{header}
+	for _, k := range res.keys() {
+		line := []string{k.label() + " " + res.Versions[k.label()]}
 		if r.variable != "" {
 			line = append(line, integer(k.X))
 		}
@@ -109,13 +120,6 @@ func (r row) table(res result) string {
 				line = append(line, number(values.median()))
 			}
 		}
-		if r.variable == "" {
-			ratio := ""
-			if k != keys[0] {
-				ratio = res.series(keys[0], throughput).over(res.series(k, throughput)).String()
-			}
-			line = slices.Insert(line, 2, ratio)
-		}
 		lines = append(lines, line)
 	}
 	caption := fmt.Sprintf("**%s** (`make bench ROWS=%s`): %d × %g s on %d CPUs", r.title, r.name, res.Rounds,
@@ -123,45 +127,96 @@ func (r row) table(res result) string {
 	if res.Shards > 0 {
 		caption += fmt.Sprintf(", %d shards", res.Shards)
 	}
+	if res.CPULimit > 0 {
+		caption += fmt.Sprintf(", %g cores per node", res.CPULimit)
+	}
 	return caption + ", " + res.Date.Format(time.DateOnly) + "\n\n" + markdown(lines)
 }
 
-// summary formats the figures for which the project has an aim. It omits those of rows without a result.
+// ratios compares the trials of a row that has several rounds, round by round.
+func (r row) ratios(res result) string {
+	if res.Rounds < 2 {
+		return ""
+	}
+	metrics := []metric{throughput, p50, p99, cpuPerPair}
+	header := []string{"ratio, with its 95% interval"}
+	for _, m := range metrics {
+		header = append(header, m.label)
+	}
+	lines, keys := [][]string{header}, res.keys()
+	for _, k := range keys[1:] {
+		a, b := k, keys[0]
+		tested, base := key{k.System, "", k.X}, key{k.System, baseline, k.X}
+		switch {
+		case k.Build == control && slices.Contains(keys, base):
+			b = base
+		case k.Build == baseline:
+			a, b = tested, k
+		case k.Build == "" && r.variable == "":
+			a, b = b, a
+		}
+		line := []string{r.describe(a) + " ÷ " + r.describe(b)}
+		for _, m := range metrics {
+			line = append(line, res.series(a, m).over(res.series(b, m)).ratio())
+		}
+		lines = append(lines, line)
+	}
+	return "\n" + markdown(lines)
+}
+
+// summary compares the systems by their main figures. It omits the lines and columns without a result.
 func summary(all results) string {
-	lines := [][]string{{"measurement", "row", "Mortise", "compared with", "ratio", "aim"}}
-	add := func(label, row string, m metric, ours, other key, otherLabel, aim string) {
-		if a, b := all[row].series(ours, m), all[row].series(other, m); len(a) > 0 && len(b) > 0 {
-			ratio := ""
-			if slices.Min(b) > 0 && other.System != etcdAndRedis.name { // a ratio to an overloaded peer misleads
-				ratio = a.over(b).String()
-			}
-			lines = append(lines,
-				[]string{label, row, number(a.median()), otherLabel + ": " + number(b.median()), ratio, aim})
+	header := []string{"measurement"}
+	var each []key
+	for _, s := range allServices {
+		if header, each = append(header, s.name), append(each, key{System: s.name}); s == etcd || s == floor {
+			header = append(header, "Mortise ÷ "+s.name)
 		}
 	}
-	m := func(x int) key { return key{mortise.name, x} }
-	e := func(x int) key { return key{etcd.name, x} }
-	add("pairs/s, 256 workers", "workers-256", throughput, m(0), e(0), "etcd", "ratio 10")
-	add("pairs/s, 64 workers", "workers-64", throughput, m(0), e(0), "etcd", "ratio 8")
-	add("pairs/s, one worker", "workers-1", throughput, m(0), e(0), "etcd", "ratio 2.5")
-	add("hand-overs/s, 50 waiters", "handover", throughput, m(0), e(0), "etcd", "ratio 6")
-	add("server CPU per pair, µs", "workers-256", cpuPerPair, m(0), e(0), "etcd", "60 µs")
-	add("pairs/s, HTTP/JSON", "http", throughput, key{mortiseHTTP.name, 0}, key{etcdHTTP.name, 0}, "etcd", "ratio 3")
-	add("pairs/s, 256 shards", "shards", throughput, m(256), m(16), "16 shards", "ratio 0.8")
-	fleet, mix := key{etcdAndRedis.name, 0}, key{etcdAndRedis.name, targetFastRate}
-	add("fleet workload, held locks", "target", held, m(0), fleet, "etcd", integer(bench.FleetConfig().Locks))
-	add("fleet workload, pairs/s", "target", throughput, m(0), fleet, "etcd", integer(bench.FleetRate))
-	add("mix, strict pairs/s", "target", throughput, m(mix.X), mix, "etcd", integer(bench.FleetRate))
-	add("mix, strict p99, ms", "target", p99, m(mix.X), mix, "etcd", "15 ms")
-	add("mix, fast pairs/s", "target", fastThroughput, m(mix.X), mix, "Redis", integer(targetFastRate))
-	add("mix, fast p99, ms", "target", fastP99, m(mix.X), mix, "Redis", "3 ms")
-	add("idle node, 1,024 shards, % of a core", "idle", serverCPU, m(1024), e(1), "etcd", "")
-	add("idle node, 1,024 shards, MB", "idle", memory, m(1024), e(1), "etcd", "")
-	add("idle node, 4,096 shards, % of a core", "idle", serverCPU, m(4096), e(1), "etcd", "5%")
-	add("idle node, 4,096 shards, MB", "idle", memory, m(4096), e(1), "etcd", "150 MB")
-	add("1,200 idle sessions, % of a core", "sessions", serverCPU, m(1200), e(1200), "etcd", "ratio 1 or less")
+	lines := [][]string{header}
+	// keys are in the order of allServices, which begins with Mortise.
+	add := func(label, row string, m metric, keys ...key) {
+		own := all[row].series(keys[0], m)
+		if len(own) == 0 {
+			return
+		}
+		line := []string{label}
+		for i, s := range allServices {
+			var values series
+			if i < len(keys) {
+				values = all[row].series(keys[i], m)
+			}
+			if line = append(line, ""); len(values) > 0 {
+				line[len(line)-1] = number(values.median())
+			}
+			if s == etcd || s == floor {
+				line = append(line, own.over(values).ratio())
+			}
+		}
+		lines = append(lines, line)
+	}
+	at := func(s *system, x int) key { return key{System: s.name, X: x} }
+	add("pairs/s, 256 workers", "workers-256", throughput, each...)
+	add("pairs/s, 64 workers", "workers-64", throughput, each...)
+	add("pairs/s, one worker", "workers-1", throughput, each...)
+	add("pairs/s, 50 waiters for one lock", "handover", throughput, each...)
+	add("pairs/s, 64 workers over HTTP", "http", throughput, at(mortiseHTTP, 0), at(etcdHTTP, 0))
+	add("acquire p50, one worker, ms", "workers-1", p50, each...)
+	add("acquire p99, 256 workers, ms", "workers-256", p99, each...)
+	add("server CPU per pair, 256 workers, µs", "workers-256", cpuPerPair, each...)
+	add("memory per server, 256 workers, MB", "workers-256", memory, each...)
+	add("idle server, 1,024 shards, % of a core", "idle", serverCPU, at(mortise, 1024), at(etcd, 1))
+	add("idle server, 1,024 shards, MB", "idle", memory, at(mortise, 1024), at(etcd, 1))
+	add("1,200 idle sessions, % of a core", "sessions", serverCPU, at(mortise, 1200), at(etcd, 1200))
 	if len(lines) == 1 {
 		return ""
+	}
+	for column := len(header) - 1; column > 0; column-- {
+		if !slices.ContainsFunc(lines[1:], func(line []string) bool { return line[column] != "" }) {
+			for i := range lines {
+				lines[i] = slices.Delete(lines[i], column, column+1)
+			}
+		}
 	}
 	return markdown(lines)
 }

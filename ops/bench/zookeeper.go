@@ -13,7 +13,7 @@ import (
 	"strings"
 
 	"github.com/go-zookeeper/zk"
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
 )
 
@@ -63,13 +63,13 @@ func port(address string) string {
 // zooKeeperClient ignores contexts, which the library does not support. Its calls fail when the connection does.
 type zooKeeperClient struct{ conn *zk.Conn }
 
-func dialZooKeeper(_ context.Context, cfg bench.Config, index int) (bench.Client, error) {
+func dialZooKeeper(_ context.Context, cfg loadgen.Config, index int) (loadgen.Client, error) {
 	endpoint := cfg.Endpoints[index%len(cfg.Endpoints)]
 	conn, _, err := zk.Connect([]string{endpoint}, cfg.TTL, zk.WithLogger(log.New(io.Discard, "", 0)))
 	return zooKeeperClient{conn}, err
 }
 
-func (c zooKeeperClient) Lock(_ context.Context, name string) (bench.Grant, error) {
+func (c zooKeeperClient) Lock(_ context.Context, name string) (loadgen.Grant, error) {
 	// With slashes, the name would need a node for each of its components.
 	lock := zk.NewLock(c.conn, "/"+strings.ReplaceAll(name, "/", "-"), zk.WorldACL(zk.PermAll))
 	if err := lock.Lock(); err != nil {

@@ -1,13 +1,20 @@
 #!/usr/bin/env bash
-# Prints a PATH with the tools of `make deploy-check`. It installs missing ones into the given directory if micromamba
-# is available, and otherwise lists them and fails.
+# Usage: tools.sh DIRECTORY [PROGRAM:PACKAGE...]
+# Prints a PATH with the given programs, by default those of `make deploy-check`. It installs missing ones from
+# conda-forge into the directory if micromamba is available, and otherwise lists them and fails.
 set -euo pipefail
 prefix=$1
 PATH=$PATH:$prefix/bin
+shift
+debian=()
+if (($# == 0)); then
+  set -- helm:kubernetes-helm docker-compose:docker-compose kubectl:kubernetes-client etcd:etcd \
+    kube-apiserver:kubernetes-server
+  debian=(systemd-analyze:systemd promtool:prometheus ip:iproute2 unshare:util-linux)
+fi
 
 packages=()
-for pair in helm:kubernetes-helm docker-compose:docker-compose kubectl:kubernetes-client etcd:etcd \
-  kube-apiserver:kubernetes-server; do
+for pair in "$@"; do
   command -v "${pair%:*}" >/dev/null || packages+=("${pair#*:}")
 done
 if ((${#packages[@]})); then
@@ -19,7 +26,7 @@ if ((${#packages[@]})); then
   micromamba "$verb" -y -q -p "$prefix" -c conda-forge "${packages[@]}" >&2
 fi
 
-for pair in systemd-analyze:systemd promtool:prometheus ip:iproute2 unshare:util-linux; do
+for pair in "${debian[@]}"; do
   if ! command -v "${pair%:*}" >/dev/null; then
     echo "${pair%:*} is missing: install the Debian package ${pair#*:}" >&2
     exit 1

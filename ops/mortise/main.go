@@ -2,6 +2,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,13 +12,15 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/ops/internal/cli/admincmd"
+	"github.com/mortise-lock/mortise/ops/internal/cli/benchcmd"
+	"github.com/mortise-lock/mortise/ops/internal/cli/devcmd"
+	"github.com/mortise-lock/mortise/ops/internal/cli/lockcmd"
+	"github.com/mortise-lock/mortise/ops/internal/cli/servercmd"
 )
 
-// codes maps error kinds to the exit codes documented in "mortise help exit-codes".
-var codes = map[cli.Kind]int{
-	cli.Failed: 1, cli.Usage: 2, cli.Degraded: 3, cli.NotFound: 66, cli.Unreachable: 69, cli.NotAcquired: 75,
-	cli.Denied:    77,
-	cli.BadConfig: 78, cli.LockLost: 80, cli.NotStarted: 125, cli.CantExecute: 126, cli.NoCommand: 127,
+var commands = []cli.Commands{
+	lockcmd.Commands, admincmd.Commands, servercmd.Commands, devcmd.Commands, benchcmd.Commands,
 }
 
 // version is set by the linker.
@@ -39,7 +42,7 @@ func main() {
 		In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Environ: os.Environ(), Signals: signals, Self: self,
 		Version: version,
 	}
-	status := code(cli.Run(context.Background(), env, os.Args[1:]))
+	status := code(cli.Run(context.Background(), env, os.Args[1:], commands...))
 	signal.Stop(interrupted) // waits for a signal in flight
 	if status == 128+int(syscall.SIGINT) && len(interrupted) > 0 {
 		// After Ctrl-C, bash aborts a script only if the child died of the signal; exit code 130 is not enough.
@@ -52,21 +55,12 @@ func main() {
 
 // code prints err, if it has a message, and returns the exit code.
 func code(err error) int {
-	if err == nil {
+	e, failed := errors.AsType[*cli.Error](err)
+	if !failed {
 		return 0
 	}
-	var e *cli.Error
-	if !errors.As(err, &e) {
-		fmt.Fprintln(os.Stderr, "mortise:", err)
-		return 1
-	}
 	if e.Err != nil {
-		fmt.Fprintln(os.Stderr, "mortise:", e.Error())
+		fmt.Fprintln(os.Stderr, "mortise:", e)
 	}
-	switch {
-	case e.Code != 0, e.Kind == cli.CommandStatus:
-		return e.Code
-	default:
-		return codes[e.Kind]
-	}
+	return cmp.Or(e.Code, int(e.Kind))
 }

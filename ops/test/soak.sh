@@ -17,7 +17,7 @@ fleet=$(sed -nE 's/^func TestFleet([A-Za-z0-9]+)\(.*/fleet-\1/p' ops/test/e2e/fl
 # The seeds are divided into ten parts, so that an interruption repeats only a tenth of them.
 seeds=$(echo seeds-{0..9})
 seeds_per_part=$(((${SEEDS:-10000} + 9) / 10))
-all="$seeds mutants power-loss chaos links sim-scale $fleet"
+all="release $seeds mutants power-loss chaos links sim-scale $fleet"
 
 # select_command sets cmd to the command of a part.
 select_command() {
@@ -26,6 +26,7 @@ select_command() {
 	seeds-*)
 		cmd=(make sim "SEEDS=$seeds_per_part" "FIRST=$((16#${commit:0:11} + ${1#seeds-} * seeds_per_part))" ARGS=-all)
 		;;
+	release) cmd=(make release-test) ;;
 	mutants) cmd=(make sim-mutants ${MUTANT:+"MUTANT=$MUTANT"}) ;;
 	power-loss) cmd=(make power-loss "CLONES=${CLONES:-1000}") ;;
 	chaos) cmd=(make chaos "DURATION=${DURATION:-30m}" ARGS=-tls) ;;
@@ -97,7 +98,8 @@ for part in "${parts[@]}"; do
 		table+=$'\n'$(grep -E -m 5 -e '^seed [0-9]+:|--- (FAIL|SKIP)|^panic:|^make: \*' "$dir/$part.log" |
 			sed -E 's/^ *(.{0,116}).*/    \1/')
 	elif [ $failures -gt 0 ]; then
-		table+=$'\n'"    earlier runs that failed: $failures; see $dir/$part.failed-*.log"
+		status=1
+		table+=$'\n'"    passed only on a retry, which is a failure; failed runs: $failures; see $dir/$part.failed-*.log"
 	fi
 done
 printf '\nsoak: commit %s\n%s\n' "$commit" "$table" | tee "$dir/summary.txt"

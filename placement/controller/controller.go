@@ -25,6 +25,7 @@ import (
 	"github.com/mortise-lock/mortise/placement/load"
 	"github.com/mortise-lock/mortise/placement/locality"
 	"github.com/mortise-lock/mortise/placement/planner"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -44,8 +45,6 @@ type Controller struct {
 	Executor *executor.Executor
 	// Notes are the planner's latest explanations, for admins, of why needed changes are blocked.
 	Notes []string
-	// StoredReplicas is the replica count in each node's latest report.
-	StoredReplicas map[uint64]uint32
 
 	lastStep time.Duration
 
@@ -70,7 +69,7 @@ type Output struct {
 	executor.Output
 	// Proposals are map changes whose results the controller does not need.
 	Proposals []Proposal
-	// Poll lists the nodes from which to request a load report. Each poll must end in PollDone or PollFailed.
+	// Poll lists the nodes from which to request a load report. Each poll must end in PollDone.
 	Poll []uint64
 }
 
@@ -83,7 +82,7 @@ type Proposal struct {
 // New returns the controller for a term.
 func New(term uint64, now time.Duration) *Controller {
 	return &Controller{
-		Term: term, Loads: load.NewTracker(now), Executor: executor.New(), StoredReplicas: map[uint64]uint32{},
+		Term: term, Loads: load.NewTracker(now), Executor: executor.New(),
 		lastStep: now, polling: map[uint64]bool{}, removalProposed: map[uint64]time.Duration{},
 	}
 }
@@ -91,7 +90,7 @@ func New(term uint64, now time.Duration) *Controller {
 // Stale reports whether c must be discarded. term is the term in which the node leads the meta shard, or 0. A
 // controller is also stale after a process pause: it has missed reports and would consider healthy nodes down.
 func (c *Controller) Stale(term uint64, now time.Duration) bool {
-	return term != c.Term || now-c.lastStep >= load.HeartbeatTimeout
+	return term != c.Term || now-c.lastStep >= load.ReportTimeout
 }
 
 // SetMap adopts m if it is newer than the current map.
@@ -139,18 +138,14 @@ func (c *Controller) AddTransfers(transfers []planner.Transfer) {
 	c.transfers = append(c.transfers, transfers...)
 }
 
-// PollDone records a node's load report and the number of replicas that the node stores. It ignores a report
-// that carries a different node ID than the one polled, or whose node is no longer in the map.
-func (c *Controller) PollDone(now time.Duration, node uint64, report load.Report, replicas uint32) {
+// PollDone ends a poll. The report is nil if the poll failed or timed out. It is ignored if it carries a different node
+// ID than the one polled, or if its node is no longer in the map.
+func (c *Controller) PollDone(now time.Duration, node uint64, report *nodev1.LoadResponse) {
 	delete(c.polling, node)
-	if report.Node == node && placement.NodeByID(c.Map, node) != nil {
+	if report.GetNode() == node && placement.NodeByID(c.Map, node) != nil {
 		c.Loads.Add(now, report)
-		c.StoredReplicas[node] = replicas
 	}
 }
-
-// PollFailed ends a poll that failed or timed out.
-func (c *Controller) PollFailed(node uint64) { delete(c.polling, node) }
 
 // removeEmptyNodes proposes the removal of the nodes whose decommissioning is complete (V2).
 func (c *Controller) removeEmptyNodes(now time.Duration) (proposals []Proposal) {
@@ -161,16 +156,17 @@ func (c *Controller) removeEmptyNodes(now time.Duration) (proposals []Proposal) 
 		clear(c.removalProposed)
 		return nil
 	}
-	listed := c.ListedReplicas()
+	listed := placement.ReplicaCounts(c.Map)
 	for _, n := range c.Map.Nodes {
-		down := c.Loads.HeartbeatAge(n.Id, now) >= load.HeartbeatTimeout
-		empty := c.Loads.Node(n.Id).Reported && c.StoredReplicas[n.Id] == 0
+		down := c.Loads.ReportAge(n.Id, now) >= load.ReportTimeout
+		report := c.Loads.Node(n.Id).Report
+		empty := report != nil && report.Replicas == 0
 		at, proposed := c.removalProposed[n.Id]
 		if decommissioning(n) && listed[n.Id] == 0 && (down || empty) &&
 			(!proposed || now-at >= executor.ResponseTimeout) {
 			c.removalProposed[n.Id] = now
 			proposals = append(proposals, Proposal{
-				Command: placement.RemoveNode{Node: n.Id},
+				Command: &placementv1.RemoveNodeCommand{Node: n.Id},
 				Succeeded: fmt.Sprintf("node %s is decommissioned and has left the cluster; it can be shut down",
 					n.Name),
 				Failed: "failed to remove node " + n.Name,
@@ -178,15 +174,4 @@ func (c *Controller) removeEmptyNodes(now time.Duration) (proposals []Proposal) 
 		}
 	}
 	return proposals
-}
-
-// ListedReplicas returns the number of replicas that the map lists on each node.
-func (c *Controller) ListedReplicas() map[uint64]uint32 {
-	listed := make(map[uint64]uint32, len(c.Map.Nodes))
-	for _, s := range c.Map.Shards {
-		for _, r := range s.Replicas {
-			listed[r.Node]++
-		}
-	}
-	return listed
 }

@@ -44,12 +44,14 @@ func (c *Controller) moveAutomaticPins(now time.Duration) (proposals []Proposal)
 	}
 	c.pinsDue = now + pinCheckInterval
 	moves := c.pins.Choose(now, c.Callers(now))
-	if placement.BalanceOf(c.Map).PausedBy != "" {
+	if placement.PausedBy(c.Map) != "" {
 		return nil // the chooser suggests the moves again later
 	}
 	for _, s := range moves {
 		proposals = append(proposals, Proposal{
-			Command: placement.SetPin{Prefix: s.Prefix, Region: s.To, Reason: "closer to the callers: " + s.Effect()},
+			Command: &placementv1.SetPinRequest{
+				Prefix: s.Prefix, Region: s.To, Reason: "closer to the callers: " + s.Effect(),
+			},
 			Succeeded: fmt.Sprintf("pinned %q to %s (was %s) to be closer to its callers: %s",
 				s.Prefix, s.To, s.From, s.Effect()),
 			Failed: fmt.Sprintf("failed to pin %q to %s", s.Prefix, s.To),

@@ -7,7 +7,7 @@ import (
 
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/executor"
-	"github.com/mortise-lock/mortise/placement/load"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -32,27 +32,27 @@ func (w *stuckRehoming) run() (started, canceled int, notes string) {
 	for end := w.now + 10*time.Minute; w.now < end; w.now += RoundInterval {
 		out := c.Step(w.now, 0, w.m, true)
 		for _, node := range out.Poll {
-			r := load.Report{Node: node, Clock: w.now + 1, MapGeneration: w.m.Generation}
+			r := &nodev1.LoadResponse{Node: node, ClockUs: uint64(w.now.Microseconds()), MapGeneration: w.m.Generation}
 			for _, s := range w.m.Shards {
 				if placement.PreferredLeader(s) == node {
-					r.Leads = append(r.Leads, load.ShardReport{Shard: s.Id, Term: 1})
+					r.LedShards = append(r.LedShards, &nodev1.ShardLoadReport{Shard: s.Id, Term: 1})
 				}
 			}
-			c.PollDone(w.now, node, r, 1)
+			c.PollDone(w.now, node, r)
 		}
 		for _, e := range out.Effects {
 			resp := executor.Response{ID: e.ID}
 			switch e.Propose.(type) {
-			case placement.BeginMigration:
+			case *placementv1.BeginMigrationCommand:
 				started++
-			case placement.CancelOperator:
+			case *placementv1.CancelOperatorRequest:
 				canceled++
 			}
 			if e.Propose != nil {
 				w.apply(e.Propose)
 			} else if q := e.DriveMigration; q != nil {
-				resp.Migration = &executor.MigrationStatus{
-					Leader: q.Node, Completed: q.Migration.CancelReason != "", BlockedOn: "the import failed",
+				resp.Migration = &nodev1.DriveMigrationResponse{
+					LeaderNode: e.Node, Completed: q.Migration.CancelReason != "", BlockedOn: "the import failed",
 					ExceededLimit: w.exceededLimit,
 				}
 			}
@@ -65,14 +65,14 @@ func (w *stuckRehoming) run() (started, canceled int, notes string) {
 // TestRehomingThatDoesNotFit checks that a rehoming into a full shard is attempted once for each time that the pin is
 // set, even across failovers of the placement driver. Other stalls are retried.
 func TestRehomingThatDoesNotFit(t *testing.T) {
-	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", []placement.NodeInfo{
+	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", []*placementv1.Node{
 		{Name: "e1", Address: "e1:1", Region: "eu"}, {Name: "u1", Address: "u1:1", Region: "us"},
 	}, 1, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	w := &stuckRehoming{t: t, m: m, exceededLimit: "holds of 10"}
-	pin := placement.SetPin{Prefix: "pay/", Region: "us", Actor: "ann"}
+	pin := &placementv1.SetPinRequest{Prefix: "pay/", Region: "us", Actor: "ann"}
 	for range 2 {
 		w.apply(pin)
 		for _, want := range []int{1, 0} {

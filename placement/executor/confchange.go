@@ -3,6 +3,7 @@ package executor
 import (
 	"slices"
 
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -21,21 +22,17 @@ func (g targetConfig) voter(id uint64) bool {
 	return slices.ContainsFunc(g, func(r *placementv1.Replica) bool { return r.Id == id && !r.Learner })
 }
 
-func (g *Group) member(id uint64) *Member {
-	for i := range g.Members {
-		if g.Members[i].Replica == id {
-			return &g.Members[i]
-		}
+// memberOf returns the member of a Raft group with a replica ID, or nil.
+func memberOf(g *nodev1.SetMembersResponse, id uint64) *nodev1.MemberStatus {
+	if i := slices.IndexFunc(g.GetMembers(), func(m *nodev1.MemberStatus) bool { return m.Replica == id }); i >= 0 {
+		return g.Members[i]
 	}
 	return nil
 }
 
-// caughtUp reports whether the member can be promoted to voter.
-func (m *Member) caughtUp() bool { return m.Replicating && m.Active && m.Lag <= maxPromotionLag }
-
-func (g *Group) voter(id uint64) bool {
-	m := g.member(id)
-	return m != nil && m.Voter
+// caughtUp reports whether m can be promoted to voter.
+func caughtUp(m *nodev1.MemberStatus) bool {
+	return m.Replicating && m.Active && m.LagEntries <= maxPromotionLag
 }
 
 // step is the next action that brings a group closer to its target configuration.
@@ -52,7 +49,7 @@ type step struct {
 
 // nextStep computes the next step of group g towards the target configuration. g must not be in a joint
 // configuration.
-func nextStep(g *Group, target targetConfig) step {
+func nextStep(g *nodev1.SetMembersResponse, target targetConfig) step {
 	present := make([]*placementv1.Replica, len(g.Members))
 	for i, m := range g.Members {
 		present[i] = &placementv1.Replica{Id: m.Replica, Node: m.Node, Learner: !m.Voter}
@@ -60,7 +57,7 @@ func nextStep(g *Group, target targetConfig) step {
 	// Add new members as learners first, which does not affect the quorum.
 	desired := slices.Clone(present)
 	for _, r := range target {
-		if g.member(r.Id) == nil {
+		if memberOf(g, r.Id) == nil {
 			desired = append(desired, &placementv1.Replica{Id: r.Id, Node: r.Node, Learner: true})
 		}
 	}
@@ -68,14 +65,13 @@ func nextStep(g *Group, target targetConfig) step {
 		return step{members: desired}
 	}
 
-	var promote, demote []*Member
+	var promote, demote []*nodev1.MemberStatus
 	stay := 0 // voters that remain
 	leads := false
-	for i := range g.Members {
-		m := &g.Members[i]
+	for _, m := range g.Members {
 		switch {
 		case !m.Voter && target.voter(m.Replica):
-			if !m.caughtUp() {
+			if !caughtUp(m) {
 				return step{members: present, blocked: StepCatchUp}
 			}
 			promote = append(promote, m)
@@ -83,7 +79,7 @@ func nextStep(g *Group, target targetConfig) step {
 			stay++
 		case m.Voter:
 			demote = append(demote, m)
-			leads = leads || m.Node == g.Leader
+			leads = leads || m.Node == g.LeaderNode
 		}
 	}
 	if leads && stay > 0 {
@@ -93,7 +89,7 @@ func nextStep(g *Group, target targetConfig) step {
 		demote = nil // all voters are leaving: first promote a learner that can take over leadership
 	}
 	// Demote inactive voters first to preserve fault tolerance.
-	slices.SortStableFunc(demote, func(a, b *Member) int {
+	slices.SortStableFunc(demote, func(a, b *nodev1.MemberStatus) int {
 		switch {
 		case !a.Active && b.Active:
 			return -1
@@ -111,13 +107,13 @@ func nextStep(g *Group, target targetConfig) step {
 	if len(promote)+len(demote) > 0 {
 		up, voters := 0, 0
 		for i, r := range desired {
-			m := &g.Members[i]
+			m := g.Members[i]
 			if demoted := slices.Contains(demote, m); demoted || slices.Contains(promote, m) {
 				desired[i] = &placementv1.Replica{Id: r.Id, Node: r.Node, Learner: demoted}
 			}
 			if !desired[i].Learner {
 				voters++
-				if m.Active || m.Node == g.Leader {
+				if m.Active || m.Node == g.LeaderNode {
 					up++
 				}
 			}

@@ -114,7 +114,9 @@ func (e *Executor) effect(f Effect) uint64 {
 }
 
 func (e *Executor) event(shard uint32, operator uint64, format string, args ...any) {
-	e.out.Events = append(e.out.Events, Event{shard, operator, fmt.Sprintf(format, args...)})
+	e.out.Events = append(e.out.Events, &placementv1.PlacementEvent{
+		Shard: &shard, Operator: operator, Text: fmt.Sprintf(format, args...),
+	})
 }
 
 // wake ensures that the next Step is due no later than the given time.
@@ -150,18 +152,18 @@ func (e *Executor) startPlan(p planner.Plan) {
 		if e.transferring(m.Shard) || e.proposing(m.Shard) {
 			continue
 		}
-		m.StartedUnixMS = e.in.UnixMS
+		m.StartedUnixMs = e.in.UnixMS
 		e.event(m.Shard, 0, "changing replicas (%s)", m.Explanation)
-		e.propose(m.BeginMove, proposal{begins: true, shard: m.Shard})
+		e.propose(m.BeginMoveCommand, proposal{begins: true, shard: m.Shard})
 		e.startCooldown(m.Shard, m.Explanation)
 	}
 	for _, mig := range p.Migrations {
-		if e.transferring(mig.From) || e.proposing(mig.From) {
+		if e.transferring(mig.FromShard) || e.proposing(mig.FromShard) {
 			continue
 		}
-		mig.StartedUnixMS = e.in.UnixMS
-		e.event(mig.From, 0, "starting migration (%s)", mig.Explanation)
-		e.propose(mig.BeginMigration, proposal{begins: true, shard: mig.From})
+		mig.StartedUnixMs = e.in.UnixMS
+		e.event(mig.FromShard, 0, "starting migration (%s)", mig.Explanation)
+		e.propose(mig.BeginMigrationCommand, proposal{begins: true, shard: mig.FromShard})
 	}
 }
 
@@ -274,9 +276,10 @@ func (e *Executor) updateHistory() {
 // endAssignments proposes EndAssignment for each shard whose leader reports having applied its assignment.
 func (e *Executor) endAssignments() {
 	for _, s := range e.in.Map.Shards {
-		if a := s.Assignment; a != nil && e.in.Loads.Shard(s.Id).CompletedBelow > a.Id && !e.proposing(s.Id) {
+		if a := s.Assignment; a != nil && e.in.Loads.Shard(s.Id).Report.GetCompletedBelow() > a.Id &&
+			!e.proposing(s.Id) {
 			e.event(s.Id, a.Id, "applied the ownership change of a region promotion")
-			e.propose(placement.EndAssignment{Shard: s.Id, Assignment: a.Id}, proposal{shard: s.Id})
+			e.propose(&placementv1.EndAssignmentCommand{Shard: s.Id, Assignment: a.Id}, proposal{shard: s.Id})
 		}
 	}
 }
@@ -284,21 +287,9 @@ func (e *Executor) endAssignments() {
 // cancelableShard returns the shard of an operator or the source of a migration. It returns false if the ID is
 // unknown or already canceled.
 func cancelableShard(m *placementv1.Map, id uint64) (uint32, bool) {
-	if o := operator(m, id); o != nil {
+	if o := placement.OperatorByID(m, id); o != nil {
 		return o.Shard, o.CancelReason == ""
 	}
-	for _, mig := range m.GetMigrations() {
-		if mig.Id == id {
-			return mig.FromShard, mig.CancelReason == ""
-		}
-	}
-	return 0, false
-}
-
-func operator(m *placementv1.Map, id uint64) *placementv1.Operator {
-	i := slices.IndexFunc(m.GetOperators(), func(o *placementv1.Operator) bool { return o.Id == id })
-	if i < 0 {
-		return nil
-	}
-	return m.Operators[i]
+	mig := placement.MigrationByID(m, id)
+	return mig.GetFromShard(), mig != nil && mig.CancelReason == ""
 }

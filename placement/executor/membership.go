@@ -7,6 +7,7 @@ import (
 
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/planner"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -15,7 +16,7 @@ import (
 type task struct {
 	poller
 	// group is the membership that the leader last reported, or nil if the leader must be queried again.
-	group *Group
+	group *nodev1.SetMembersResponse
 	// requested is the membership last requested.
 	requested []*placementv1.Replica
 	// transferee is the target node of the leadership transfer in flight, or 0.
@@ -35,7 +36,7 @@ func (e *Executor) driveTasks() {
 	reconciling := 0
 	for _, s := range e.in.Map.Shards {
 		_, busy := wanted[s.Id]
-		if !busy && reconciling < maxReconcileTasks && e.in.Loads.Shard(s.Id).PendingConfChange {
+		if !busy && reconciling < maxReconcileTasks && e.in.Loads.Shard(s.Id).Report.GetConfChangePending() {
 			wanted[s.Id] = 0
 			reconciling++
 		}
@@ -66,15 +67,14 @@ func (e *Executor) driveTask(t *task) {
 		e.sendSetMembers(t, nil, fastPollInterval)
 		return
 	}
-	o := operator(e.in.Map, t.operator)
-	if o != nil && o.Actor == "" && o.CancelReason == "" && placement.BalanceOf(e.in.Map).PausedBy != "" &&
-		!votersChanged(o, t.group) {
+	o := placement.OperatorByID(e.in.Map, t.operator)
+	if o != nil && t.paused(e.in.Map, o) {
 		t.progressed, t.began = e.in.Now, e.in.Now
 		return
 	}
 	to := targetConfigOf(placement.ShardByID(e.in.Map, t.shard), o, t.group)
 	switch next := nextStep(t.group, to); {
-	case next.done && t.group.Settled && o != nil:
+	case next.done && t.group.Converged && o != nil:
 		e.endOperator(t, o, to)
 	case next.transfer:
 		e.transferLeader(t, o, to)
@@ -91,15 +91,20 @@ func (e *Executor) driveTask(t *task) {
 	}
 }
 
+// paused reports whether o waits for the balancer to be resumed. t.group must be set.
+func (t *task) paused(m *placementv1.Map, o *placementv1.Operator) bool {
+	return o.Actor == "" && o.CancelReason == "" && placement.PausedBy(m) != "" && !votersChanged(o, t.group)
+}
+
 // votersChanged reports whether o has changed a voter, after which it cannot be rolled back.
-func votersChanged(o *placementv1.Operator, g *Group) bool {
-	return slices.ContainsFunc(o.NewReplicas, g.voter) ||
-		slices.ContainsFunc(o.OldReplicas, func(id uint64) bool { return !g.voter(id) })
+func votersChanged(o *placementv1.Operator, g *nodev1.SetMembersResponse) bool {
+	return slices.ContainsFunc(o.NewReplicas, func(id uint64) bool { return memberOf(g, id).GetVoter() }) ||
+		slices.ContainsFunc(o.OldReplicas, func(id uint64) bool { return !memberOf(g, id).GetVoter() })
 }
 
 // targetConfigOf returns the membership that the group should reach: the shard's replicas in the map, as they
 // will be once operator o has completed or been rolled back. o may be nil.
-func targetConfigOf(s *placementv1.Shard, o *placementv1.Operator, g *Group) targetConfig {
+func targetConfigOf(s *placementv1.Shard, o *placementv1.Operator, g *nodev1.SetMembersResponse) targetConfig {
 	if o == nil {
 		return s.Replicas
 	}
@@ -109,7 +114,7 @@ func targetConfigOf(s *placementv1.Shard, o *placementv1.Operator, g *Group) tar
 		switch {
 		case slices.Contains(o.NewReplicas, r.Id):
 			// A promoted replica stays a voter even if the operator is canceled.
-			if o.CancelReason == "" || g.voter(r.Id) {
+			if o.CancelReason == "" || memberOf(g, r.Id).GetVoter() {
 				to = append(to, &placementv1.Replica{Id: r.Id, Node: r.Node})
 			}
 		case slices.Contains(o.OldReplicas, r.Id):
@@ -120,7 +125,7 @@ func targetConfigOf(s *placementv1.Shard, o *placementv1.Operator, g *Group) tar
 			// A delayed request may have demoted a replica that the map lists as a voter. Leave it a learner
 			// rather than wait for it to catch up: its node may be down, and it cannot be replaced until the
 			// current operator ends.
-			if m := g.member(r.Id); m != nil && !m.Voter && !r.Learner && !m.caughtUp() {
+			if m := memberOf(g, r.Id); m != nil && !m.Voter && !r.Learner && !caughtUp(m) {
 				r = &placementv1.Replica{Id: r.Id, Node: r.Node, Learner: true}
 			}
 			to = append(to, r)
@@ -148,7 +153,7 @@ func (e *Executor) endOperator(t *task, o *placementv1.Operator, to targetConfig
 		}
 	}
 	e.reportEnd(&t.poller, o.CancelReason)
-	e.propose(placement.EndMove{Operator: o.Id, Removed: removed}, proposal{shard: t.shard})
+	e.propose(&placementv1.EndMoveCommand{Operator: o.Id, Removed: removed}, proposal{shard: t.shard})
 	t.due = e.in.Now + slowPollInterval
 }
 
@@ -164,11 +169,9 @@ func (e *Executor) sendSetMembers(t *task, desired []*placementv1.Replica, inter
 		return
 	}
 	t.requested, t.sentAt = desired, e.in.Now
-	s := &SetMembers{Node: e.pickNode(&t.poller), Shard: t.shard, Members: desired}
-	if t.group != nil {
-		s.Configuration = t.group.Configuration
-	}
-	t.inFlight = e.effect(Effect{SetMembers: s})
+	t.inFlight = e.effect(Effect{Node: e.pickNode(&t.poller), SetMembers: &nodev1.SetMembersRequest{
+		ClusterId: e.in.Map.ClusterId, Shard: t.shard, Members: desired, Configuration: t.group.GetConfiguration(),
+	}})
 	e.wake(t.sentAt + ResponseTimeout)
 }
 
@@ -194,7 +197,7 @@ func (e *Executor) handleTaskResponse(t *task, a Response) {
 		return
 	}
 	t.inFlight, t.failures, t.due = 0, 0, e.in.Now
-	t.group, t.leader = a.Group, a.Group.Leader
+	t.group, t.leader = a.Group, a.Group.LeaderNode
 	match := uint64(0)
 	for _, m := range a.Group.Members {
 		if !m.Voter {
@@ -205,11 +208,11 @@ func (e *Executor) handleTaskResponse(t *task, a Response) {
 		t.match, t.progressed = match, e.in.Now
 	}
 	was := t.rejected
-	if t.rejected = a.Group.Rejected != "" && len(t.requested) > 0; t.rejected {
+	if t.rejected = a.Group.RejectReason != "" && len(t.requested) > 0; t.rejected {
 		if !was {
 			t.progressed = e.in.Now // the stall timer starts at the first rejection
 		}
-		e.reportStatus(&t.poller, StepBlocked+": "+a.Group.Rejected)
+		e.reportStatus(&t.poller, StepBlocked+": "+a.Group.RejectReason)
 	}
 }
 
@@ -220,7 +223,7 @@ func (e *Executor) transferLeader(t *task, o *placementv1.Operator, to targetCon
 	g := t.group
 	best, bestStays := -1, false
 	for i, m := range g.Members {
-		if !m.Voter || !to.voter(m.Replica) || !m.Active || !m.Replicating || m.Node == g.Leader {
+		if !m.Voter || !to.voter(m.Replica) || !m.Active || !m.Replicating || m.Node == g.LeaderNode {
 			continue
 		}
 		if at, ok := e.history.LastFailed[planner.Target{Shard: t.shard, Node: m.Node}]; ok &&
@@ -228,7 +231,7 @@ func (e *Executor) transferLeader(t *task, o *placementv1.Operator, to targetCon
 			continue
 		}
 		stays := placement.Active(placement.NodeByID(e.in.Map, m.Node))
-		if best < 0 || stays && !bestStays || stays == bestStays && m.Lag < g.Members[best].Lag {
+		if best < 0 || stays && !bestStays || stays == bestStays && m.LagEntries < g.Members[best].LagEntries {
 			best, bestStays = i, stays
 		}
 	}
@@ -240,7 +243,7 @@ func (e *Executor) transferLeader(t *task, o *placementv1.Operator, to targetCon
 		return
 	}
 	t.transferee, t.sentAt = g.Members[best].Node, e.in.Now
-	t.inFlight = e.effect(Effect{Transfer: &Transfer{Node: g.Leader, Shard: t.shard, To: t.transferee}})
+	t.inFlight = e.requestTransfer(t.shard, g.LeaderNode, t.transferee)
 	e.wake(t.sentAt + ResponseTimeout)
 }
 

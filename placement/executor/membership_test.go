@@ -6,15 +6,16 @@ import (
 
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/load"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // beginMove returns a four-node map with an operator on shard 1, and that shard's group before the change.
-func beginMove(t *testing.T) (*placementv1.Map, *Group) {
+func beginMove(t *testing.T) (*placementv1.Map, *nodev1.SetMembersResponse) {
 	t.Helper()
-	var infos []placement.NodeInfo
+	var infos []*placementv1.Node
 	for _, n := range []string{"n1", "n2", "n3", "n4"} {
-		infos = append(infos, placement.NodeInfo{Name: n, Address: n + ":1", Region: "eu"})
+		infos = append(infos, &placementv1.Node{Name: n, Address: n + ":1", Region: "eu"})
 	}
 	m, err := placement.InitialMap("00112233445566778899aabbccddeeff", infos, 1, 0)
 	if err != nil {
@@ -25,26 +26,27 @@ func beginMove(t *testing.T) (*placementv1.Map, *Group) {
 		t.Fatal(err)
 	}
 	s := placement.ShardByID(m, 1)
-	group := &Group{Leader: s.Replicas[0].Node}
+	group := &nodev1.SetMembersResponse{LeaderNode: s.Replicas[0].Node}
 	free := uint64(1 + 2 + 3 + 4)
 	for _, r := range s.Replicas {
 		free -= r.Node
-		group.Members = append(group.Members, Member{
+		group.Members = append(group.Members, &nodev1.MemberStatus{
 			Replica: r.Id, Node: r.Node, Voter: true, Replicating: true, Active: true, Match: 10,
 		})
 	}
-	res, err := machine.Apply(1, 1, placement.EncodeCommand(placement.BeginMove{
+	next, err := placement.Preview(machine.Map(), &placementv1.BeginMoveCommand{
 		Shard: 1, Leave: []uint64{s.Replicas[2].Id}, Join: []uint64{free}, Actor: "alice",
-	}))
-	if err != nil || res.Rejected != nil {
-		t.Fatal(err, res.Rejected)
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
-	return machine.Map(), group
+	return next, group
 }
 
 // runUntilProposal steps an executor, serving its SetMembers requests with the callback, until it proposes a command.
 func runUntilProposal(
-	t *testing.T, limit time.Duration, m *placementv1.Map, respond func(desired []*placementv1.Replica) *Group,
+	t *testing.T, limit time.Duration, m *placementv1.Map,
+	respond func(desired []*placementv1.Replica) *nodev1.SetMembersResponse,
 ) (placement.Command, time.Duration) {
 	t.Helper()
 	e, loads, now := New(), load.NewTracker(0), time.Duration(0)
@@ -68,9 +70,10 @@ func runUntilProposal(
 // StallTimeout (X4).
 func TestLeaderRejects(t *testing.T) {
 	m, group := beginMove(t)
-	group.Rejected = "not now"
-	c, now := runUntilProposal(t, 2*StallTimeout, m, func([]*placementv1.Replica) *Group { return group })
-	if _, ok := c.(placement.CancelOperator); !ok || now < StallTimeout {
+	group.RejectReason = "not now"
+	c, now := runUntilProposal(t, 2*StallTimeout, m,
+		func([]*placementv1.Replica) *nodev1.SetMembersResponse { return group })
+	if _, ok := c.(*placementv1.CancelOperatorRequest); !ok || now < StallTimeout {
 		t.Errorf("got %T after %s, want CancelOperator after StallTimeout", c, now)
 	}
 }
@@ -83,13 +86,13 @@ func TestDemotedDeadVoter(t *testing.T) {
 		if canceled {
 			m.Operators[0].CancelReason = "changed my mind"
 		}
-		lost := &group.Members[1]
+		lost := group.Members[1]
 		lost.Voter, lost.Active = false, false
 		dead := lost.Replica
-		c, now := runUntilProposal(t, time.Minute, m, func(desired []*placementv1.Replica) *Group {
-			next := &Group{Leader: group.Leader, Settled: true}
+		c, now := runUntilProposal(t, time.Minute, m, func(desired []*placementv1.Replica) *nodev1.SetMembersResponse {
+			next := &nodev1.SetMembersResponse{LeaderNode: group.LeaderNode, Converged: true}
 			for _, r := range desired {
-				next.Members = append(next.Members, Member{
+				next.Members = append(next.Members, &nodev1.MemberStatus{
 					Replica: r.Id, Node: r.Node, Voter: !r.Learner, Replicating: r.Id != dead, Active: r.Id != dead,
 					Match: 10,
 				})
@@ -99,8 +102,8 @@ func TestDemotedDeadVoter(t *testing.T) {
 			}
 			return group
 		})
-		end, ok := c.(placement.EndMove)
-		if !ok || len(end.Removed) != 1 || group.voter(dead) {
+		end, ok := c.(*placementv1.EndMoveCommand)
+		if !ok || len(end.Removed) != 1 || memberOf(group, dead).GetVoter() {
 			t.Errorf("canceled=%t: got %#v after %s with group %+v, want EndMove of one replica",
 				canceled, c, now, group)
 		}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -33,7 +34,7 @@ type migration struct {
 	// generation is that of a map in which the migration is ready to start, or 0.
 	generation uint64
 	// status is the source's latest response, or nil.
-	status *MigrationStatus
+	status *nodev1.DriveMigrationResponse
 	// recordedAt is when the latest RecordMigration was proposed, and recordID is the Effect.ID of that
 	// proposal.
 	recordedAt time.Duration
@@ -76,7 +77,7 @@ func (e *Executor) driveMigration(t *migration, mig *placementv1.Migration) {
 		t.noteProgress(e.in.Now, uint64(has), t.reached[1])
 		waits := has < wants && t.status == nil && !hasMigratedNames(e.in.Map, mig) &&
 			(has < minDestinationVoters || e.in.Now-t.progressed < upReplicationTimeout)
-		if waits && mig.Actor == "" && placement.BalanceOf(e.in.Map).PausedBy != "" {
+		if waits && mig.Actor == "" && placement.PausedBy(e.in.Map) != "" {
 			t.progressed, t.began = e.in.Now, e.in.Now
 		}
 		if e.cancelIfStalled(&t.poller) {
@@ -94,7 +95,10 @@ func (e *Executor) driveMigration(t *migration, mig *placementv1.Migration) {
 		}
 	}
 	t.sentAt = e.in.Now
-	t.inFlight = e.effect(Effect{DriveMigration: &DriveMigration{Node: e.pickNode(&t.poller), Migration: mig}})
+	t.inFlight = e.effect(Effect{
+		Node:           e.pickNode(&t.poller),
+		DriveMigration: &nodev1.DriveMigrationRequest{ClusterId: e.in.Map.ClusterId, Migration: mig},
+	})
 	e.wake(t.sentAt + migrationRequestTimeout)
 }
 
@@ -111,7 +115,7 @@ func (e *Executor) awaitsMap(t *migration, mig *placementv1.Migration) bool {
 			if r.Learner {
 				continue
 			}
-			if voters++; e.in.Loads.Node(r.Node).MapGeneration >= t.generation {
+			if voters++; e.in.Loads.Node(r.Node).Report.GetMapGeneration() >= t.generation {
 				informed++
 			}
 		}
@@ -148,7 +152,7 @@ func (e *Executor) handleMigrationResponse(t *migration, a Response) {
 	if t.status == nil {
 		t.recordedAt = e.in.Now // delay the first RecordMigration, so that a short migration needs only one
 	}
-	t.inFlight, t.failures, t.status, t.leader = 0, 0, a.Migration, a.Migration.Leader
+	t.inFlight, t.failures, t.status, t.leader = 0, 0, a.Migration, a.Migration.LeaderNode
 	t.noteProgress(e.in.Now, t.reached[0], a.Migration.NamesMoved)
 	switch {
 	case a.Migration.Completed:
@@ -174,7 +178,7 @@ func (e *Executor) recordMoved(t *migration, mig *placementv1.Migration) bool {
 	if !t.status.Completed && (len(batch) == 0 || e.in.Now < t.recordedAt+recordInterval) {
 		return false
 	}
-	c := placement.RecordMigration{Migration: mig.Id, Moved: batch, Completed: t.status.Completed && all}
+	c := &placementv1.RecordMigrationCommand{Migration: mig.Id, Moved: batch, Completed: t.status.Completed && all}
 	t.recordedAt = e.in.Now
 	t.recordID = e.propose(c, proposal{shard: t.shard})
 	if c.Completed {
@@ -188,11 +192,11 @@ func (e *Executor) recordMoved(t *migration, mig *placementv1.Migration) bool {
 // as many as fit in one command. The second result is false if some did not fit.
 func unrecorded(
 	m *placementv1.Map, mig *placementv1.Migration, moved []*placementv1.Selector,
-) (batch []shard.Selector, all bool) {
+) (batch []*placementv1.Selector, all bool) {
 	destOwns := placement.Selectors(placement.ShardByID(m, mig.ToShard))
-	batch = slices.DeleteFunc(placement.DecodeSelectors(moved), func(s shard.Selector) bool {
+	left := slices.DeleteFunc(placement.DecodeSelectors(moved), func(s shard.Selector) bool {
 		return shard.Covers(destOwns, s)
 	})
-	n := placement.FitInCommand(batch)
-	return batch[:n], n == len(batch)
+	batch = placement.FitInCommand(left)
+	return batch, len(batch) == len(left)
 }

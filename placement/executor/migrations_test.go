@@ -8,6 +8,7 @@ import (
 
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/load"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -34,9 +35,9 @@ type migrationHarness struct {
 }
 
 func newMigrationHarness(t *testing.T) *migrationHarness {
-	var infos []placement.NodeInfo
+	var infos []*placementv1.Node
 	for i := range 3 {
-		infos = append(infos, placement.NodeInfo{
+		infos = append(infos, &placementv1.Node{
 			Name: fmt.Sprint("n", i+1), Address: fmt.Sprintf("n%d:1", i+1), Region: "eu",
 		})
 	}
@@ -49,8 +50,8 @@ func newMigrationHarness(t *testing.T) *migrationHarness {
 		t.Fatal(err)
 	}
 	w := &migrationHarness{t: t, machine: machine, e: New(), leader: 2, left: 8}
-	w.apply(placement.BeginMigration{
-		Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]),
+	w.apply(&placementv1.BeginMigrationCommand{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, FromShard: 1, Names: m.Shards[1].Owns,
 		BootstrapNode: 1, Actor: "ann",
 	})
 	return w
@@ -58,7 +59,11 @@ func newMigrationHarness(t *testing.T) *migrationHarness {
 
 func (w *migrationHarness) apply(c placement.Command) {
 	w.t.Helper()
-	if res, err := w.machine.Apply(w.machine.Applied()+1, 1, placement.EncodeCommand(c)); err != nil ||
+	data, err := placement.EncodeCommand(c)
+	if err != nil {
+		panic(err)
+	}
+	if res, err := w.machine.Apply(w.machine.Applied()+1, 1, data); err != nil ||
 		res.Rejected != nil {
 		w.t.Fatalf("%T%+v: %v %v", c, c, err, res.Rejected)
 	}
@@ -66,8 +71,8 @@ func (w *migrationHarness) apply(c placement.Command) {
 
 // grow gives the new shard its replicas.
 func (w *migrationHarness) grow() {
-	w.apply(placement.BeginMove{Shard: 3, Join: []uint64{2, 3}, Actor: "ann"})
-	w.apply(placement.EndMove{Operator: 2})
+	w.apply(&placementv1.BeginMoveCommand{Shard: 3, Join: []uint64{2, 3}, Actor: "ann"})
+	w.apply(&placementv1.EndMoveCommand{Operator: 2})
 }
 
 // run advances time by d. A non-zero second argument is the interval at which the executor is replaced, as in
@@ -81,14 +86,14 @@ func (w *migrationHarness) run(d, change time.Duration) {
 		}
 		loads := load.NewTracker(0)
 		for _, n := range w.machine.Map().Nodes[w.uninformed:] {
-			loads.Add(w.now, load.Report{Node: n.Id, MapGeneration: w.machine.Map().Generation})
+			loads.Add(w.now, &nodev1.LoadResponse{Node: n.Id, MapGeneration: w.machine.Map().Generation})
 		}
 		out := w.e.Step(Input{Now: w.now, Map: w.machine.Map(), Loads: loads, Responses: w.responses})
 		w.responses = nil
 		for _, f := range out.Effects {
 			switch {
 			case f.DriveMigration != nil:
-				if a, ok := w.driveMigration(f.DriveMigration); ok {
+				if a, ok := w.driveMigration(f.Node, f.DriveMigration); ok {
 					a.ID = f.ID
 					w.responses = append(w.responses, a)
 				}
@@ -104,12 +109,12 @@ func (w *migrationHarness) run(d, change time.Duration) {
 	}
 }
 
-func (w *migrationHarness) driveMigration(q *DriveMigration) (Response, bool) {
+func (w *migrationHarness) driveMigration(node uint64, q *nodev1.DriveMigrationRequest) (Response, bool) {
 	if w.lose > 0 {
 		w.lose--
 		return Response{}, false
 	}
-	if q.Node != w.leader {
+	if node != w.leader {
 		return Response{Err: "not the leader", Leader: w.leader}, true
 	}
 	if len(w.polls) == 0 {
@@ -120,10 +125,10 @@ func (w *migrationHarness) driveMigration(q *DriveMigration) (Response, bool) {
 	if q.Migration.CancelReason == "" && w.waits == "" {
 		w.left = min(w.left, max(0, 8-int((w.now-w.since)/time.Second)))
 	}
-	a := &MigrationStatus{
-		Leader: w.leader, Completed: w.left == 0 || q.Migration.CancelReason != "", NamesMoved: uint64(8 - w.left),
-		NamesTotal: 8,
-		BlockedOn:  w.waits,
+	a := &nodev1.DriveMigrationResponse{
+		LeaderNode: w.leader, Completed: w.left == 0 || q.Migration.CancelReason != "",
+		NamesMoved: uint64(8 - w.left), Names: 8,
+		BlockedOn: w.waits,
 	}
 	if w.left < 8 {
 		all.HashLast = all.HashFirst + (all.HashLast-all.HashFirst)/8*uint64(8-w.left)
@@ -174,7 +179,7 @@ func TestMigration(t *testing.T) {
 func TestMigrationCanceled(t *testing.T) {
 	w := newMigrationHarness(t)
 	w.run(3*time.Second, 0)
-	w.apply(placement.CancelOperator{Operator: 1, Reason: "why"})
+	w.apply(&placementv1.CancelOperatorRequest{Operator: 1, Reason: "why"})
 	w.run(5*time.Second, 0)
 	if m := w.machine.Map(); len(m.Migrations) > 0 || len(w.polls) != 1 || len(m.Shards) != 3 {
 		t.Errorf("early cancellation: got polls at %v and map %v, want one poll and no new shard", w.polls, m)
@@ -183,7 +188,7 @@ func TestMigrationCanceled(t *testing.T) {
 	w = newMigrationHarness(t)
 	w.grow()
 	w.run(4*time.Second, 0)
-	w.apply(placement.CancelOperator{Operator: 1, Reason: "why"})
+	w.apply(&placementv1.CancelOperatorRequest{Operator: 1, Reason: "why"})
 	w.run(5*time.Second, 0)
 	if m := w.machine.Map(); len(m.Migrations) > 0 || len(m.Shards[1].Owns) != 1 || len(m.Shards[3].Owns) != 1 {
 		t.Errorf("cancellation halfway: got %v, want both shards to own names", m)
@@ -201,7 +206,7 @@ func TestMigrationStalls(t *testing.T) {
 		}
 		w.run(StallTimeout-time.Second, 0)
 		mig := w.machine.Map().Migrations[0]
-		if p := w.e.MigrationProgress(w.machine.Map(), mig); mig.CancelReason != "" || p.Step != map[bool]string{
+		if p := w.e.MigrationStatus(w.now, w.machine.Map(), mig); mig.CancelReason != "" || p.Step != map[bool]string{
 			false: StepUpReplicate + ": shard 3 has 1 of 3", true: StepBlocked + ": no response"}[grown] {
 			t.Errorf("before the timeout: got %v, %+v; want a blocked, uncanceled migration", mig, p)
 		}
@@ -225,8 +230,8 @@ func TestLongRecords(t *testing.T) {
 	if all || len(batch) != placement.MaxSelectors {
 		t.Errorf("%d selectors, all %v", len(batch), all)
 	}
-	c := placement.EncodeCommand(placement.RecordMigration{Migration: 1, Moved: batch})
-	if _, err := placement.DecodeCommand(c); err != nil {
+	c := &placementv1.RecordMigrationCommand{Migration: 1, Moved: batch}
+	if _, err := placement.EncodeCommand(c); err != nil {
 		t.Error(err)
 	}
 	if batch, all = unrecorded(m, m.Migrations[0], placement.EncodeSelectors(slices.Clone(moved[:3]))); !all ||
@@ -242,7 +247,7 @@ func TestMigrationAwaitsMap(t *testing.T) {
 	w.uninformed = 2
 	w.run(5*time.Second, 0)
 	m := w.machine.Map()
-	if step := w.e.MigrationProgress(m, m.Migrations[0]).Step; len(w.polls) > 0 || step != StepAwaitMap {
+	if step := w.e.MigrationStatus(w.now, m, m.Migrations[0]).Step; len(w.polls) > 0 || step != StepAwaitMap {
 		t.Fatalf("with one informed node of three: %d requests, step %q", len(w.polls), step)
 	}
 	w.uninformed = 1

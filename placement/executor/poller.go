@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // poller is the state shared by membership tasks and migrations for finding a shard's leader and polling it
@@ -99,7 +100,7 @@ func (e *Executor) cancelIfStalled(q *poller) bool {
 		reason = with
 	}
 	e.event(q.shard, q.operator, "canceling: %s", reason)
-	e.propose(placement.CancelOperator{Operator: q.operator, Reason: reason}, proposal{shard: q.shard})
+	e.propose(&placementv1.CancelOperatorRequest{Operator: q.operator, Reason: reason}, proposal{shard: q.shard})
 	q.due = e.in.Now + fastPollInterval
 	return true
 }

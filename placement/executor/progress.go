@@ -2,6 +2,7 @@ package executor
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/planner"
@@ -31,17 +32,6 @@ const (
 	StepCancel      = "resolving in-flight locks after cancellation"
 )
 
-// Progress is the status of an operator or migration, for display.
-type Progress struct {
-	// Step is one of the Step constants, optionally followed by ": " and details.
-	Step string
-	// Match and Lag are the match index and the lag, in entries, of an operator's slowest new replica.
-	Match, Lag uint64
-	// NamesMoved counts the locks that the source's current leader has migrated, out of an estimated
-	// NamesTotal.
-	NamesMoved, NamesTotal uint64
-}
-
 // Transfers returns a copy of the leadership transfers in flight.
 func (e *Executor) Transfers() []planner.Transfer {
 	out := make([]planner.Transfer, len(e.transfers))
@@ -51,82 +41,97 @@ func (e *Executor) Transfers() []planner.Transfer {
 	return out
 }
 
-// Progress returns the status of an operator that is listed in the map.
-func (e *Executor) Progress(m *placementv1.Map, o *placementv1.Operator) Progress {
-	t := e.tasks[o.Shard]
-	switch {
-	case t == nil || t.operator != o.Id:
-		return Progress{Step: StepPending}
-	case t.transferee != 0:
-		return Progress{Step: StepTransferLeader + ": to " + placement.NodeName(m, t.transferee)}
-	case t.group == nil && t.failures > 0:
-		return Progress{Step: StepRetryLeader}
-	case t.group == nil:
-		return Progress{Step: StepQueryLeader}
+// OperatorStatus returns the status of an operator that is listed in the map. Its step is one of the Step constants,
+// optionally followed by ": " and details.
+func (e *Executor) OperatorStatus(
+	now time.Duration, m *placementv1.Map, o *placementv1.Operator,
+) *placementv1.OperatorStatus {
+	s, t := placement.ShardByID(m, o.Shard), e.tasks[o.Shard]
+	st := &placementv1.OperatorStatus{
+		Operator: o, FromNodes: placement.NodesOf(s, o.OldReplicas), ToNodes: placement.NodesOf(s, o.NewReplicas),
+		Step: StepPending,
 	}
-	var p Progress
+	if t == nil || t.operator != o.Id {
+		return st
+	}
+	st.Step, st.StalledMs = t.step(m, o), t.stalledMS(now)
+	var match uint64 // of the slowest new replica
 	for _, id := range o.NewReplicas {
-		if r := t.group.member(id); r != nil && (p.Match == 0 || r.Match < p.Match) {
-			p.Match, p.Lag = r.Match, r.Lag
+		if r := memberOf(t.group, id); r != nil && (match == 0 || r.Match < match) {
+			match, st.LagEntries = r.Match, r.LagEntries
 		}
 	}
-	if b := placement.BalanceOf(m); o.Actor == "" && o.CancelReason == "" && b.PausedBy != "" &&
-		!votersChanged(o, t.group) {
-		p.Step = StepPaused + ": paused by " + b.PausedBy
-		return p
-	}
-	switch n := nextStep(t.group, targetConfigOf(placement.ShardByID(m, t.shard), o, t.group)); {
-	case t.group.Joint:
-		p.Step = StepChangeVoters
-	case n.transfer:
-		p.Step = StepTransferLeader
-	case n.blocked != "":
-		p.Step = n.blocked
-	case n.done:
-		p.Step = StepFinish
-	case len(n.members) > len(t.group.Members):
-		p.Step = StepAddLearners
-	case len(n.members) < len(t.group.Members):
-		p.Step = StepRemoveReplicas
-	default:
-		p.Step = StepChangeVoters
-	}
-	return p
+	st.CaughtUpPercent = uint32(100 * float64(match) / float64(max(match+st.LagEntries, 1)))
+	return st
 }
 
-// MigrationProgress returns the status of a migration that is listed in the map.
-func (e *Executor) MigrationProgress(m *placementv1.Map, mig *placementv1.Migration) Progress {
+func (q *poller) stalledMS(now time.Duration) uint64 {
+	return uint64(max(now-q.progressed, 0).Milliseconds())
+}
+
+func (t *task) step(m *placementv1.Map, o *placementv1.Operator) string {
+	switch {
+	case t.transferee != 0:
+		return StepTransferLeader + ": to " + placement.NodeName(m, t.transferee)
+	case t.group == nil && t.failures > 0:
+		return StepRetryLeader
+	case t.group == nil:
+		return StepQueryLeader
+	case t.paused(m, o):
+		return StepPaused + ": paused by " + placement.PausedBy(m)
+	case t.group.Joint:
+		return StepChangeVoters
+	}
+	switch n := nextStep(t.group, targetConfigOf(placement.ShardByID(m, t.shard), o, t.group)); {
+	case n.transfer:
+		return StepTransferLeader
+	case n.blocked != "":
+		return n.blocked
+	case n.done:
+		return StepFinish
+	case len(n.members) > len(t.group.Members):
+		return StepAddLearners
+	case len(n.members) < len(t.group.Members):
+		return StepRemoveReplicas
+	}
+	return StepChangeVoters
+}
+
+// MigrationStatus is like OperatorStatus for a migration.
+func (e *Executor) MigrationStatus(
+	now time.Duration, m *placementv1.Map, mig *placementv1.Migration,
+) *placementv1.MigrationStatus {
 	t := e.migrations[mig.Id]
 	if t == nil {
-		return Progress{Step: StepPending}
+		return &placementv1.MigrationStatus{Migration: mig, Step: StepPending}
 	}
-	var p Progress
-	if t.status != nil {
-		p.NamesMoved, p.NamesTotal = t.status.NamesMoved, t.status.NamesTotal
+	return &placementv1.MigrationStatus{
+		Migration: mig, Step: t.step(m, mig), StalledMs: t.stalledMS(now),
+		NamesMoved: t.status.GetNamesMoved(), NamesFound: t.status.GetNames(),
 	}
+}
+
+func (t *migration) step(m *placementv1.Map, mig *placementv1.Migration) string {
 	has, wants := placement.DestinationVoters(m, mig)
-	grows := mig.CancelReason == "" && t.status == nil && has < wants && !hasMigratedNames(m, mig)
-	switch b := placement.BalanceOf(m); {
-	case t.status != nil && t.status.Completed:
-		p.Step = StepFinish
-	case grows && mig.Actor == "" && b.PausedBy != "":
-		p.Step = StepPaused + ": paused by " + b.PausedBy
+	switch grows := mig.CancelReason == "" && t.status == nil && has < wants && !hasMigratedNames(m, mig); {
+	case t.status.GetCompleted():
+		return StepFinish
+	case grows && mig.Actor == "" && placement.PausedBy(m) != "":
+		return StepPaused + ": paused by " + placement.PausedBy(m)
 	case grows:
-		p.Step = fmt.Sprintf("%s: shard %d has %d of %d", StepUpReplicate, mig.ToShard, has, wants)
+		return fmt.Sprintf("%s: shard %d has %d of %d", StepUpReplicate, mig.ToShard, has, wants)
 	case mig.RecoveringShard != 0:
-		p.Step = fmt.Sprintf("%s: shard %d waits for shard %d", StepRecover, t.other, t.shard)
+		return fmt.Sprintf("%s: shard %d waits for shard %d", StepRecover, t.other, t.shard)
 	case t.failures > 0:
-		p.Step = StepRetryLeader
+		return StepRetryLeader
 	case mig.CancelReason != "":
-		p.Step = StepCancel
+		return StepCancel
 	case t.sentAt == 0:
-		p.Step = StepAwaitMap
+		return StepAwaitMap
 	case t.status == nil:
-		p.Step = StepQueryLeader
+		return StepQueryLeader
 	case t.status.BlockedOn != "":
-		p.Step = StepBlocked + ": " + t.status.BlockedOn
-	default:
-		p.Step = StepMigrate
+		return StepBlocked + ": " + t.status.BlockedOn
 	}
-	return p
+	return StepMigrate
 }

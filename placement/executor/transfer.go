@@ -6,6 +6,7 @@ import (
 
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/planner"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // transfer is a leadership transfer in flight. It is not recorded in the map, because a failure leaves
@@ -21,9 +22,13 @@ type transfer struct {
 func (e *Executor) beginTransfer(t planner.Transfer) {
 	e.event(t.Shard, 0, "transferring leadership from %s to %s (%s)",
 		placement.NodeName(e.in.Map, t.From), placement.NodeName(e.in.Map, t.To), t.Explanation)
-	id := e.effect(Effect{Transfer: &Transfer{Node: t.From, Shard: t.Shard, To: t.To}})
+	id := e.requestTransfer(t.Shard, t.From, t.To)
 	e.transfers = append(e.transfers, &transfer{Transfer: t, id: id, at: e.in.Now})
 	e.startCooldown(t.Shard, t.Explanation)
+}
+
+func (e *Executor) requestTransfer(shard uint32, from, to uint64) uint64 {
+	return e.effect(Effect{Node: from, Transfer: &placementv1.TransferLeaderRequest{Shard: shard, ToNode: to}})
 }
 
 func (e *Executor) handleTransferResponse(t *transfer, a Response) {

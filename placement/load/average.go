@@ -3,6 +3,8 @@ package load
 import (
 	"math"
 	"time"
+
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // Time constants of the moving averages: a sample of that age has 1/e of the weight of a new one.
@@ -12,7 +14,7 @@ const (
 	Long = 5 * time.Minute
 )
 
-// Rates holds the per-second rates of the [Counters].
+// Rates holds the per-second rates of nodev1.LoadCounters.
 type Rates struct {
 	Commands, Acquires, Waits, Bytes float64
 }
@@ -61,14 +63,15 @@ func (a *averages) add(r Rates, interval time.Duration) {
 }
 
 // ratesBetween returns the rates between two samples, or false if a counter was reset or no time has passed.
-func ratesBetween(old, new Counters, interval time.Duration) (Rates, bool) {
-	if interval <= 0 || new.Commands < old.Commands || new.Acquires < old.Acquires || new.Waits < old.Waits ||
-		new.Bytes < old.Bytes {
-		return Rates{}, false
+func ratesBetween(old, new *nodev1.LoadCounters, interval time.Duration) (Rates, bool) {
+	ok := interval > 0
+	rate := func(counter func(*nodev1.LoadCounters) uint64) float64 {
+		ok = ok && counter(new) >= counter(old)
+		return float64(counter(new)-counter(old)) * (1 / interval.Seconds())
 	}
-	per := 1 / interval.Seconds()
-	return Rates{
-		float64(new.Commands-old.Commands) * per, float64(new.Acquires-old.Acquires) * per,
-		float64(new.Waits-old.Waits) * per, float64(new.Bytes-old.Bytes) * per,
-	}, true
+	r := Rates{
+		rate((*nodev1.LoadCounters).GetCommands), rate((*nodev1.LoadCounters).GetAcquires),
+		rate((*nodev1.LoadCounters).GetWaits), rate((*nodev1.LoadCounters).GetBytes),
+	}
+	return r, ok
 }

@@ -1,14 +1,14 @@
 // Package load aggregates the nodes' load reports for the planner: each shard's leader, load and lagging
 // replicas, and each node's liveness.
 //
-// The placement driver polls each node for a Report about once a second. Counters are cumulative, so a lost
-// report only reduces resolution. Their initial values do not matter: the first report after a leader change
+// The placement driver polls each node for a report (nodev1.LoadResponse) about once a second. Counters are cumulative,
+// so a lost report only reduces resolution. Their initial values do not matter: the first report after a leader change
 // or restart serves only as the baseline.
 //
 // # Invariants
 //
-//   - L1. A shard report from an earlier term is ignored, as is a node report that arrives out of order.
-//   - L2. Averages belong to the shard and survive leader changes, so a shard's load counts at its new leader
+//   - LD1. A shard report from an earlier term is ignored, as is a node report that arrives out of order.
+//   - LD2. Averages belong to the shard and survive leader changes, so a shard's load counts at its new leader
 //     immediately.
-//   - L3. Averages are unbiased from the first interval on. Shard.Seen is the total duration of their samples.
+//   - LD3. Averages are unbiased from the first interval on. Shard.Seen is the total duration of their samples.
 package load

@@ -4,78 +4,44 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"time"
 
-	"github.com/mortise-lock/mortise/placement/sketch"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-const (
-	// FastReportInterval is the time between two reports of a gateway that serves fast acquires.
-	FastReportInterval = 2 * time.Second
-	// MaxFastNames bounds the names in one report.
-	MaxFastNames = 64
-	// fastReportTTL lets a report outlast two lost successors.
-	fastReportTTL = 7 * time.Second
-	// maxFastReports bounds the gateways that are tracked.
-	maxFastReports = 1024
-)
+// MaxHotNames bounds the hot locks of one tier that the placement driver lists.
+const MaxHotNames = 1000
 
-// FastReport lists the names with the most fast acquires at one gateway.
-type FastReport struct {
-	// Busiest holds the estimated acquire counts in the last Window. No other name had more than MaxUnlisted.
-	Busiest     []sketch.Item
-	MaxUnlisted uint64
-	Window      time.Duration
-
-	received time.Duration
-}
-
-// FastNames combines the gateways' latest reports. The zero value is ready to use. It is not safe for concurrent use.
-type FastNames struct {
-	reports map[uint64]FastReport // by the gateway's process
-}
-
-// Add replaces the report of a gateway's process.
-func (f *FastNames) Add(now time.Duration, process uint64, r FastReport) {
-	if f.reports == nil {
-		f.reports = map[uint64]FastReport{}
-	}
-	f.expire(now)
-	if _, known := f.reports[process]; known || len(f.reports) < maxFastReports {
-		r.Busiest, r.received = r.Busiest[:min(len(r.Busiest), MaxFastNames)], now
-		f.reports[process] = r
-	}
-}
-
-func (f *FastNames) expire(now time.Duration) {
-	maps.DeleteFunc(f.reports, func(_ uint64, r FastReport) bool { return now-r.received >= fastReportTTL })
-}
-
-// Top returns up to n names with their acquires/s over all gateways, busiest first.
-func (f *FastNames) Top(now time.Duration, n int) []*placementv1.NameLoad {
-	f.expire(now)
-	// Each gateway contributes its MaxUnlisted to the rate and the error of a name that it does not list. That sum is
-	// added to all names at the end, so a listed name first subtracts its own gateway's part.
-	unlisted, byName := 0.0, map[string]*placementv1.NameLoad{}
-	for _, process := range slices.Sorted(maps.Keys(f.reports)) {
-		r := f.reports[process]
-		seconds, floor := max(r.Window, time.Second).Seconds(), float64(r.MaxUnlisted)
-		unlisted += floor / seconds
-		for _, it := range r.Busiest {
-			if byName[it.Name] == nil {
-				byName[it.Name] = &placementv1.NameLoad{Name: it.Name}
-			}
-			byName[it.Name].Rate += (float64(it.Count) - floor) / seconds
-			byName[it.Name].ErrorBound += (float64(it.Error) - floor) / seconds
-		}
-	}
-	top := slices.SortedFunc(maps.Values(byName), func(a, b *placementv1.NameLoad) int {
+// Hottest sorts names by descending rate and returns up to n of them.
+func Hottest(names []*placementv1.NameLoad, n int) []*placementv1.NameLoad {
+	slices.SortFunc(names, func(a, b *placementv1.NameLoad) int {
 		return cmp.Or(cmp.Compare(b.Rate, a.Rate), cmp.Compare(a.Name, b.Name))
 	})
-	top = top[:min(n, len(top))]
-	for _, name := range top {
-		name.Rate, name.ErrorBound = name.Rate+unlisted, max(0, name.ErrorBound+unlisted)
+	return names[:min(n, len(names))]
+}
+
+// SumFastNames combines the reports of different gateways, which may be nil, into one with up to n names. It shares no
+// memory with them.
+func SumFastNames(reports []*nodev1.FastNames, n int) *nodev1.FastNames {
+	// Each report contributes its MaxUnlistedRate to the rate and the error of a name that it does not list. That sum
+	// is added to all names at the end, so a listed name first subtracts its own report's part.
+	unlisted, byName := 0.0, map[string]*placementv1.NameLoad{}
+	for _, r := range reports {
+		unlisted += r.GetMaxUnlistedRate()
+		for _, x := range r.GetNames() {
+			if byName[x.Name] == nil {
+				byName[x.Name] = &placementv1.NameLoad{Name: x.Name}
+			}
+			byName[x.Name].Rate += x.Rate - r.MaxUnlistedRate
+			byName[x.Name].ErrorBound += x.ErrorBound - r.MaxUnlistedRate
+		}
 	}
-	return top
+	sum := &nodev1.FastNames{Names: Hottest(slices.Collect(maps.Values(byName)), n+1), MaxUnlistedRate: unlisted}
+	for _, x := range sum.Names {
+		x.Rate, x.ErrorBound = x.Rate+unlisted, max(0, x.ErrorBound+unlisted)
+	}
+	if len(sum.Names) > n {
+		sum.Names, sum.MaxUnlistedRate = sum.Names[:n], max(unlisted, sum.Names[n].Rate)
+	}
+	return sum
 }

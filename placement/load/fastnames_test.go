@@ -3,30 +3,32 @@ package load
 import (
 	"fmt"
 	"testing"
-	"time"
 
-	"github.com/mortise-lock/mortise/placement/sketch"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
-func TestFastNames(t *testing.T) {
-	var f FastNames
-	expect := func(now time.Duration, n int, want string) {
+func TestSumFastNames(t *testing.T) {
+	expect := func(want string, n int, reports ...*nodev1.FastNames) *nodev1.FastNames {
 		t.Helper()
-		got := ""
-		for _, name := range f.Top(now, n) {
+		got, sum := "", SumFastNames(reports, n)
+		for _, name := range sum.Names {
 			got += fmt.Sprintf("%s %v-%v; ", name.Name, name.Rate-name.ErrorBound, name.Rate)
 		}
-		if got != want {
-			t.Errorf("at %v: got %q, want %q", now, got, want)
+		if got += fmt.Sprint("others ", sum.MaxUnlistedRate); got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
+		return sum
 	}
-	expect(0, 9, "")
-	f.Add(0, 1, FastReport{Window: time.Second, Busiest: []sketch.Item{{Name: "replaced", Count: 1000}}})
-	f.Add(0, 1, FastReport{Window: 10 * time.Second, MaxUnlisted: 20,
-		Busiest: []sketch.Item{{Name: "both", Count: 100, Error: 10}, {Name: "first", Count: 50}}})
-	f.Add(time.Second, 2, FastReport{Window: 2 * time.Second, MaxUnlisted: 2,
-		Busiest: []sketch.Item{{Name: "both", Count: 40}, {Name: "second", Count: 16, Error: 2}}})
-	expect(time.Second, 9, "both 29-30; second 7-10; first 5-6; ")
-	expect(time.Second, 1, "both 29-30; ")
-	expect(fastReportTTL, 9, "both 20-20; second 7-8; ")
+	a := &nodev1.FastNames{MaxUnlistedRate: 2, Names: []*placementv1.NameLoad{
+		{Name: "both", Rate: 10, ErrorBound: 1}, {Name: "first", Rate: 5},
+	}}
+	b := &nodev1.FastNames{MaxUnlistedRate: 1, Names: []*placementv1.NameLoad{
+		{Name: "both", Rate: 20}, {Name: "second", Rate: 8, ErrorBound: 1},
+	}}
+	expect("others 0", 9, nil)
+	expect("both 29-30; second 7-10; first 5-6; others 3", 9, a, b)
+	expect("both 29-30; others 10", 1, a, b)
+	// The bounds still hold if a node has truncated its sum.
+	expect("both 29-30; second 7-13; others 6", 9, expect("both 9-10; others 5", 1, a), b)
 }

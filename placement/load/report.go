@@ -1,89 +1,32 @@
 package load
 
 import (
+	"math"
 	"math/bits"
-	"time"
 
-	"github.com/mortise-lock/mortise/placement/locality"
 	"github.com/mortise-lock/mortise/placement/sketch"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	lock "github.com/mortise-lock/mortise/shard"
 )
 
 // Buckets is the number of equal parts of a shard's hash range in its load histogram.
 const Buckets = 64
 
-// Counters are cumulative over the lifetime of a process.
-type Counters struct {
-	// Commands counts applied commands, and Bytes the bytes written to Raft logs. Acquires counts all
-	// acquires, and Waits those that had to queue; only leaders count these two.
-	Commands, Acquires, Waits, Bytes uint64
+// HotNames converts the items of a sketch for a report.
+func HotNames(items []sketch.Item) (names []*nodev1.HotName) {
+	for _, it := range items {
+		names = append(names, &nodev1.HotName{Name: it.Name, Count: it.Count, ErrorBound: it.Error})
+	}
+	return names
 }
 
-// Report is a node's periodic load report, which also serves as its heartbeat.
-type Report struct {
-	Node uint64
-	// Process identifies the node's process. It changes each time the node restarts.
-	Process uint64
-	// Clock is the process's uptime when the counters were read. Rates use it so that network delay cannot
-	// distort them.
-	Clock time.Duration
-	// MapGeneration is the generation of the node's current map.
-	MapGeneration uint64
-	// NotReady is the reason that the node cannot accept replicas or leaders, or empty.
-	NotReady string
-	// Overloaded is true if the node rejected requests for a capacity limit since its previous report.
-	Overloaded bool
-	// Total counts the node's work as both leader and follower.
-	Total Counters
-	// Leads must list every shard that the node leads. Omitting a shard means that the node no longer leads
-	// it.
-	Leads []ShardReport
-	// Callers holds the recent acquire counts that gateways reported, by name prefix and gateway region.
-	Callers locality.Report
-	// RTTs holds the round-trip times between this node and gateways, by gateway region.
-	RTTs map[string]time.Duration
-}
-
-// ShardReport is a leader's report on its shard.
-type ShardReport struct {
-	Shard uint32
-	// Term in which the node leads.
-	Term uint64
-	Counters
-	// Histogram counts acquires by hash bucket (see [BucketOf]). It has [Buckets] elements, or is nil for an
-	// idle shard.
-	Histogram []uint64
-	Busy
-	// Ineligible lists the nodes whose voters cannot take leadership because they are inactive, lag or need a
-	// snapshot.
-	Ineligible []uint64
-	// PendingConfChange is set while the group's configuration is joint or differs from the map.
-	PendingConfChange bool
-	// CompletedBelow is a watermark: the shard has completed all migrations and assignments with lower IDs.
-	CompletedBelow uint64
-	// Holds is the number of holds in the shard.
-	Holds uint64
-}
-
-// Busy lists a shard's most frequently acquired names.
-type Busy struct {
-	// Busiest holds the estimated acquire counts of the most acquired names.
-	Busiest []sketch.Item
-	// Window is the length of the recent period in which the acquires were counted.
-	Window time.Duration
-	// Counted is the number of acquires of all names in that period.
-	Counted uint64
-	// Details describes those of the busiest names that have been busy since an earlier report.
-	Details map[string]NameDetail
-}
-
-// NameDetail describes the recent use of a busy lock.
-type NameDetail struct {
-	// BusiestClient is the client name with the most acquires.
-	BusiestClient string
-	// MeanWait is the mean duration of the waits that ended.
-	MeanWait time.Duration
-	// RejectedRate is the number of acquires per second that the lock's quota rejected.
-	RejectedRate float64
+// HashRange returns the range that a shard's histogram covers: the smallest one that contains all its selectors.
+func HashRange(owned []lock.Selector) (first, last uint64) {
+	first = math.MaxUint64
+	for _, s := range owned {
+		first, last = min(first, s.HashFirst), max(last, s.HashLast)
+	}
+	return min(first, last), last
 }
 
 // BucketOf returns the bucket, in [0, Buckets), of a hash in the range [first, last].

@@ -6,20 +6,18 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement/locality"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // Node is the tracked state of a node.
 type Node struct {
-	// LastReport is when the tracker received the node's latest report. It is valid only if Reported is true.
+	// Report is the node's latest report, or nil. LastReport is when the tracker received it.
+	Report     *nodev1.LoadResponse
 	LastReport time.Duration
-	Reported   bool
 	// Since is the time of the first report after the node's latest restart or outage. Probation is how long
 	// it must stay up from then on to take part in balancing; it doubles each time the node flaps.
 	Since, Probation time.Duration
-	// MapGeneration and NotReady come from the latest report.
-	MapGeneration uint64
-	NotReady      string
 	// Fast and Slow are moving averages of the node's total load.
 	Fast, Slow Rates
 	// OverloadedUntil is when the node stops counting as overloaded, or 0 if it has never reported overload.
@@ -30,23 +28,17 @@ type Node struct {
 type Shard struct {
 	// Leader is the leader's node, or 0 if no node reports leading the shard.
 	Leader uint64
-	Term   uint64
-	// LastReport is when the tracker last received a report from the shard's leader.
+	// Report is the latest report of a leader of the shard, or nil. LastReport is when the tracker received it.
+	Report     *nodev1.ShardLoadReport
 	LastReport time.Duration
 	// Fast, Slow and Long are moving averages of the load, with the time constants of the same names.
 	Fast, Slow, Long Rates
 	// Seen is the total duration of the samples in the averages.
 	Seen time.Duration
-	// The remaining fields come from the leader's latest ShardReport.
-	Ineligible        []uint64
-	PendingConfChange bool
-	CompletedBelow    uint64
-	Holds             uint64
-	Busy
 }
 
-// HeartbeatTimeout is the time without a report after which a node counts as down.
-const HeartbeatTimeout = 5 * time.Second
+// ReportTimeout is the time without a report after which a node counts as down.
+const ReportTimeout = 5 * time.Second
 
 // OverloadCooldown is how long a node counts as overloaded after reporting it. Rejected clients back off, so one
 // report without rejections does not show that the overload has ended.
@@ -62,35 +54,22 @@ const (
 // Tracker aggregates reports. Create it with NewTracker. It is not safe for concurrent use.
 type Tracker struct {
 	since  time.Duration
-	added  uint64 // number of reports accepted
 	nodes  map[uint64]*node
 	shards map[uint32]*shard
 }
 
 type node struct {
 	Node
-	process  uint64
-	clock    time.Duration
-	total    Counters
 	averages averages
-	leads    []uint32
-	// callers and rtts come from the latest report.
-	callers locality.Report
-	rtts    map[string]time.Duration
 }
 
 type shard struct {
 	Shard
-	averages averages
-	// last and histogram hold the previous report's counters. Rates are computed against them if the next
-	// report comes from the same term and process.
-	last        Counters
-	histogram   []uint64
-	process     uint64
-	clock       time.Duration
+	// source is the node's report that contains Report. Rates are computed against it if the next report comes from
+	// the same term and process.
+	source      *nodev1.LoadResponse
+	averages    averages
 	bucketRates [Buckets]float64
-	// report is the sequence number of the latest report that listed the shard.
-	report uint64
 }
 
 // NewTracker returns an empty tracker that starts at now.
@@ -148,87 +127,82 @@ func (t *Tracker) Forget(m *placementv1.Map) {
 	}
 }
 
-// Add records a report received at now. Duplicate and out-of-order reports from one process are ignored.
-func (t *Tracker) Add(now time.Duration, r Report) {
+// Add records a report received at now, which must not be modified afterwards. Duplicate and out-of-order reports from
+// one process are ignored.
+func (t *Tracker) Add(now time.Duration, r *nodev1.LoadResponse) {
 	n := t.nodes[r.Node]
 	if n == nil {
 		n = &node{}
 		t.nodes[r.Node] = n
 	}
-	same := n.Reported && n.process == r.Process
-	if same && r.Clock <= n.clock {
+	last := n.Report
+	same := last != nil && last.Process == r.Process
+	if same && r.ClockUs <= last.ClockUs {
 		return
 	}
 	if same {
-		if rates, ok := ratesBetween(n.total, r.Total, r.Clock-n.clock); ok {
-			n.averages.add(rates, r.Clock-n.clock)
+		if rates, ok := ratesBetween(last.Total, r.Total, elapsed(last, r)); ok {
+			n.averages.add(rates, elapsed(last, r))
 			n.Fast, n.Slow = n.averages.fast.value(), n.averages.slow.value()
 		}
 	}
-	if !same || now-n.LastReport >= HeartbeatTimeout {
-		if n.Reported && n.LastReport-n.Since < 10*n.Probation {
+	if !same || now-n.LastReport >= ReportTimeout {
+		if last != nil && n.LastReport-n.Since < 10*n.Probation {
 			n.Probation = min(2*n.Probation, MaxProbation)
 		} else {
 			n.Probation = MinProbation
 		}
 		n.Since = now
 	}
-	n.LastReport, n.Reported, n.MapGeneration, n.NotReady = now, true, r.MapGeneration, r.NotReady
-	n.process, n.clock, n.total = r.Process, r.Clock, r.Total
-	n.callers, n.rtts = r.Callers, r.RTTs
+	n.Report, n.LastReport = r, now
 	if r.Overloaded {
 		n.OverloadedUntil = now + OverloadCooldown
 	}
-
-	t.added++
-	led := n.leads
-	n.leads = make([]uint32, 0, len(r.Leads))
-	for i := range r.Leads {
-		if t.addShard(now, &r, &r.Leads[i]) {
-			n.leads = append(n.leads, r.Leads[i].Shard)
-		}
+	for _, sr := range r.LedShards {
+		t.addShard(now, r, sr)
 	}
-	for _, id := range led {
+	for _, sr := range last.GetLedShards() {
 		// A shard that its leader stops reporting is leaderless until another node reports it.
-		if s := t.shards[id]; s != nil && s.Leader == r.Node && s.report != t.added {
+		if s := t.shards[sr.Shard]; s != nil && s.source == last {
 			s.Leader = 0
 		}
 	}
 }
 
-// addShard records a shard report, or returns false if its term is stale.
-func (t *Tracker) addShard(now time.Duration, r *Report, sr *ShardReport) bool {
+// elapsed returns the time between two reports of one process. It uses that process's clock, so that network delay
+// cannot distort rates.
+func elapsed(from, to *nodev1.LoadResponse) time.Duration {
+	return time.Duration(to.ClockUs-from.ClockUs) * time.Microsecond
+}
+
+// addShard records a shard report that r contains, unless its term is stale.
+func (t *Tracker) addShard(now time.Duration, r *nodev1.LoadResponse, sr *nodev1.ShardLoadReport) {
 	s := t.shards[sr.Shard]
 	if s == nil {
 		s = &shard{}
 		t.shards[sr.Shard] = s
 	}
-	if sr.Term < s.Term {
-		return false // a deposed leader
+	if sr.Term < s.Report.GetTerm() {
+		return // a deposed leader
 	}
-	interval := r.Clock - s.clock
-	if s.Leader == r.Node && s.Term == sr.Term && s.process == r.Process {
-		if rates, ok := ratesBetween(s.last, sr.Counters, interval); ok {
+	if s.Report != nil && s.Leader == r.Node && s.Report.Term == sr.Term && s.source.Process == r.Process {
+		interval := elapsed(s.source, r)
+		if rates, ok := ratesBetween(s.Report.Counters, sr.Counters, interval); ok {
 			s.averages.add(rates, interval)
 			s.Fast, s.Slow, s.Long = s.averages.fast.value(), s.averages.slow.value(), s.averages.long.value()
 			s.Seen = s.averages.seen
-			s.addHistogram(sr.Histogram, interval)
+			s.addHistogram(s.Report.Histogram, sr.Histogram, interval)
 		}
 	}
-	s.Leader, s.Term, s.LastReport = r.Node, sr.Term, now
-	s.Ineligible, s.PendingConfChange, s.CompletedBelow = sr.Ineligible, sr.PendingConfChange, sr.CompletedBelow
-	s.Holds, s.Busy = sr.Holds, sr.Busy
-	s.last, s.histogram, s.process, s.clock = sr.Counters, sr.Histogram, r.Process, r.Clock
-	s.report = t.added
-	return true
+	s.Leader, s.Report, s.LastReport, s.source = r.Node, sr, now, r
 }
 
-func (s *shard) addHistogram(h []uint64, interval time.Duration) {
+func (s *shard) addHistogram(old, h []uint64, interval time.Duration) {
 	keep := math.Exp(-float64(interval) / float64(Slow))
 	for i := range s.bucketRates {
 		rate := 0.0
-		if len(h) == Buckets && len(s.histogram) == Buckets && h[i] >= s.histogram[i] {
-			rate = float64(h[i]-s.histogram[i]) / interval.Seconds()
+		if len(h) == Buckets && len(old) == Buckets && h[i] >= old[i] {
+			rate = float64(h[i]-old[i]) / interval.Seconds()
 		}
 		s.bucketRates[i] = s.bucketRates[i]*keep + rate*(1-keep)
 	}
@@ -241,19 +215,24 @@ func (t *Tracker) Callers(now time.Duration, m *placementv1.Map) ([]locality.Tra
 	rtts := make(locality.RTTs)
 	for _, x := range m.GetNodes() {
 		n := t.nodes[x.Id]
-		if n == nil || now-n.LastReport >= HeartbeatTimeout {
+		if n == nil || now-n.LastReport >= ReportTimeout {
 			continue
 		}
-		sources = append(sources, locality.Source{Region: x.Region, Report: n.callers})
-		for region, rtt := range n.rtts {
-			rtts.Add(region, x.Region, rtt)
+		sources = append(sources, locality.Source{Region: x.Region, Report: n.Report})
+		for _, r := range n.Report.Rtts {
+			rtts.Add(r.Region, x.Region, time.Duration(r.RttUs)*time.Microsecond)
 		}
 	}
 	return locality.Gather(sources), rtts
 }
 
-// HeartbeatAge returns the time since the node's latest report, or since the tracker started if there was none.
-func (t *Tracker) HeartbeatAge(id uint64, now time.Duration) time.Duration {
+// Up reports whether the node has reported within ReportTimeout.
+func (t *Tracker) Up(id uint64, now time.Duration) bool {
+	return t.nodes[id] != nil && t.ReportAge(id, now) < ReportTimeout
+}
+
+// ReportAge returns the time since the node's latest report, or since the tracker started if there was none.
+func (t *Tracker) ReportAge(id uint64, now time.Duration) time.Duration {
 	if n := t.nodes[id]; n != nil {
 		return now - n.LastReport
 	}
@@ -261,4 +240,6 @@ func (t *Tracker) HeartbeatAge(id uint64, now time.Duration) time.Duration {
 }
 
 // Eligible reports whether the shard's leader considers the node's replica eligible for leadership.
-func (s *Shard) Eligible(node uint64) bool { return !slices.Contains(s.Ineligible, node) }
+func (s *Shard) Eligible(node uint64) bool {
+	return !slices.Contains(s.Report.GetIneligibleNodes(), node)
+}

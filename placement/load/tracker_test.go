@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/locality"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"pgregory.net/rapid"
 )
@@ -22,11 +22,11 @@ func (s *source) pass(d time.Duration, rate float64) {
 	s.count += uint64(rate * d.Seconds())
 }
 
-func (s *source) report() Report {
-	c := Counters{Commands: s.count}
-	return Report{
-		Node: s.node, Process: s.process, Clock: s.clock, Total: c,
-		Leads: []ShardReport{{Shard: 1, Term: s.term, Counters: c}},
+func (s *source) report() *nodev1.LoadResponse {
+	c := &nodev1.LoadCounters{Commands: s.count}
+	return &nodev1.LoadResponse{
+		Node: s.node, Process: s.process, ClockUs: uint64(s.clock.Microseconds()), Total: c,
+		LedShards: []*nodev1.ShardLoadReport{{Shard: 1, Term: s.term, Counters: c}},
 	}
 }
 
@@ -56,12 +56,12 @@ func TestAverages(t *testing.T) {
 	if got := tr.Node(1); !near(got.Fast.Commands, 732) || got.LastReport != now || got.Since != time.Second {
 		t.Errorf("unexpected node state: %+v", got)
 	}
-	now += HeartbeatTimeout
+	now += ReportTimeout
 	run(time.Second, 100)
 	if got := tr.Node(1); got.Since != now || got.Probation != MinProbation {
 		t.Errorf("after one outage: got %+v, want MinProbation", got)
 	}
-	now += HeartbeatTimeout
+	now += ReportTimeout
 	run(time.Second, 100)
 	if got := tr.Node(1); got.Probation != 2*MinProbation {
 		t.Errorf("after flapping: got %+v, want a doubled probation", got)
@@ -76,7 +76,7 @@ func TestUnreliableReportsDoNotInflateLoad(t *testing.T) {
 		tr := NewTracker(0)
 		s := source{node: 1, process: 1, term: 1}
 		now := time.Duration(0)
-		var late []Report
+		var late []*nodev1.LoadResponse
 		for range rapid.IntRange(5, 60).Draw(t, "reports") {
 			d := time.Duration(rapid.IntRange(200, 3000).Draw(t, "ms")) * time.Millisecond
 			now += d
@@ -107,7 +107,7 @@ func TestUnreliableReportsDoNotInflateLoad(t *testing.T) {
 			}
 			late = nil
 			got := tr.Shard(1)
-			if got.Leader != s.node || got.Term != s.term || got.LastReport != now {
+			if got.Leader != s.node || got.Report.Term != s.term || got.LastReport != now {
 				t.Fatalf("leader of term %d is node %d, got %+v", s.term, s.node, got)
 			}
 			if got.Seen > 0 && !near(got.Slow.Commands, rate) && got.Slow.Commands > rate {
@@ -123,7 +123,7 @@ func TestLeadershipEnds(t *testing.T) {
 	old.pass(time.Second, 0)
 	tr.Add(1, old.report())
 	// A report that omits the shard clears its leader, even with the same arrival time.
-	tr.Add(1, Report{Node: 1, Clock: 2 * time.Second})
+	tr.Add(1, &nodev1.LoadResponse{Node: 1, ClockUs: 2e6})
 	if got := tr.Shard(1); got.Leader != 0 {
 		t.Errorf("node 1 does not lead, got %+v", got)
 	}
@@ -132,14 +132,14 @@ func TestLeadershipEnds(t *testing.T) {
 	// The old leader does not know yet that it was deposed.
 	old.pass(5*time.Second, 0)
 	tr.Add(3, old.report())
-	if got := tr.Shard(1); got.Leader != 2 || got.Term != 6 {
+	if got := tr.Shard(1); got.Leader != 2 || got.Report.Term != 6 {
 		t.Errorf("node 2 leads in term 6, got %+v", got)
 	}
-	if tr.HeartbeatAge(2, 10) != 8 || tr.HeartbeatAge(9, 10) != 10 {
-		t.Errorf("got heartbeat ages %v and %v, want 8ns and 10ns", tr.HeartbeatAge(2, 10), tr.HeartbeatAge(9, 10))
+	if tr.ReportAge(2, 10) != 8 || tr.ReportAge(9, 10) != 10 {
+		t.Errorf("got report ages %v and %v, want 8ns and 10ns", tr.ReportAge(2, 10), tr.ReportAge(9, 10))
 	}
 	tr.Forget(&placementv1.Map{Nodes: []*placementv1.Node{{Id: 1}}, Shards: []*placementv1.Shard{{Id: 1}}})
-	if tr.Shard(1).Leader != 0 || tr.Node(2).Reported || !tr.Node(1).Reported {
+	if tr.Shard(1).Leader != 0 || tr.Node(2).Report != nil || tr.Node(1).Report == nil {
 		t.Error("a node that is not in the map is still known")
 	}
 	tr.Forget(&placementv1.Map{})
@@ -153,14 +153,13 @@ func TestDownNodeTrafficExpires(t *testing.T) {
 	tr := NewTracker(0)
 	m := &placementv1.Map{Nodes: []*placementv1.Node{{Id: 1, Region: "eu"}, {Id: 2, Region: "us"}}}
 	for i, node := range []uint64{1, 2} {
-		tr.Add(time.Duration(i)*time.Second, Report{Node: node, Clock: 1,
-			RTTs: map[string]time.Duration{"ap": time.Duration(node)},
-			Callers: locality.Report{
-				Window: time.Second, Counts: []locality.Count{{Prefix: "a/", Region: "ap", Acquires: node}},
-			}})
+		tr.Add(time.Duration(i)*time.Second, &nodev1.LoadResponse{
+			Node: node, Rtts: []*nodev1.RegionRTT{{Region: "ap", RttUs: node}},
+			CallersWindowMs: 1000, Callers: []*nodev1.CallerCount{{Prefix: "a/", Region: "ap", Acquires: node}},
+		})
 	}
 	for now, want := range map[time.Duration][2]float64{
-		time.Second: {3, 2}, HeartbeatTimeout: {2, 1}, HeartbeatTimeout + time.Second: {0, 0},
+		time.Second: {3, 2}, ReportTimeout: {2, 1}, ReportTimeout + time.Second: {0, 0},
 	} {
 		traffic, rtts := tr.Callers(now, m)
 		got := [2]float64{0, float64(len(rtts))}
@@ -178,8 +177,8 @@ func TestHistogram(t *testing.T) {
 	h := make([]uint64, Buckets)
 	for i := range 600 {
 		h[3] += 50
-		tr.Add(time.Duration(i), Report{
-			Node: 1, Clock: time.Duration(i+1) * time.Second, Leads: []ShardReport{
+		tr.Add(time.Duration(i), &nodev1.LoadResponse{
+			Node: 1, ClockUs: uint64(i+1) * 1e6, LedShards: []*nodev1.ShardLoadReport{
 				{Shard: 1, Term: 1, Histogram: append([]uint64(nil), h...)},
 			},
 		})

@@ -2,7 +2,7 @@ package locality
 
 import "time"
 
-// Thresholds for changing a pin's home region automatically (C4).
+// Thresholds for changing a pin's home region automatically (LC4).
 const (
 	// MinBetterDuration is how long a region must continuously promise lower latency than the current home.
 	MinBetterDuration = 10 * time.Minute

@@ -9,10 +9,10 @@
 //
 // # Invariants
 //
-//   - C1. All names counted under one prefix have the same home region, for any set of pins.
-//   - C2. A count never underestimates, and overestimates by at most its error bound (see package sketch).
+//   - LC1. All names counted under one prefix have the same home region, for any set of pins.
+//   - LC2. A count never underestimates, and overestimates by at most its error bound (see package sketch).
 //     Suggestions use the lower bound.
-//   - C3. A suggestion requires known current and projected RTTs for at least 90% of the acquires.
-//   - C4. A Chooser moves a pin at most once an hour, and only to a region that was better by MinGain and
+//   - LC3. A suggestion requires known current and projected RTTs for at least 90% of the acquires.
+//   - LC4. A Chooser moves a pin at most once an hour, and only to a region that was better by MinGain and
 //     MinShare at every evaluation for ten minutes. A new Chooser assumes that all pins have just moved.
 package locality

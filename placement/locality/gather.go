@@ -4,14 +4,15 @@ import (
 	"cmp"
 	"slices"
 	"strings"
-	"time"
+
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // Source is the newest report of a node.
 type Source struct {
 	// Region is the reporting node's region.
 	Region string
-	Report
+	Report *nodev1.LoadResponse
 }
 
 // Traffic is the acquire load on one prefix, by calling region.
@@ -31,7 +32,7 @@ type Caller struct {
 	Latency     Histogram
 }
 
-// minRate returns the lower bound of the rate (C2).
+// minRate returns the lower bound of the rate (LC2).
 func (c *Caller) minRate() float64 { return max(c.Rate-c.Error, 0) }
 
 // minRate returns the lower bound of the prefix's total rate.
@@ -54,24 +55,23 @@ func Gather(sources []Source) []Traffic {
 	maxUnlisted := 0.                // upper bound on the rate of a pair that no node lists
 	for _, s := range sources {
 		// Dividing by a period shorter than a second would inflate the rates.
-		per := 1 / max(s.Window, time.Second).Seconds()
-		least := 0.
-		if len(s.Counts) >= MaxPairs {
-			least = float64(s.Counts[len(s.Counts)-1].Acquires) * per
+		per := 1000 / float64(max(s.Report.CallersWindowMs, 1000))
+		counts, least := s.Report.Callers, 0.
+		if len(counts) >= MaxPairs {
+			least = float64(counts[len(counts)-1].Acquires) * per
 		}
 		maxUnlisted += least
-		for i := range s.Counts {
-			c := &s.Counts[i]
+		for _, c := range counts {
 			p := pairs[pair{c.Prefix, c.Region}]
 			if p == nil {
 				p = &total{Caller: Caller{Region: c.Region}}
 				pairs[pair{c.Prefix, c.Region}] = p
 			}
 			p.Rate += float64(c.Acquires) * per
-			p.Error += float64(c.Error) * per
-			p.Latency.Add(&c.Latency)
+			p.Error += float64(c.ErrorBound) * per
+			p.Latency.Add(new(HistogramOf(c.LatencyBuckets, c.LatencySumUs)))
 			p.listed += least
-			served[pair{c.Prefix, s.Region}] += float64(c.Acquires-min(c.Error, c.Acquires)) * per
+			served[pair{c.Prefix, s.Region}] += float64(c.Acquires-min(c.ErrorBound, c.Acquires)) * per
 		}
 	}
 	byPrefix := make(map[string]*Traffic)

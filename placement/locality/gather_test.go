@@ -5,11 +5,12 @@ import (
 	"testing"
 	"time"
 
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"pgregory.net/rapid"
 )
 
 // TestGather checks that summed rates stay within their error bounds, even when the nodes' sketches overflow
-// (C2).
+// (LC2).
 func TestGather(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		exact := make(map[string]float64)
@@ -22,7 +23,9 @@ func TestGather(t *testing.T) {
 				w.Add(0, fmt.Sprint(i/2, "/"), fmt.Sprint("r", i%2), &k)
 				exact[fmt.Sprint(i/2, "/r", i%2)] += float64(k.Total()) / 10
 			}
-			sources = append(sources, Source{fmt.Sprint("home", n%2), w.Report(10 * time.Second)})
+			r := new(nodev1.LoadResponse)
+			r.Callers, r.CallersWindowMs = w.Report(10 * time.Second)
+			sources = append(sources, Source{fmt.Sprint("home", n%2), r})
 		}
 		got := Gather(sources)
 		if len(got) > MaxPairs {
@@ -44,8 +47,10 @@ func TestGather(t *testing.T) {
 
 // TestRegionOfNames checks that Traffic.Region is the serving region, not the calling one.
 func TestRegionOfNames(t *testing.T) {
-	report := func(prefix, region string, n uint64) Report {
-		return Report{Window: time.Second, Counts: []Count{{Prefix: prefix, Region: region, Acquires: n}}}
+	report := func(prefix, region string, n uint64) *nodev1.LoadResponse {
+		return &nodev1.LoadResponse{
+			CallersWindowMs: 1000, Callers: []*nodev1.CallerCount{{Prefix: prefix, Region: region, Acquires: n}},
+		}
 	}
 	got := Gather([]Source{{"eu", report("a/", "us", 5)}, {"us", report("a/", "us", 4)}, {"eu", report("a/", "eu", 1)}})
 	if len(got) != 1 || got[0].Region != "eu" || len(got[0].From) != 2 || got[0].From[1].Rate != 9 {

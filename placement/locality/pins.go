@@ -42,7 +42,7 @@ func (p *Pins) Of(name string) *placementv1.Pin {
 	return p.pins[i]
 }
 
-// Prefix returns the prefix under which name is counted (C1): name through its first slash, or its pin's
+// Prefix returns the prefix under which name is counted (LC1): name through its first slash, or its pin's
 // prefix if that is longer. The result may be empty and may alias name.
 func (p *Pins) Prefix(name string) string {
 	first := name[:strings.IndexByte(name, '/')+1]

@@ -28,7 +28,7 @@ func pinsOf(prefixes ...string) []*placementv1.Pin {
 }
 
 // TestOneHomeForAPrefix checks longest-prefix matching and that names counted together share a home region
-// (C1).
+// (LC1).
 func TestOneHomeForAPrefix(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		list := pinsOf(rapid.SliceOfN(names, 0, 12).Draw(t, "pins")...)

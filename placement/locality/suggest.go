@@ -37,7 +37,7 @@ const (
 	minSuggestShare = 0.1
 	// minSuggestRate is the lowest rate, in acquires/s, that is considered significant.
 	minSuggestRate = 0.1
-	// maxUnknownShare bounds the fraction of acquires with an unknown RTT (C3).
+	// maxUnknownShare bounds the fraction of acquires with an unknown RTT (LC3).
 	maxUnknownShare = 0.1
 )
 

@@ -5,27 +5,11 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/placement/sketch"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // MaxPairs bounds the (prefix, region) pairs that a node reports.
 const MaxPairs = 256
-
-// Count is the number of acquires on one prefix from one region.
-type Count struct {
-	Prefix, Region string
-	// Acquires is at least the true count, and at most Error above it (C2).
-	Acquires, Error uint64
-	// Latency is the latency distribution. It may include only some of the counted acquires.
-	Latency Histogram
-}
-
-// Report holds one node's recent acquire counts.
-type Report struct {
-	// Window is the length of the recent period in which the acquires were counted.
-	Window time.Duration
-	// Counts lists the busiest (prefix, region) pairs. With fewer than MaxPairs elements, it lists all pairs.
-	Counts []Count
-}
 
 // Window counts recent acquires by prefix and client region in bounded memory. It is a sliding time window
 // that advances in steps of half its length, like [sketch.Window]. It is not safe for concurrent use.
@@ -95,19 +79,19 @@ func (w *Window) prune(now time.Duration) {
 	w.latencies = listed
 }
 
-// Report returns the counts in the window that ends at now.
-func (w *Window) Report(now time.Duration) Report {
-	top := w.counts.Recent(now).Top(MaxPairs)
-	r := Report{Window: w.counts.Covers(now), Counts: make([]Count, 0, len(top))}
-	for _, it := range top {
+// Report returns up to MaxPairs of the counts in the window that ends at now, busiest first (LC2), and the length of
+// the period that they cover. A count's latencies may include only some of its acquires.
+func (w *Window) Report(now time.Duration) (counts []*nodev1.CallerCount, windowMS uint64) {
+	for _, it := range w.counts.Recent(now).Top(MaxPairs) {
 		prefix, region, _ := strings.Cut(it.Name, separator)
-		c := Count{Prefix: prefix, Region: region, Acquires: it.Count, Error: it.Error}
+		c := &nodev1.CallerCount{Prefix: prefix, Region: region, Acquires: it.Count, ErrorBound: it.Error}
 		if h := w.latencies[it.Name]; h != nil {
 			h.slide(w.halfAt(now))
-			c.Latency = h.current
-			c.Latency.Add(&h.previous)
+			latency := h.current
+			latency.Add(&h.previous)
+			c.LatencyBuckets, c.LatencySumUs = Trim(latency.Counts[:]), uint64(latency.Sum.Microseconds())
 		}
-		r.Counts = append(r.Counts, c)
+		counts = append(counts, c)
 	}
-	return r
+	return counts, uint64(w.counts.Covers(now).Milliseconds())
 }

@@ -40,7 +40,7 @@ func TestHistogram(t *testing.T) {
 	}
 }
 
-// TestWindow compares reports with exact counts when there are more pairs than the sketch holds (C2).
+// TestWindow compares reports with exact counts when there are more pairs than the sketch holds (LC2).
 func TestWindow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const length = time.Minute
@@ -71,23 +71,24 @@ func TestWindow(t *testing.T) {
 					most[e.pair] += e.n
 				}
 			}
-			r := w.Report(now)
-			if len(r.Counts) > MaxPairs || len(w.latencies) > 2*MaxPairs || r.Window > length {
-				t.Fatalf("%d pairs are reported for %v, %d remembered", len(r.Counts), r.Window, len(w.latencies))
+			counts, windowMS := w.Report(now)
+			window := time.Duration(windowMS) * time.Millisecond
+			if len(counts) > MaxPairs || len(w.latencies) > 2*MaxPairs || window > length {
+				t.Fatalf("%d pairs are reported for %v, %d remembered", len(counts), window, len(w.latencies))
 			}
-			for _, c := range r.Counts {
-				pair := c.Prefix + c.Region
-				if c.Acquires < least[pair] || c.Acquires-c.Error > most[pair] || c.Latency.Total() > most[pair] {
+			for _, c := range counts {
+				pair, latency := c.Prefix+c.Region, HistogramOf(c.LatencyBuckets, c.LatencySumUs)
+				if c.Acquires < least[pair] || c.Acquires-c.ErrorBound > most[pair] || latency.Total() > most[pair] {
 					t.Fatalf("%s had %d to %d, it is reported as %d with an error of %d and %d durations",
-						pair, least[pair], most[pair], c.Acquires, c.Error, c.Latency.Total())
+						pair, least[pair], most[pair], c.Acquires, c.ErrorBound, latency.Total())
 				}
-				if c.Error == 0 && c.Latency.Total() < least[pair] {
-					t.Fatalf("%s had %d, the durations of %d are known", pair, least[pair], c.Latency.Total())
+				if c.ErrorBound == 0 && latency.Total() < least[pair] {
+					t.Fatalf("%s had %d, the durations of %d are known", pair, least[pair], latency.Total())
 				}
 				delete(least, pair)
 			}
 			for pair, n := range least {
-				if len(r.Counts) < MaxPairs || n > r.Counts[MaxPairs-1].Acquires {
+				if len(counts) < MaxPairs || n > counts[MaxPairs-1].Acquires {
 					t.Fatalf("%s is missing with %d", pair, n)
 				}
 			}

@@ -19,12 +19,12 @@ func uniform(nodes, shards int) cluster {
 
 func TestUniformLoadChangesNothing(t *testing.T) {
 	for _, nodes := range []int{1, 3, 4, 5} {
-		for _, shards := range []int{placement.DefaultShards(make([]placement.NodeInfo, nodes)), 16} {
+		for _, shards := range []int{placement.DefaultShards(make([]*placementv1.Node, nodes)), 16} {
 			// No node is steady yet at 20 s.
 			for _, age := range []time.Duration{20 * time.Second, 3 * time.Minute} {
 				p := uniform(nodes, shards).state(t, age)
 				if plan := Make(p); len(plan.Migrations)+len(plan.Transfers) > 0 {
-					t.Errorf("%d nodes, %d shards, after %v:\n%s", nodes, shards, age, plan.Describe(p.Map))
+					t.Errorf("%d nodes, %d shards, after %v:\n%s", nodes, shards, age, describe(plan))
 				}
 			}
 		}
@@ -40,7 +40,7 @@ func TestRestartCausesNoSplit(t *testing.T) {
 			c.lead = func(s *placementv1.Shard) uint64 { return min(4, placement.PreferredLeader(s)) }
 			p := c.state(t, 2*time.Minute)
 			if plan := Make(p); len(plan.Migrations) > 0 {
-				t.Errorf("%d shards, down %v:\n%s", shards, silent, plan.Describe(p.Map))
+				t.Errorf("%d shards, down %v:\n%s", shards, silent, describe(plan))
 			}
 		}
 	}
@@ -51,11 +51,11 @@ func TestLargeShardsSplitOneAtATime(t *testing.T) {
 	p := c.state(t, time.Minute)
 	plan := Make(p)
 	if len(plan.Migrations) != 1 || plan.Migrations[0].Rule != "large-shard" {
-		t.Fatalf("want one split for size, got:\n%s", plan.Describe(p.Map))
+		t.Fatalf("want one split for size, got:\n%s", describe(plan))
 	}
-	p = c.state(t, time.Minute, plan.Migrations[0].BeginMigration)
+	p = c.state(t, time.Minute, plan.Migrations[0].BeginMigrationCommand)
 	if plan := Make(p); len(plan.Migrations) > 0 {
-		t.Errorf("second split while one is in flight:\n%s", plan.Describe(p.Map))
+		t.Errorf("second split while one is in flight:\n%s", describe(plan))
 	}
 }
 
@@ -65,7 +65,9 @@ func TestOverloadPausesOptionalChanges(t *testing.T) {
 	skewed.lead = func(*placementv1.Shard) uint64 { return 1 }
 	hot := uniform(3, 1)
 	hot.holds = 0
-	join := placement.AddNode{Nonce: 1, Name: "n04", Address: "n4:1", Region: "eu", Zone: "a"}
+	join := &placementv1.AddNodeCommand{
+		Node: &placementv1.Node{JoinNonce: 1, Name: "n04", Address: "n4:1", Region: "eu", Zone: "a"},
+	}
 	for name, c := range map[string]struct {
 		cluster
 		commands []placement.Command
@@ -79,7 +81,7 @@ func TestOverloadPausesOptionalChanges(t *testing.T) {
 		for _, after := range []time.Duration{0, load.OverloadCooldown / 2, load.OverloadCooldown} {
 			p := c.state(t, end+after, c.commands...)
 			plan, want := Make(p), after < load.OverloadCooldown
-			paused, text := len(plan.Migrations)+len(plan.Moves)+len(plan.Transfers) == 0, plan.Describe(p.Map)
+			paused, text := len(plan.Migrations)+len(plan.Moves)+len(plan.Transfers) == 0, describe(plan)
 			if paused != want || strings.Contains(text, "overloaded") != want {
 				t.Errorf("%s, %v after the overload: want paused=%t, got:\n%s", name, after, want, text)
 			}

@@ -26,10 +26,10 @@ func TestBalanceCooldown(t *testing.T) {
 	}
 	p.LastBalanced = now
 	if plan := Make(p); len(plan.Transfers) == 0 || plan.Transfers[0].To != 4 {
-		t.Errorf("want a transfer to node 4 after replica moves, got: %s", plan.Describe(p.Map))
+		t.Errorf("want a transfer to node 4 after replica moves, got: %s", describe(plan))
 	}
 	p.LastTransferred = now
 	if plan := Make(p); len(plan.Transfers) > 0 || len(plan.Moves) > 0 {
-		t.Errorf("want no changes during the cooldown, got: %s", plan.Describe(p.Map))
+		t.Errorf("want no changes during the cooldown, got: %s", describe(plan))
 	}
 }

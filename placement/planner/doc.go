@@ -9,7 +9,7 @@
 //
 // # Invariants
 //
-//   - B1. Every planned move passes the validation of placement.BeginMove on the same map.
+//   - B1. Every planned move passes the validation of *placementv1.BeginMoveCommand on the same map.
 //   - B2. A new placement driver measures a node's downtime from its own start. It decommissions, resizes and balances
 //     only after all nodes have reported or FirstReportTimeout has passed. Balancing uses only nodes that
 //     have been up for a minute, or longer if they flap.
@@ -32,4 +32,7 @@
 //     transfer would not suffice.
 //   - B11. Balancing adds no load to an overloaded node, and no optional migration of its shards starts.
 //     Isolating a contended name is not optional.
+//   - B12. A shard's replica count and spread follow the nodes that are not dead, but never fall below three voters.
+//     Both are restored when the nodes return.
+//   - B13. An impaired node takes no part in balancing, and one that rejects new locks receives no replica.
 package planner

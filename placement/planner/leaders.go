@@ -1,6 +1,8 @@
 package planner
 
 import (
+	"slices"
+
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -11,19 +13,16 @@ const (
 	minTransferBudget  = 4
 )
 
-// transferee returns the node index of the best next leader, or -1. It prefers eligible voters in the shard's
-// region, then the lowest leader load.
+// transferee returns the node index of the best next leader, or -1. Among the eligible voters it prefers the least
+// impaired, then those in the shard's region, then the lowest leader load.
 func (ps *planState) transferee(s *shard) int {
-	best, away := -1, false
+	best, bestRank := -1, [3]float64{}
 	for _, r := range s.Replicas {
 		i := ps.nodeIndex[r.Node]
 		n := &ps.nodes[i]
-		if i == s.leader || !ps.mayLead(s, r, n) {
-			continue
-		}
-		far := n.Region != s.Region
-		if best < 0 || (away && !far) || (away == far && n.leaderLoad.slow < ps.nodes[best].leaderLoad.slow) {
-			best, away = i, far
+		rank := [...]float64{float64(n.impairment), indicator(n.Region != s.Region), n.leaderLoad.slow}
+		if i != s.leader && ps.mayLead(s, r, n) && (best < 0 || slices.Compare(rank[:], bestRank[:]) < 0) {
+			best, bestRank = i, rank
 		}
 	}
 	return best

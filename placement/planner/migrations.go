@@ -1,8 +1,6 @@
 package planner
 
 import (
-	"math"
-
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/load"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -19,10 +17,7 @@ func SplitAt(loads *load.Tracker, m *placementv1.Map, id uint32) []lock.Selector
 // halve splits a shard's selectors at the hash bucket boundary that divides the load most evenly. It returns
 // the selectors above the boundary, and the fraction of the load on the less loaded side.
 func halve(owned []lock.Selector, rates [load.Buckets]float64) (upper []lock.Selector, lighter float64) {
-	first, last := uint64(math.MaxUint64), uint64(0)
-	for _, s := range owned {
-		first, last = min(first, s.HashFirst), max(last, s.HashLast)
-	}
+	first, last := load.HashRange(owned)
 	if first >= last {
 		return nil, 0
 	}
@@ -109,13 +104,13 @@ func (ps *planState) splitDestination(s *shard) (uint32, bool) {
 }
 
 // migrate plans a migration and marks both shards as migrating.
-func (ps *planState) migrate(s *shard, mig placement.BeginMigration, why Explanation) {
+func (ps *planState) migrate(s *shard, mig *placementv1.BeginMigrationCommand, why Explanation) {
 	why.Rule = ps.rule
 	mig.Reason = why.short()
 	ps.plan.Migrations = append(ps.plan.Migrations, Migration{mig, why})
 	s.migrating = true
-	if mig.To != 0 {
-		ps.shards[ps.index(mig.To)].migrating = true
+	if mig.ToShard != 0 {
+		ps.shards[ps.index(mig.ToShard)].migrating = true
 	}
 	ps.migrations++
 }

@@ -2,7 +2,6 @@ package planner
 
 import (
 	"math"
-	"strings"
 	"testing"
 	"time"
 
@@ -93,27 +92,27 @@ func TestHotShard(t *testing.T) {
 			for id, _ := r.Route(name); id != 4; id, _ = r.Route(name) {
 				name += "!"
 			}
-			for i, it := range p.Loads.Shard(4).Busiest {
+			for _, it := range p.Loads.Shard(4).Report.GetHotNames() {
 				it.Name = name
-				p.Loads.Shard(4).Busiest[i] = it
 			}
 			plan := Make(p)
 			if c.want == 0 {
 				if len(plan.Migrations) > 0 {
-					t.Errorf("planned: %s", plan.Describe(p.Map))
+					t.Errorf("planned: %s", describe(plan))
 				}
 				return
 			}
-			if len(plan.Migrations) != 1 || plan.Migrations[0].Kind != c.want || plan.Migrations[0].From != 4 {
-				t.Fatalf("planned: %s", plan.Describe(p.Map))
+			if len(plan.Migrations) != 1 || plan.Migrations[0].Kind != c.want || plan.Migrations[0].FromShard != 4 {
+				t.Fatalf("planned: %s", describe(plan))
 			}
-			if h := plan.Migrations[0]; c.want == isolate && (len(h.Names) != 1 || !h.Names[0].Contains(name) ||
-				h.Names[0].HashFirst != h.Names[0].HashLast) {
+			if h := plan.Migrations[0]; c.want == isolate &&
+				(len(h.Names) != 1 || !placement.DecodeSelectors(h.Names)[0].Contains(name) ||
+					h.Names[0].HashFirst != h.Names[0].HashLast) {
 				t.Errorf("isolated %+v", h.Names)
 			}
 			p.LastMigrated = map[uint32]time.Duration{4: p.Now - MigrationCooldown + time.Second}
 			if again := Make(p); len(again.Migrations) > 0 {
-				t.Errorf("migration planned during the cooldown: %s", again.Describe(p.Map))
+				t.Errorf("migration planned during the cooldown: %s", describe(again))
 			}
 		})
 	}
@@ -124,22 +123,22 @@ func TestHotShard(t *testing.T) {
 func TestUpReplicate(t *testing.T) {
 	c := cluster{nodes: 5, shards: 3}
 	m := c.state(t, 0).Map
-	begin := placement.BeginMigration{
-		Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1, Names: placement.Selectors(m.Shards[1]),
+	begin := &placementv1.BeginMigrationCommand{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, FromShard: 1, Names: m.Shards[1].Owns,
 		BootstrapNode: m.Shards[1].Replicas[0].Node,
 	}
-	pause := placement.UpdateBalance{PausedBy: new("bob")}
+	pause := balanceUpdate(&placementv1.Balance{PausedBy: "bob"})
 	for _, by := range []string{"", "ann"} {
 		begin.Actor = by
 		p := c.state(t, time.Minute, begin)
 		plan := Make(p)
 		if len(plan.Moves) != 1 || plan.Moves[0].Shard != 4 || len(plan.Moves[0].Join) != 2 ||
 			plan.Moves[0].Actor != by {
-			t.Errorf("for %q: %s", by, plan.Describe(p.Map))
+			t.Errorf("for %q: %s", by, describe(plan))
 		}
 		p = c.state(t, time.Minute, begin, pause)
 		if plan := Make(p); (len(plan.Moves) == 1) != (by == "ann") {
-			t.Errorf("for %q, paused: %s", by, plan.Describe(p.Map))
+			t.Errorf("for %q, paused: %s", by, describe(plan))
 		}
 	}
 }
@@ -151,17 +150,20 @@ func TestMerge(t *testing.T) {
 	m := c.state(t, 0).Map
 	upper := placement.SelectFrom(placement.Selectors(m.Shards[2]), math.MaxUint64/2)
 	made := []placement.Command{
-		placement.BeginMigration{
-			Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 2, Names: upper,
+		&placementv1.BeginMigrationCommand{
+			Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, FromShard: 2, Names: placement.EncodeSelectors(upper),
 			BootstrapNode: m.Shards[2].Replicas[0].Node,
 		},
-		placement.BeginMove{Shard: 4, Join: []uint64{m.Shards[2].Replicas[1].Node, m.Shards[2].Replicas[2].Node}},
-		placement.EndMove{Operator: 2}, placement.RecordMigration{Migration: 1, Moved: upper, Completed: true},
+		&placementv1.BeginMoveCommand{
+			Shard: 4, Join: []uint64{m.Shards[2].Replicas[1].Node, m.Shards[2].Replicas[2].Node},
+		},
+		&placementv1.EndMoveCommand{Operator: 2},
+		&placementv1.RecordMigrationCommand{Migration: 1, Moved: placement.EncodeSelectors(upper), Completed: true},
 	}
 	all := map[uint32]time.Duration{1: 0, 2: 0, 3: 0, 4: 0}
 	p := c.state(t, MergeDelay+time.Minute, made...)
 	if plan := Make(p); len(plan.Migrations) > 0 {
-		t.Errorf("merged a shard not recorded as cold: %s", plan.Describe(p.Map))
+		t.Errorf("merged a shard not recorded as cold: %s", describe(plan))
 	}
 	for id := range all {
 		if IsCold(placement.ShardByID(p.Map, id), p.Loads.Shard(id)) != (id == 4) {
@@ -170,11 +172,11 @@ func TestMerge(t *testing.T) {
 	}
 	p.ColdSince = map[uint32]time.Duration{4: 0}
 	plan := Make(p)
-	if len(plan.Migrations) != 1 || plan.Migrations[0].From != 4 || plan.Migrations[0].To != 2 {
-		t.Fatalf("planned: %s", plan.Describe(p.Map))
+	if len(plan.Migrations) != 1 || plan.Migrations[0].FromShard != 4 || plan.Migrations[0].ToShard != 2 {
+		t.Fatalf("planned: %s", describe(plan))
 	}
-	if text := plan.Describe(p.Map); !strings.Contains(text, "shard 4: migrate all its names to shard") {
-		t.Errorf("described as %s", text)
+	if mig := plan.Migrations[0]; mig.Kind != placementv1.MigrationKind_MIGRATION_KIND_MERGE {
+		t.Errorf("got %v, want a merge", mig.Kind)
 	}
 	for name, c := range map[string]cluster{
 		"the result would be large": {nodes: 3, shards: 3, holds: 300_000},
@@ -183,13 +185,13 @@ func TestMerge(t *testing.T) {
 		p = c.state(t, MergeDelay+time.Minute, made...)
 		p.ColdSince = map[uint32]time.Duration{4: 0}
 		if plan := Make(p); len(plan.Migrations) > 0 {
-			t.Errorf("merged although %s: %s", name, plan.Describe(p.Map))
+			t.Errorf("merged although %s: %s", name, describe(plan))
 		}
 	}
 	c.heat = func(s uint32) (float64, float64, float64) { return 260 * indicator(s != 4), 0, 0 }
 	p = c.state(t, MergeDelay+time.Minute, made...)
 	p.ColdSince = map[uint32]time.Duration{4: 0}
 	if plan := Make(p); len(plan.Migrations) > 0 {
-		t.Errorf("merged into a busy shard: %s", plan.Describe(p.Map))
+		t.Errorf("merged into a busy shard: %s", describe(plan))
 	}
 }

@@ -2,7 +2,6 @@ package planner
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
@@ -60,7 +59,7 @@ type Target struct {
 
 // Plan holds the changes to start now.
 type Plan struct {
-	Cancels    []placement.CancelOperator
+	Cancels    []*placementv1.CancelOperatorRequest
 	Transfers  []Transfer
 	Moves      []Move
 	Migrations []Migration
@@ -77,13 +76,13 @@ type Transfer struct {
 
 // Move is a planned operator.
 type Move struct {
-	placement.BeginMove
+	*placementv1.BeginMoveCommand
 	Explanation
 }
 
 // Migration is a planned migration.
 type Migration struct {
-	placement.BeginMigration
+	*placementv1.BeginMigrationCommand
 	Explanation
 }
 
@@ -112,49 +111,6 @@ func (w Explanation) short() string {
 		}
 	}
 	return w.Rule
-}
-
-// Describe formats the plan with one line per change or note.
-func (p Plan) Describe(m *placementv1.Map) string {
-	var b strings.Builder
-	name := func(id uint64) string { return placement.NodeName(m, id) }
-	for _, c := range p.Cancels {
-		fmt.Fprintf(&b, "cancel operator %d: %s\n", c.Operator, c.Reason)
-	}
-	for _, t := range p.Transfers {
-		fmt.Fprintf(&b, "shard %d: transfer leadership from %s to %s (%s)\n",
-			t.Shard, name(t.From), name(t.To), t.Explanation)
-	}
-	for _, mv := range p.Moves {
-		s := placement.ShardByID(m, mv.Shard)
-		var steps []string
-		for _, id := range mv.Join {
-			steps = append(steps, "add a replica on "+name(id))
-		}
-		for _, id := range mv.Leave {
-			steps = append(steps, "remove the replica on "+name(placement.ReplicaByID(s, id).GetNode()))
-		}
-		fmt.Fprintf(&b, "shard %d: %s (%s)\n", mv.Shard, strings.Join(steps, ", "), mv.Explanation)
-	}
-	for _, mig := range p.Migrations {
-		subject, to := "half of its load", "a new shard"
-		switch mig.Kind {
-		case placementv1.MigrationKind_MIGRATION_KIND_MERGE:
-			subject = "all its names"
-		case placementv1.MigrationKind_MIGRATION_KIND_ISOLATE:
-			subject = "one name"
-		case kindRehome:
-			subject = "misplaced names"
-		}
-		if mig.To != 0 {
-			to = fmt.Sprintf("shard %d", mig.To)
-		}
-		fmt.Fprintf(&b, "shard %d: migrate %s to %s (%s)\n", mig.From, subject, to, mig.Explanation)
-	}
-	for _, n := range p.Notes {
-		fmt.Fprintf(&b, "note: %s\n", n)
-	}
-	return b.String()
 }
 
 // formatDuration formats d in whole seconds below a minute and in whole minutes above.

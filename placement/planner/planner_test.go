@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -10,7 +11,7 @@ import (
 
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/load"
-	"github.com/mortise-lock/mortise/placement/sketch"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"pgregory.net/rapid"
 )
@@ -36,13 +37,17 @@ type cluster struct {
 	// holds is the size of every shard. overloaded is the time until which a node reports overload.
 	holds      uint64
 	overloaded map[uint64]time.Duration
+	// silentReplicate makes the leaders report silent nodes as eligible.
+	silentReplicate bool
+	// lowOnMemory applies to all nodes.
+	lowOnMemory bool
 }
 
 func (c cluster) state(t fatal, length time.Duration, commands ...placement.Command) ClusterState {
 	t.Helper()
-	var infos []placement.NodeInfo
+	var infos []*placementv1.Node
 	for i := range c.nodes {
-		infos = append(infos, placement.NodeInfo{
+		infos = append(infos, &placementv1.Node{
 			Name: fmt.Sprintf("n%02d", i+1), Address: fmt.Sprintf("n%d:1", i+1), Region: "eu",
 			Zone: string(rune('a' + i%3)),
 		})
@@ -56,7 +61,11 @@ func (c cluster) state(t fatal, length time.Duration, commands ...placement.Comm
 		t.Fatal(err)
 	}
 	for i, cmd := range commands {
-		if res, err := machine.Apply(uint64(i+1), 1, placement.EncodeCommand(cmd)); err != nil || res.Rejected != nil {
+		data, err := placement.EncodeCommand(cmd)
+		if err != nil {
+			panic(err)
+		}
+		if res, err := machine.Apply(uint64(i+1), 1, data); err != nil || res.Rejected != nil {
 			t.Fatal(err, res.Rejected)
 		}
 	}
@@ -72,7 +81,8 @@ func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) Cluste
 			if at, dies := c.silent[n.Id]; dies && p.Now >= at {
 				continue
 			}
-			r := load.Report{Node: n.Id, Clock: p.Now + 1, Overloaded: p.Now < c.overloaded[n.Id]}
+			r := &nodev1.LoadResponse{Node: n.Id, ClockUs: uint64(p.Now.Microseconds())}
+			r.Overloaded, r.LowOnMemory = p.Now < c.overloaded[n.Id], c.lowOnMemory
 			for _, s := range p.Map.Shards {
 				leader := placement.PreferredLeader(s)
 				if c.lead != nil {
@@ -81,28 +91,28 @@ func (c cluster) watch(t fatal, m *placementv1.Map, length time.Duration) Cluste
 				if leader != n.Id {
 					continue
 				}
-				sr := load.ShardReport{Shard: s.Id, Term: 1, Holds: c.holds}
+				sr := &nodev1.ShardLoadReport{Shard: s.Id, Term: 1, Holds: c.holds, Counters: new(nodev1.LoadCounters)}
 				if c.rate != nil {
-					sr.Commands = uint64(c.rate(s.Id) * p.Now.Seconds())
+					sr.Counters.Commands = uint64(c.rate(s.Id) * p.Now.Seconds())
 				}
 				if c.heat != nil {
 					acquires, waits, one := c.heat(s.Id)
-					sr.Acquires, sr.Waits = uint64(acquires*p.Now.Seconds()), uint64(waits*p.Now.Seconds())
+					sr.Counters.Acquires = uint64(acquires * p.Now.Seconds())
+					sr.Counters.Waits = uint64(waits * p.Now.Seconds())
 					sr.Histogram = make([]uint64, load.Buckets)
 					for i := range sr.Histogram {
-						sr.Histogram[i] = sr.Acquires / load.Buckets
+						sr.Histogram[i] = sr.Counters.Acquires / load.Buckets
 					}
-					sr.Busy = load.Busy{
-						Window: time.Minute, Counted: uint64(60 * acquires),
-						Busiest: []sketch.Item{{Name: "hot", Count: uint64(60 * acquires * one)}},
-					}
+					sr.WindowMs, sr.WindowAcquires = 60_000, uint64(60*acquires)
+					sr.HotNames = []*nodev1.HotName{{Name: "hot", Count: uint64(60 * acquires * one)}}
 				}
 				for _, rep := range s.Replicas {
-					if at, dies := c.silent[rep.Node]; (dies && p.Now >= at) || c.unfit[rep.Node] {
-						sr.Ineligible = append(sr.Ineligible, rep.Node)
+					at, dies := c.silent[rep.Node]
+					if (dies && p.Now >= at && !c.silentReplicate) || c.unfit[rep.Node] {
+						sr.IneligibleNodes = append(sr.IneligibleNodes, rep.Node)
 					}
 				}
-				r.Leads = append(r.Leads, sr)
+				r.LedShards = append(r.LedShards, sr)
 			}
 			p.Loads.Add(p.Now, r)
 		}
@@ -128,7 +138,7 @@ func TestPlansAreLegal(t *testing.T) {
 		c.lead = func(s *placementv1.Shard) uint64 { return s.Replicas[min(tilt, len(s.Replicas)-1)].Node }
 		var commands []placement.Command
 		state := func(n uint64, to placementv1.NodeState) {
-			commands = append(commands, placement.SetNodeState{Node: n, State: to})
+			commands = append(commands, &placementv1.SetNodeStateRequest{Node: n, State: to})
 		}
 		for n := uint64(1); n <= uint64(c.nodes); n++ {
 			switch rapid.IntRange(0, 12).Draw(t, "fault") {
@@ -144,38 +154,34 @@ func TestPlansAreLegal(t *testing.T) {
 				}
 			}
 		}
-		commands = append(commands, placement.UpdateBalance{ReplaceAfterMS: new(uint64(10_000))})
+		commands = append(commands, balanceUpdate(&placementv1.Balance{ReplaceAfterMs: 10_000}))
 		paused := rapid.IntRange(0, 5).Draw(t, "paused") == 0
 		if paused {
-			commands = append(commands, placement.UpdateBalance{PausedBy: new("ann")})
+			commands = append(commands, balanceUpdate(&placementv1.Balance{PausedBy: "ann"}))
 		}
 		p := c.state(t, 90*time.Second, commands...)
 		plan := Make(p)
-		if a, b := plan.Describe(p.Map), Make(p).Describe(p.Map); a != b {
+		if a, b := describe(plan), describe(Make(p)); a != b {
 			t.Fatalf("planning is not deterministic:\n%s\n%s", a, b)
 		}
 		if paused && len(plan.Moves)+len(plan.Migrations) > 0 {
-			t.Fatalf("moves while paused: %s", plan.Describe(p.Map))
+			t.Fatalf("moves while paused: %s", describe(plan))
 		}
-		machine, err := placement.NewMachine(p.Map, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
-		touched := make(map[uint32]bool)
-		for i, m := range plan.Moves {
-			res, err := machine.Apply(uint64(i+1), 1, placement.EncodeCommand(m.BeginMove))
-			if err != nil || res.Rejected != nil || touched[m.Shard] {
-				t.Fatalf("move %+v: %v %v", m, err, res.Rejected)
+		next, touched := p.Map, make(map[uint32]bool)
+		var err error
+		for _, m := range plan.Moves {
+			if next, err = placement.Preview(next, m.BeginMoveCommand); err != nil || touched[m.Shard] {
+				t.Fatalf("move %+v: %v", m, err)
 			}
 			touched[m.Shard] = true
 		}
 		migrating := make(map[uint32]bool)
-		for i, h := range plan.Migrations {
-			res, err := machine.Apply(uint64(len(plan.Moves)+i+1), 1, placement.EncodeCommand(h.BeginMigration))
-			if err != nil || res.Rejected != nil || touched[h.From] || migrating[h.From] {
-				t.Fatalf("migration %+v: %v %v", h, err, res.Rejected)
+		for _, h := range plan.Migrations {
+			next, err = placement.Preview(next, h.BeginMigrationCommand)
+			if err != nil || touched[h.FromShard] || migrating[h.FromShard] {
+				t.Fatalf("migration %+v: %v", h, err)
 			}
-			migrating[h.From] = true
+			migrating[h.FromShard] = true
 		}
 		for _, tr := range plan.Transfers {
 			s, n := placement.ShardByID(p.Map, tr.Shard), placement.NodeByID(p.Map, tr.To)
@@ -197,11 +203,11 @@ func TestInFlightCounts(t *testing.T) {
 	p := cluster{nodes: 5, shards: 10, lead: func(s *placementv1.Shard) uint64 { return 1 }}.state(t, 2*time.Minute)
 	first := Make(p)
 	if len(first.Transfers) != minTransferBudget {
-		t.Fatalf("want a full transfer budget from the only leader, got: %s", first.Describe(p.Map))
+		t.Fatalf("want a full transfer budget from the only leader, got: %s", describe(first))
 	}
 	p.Transfers = first.Transfers
 	if again := Make(p); len(again.Transfers) > 0 {
-		t.Errorf("transfers planned with the budget exhausted: %s", again.Describe(p.Map))
+		t.Errorf("transfers planned with the budget exhausted: %s", describe(again))
 	}
 	p.Transfers = nil
 	p.LastFailed = make(map[Target]time.Duration)
@@ -229,29 +235,29 @@ func TestPartialPartitionCausesNoRepair(t *testing.T) {
 	}
 	p := c.state(t, 11*time.Minute+5*time.Second)
 	if plan := Make(p); len(plan.Moves) == 0 || plan.Moves[0].Rule != "repair" {
-		t.Fatalf("a dead node is not replaced: %s", plan.Describe(p.Map))
+		t.Fatalf("a dead node is not replaced: %s", describe(plan))
 	}
 	deaf := p.Loads
 	p.Loads = load.NewTracker(0)
 	for _, n := range p.Map.Nodes[:8] {
 		for i := range 2 {
-			r := load.Report{Node: n.Id, Clock: time.Duration(i+1) * time.Second}
+			r := &nodev1.LoadResponse{Node: n.Id, ClockUs: uint64(i+1) * 1e6}
 			for _, s := range p.Map.Shards {
 				if deaf.Shard(s.Id).Leader == n.Id {
-					r.Leads = append(r.Leads, load.ShardReport{Shard: s.Id, Term: 1})
+					r.LedShards = append(r.LedShards, &nodev1.ShardLoadReport{Shard: s.Id, Term: 1})
 				}
 			}
 			p.Loads.Add(p.Now-time.Second+time.Duration(i)*time.Second, r)
 		}
 	}
 	if plan := Make(p); slices.ContainsFunc(plan.Moves, func(m Move) bool { return m.Rule == "repair" }) {
-		t.Errorf("replaced a replica that its leader reports as healthy: %s", plan.Describe(p.Map))
+		t.Errorf("replaced a replica that its leader reports as healthy: %s", describe(plan))
 	}
 }
 
 // TestSafeToStop covers each reason that a node can be unsafe to stop.
 func TestSafeToStop(t *testing.T) {
-	drain := placement.SetNodeState{Node: 2, State: placementv1.NodeState_NODE_STATE_DRAINING}
+	drain := &placementv1.SetNodeStateRequest{Node: 2, State: placementv1.NodeState_NODE_STATE_DRAINING}
 	elsewhere := func(s *placementv1.Shard) uint64 { return 1 }
 	for _, c := range []struct {
 		name, want string
@@ -263,7 +269,7 @@ func TestSafeToStop(t *testing.T) {
 			return 2
 		}}, []placement.Command{drain}},
 		{
-			"silent", "not sending heartbeats", cluster{lead: elsewhere, silent: map[uint64]time.Duration{2: 0}},
+			"silent", "not reporting", cluster{lead: elsewhere, silent: map[uint64]time.Duration{2: 0}},
 			[]placement.Command{drain},
 		},
 		{
@@ -304,28 +310,47 @@ func TestLostShardDoesNotBlockRepairs(t *testing.T) {
 	}
 	m := c.state(t, 0).Map
 	s := placement.ShardByID(m, lost)
-	commands := []placement.Command{placement.UpdateBalance{
-		ReplaceAfterMS: new(uint64(10_000)), MaxOperators: new(uint64(1)),
-	},
-		placement.BeginMove{Shard: lost, Leave: []uint64{s.Replicas[0].Id, s.Replicas[1].Id}, Reason: "a test"}}
+	commands := []placement.Command{balanceUpdate(&placementv1.Balance{
+		ReplaceAfterMs: 10_000, MaxOperators: 1,
+	}),
+		&placementv1.BeginMoveCommand{
+			Shard: lost, Leave: []uint64{s.Replicas[0].Id, s.Replicas[1].Id}, Reason: "a test",
+		}}
 	plan := Make(c.state(t, time.Minute, commands...))
 	if len(plan.Cancels) != 1 || len(plan.Moves) != 0 {
-		t.Fatalf("want one cancellation and no move, got: %s", plan.Describe(m))
+		t.Fatalf("want one cancellation and no move, got: %s", describe(plan))
 	}
 	plan = Make(c.state(t, time.Minute, append(commands, plan.Cancels[0])...))
 	if len(plan.Moves) != 1 {
-		t.Errorf("want one move after the cancellation, got: %s", plan.Describe(m))
+		t.Errorf("want one move after the cancellation, got: %s", describe(plan))
 	}
 }
 
 // TestTwoDrainedVoters checks that neither of two drained voters of three is safe to stop, since both may be stopped.
 func TestTwoDrainedVoters(t *testing.T) {
 	c := cluster{nodes: 3, shards: 2, lead: func(*placementv1.Shard) uint64 { return 1 }}
-	p := c.state(t, time.Minute, placement.SetNodeState{Node: 2, State: placementv1.NodeState_NODE_STATE_DRAINING},
-		placement.SetNodeState{Node: 3, State: placementv1.NodeState_NODE_STATE_DRAINING})
+	p := c.state(t, time.Minute, &placementv1.SetNodeStateRequest{
+		Node: 2, State: placementv1.NodeState_NODE_STATE_DRAINING,
+	},
+		&placementv1.SetNodeStateRequest{Node: 3, State: placementv1.NodeState_NODE_STATE_DRAINING})
 	for _, id := range []uint64{2, 3} {
 		if _, why := SafeToStop(p, id); !strings.Contains(strings.Join(why, "; "), "would lose quorum") {
 			t.Errorf("node %d: %v", id, why)
 		}
 	}
+}
+
+// balanceUpdate returns the command that replaces the balancer's settings.
+func balanceUpdate(b *placementv1.Balance) *placementv1.UpdateSettingsRequest {
+	return &placementv1.UpdateSettingsRequest{
+		Settings: &placementv1.Settings{Balance: b}, Actor: cmp.Or(b.PausedBy, "ann"),
+	}
+}
+
+func describe(p Plan) string {
+	text := fmt.Sprintln(p.Cancels, p.Moves, p.Migrations, p.Notes)
+	for _, t := range p.Transfers {
+		text += fmt.Sprintln("transfer", t.Shard, t.From, t.To, t.Explanation)
+	}
+	return text
 }

@@ -2,10 +2,12 @@ package planner
 
 import (
 	"cmp"
+	"fmt"
 	"math"
 	"slices"
 
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/load"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -30,11 +32,8 @@ func (ps *planState) replace(
 			if s.busy || s.leader < 0 || (replicaFilter != nil && !replicaFilter(s, n)) {
 				continue
 			}
-			for _, r := range s.Replicas {
-				if r.Node == n.Id {
-					candidates = append(candidates, candidate{j, len(s.Replicas) - len(s.load.Ineligible), r.Id, n})
-				}
-			}
+			healthy := len(s.Replicas) - len(s.load.Report.GetIneligibleNodes())
+			candidates = append(candidates, candidate{j, healthy, placement.ReplicaOn(s.Shard, n.Id).Id, n})
 		}
 	}
 	slices.SortStableFunc(candidates, func(a, b candidate) int {
@@ -46,15 +45,26 @@ func (ps *planState) replace(
 		if !ps.canStartOperator(true) {
 			return
 		}
-		if want := ps.spreadOf(s).Replicas; s.busy || (want != 0 && want < len(s.Replicas)) {
-			continue // the resize rule removes surplus replicas
+		spread := ps.spreadOf(s)
+		if s.busy {
+			continue
+		}
+		if want := spread.Replicas; want != 0 && want < len(s.Replicas) {
+			if ps.dead(w.node) { // otherwise the resize rule removes surplus replicas
+				ps.shrink(s, want, Explanation{Reason: reason(w.node), Effect: fmt.Sprint("the target is now ", want,
+					" replicas")})
+			}
+			continue
 		}
 		if s.evenReplicas() {
 			ps.move(s, []uint64{w.replica}, nil, Explanation{Reason: reason(w.node)})
 			continue
 		}
-		spread := ps.spreadOf(s)
-		to := ps.pickTarget(s, ps.members(s, w.replica), spread.Excess(ps.members(s)), math.MaxFloat64, nil)
+		maxExcess := spread.Excess(ps.members(s))
+		if spread.BestEffort {
+			maxExcess = len(s.Replicas)
+		}
+		to := ps.pickTarget(s, ps.members(s, w.replica), maxExcess, math.MaxFloat64, nil)
 		if to < 0 {
 			stuck[w.node]++
 			continue
@@ -92,7 +102,8 @@ func (ps *planState) pickTargets(s *shard, want int) (join []int, ok bool) {
 		join = append(join, to)
 		members = append(members, ps.nodes[to].Node)
 	}
-	return join, ps.spreadOf(s).Excess(members) == 0
+	spread := ps.spreadOf(s)
+	return join, spread.BestEffort || spread.Excess(members) == 0
 }
 
 func (ps *planState) spreadOf(s *shard) placement.Spread {
@@ -102,7 +113,7 @@ func (ps *planState) spreadOf(s *shard) placement.Spread {
 	}
 	spread, ok := ps.spreads[key]
 	if !ok {
-		spread = placement.SpreadOf(ps.Map, s.Region, s.Id == 0)
+		spread = placement.LiveSpreadOf(ps.Map, s.Region, s.Id == 0, ps.lost)
 		ps.spreads[key] = spread
 	}
 	return spread
@@ -140,10 +151,9 @@ func (ps *planState) pickTarget(
 			if n.replicaLoad.slow > maxLoad {
 				break
 			}
-			if !n.ready || n.incoming >= ps.settings.MaxIncomingPerNode || slices.Contains(members, n.Node) ||
-				ps.recentlyFailed(s.Id, n.Id) ||
-				slices.ContainsFunc(s.Replicas, func(r *placementv1.Replica) bool { return r.Node == n.Id }) ||
-				(filter != nil && !filter(n)) {
+			if !n.ready || n.impairment >= load.Rejecting || n.incoming >= int(ps.settings.MaxIncomingPerNode) ||
+				slices.Contains(members, n.Node) || ps.recentlyFailed(s.Id, n.Id) || n.lowOnMemory ||
+				placement.ReplicaOn(s.Shard, n.Id) != nil || (filter != nil && !filter(n)) {
 				continue
 			}
 			if excess < least || n.replicaLoad.slow < ps.nodes[best].replicaLoad.slow {
@@ -159,7 +169,11 @@ func (ps *planState) pickTarget(
 // that receive a replica by index.
 func (ps *planState) move(s *shard, leave []uint64, join []int, why Explanation) {
 	why.Rule = ps.rule
-	m := Move{BeginMove: placement.BeginMove{Shard: s.Id, Leave: leave, Reason: why.short()}, Explanation: why}
+	m := Move{
+		BeginMoveCommand: &placementv1.BeginMoveCommand{Shard: s.Id, Leave: leave, Reason: why.short()},
+		Explanation:      why,
+	}
+	m.Degraded = ps.spreadOf(s).Degraded
 	for _, id := range leave {
 		n := &ps.nodes[ps.nodeIndex[placement.ReplicaByID(s.Shard, id).GetNode()]]
 		n.replicaLoad = n.replicaLoad.minus(s.replicaLoad)
@@ -181,7 +195,7 @@ func (ps *planState) move(s *shard, leave []uint64, join []int, why Explanation)
 // the limit, so they do not delay repairs.
 func (ps *planState) canStartOperator(urgent bool) bool {
 	if urgent {
-		return ps.operators < ps.settings.MaxOperators
+		return ps.operators < int(ps.settings.MaxOperators)
 	}
-	return ps.operators < max(1, ps.settings.MaxOperators/2)
+	return ps.operators < max(1, int(ps.settings.MaxOperators)/2)
 }

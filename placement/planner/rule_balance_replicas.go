@@ -24,13 +24,8 @@ func (ps *planState) balanceReplicas() {
 				return
 			}
 			s := &ps.shards[j]
-			var replica uint64
-			for _, r := range s.Replicas {
-				if r.Node == n.Id {
-					replica = r.Id
-				}
-			}
-			if placement.ReplicaByID(s.Shard, replica) == nil || len(s.load.Ineligible) > 0 || ps.overloaded(s) {
+			replica := placement.ReplicaOn(s.Shard, n.Id).Id
+			if len(s.load.Report.GetIneligibleNodes()) > 0 || ps.overloaded(s) {
 				continue
 			}
 			excess := ps.spreadOf(s).Excess(ps.members(s))

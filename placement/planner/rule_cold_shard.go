@@ -25,9 +25,9 @@ func (ps *planState) mergeColdShard() {
 			continue
 		}
 		if to := ps.mergeDestination(s, limits[s.Region]); to != nil && !ps.overloaded(s) && !ps.overloaded(to) {
-			ps.migrate(s, placement.BeginMigration{
-				Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: s.Id, To: to.Id,
-				Names: placement.Selectors(s.Shard),
+			ps.migrate(s, &placementv1.BeginMigrationCommand{
+				Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, FromShard: s.Id, ToShard: to.Id,
+				Names: s.Owns,
 			}, Explanation{
 				Reason: "the shard has been nearly idle for " + formatDuration(ps.Now-since),
 				Effect: "merging frees it for reuse",
@@ -55,7 +55,7 @@ func (ps *planState) mergeDestination(s *shard, limit scores) *shard {
 		}) {
 			continue
 		}
-		if o.load.Holds+s.load.Holds > maxShardHolds/2 {
+		if o.load.Report.GetHolds()+s.load.Report.GetHolds() > maxShardHolds/2 {
 			continue
 		}
 		if h := o.heat().plus(s.heat()); o.leader >= 0 && !o.busy && !ps.inMigrationCooldown(o) &&

@@ -8,6 +8,7 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/load"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	lock "github.com/mortise-lock/mortise/shard"
 )
 
 // splitHotShards splits shards with sustained high load or isolates their hottest name, hottest shard first.
@@ -42,19 +43,22 @@ func (ps *planState) splitOrIsolate(s *shard, led []scores) {
 	if upper == nil {
 		return // already a single hash
 	}
-	h := placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, Names: upper}
+	h := &placementv1.BeginMigrationCommand{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, FromShard: s.Id, Names: placement.EncodeSelectors(upper),
+	}
 	why := Explanation{
 		Reason: fmt.Sprintf("%.0f acquires/s are too many for one shard", s.load.Slow.Acquires),
 		Effect: "a split lets two nodes share the load",
 	}
-	for _, it := range s.load.Busiest {
+	for _, it := range s.load.Report.GetHotNames() {
 		name, ok := placement.SelectName(owned, it.Name)
 		if !ok {
 			continue // the name has migrated away
 		}
-		share := s.shareOf(float64(it.Count-it.Error) / float64(max(1, s.load.Counted)))
+		share := s.shareOf(float64(it.Count-it.ErrorBound) / float64(max(1, s.load.Report.GetWindowAcquires())))
 		if share >= max(lighter, minMigratedShare) {
-			h.Kind, h.Names = placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, append(h.Names[:0], name)
+			h.Kind, h.Names = placementv1.MigrationKind_MIGRATION_KIND_ISOLATE,
+				placement.EncodeSelectors([]lock.Selector{name})
 			why = Explanation{
 				Reason: fmt.Sprintf("lock %.24q causes %.0f%% of the shard's load", it.Name, 100*share),
 				Effect: "isolating it protects the shard's other locks",
@@ -72,7 +76,7 @@ func (ps *planState) splitOrIsolate(s *shard, led []scores) {
 		return
 	}
 	if to, ok := ps.splitDestination(s); ok {
-		h.To, h.BootstrapNode = to, ps.bootstrapNode(s)
+		h.ToShard, h.BootstrapNode = to, ps.bootstrapNode(s)
 		ps.migrate(s, h, why)
 	}
 }
@@ -102,7 +106,8 @@ func (ps *planState) splitHelps(s *shard, fraction float64, led []scores) bool {
 		}
 	}
 	for i := range ps.nodes {
-		if n := &ps.nodes[i]; n.Region == s.Region && n.ready && !n.overloaded && fits(i, heat.times(fraction)) {
+		if n := &ps.nodes[i]; n.Region == s.Region && n.ready && n.impairment == load.Unimpaired && !n.overloaded &&
+			fits(i, heat.times(fraction)) {
 			return true
 		}
 	}

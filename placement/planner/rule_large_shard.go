@@ -13,7 +13,8 @@ import (
 func (ps *planState) splitLargeShard() {
 	for i := 1; i < len(ps.shards) && ps.migrations == 0; i++ {
 		s := &ps.shards[i]
-		if s.load.Holds <= maxShardHolds || s.leader < 0 || s.busy || ps.inMigrationCooldown(s) || ps.overloaded(s) {
+		if s.load.Report.GetHolds() <= maxShardHolds || s.leader < 0 || s.busy || ps.inMigrationCooldown(s) ||
+			ps.overloaded(s) {
 			continue
 		}
 		// Holds are uniform over the hash range even when acquires are not, so the histogram is ignored.
@@ -22,11 +23,12 @@ func (ps *planState) splitLargeShard() {
 			continue
 		}
 		if to, ok := ps.splitDestination(s); ok {
-			h := placement.BeginMigration{
-				Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: s.Id, To: to, Names: upper,
+			h := &placementv1.BeginMigrationCommand{
+				Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, FromShard: s.Id, ToShard: to,
+				Names:         placement.EncodeSelectors(upper),
 				BootstrapNode: ps.bootstrapNode(s),
 			}
-			reason := fmt.Sprintf("%d holds are too many to snapshot and move quickly", s.load.Holds)
+			reason := fmt.Sprintf("%d holds are too many to snapshot and move quickly", s.load.Report.GetHolds())
 			ps.migrate(s, h, Explanation{Reason: reason})
 		}
 	}

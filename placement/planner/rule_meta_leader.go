@@ -7,7 +7,8 @@ func (ps *planState) returnMetaLeader() {
 	if s.busy || s.leader < 0 || ps.nodes[s.leader].Region == s.Region {
 		return
 	}
-	if to := ps.transferee(s); to >= 0 && ps.nodes[to].Region == s.Region {
+	if to := ps.transferee(s); to >= 0 && ps.nodes[to].Region == s.Region &&
+		ps.nodes[to].impairment <= ps.nodes[s.leader].impairment {
 		ps.transfer(s, to, Explanation{Reason: "the meta shard's leader is outside its home region " + s.Region})
 	}
 }

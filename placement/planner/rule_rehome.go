@@ -48,7 +48,7 @@ func (ps *planState) rehome() {
 		})
 		found = slices.DeleteFunc(found, func(x placement.Misplaced) bool { return x.Pin.BlockedReason != "" })
 		for j, x := range found {
-			mig := placement.BeginMigration{Kind: kindRehome, From: s.Id, Actor: pinActor(x.Pin)}
+			mig := &placementv1.BeginMigrationCommand{Kind: kindRehome, FromShard: s.Id, Actor: pinActor(x.Pin)}
 			if mig.Actor == "" && (ps.settings.PausedBy != "" || ps.migrations >= placement.MaxAutoMigrations ||
 				ps.overloaded(s)) {
 				continue
@@ -59,7 +59,7 @@ func (ps *planState) rehome() {
 					x.Names = append(x.Names, o.Names...)
 				}
 			}
-			if ps.findHome(s, &mig, x) {
+			if ps.findDestination(s, mig, x) {
 				ps.migrate(s, mig, Explanation{
 					Reason: fmt.Sprintf("%s belong in region %s", describePrefix(x.Pin.Prefix), x.Region),
 					Effect: x.Pin.Reason,
@@ -89,26 +89,26 @@ func describePrefix(prefix string) string {
 	return fmt.Sprintf("names that begin with %.24q", prefix)
 }
 
-// findHome completes mig with a destination shard and that shard's part of the misplaced names, or with a
+// findDestination completes mig with a destination shard and that shard's part of the misplaced names, or with a
 // bootstrap node if the home region has no shards. It returns false if neither is available.
-func (ps *planState) findHome(from *shard, mig *placement.BeginMigration, x placement.Misplaced) bool {
-	homes, led := placement.Homes(ps.Map, x.Region), false
-	for _, home := range homes {
-		to := &ps.shards[ps.index(home.Shard)]
+func (ps *planState) findDestination(from *shard, mig *placementv1.BeginMigrationCommand, x placement.Misplaced) bool {
+	dests, led := placement.Destinations(ps.Map, x.Region), false
+	for _, dest := range dests {
+		to := &ps.shards[ps.index(dest.Shard)]
 		led = led || to.leader >= 0
-		names := placement.SelectBetween(x.Names, home.HashFirst, home.HashLast)
+		names := placement.SelectBetween(x.Names, dest.HashFirst, dest.HashLast)
 		if len(names) > 0 && !to.migrating && !to.busy && to.leader >= 0 &&
 			(mig.Actor != "" || !ps.overloaded(to)) && ps.canReplicate(from, to) {
-			mig.To, mig.Names = to.Id, names[:placement.FitInCommand(names)]
+			mig.ToShard, mig.Names = to.Id, placement.FitInCommand(names)
 			return true
 		}
 	}
-	if !led && len(homes) > 0 {
+	if !led && len(dests) > 0 {
 		ps.note("%s cannot migrate to their home region %s: no shard there has a leader",
 			describePrefix(x.Pin.Prefix), x.Region)
 	}
-	if len(homes) > 0 || slices.ContainsFunc(ps.plan.Migrations, func(o Migration) bool {
-		return o.To == 0 && o.Kind == kindRehome
+	if len(dests) > 0 || slices.ContainsFunc(ps.plan.Migrations, func(o Migration) bool {
+		return o.ToShard == 0 && o.Kind == kindRehome
 	}) {
 		return false
 	}
@@ -121,7 +121,7 @@ func (ps *planState) findHome(from *shard, mig *placement.BeginMigration, x plac
 	if !ps.canReplicate(from, made) {
 		return false
 	}
-	mig.BootstrapNode, mig.Names = ps.nodes[bootstrap].Id, x.Names[:placement.FitInCommand(x.Names)]
+	mig.BootstrapNode, mig.Names = ps.nodes[bootstrap].Id, placement.FitInCommand(x.Names)
 	return true
 }
 

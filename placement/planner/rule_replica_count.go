@@ -20,11 +20,11 @@ func (ps *planState) resize() {
 			return
 		}
 		if want < len(s.Replicas) {
-			ps.shrink(s, want)
+			ps.shrink(s, want, explainResize(s, want))
 		} else if !ps.grow(s, want, explainResize(s, want)) && s.evenReplicas() {
 			// A canceled operator left an even count, which enlarges the quorum without tolerating more
 			// failures.
-			ps.shrink(s, len(s.Replicas)-1)
+			ps.shrink(s, len(s.Replicas)-1, explainResize(s, len(s.Replicas)-1))
 		}
 	}
 }
@@ -34,7 +34,7 @@ func explainResize(s *shard, want int) Explanation {
 }
 
 // shrink plans the removal of up to two replicas towards the wanted count.
-func (ps *planState) shrink(s *shard, want int) {
+func (ps *planState) shrink(s *shard, want int, why Explanation) {
 	members := ps.members(s)
 	var leave []uint64
 	for len(leave) < min(2, len(s.Replicas)-want) {
@@ -45,10 +45,10 @@ func (ps *planState) shrink(s *shard, want int) {
 			}
 			i := ps.nodeIndex[r.Node]
 			n := &ps.nodes[i]
-			// Prefer to remove, in this order: a replica on a decommissioning node, on a dead node, in an
+			// Prefer to remove, in this order: a replica on a dead node, on a decommissioning node, in an
 			// overfull zone, an unhealthy one, a follower, and the one on the most loaded node.
 			now := [...]float64{
-				-indicator(n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING), -indicator(ps.dead(n)),
+				-indicator(ps.dead(n)), -indicator(n.State == placementv1.NodeState_NODE_STATE_DECOMMISSIONING),
 				float64(ps.spreadOf(s).Excess(ps.members(s, append(leave, r.Id)...))),
 				-indicator(!s.load.Eligible(n.Id)), indicator(i == s.leader), -n.replicaLoad.slow,
 			}
@@ -59,15 +59,15 @@ func (ps *planState) shrink(s *shard, want int) {
 		leave = append(leave, best)
 	}
 	spread, after := ps.spreadOf(s), ps.members(s, leave...)
-	if e := spread.Excess(after); e > 0 && e > spread.Excess(members) {
-		return
+	if spread.Excess(after) > spread.Excess(members) && !spread.Degraded {
+		return // with dead nodes, a quorum comes first, and the spread rule follows
 	}
 	for _, n := range after {
-		if !s.load.Eligible(n.Id) || ps.nodes[ps.nodeIndex[n.Id]].heartbeatAge >= load.HeartbeatTimeout {
+		if !s.load.Eligible(n.Id) || ps.nodes[ps.nodeIndex[n.Id]].reportAge >= load.ReportTimeout {
 			return // all remaining replicas must be healthy
 		}
 	}
-	ps.move(s, leave, nil, explainResize(s, want))
+	ps.move(s, leave, nil, why)
 }
 
 func indicator(is bool) float64 {

@@ -29,3 +29,29 @@ func (ps *planState) spread() {
 		}
 	}
 }
+
+// spreadMeta divides the meta shard's replicas evenly between regions, where no layout survives the loss of each
+// region. A region without a replica could not recover the shard, nor therefore take over the other's pins.
+func (ps *planState) spreadMeta() {
+	s := &ps.shards[0]
+	spread := ps.spreadOf(s)
+	if spread.Regions || s.busy || s.leader < 0 || s.evenReplicas() || !ps.canStartOperator(true) {
+		return
+	}
+	members, count := ps.members(s), map[string]int{}
+	for _, n := range members {
+		count[n.Region]++
+	}
+	for i, r := range s.Replicas {
+		if r.Node == ps.nodes[s.leader].Id {
+			continue
+		}
+		fewer := func(n *node) bool { return count[n.Region]+2 <= count[members[i].Region] }
+		if to := ps.pickTarget(s, ps.members(s, r.Id), spread.Excess(members), math.MaxFloat64, fewer); to >= 0 {
+			ps.move(s, []uint64{r.Id}, []int{to}, Explanation{
+				Reason: "region " + ps.nodes[to].Region + " has too few replicas of the meta shard",
+			})
+			return
+		}
+	}
+}

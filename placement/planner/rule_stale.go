@@ -6,7 +6,7 @@ import (
 )
 
 // staleTimeout is how long an operator's shard may be leaderless, or its target node down, before it is canceled.
-const staleTimeout = 6 * load.HeartbeatTimeout
+const staleTimeout = 6 * load.ReportTimeout
 
 // cancelStale cancels automatic operators whose shard has no leader or whose target node is down or no longer
 // active. An admin's operators are left to the admin and the executor's timeouts.
@@ -25,9 +25,9 @@ func (ps *planState) cancelStale() {
 			switch {
 			case !placement.Active(n.Node):
 				ps.cancel(o.Id, placement.CancelTargetInactive.With("%s is %s", n.Name, placement.StateName(n.Node)))
-			case n.heartbeatAge >= staleTimeout:
-				ps.cancel(o.Id, placement.CancelTargetDown.With("no heartbeat from %s for %s",
-					n.Name, formatDuration(n.heartbeatAge)))
+			case n.reportAge >= staleTimeout:
+				ps.cancel(o.Id, placement.CancelTargetDown.With("no report from %s for %s",
+					n.Name, formatDuration(n.reportAge)))
 			default:
 				continue
 			}

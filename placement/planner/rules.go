@@ -20,6 +20,7 @@ var rules = []struct {
 	{"decommission", (*planState).decommission, warmedUp},
 	{"resize", (*planState).resize, warmedUp},
 	{"spread", (*planState).spread, warmedUp},
+	{"spread-meta", (*planState).spreadMeta, warmedUp},
 	{"overload", (*planState).noteOverload, warmedUp},
 	{"balance-replicas", (*planState).balanceReplicas, warmedUp},
 	{"balance-leaders", (*planState).balanceLeaders, warmedUp},
@@ -47,7 +48,7 @@ func Make(state ClusterState) Plan {
 		met, note = always, fmt.Sprintf("the balancer is paused by %s: %s",
 			ps.settings.PausedBy, ps.settings.PauseReason)
 	} else if nodes := ps.unreportedNodes(); nodes != "" {
-		met, note = unpaused, "the placement driver has just started; balancing waits for the first report of "+nodes
+		met, note = unpaused, "the meta shard has a new leader; balancing waits up to a minute to hear from "+nodes
 	}
 	for _, r := range rules {
 		if r.when <= met {

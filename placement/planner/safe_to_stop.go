@@ -26,8 +26,7 @@ func SafeToStop(p ClusterState, id uint64) (bool, []string) {
 				continue
 			}
 			voters++
-			if r.Node != id && l.Eligible(r.Node) && p.Loads.Node(r.Node).Reported &&
-				p.Loads.HeartbeatAge(r.Node, p.Now) < load.HeartbeatTimeout &&
+			if r.Node != id && l.Eligible(r.Node) && p.Loads.Up(r.Node, p.Now) &&
 				placement.Active(placement.NodeByID(p.Map, r.Node)) {
 				fit++
 			}
@@ -36,7 +35,7 @@ func SafeToStop(p ClusterState, id uint64) (bool, []string) {
 		case l.Leader == id:
 			led++
 		case !hosts:
-		case l.Leader == 0 || p.Now-l.LastReport >= load.HeartbeatTimeout:
+		case l.Leader == 0 || p.Now-l.LastReport >= load.ReportTimeout:
 			missing++
 		case fit <= voters/2:
 			weak++
@@ -46,9 +45,9 @@ func SafeToStop(p ClusterState, id uint64) (bool, []string) {
 		why = append(why, "it is not draining, so it may become a leader at any time")
 	}
 	switch l := p.Loads.Node(id); {
-	case !l.Reported || p.Loads.HeartbeatAge(id, p.Now) >= load.HeartbeatTimeout:
-		why = append(why, "it is not sending heartbeats, so it may still lead shards")
-	case l.MapGeneration < p.Map.Generation && !placement.Active(n):
+	case !p.Loads.Up(id, p.Now):
+		why = append(why, "it is not reporting, so it may still lead shards")
+	case l.Report.MapGeneration < p.Map.Generation && !placement.Active(n):
 		why = append(why, "it has not received the latest placement map")
 	}
 	if led > 0 {

@@ -16,7 +16,7 @@ import (
 // completed.
 type planState struct {
 	ClusterState
-	settings placement.Balance
+	settings *placementv1.Balance
 	plan     Plan
 	// rule is the name of the rule being run. It labels the changes and notes that the rule adds.
 	rule string
@@ -33,10 +33,13 @@ type planState struct {
 
 type node struct {
 	*placementv1.Node
-	heartbeatAge time.Duration
-	// A ready node may receive replicas and leaders. A steady node has also passed its probation and takes
-	// part in balancing.
+	reportAge time.Duration
+	// A ready node may receive replicas and leaders. A steady node is also unimpaired and has passed its
+	// probation, and takes part in balancing.
 	ready, steady bool
+	impairment    load.Impairment
+	// A node that is low on memory receives no replicas.
+	lowOnMemory bool
 	// overloaded is true if the node recently rejected requests because of a capacity limit.
 	overloaded bool
 	zone       int
@@ -89,12 +92,14 @@ func newPlanState(p ClusterState) *planState {
 			ps.zones = append(ps.zones, zone{region: n.Region, name: n.Zone})
 		}
 		l := p.Loads.Node(n.Id)
-		age := p.Loads.HeartbeatAge(n.Id, p.Now)
-		ready := placement.Active(n) && l.Reported && age < load.HeartbeatTimeout && l.NotReady == ""
+		age := p.Loads.ReportAge(n.Id, p.Now)
+		ready := placement.Active(n) && p.Loads.Up(n.Id, p.Now) && l.Report.NotReady == ""
+		impairment := load.Impairment(l.Report.GetImpairment())
 		ps.nodes[i] = node{
-			Node: n, heartbeatAge: age, ready: ready, steady: ready && p.Now-l.Since >= l.Probation, zone: z,
+			Node: n, reportAge: age, ready: ready, impairment: impairment, zone: z,
+			steady: ready && impairment == load.Unimpaired && p.Now-l.Since >= l.Probation,
 		}
-		ps.nodes[i].overloaded = p.Now < l.OverloadedUntil
+		ps.nodes[i].overloaded, ps.nodes[i].lowOnMemory = p.Now < l.OverloadedUntil, l.Report.GetLowOnMemory()
 		ps.zones[z].nodes = append(ps.zones[z].nodes, i)
 		ps.nodeIndex[n.Id] = i
 	}
@@ -153,7 +158,7 @@ func (ps *planState) computeLoads() {
 			}
 			n.replicaLoad = n.replicaLoad.plus(s.replicaLoad)
 			n.hosted = append(n.hosted, i)
-			if r.Node == leader && n.heartbeatAge < load.HeartbeatTimeout {
+			if r.Node == leader && n.reportAge < load.ReportTimeout {
 				s.leader = ps.nodeIndex[r.Node]
 				n.leaderLoad = n.leaderLoad.plus(s.leaderLoad)
 				n.led = append(n.led, i)
@@ -178,7 +183,7 @@ func (ps *planState) sortZone(z int) {
 
 // cancel plans the cancellation of an operator or migration.
 func (ps *planState) cancel(id uint64, reason string) {
-	ps.plan.Cancels = append(ps.plan.Cancels, placement.CancelOperator{Operator: id, Reason: reason})
+	ps.plan.Cancels = append(ps.plan.Cancels, &placementv1.CancelOperatorRequest{Operator: id, Reason: reason})
 }
 
 // note records why the current rule cannot make a change.
@@ -189,14 +194,14 @@ func (ps *planState) note(format string, args ...any) {
 }
 
 // unreportedNodes lists the names of the nodes that have not reported to a new placement driver, except those
-// that have been replaced. It returns "" after FirstReportTimeout.
+// that are dead or have been replaced. It returns "" after FirstReportTimeout.
 func (ps *planState) unreportedNodes() string {
 	if ps.Now-ps.Loads.Since() >= FirstReportTimeout {
 		return ""
 	}
 	var names []string
 	for _, n := range ps.nodes {
-		if !ps.Loads.Node(n.Id).Reported && n.ReplacedBy == 0 {
+		if ps.Loads.Node(n.Id).Report == nil && n.ReplacedBy == 0 && !ps.dead(&n) {
 			names = append(names, n.Name)
 		}
 	}

@@ -4,11 +4,11 @@
 // It implements Space-Saving (Metwally, Agrawal and El Abbadi, 2005): a fixed number of names is counted, and
 // a new name evicts the one with the lowest count and inherits that count as its error bound.
 //
-//   - K1. Count-Error <= true count <= Count for every listed name.
-//   - K2. An unlisted name has a true count of at most Missing.
-//   - K3. For a single stream, Missing <= Total/size, so any more frequent name is listed.
+//   - SK1. Count-Error <= true count <= Count for every listed name.
+//   - SK2. An unlisted name has a true count of at most Missing.
+//   - SK3. For a single stream, Missing <= Total/size, so any more frequent name is listed.
 //
-// K1 and K2 also hold for merged sketches.
+// SK1 and SK2 also hold for merged sketches.
 package sketch
 
 import (

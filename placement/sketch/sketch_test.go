@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// check compares a sketch with exact counts (K1, K2).
+// check compares a sketch with exact counts (SK1, SK2).
 func check(t *rapid.T, s *Sketch, exact map[string]uint64) {
 	t.Helper()
 	listed, total := make(map[string]bool), uint64(0)
@@ -52,7 +52,7 @@ func TestAgainstExactCounts(t *testing.T) {
 			})
 			check(t, s, own)
 			if s.Missing() > s.Total()/uint64(s.size) {
-				t.Fatalf("K3: missing %d of %d with %d places", s.Missing(), s.Total(), s.size)
+				t.Fatalf("SK3: missing %d of %d with %d places", s.Missing(), s.Total(), s.size)
 			}
 			merged.Merge(s)
 			check(t, merged, exact)

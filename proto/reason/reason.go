@@ -91,18 +91,23 @@ const (
 	// QuotaExceeded means that a client, lock or prefix exceeds the quota in ErrorDetail.limit_name. Without
 	// ErrorDetail.retry_after_ms, a retry fails again.
 	QuotaExceeded = "QUOTA_EXCEEDED"
-	// Overloaded means that a new acquire was shed because of queueing delay. It was not proposed.
+	// Overloaded means that a new acquire or session was rejected because of queueing delay. It had no effect.
 	Overloaded = "OVERLOADED"
 	// ShardOverloaded means that a queue limit of the shard's leader was reached.
 	ShardOverloaded = "SHARD_OVERLOADED"
 	// DiskFull means that the leader is low on disk space and rejects new locks.
 	DiskFull = "DISK_FULL"
+	// MemoryLow means that the gateway, or a node with a replica of the shard, is near its memory limit and rejects new
+	// locks of this client or of all clients.
+	MemoryLow = "MEMORY_LOW"
 )
 
 // Reasons for an unavailable or failing service.
 const (
 	// NotInitialized means that the node belongs to no cluster yet.
 	NotInitialized = "NOT_INITIALIZED"
+	// EarlierLeases means that a cluster cannot be initialized until the leases of the one that it replaces have ended.
+	EarlierLeases = "EARLIER_LEASES"
 	// NoMap means that the gateway has no placement map, or timed out waiting for a newer one.
 	NoMap = "NO_MAP"
 	// NoLeader means that the gateway did not reach the shard's leader in time.

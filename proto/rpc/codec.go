@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 
 	"github.com/mortise-lock/mortise/proto/internal/wire"
@@ -53,21 +54,29 @@ const (
 	bytesPerMessage = 8
 )
 
+// decodedMessageBytes is the typical memory of a nested message.
+const decodedMessageBytes = 96
+
 // boundedCodec rejects a request that would take far more memory decoded than encoded. An empty nested message has two
 // bytes on the wire and about a hundred in memory, and gRPC decodes a request before any interceptor can reject it.
 type boundedCodec struct{ frameCodec }
 
 func (c boundedCodec) Unmarshal(data mem.BufferSlice, v any) error {
-	if m, ok := v.(Measured); ok {
-		m.Report(data.Len())
-		v = m.Message
+	measured, ok := v.(Measured)
+	if ok {
+		measured.Report(data.Len())
+		v = measured.Message
 	}
 	if m, ok := v.(proto.Message); ok && data.Len() > 2*freeMessages {
 		buf := data.MaterializeToBuffer(mem.DefaultBufferPool())
 		defer buf.Free()
 		limit := freeMessages + buf.Len()/bytesPerMessage
-		if chargeMessages(buf.ReadOnlyData(), m.ProtoReflect().Descriptor(), limit) < 0 {
+		nested := limit - chargeMessages(buf.ReadOnlyData(), m.ProtoReflect().Descriptor(), limit)
+		if nested > limit {
 			return fmt.Errorf("a request of %d bytes must have at most %d nested messages", buf.Len(), limit)
+		}
+		if measured.Reserve != nil && !measured.Reserve(buf.Len()+nested*decodedMessageBytes) {
+			return errors.New("the server has no memory for the request")
 		}
 		data = mem.BufferSlice{buf}
 	}

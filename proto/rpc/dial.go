@@ -25,6 +25,8 @@ const (
 	MaxBackoff = 500 * time.Millisecond
 	// MaxMessageBytes bounds a message in either direction. Maps and load reports can exceed gRPC's default.
 	MaxMessageBytes = 64 << 20
+	// SDKIdleTimeout closes a connection of the SDK that has no calls, as after a failover.
+	SDKIdleTimeout = 30 * time.Second
 
 	// Flow-control windows are static because dynamic ones cost about one ping per small frame.
 	nodeStreamWindow = 4 << 20
@@ -69,7 +71,7 @@ func newClient(address string, o NodeOptions, lookup lookupFunc) (*grpc.ClientCo
 			},
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: o.AckTimeout}),
-		grpc.WithStaticStreamWindowSize(nodeStreamWindow), grpc.WithStaticConnWindowSize(nodeConnWindow),
+		grpc.WithInitialWindowSize(nodeStreamWindow), grpc.WithInitialConnWindowSize(nodeConnWindow),
 		grpc.WithWriteBufferSize(nodeWriteBuffer),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes), grpc.MaxCallSendMsgSize(MaxMessageBytes)),
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(newFrameCodec())),
@@ -89,17 +91,15 @@ func DialGateway(endpoint string, config *tls.Config, opts ...grpc.DialOption) (
 func SDKDialOptions(config *tls.Config) []grpc.DialOption {
 	return []grpc.DialOption{
 		withTLS(config),
+		// The SDK replaces a failed connection when it needs one. Redials by gRPC would only add handshakes.
 		grpc.WithConnectParams(grpc.ConnectParams{
 			MinConnectTimeout: 20 * time.Second,
-			Backoff: backoff.Config{
-				BaseDelay: 25 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second,
-			},
+			Backoff:           backoff.Config{BaseDelay: 20 * time.Second, Multiplier: 1, MaxDelay: 20 * time.Second},
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 30 * time.Second, Timeout: 10 * time.Second}),
-		// After a failover, unused connections would otherwise stay open or keep redialing.
-		grpc.WithIdleTimeout(30 * time.Second),
+		grpc.WithIdleTimeout(SDKIdleTimeout),
 		grpc.WithDisableServiceConfig(),
-		grpc.WithStaticStreamWindowSize(gatewayStreamWindow), grpc.WithStaticConnWindowSize(gatewayConnWindow),
+		grpc.WithInitialWindowSize(gatewayStreamWindow), grpc.WithInitialConnWindowSize(gatewayConnWindow),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)), // inventories can be large
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(newFrameCodec())),
 		grpc.WithDisableRetry(), // the SDK has its own retry logic

@@ -14,6 +14,8 @@ type Measured struct {
 	Message proto.Message
 	// Report is called with the length in bytes, before the message is queued or decoded.
 	Report func(bytes int)
+	// Reserve, if set, is called with an estimate of a large request's memory before it is decoded. False rejects it.
+	Reserve func(bytes int) bool
 }
 
 // maxPooledBytes is the largest size class of gRPC's buffer pool below 1 MiB, which it would use for a longer message.

@@ -19,7 +19,7 @@ const PingTimeout = 5 * time.Second
 func NewNodeServer(config *tls.Config, opts ...grpc.ServerOption) *grpc.Server {
 	return newServer(config, append([]grpc.ServerOption{
 		grpc.MaxRecvMsgSize(16 << 20), grpc.MaxConcurrentStreams(10_000),
-		grpc.StaticStreamWindowSize(nodeStreamWindow), grpc.StaticConnWindowSize(nodeConnWindow),
+		grpc.InitialWindowSize(nodeStreamWindow), grpc.InitialConnWindowSize(nodeConnWindow),
 		grpc.WriteBufferSize(nodeWriteBuffer), grpc.ForceServerCodecV2(newFrameCodec()),
 	}, opts...)...)
 }
@@ -29,7 +29,7 @@ func NewNodeServer(config *tls.Config, opts ...grpc.ServerOption) *grpc.Server {
 func NewGatewayServer(opts ...grpc.ServerOption) *grpc.Server {
 	return newServer(nil, append([]grpc.ServerOption{
 		grpc.MaxRecvMsgSize(1 << 20), grpc.MaxConcurrentStreams(100_000),
-		grpc.StaticStreamWindowSize(gatewayStreamWindow), grpc.StaticConnWindowSize(gatewayConnWindow),
+		grpc.InitialWindowSize(gatewayStreamWindow), grpc.InitialConnWindowSize(gatewayConnWindow),
 		grpc.WaitForHandlers(true), grpc.ForceServerCodecV2(boundedCodec{newFrameCodec()}),
 	}, opts...)...)
 }

@@ -4,7 +4,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/indexheap"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
 
 // phase is the state of an acquire.
@@ -47,8 +49,8 @@ type acquire struct {
 	lost      bool // delivered, then lost by the local clock
 	listed    bool // the inventory being handled lists the hold
 
-	due       Time // timer expiry; 0 if no timer is set
-	heapIndex int  // index in the timerHeap, or -1
+	due            Time // timer expiry; 0 if no timer is set
+	indexheap.Slot      // in the timerHeap
 }
 
 // Acquire starts an acquire and returns the ID that its Results carry.
@@ -62,7 +64,7 @@ func (s *Session) Acquire(now Time, req Request, out *Output) ID {
 		s.finish(out)
 		return id
 	}
-	a := &acquire{id: id, req: req, heapIndex: -1}
+	a := &acquire{id: id, req: req}
 	s.assignSeq(a)
 	if !s.retries.holdBack(s, a, now, out) {
 		s.sendAcquire(a, now, out)
@@ -151,10 +153,10 @@ func (s *Session) sendAcquire(a *acquire, now Time, out *Output) {
 		m.waitMS, op.WaitMs = uint64((min(a.req.Wait, MaxWait)+time.Millisecond-1)/time.Millisecond), &m.waitMS
 	}
 	if a.req.LockDelay > 0 {
-		op.LockDelayMs = new(uint64((a.req.LockDelay + time.Millisecond - 1) / time.Millisecond))
+		op.LockDelayMs = compat.New(uint64((a.req.LockDelay + time.Millisecond - 1) / time.Millisecond))
 	}
 	if a.req.MinHold > 0 {
-		op.MinHoldMs = new(uint64((a.req.MinHold + time.Millisecond - 1) / time.Millisecond))
+		op.MinHoldMs = compat.New(uint64((a.req.MinHold + time.Millisecond - 1) / time.Millisecond))
 	}
 	out.send(&m.op)
 }
@@ -177,7 +179,7 @@ func (s *Session) retryWithNewSeq(a *acquire, cancelOld bool, delay time.Duratio
 		s.retried[a.id] = a
 	}
 	if cancelOld {
-		c := &acquire{seq: old, req: a.req, phase: phaseCancelling, heapIndex: -1}
+		c := &acquire{seq: old, req: a.req, phase: phaseCancelling}
 		c.req.Owner = nil
 		s.bySeq[old] = c
 		s.sendCancel(c, out)

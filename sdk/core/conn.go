@@ -10,7 +10,7 @@ import (
 )
 
 // connManager keeps a session connected. It dials endpoints, measures latency, detects an unresponsive stream and
-// fails over. Renewals serve as its heartbeats; it has no knowledge of locks.
+// fails over. Renewals probe its liveness; it has no knowledge of locks.
 type connManager struct {
 	cfg      *Config     // read-only
 	renewals *renewalLog // read-only
@@ -18,6 +18,7 @@ type connManager struct {
 	cur        *stream // carries the session; nil while disconnected
 	dialing    *stream // the dial in flight, if any
 	lastStream StreamID
+	opened     bool // a stream has been established, so the session can have leases
 
 	endpoint     int   // the next endpoint to dial
 	dialAt       Time  // earliest time of the next dial
@@ -28,7 +29,8 @@ type connManager struct {
 	deniedAt     Time  // the first denial since the last established stream, or 0
 	rebalancer   rebalancer
 	outages      map[uint32]outage // by shard
-	overQuota    *lockv1.Failure   // ended the previous stream; nil once a stream is established
+	rejections   int               // by a quota or for overload
+	rejection    *lockv1.Failure   // ended the previous stream; nil once a stream is established
 	denial       *lockv1.Failure   // the latest denial; valid while deniedAt is set
 
 	congestedUntil Time          // until then, the last renewal ack indicates queueing
@@ -108,9 +110,12 @@ func (m *connManager) stalled(late time.Duration, now Time) {
 	}
 }
 
-// withGrace postpones a timeout that falls within a stall or its grace period. The delay is at most half a
-// renewal interval, so that a process that is always late still fails over within the lease.
+// withGrace postpones a timeout that falls within a stall or its grace period. Once the session can have a lease, the
+// delay is at most half a renewal interval, so that a process that is always late still fails over in time.
 func (m *connManager) withGrace(timeout Time) Time {
+	if !m.opened {
+		return max(timeout, m.graceUntil)
+	}
 	return max(timeout, min(m.graceUntil, timeout+m.cfg.baseInterval()/2))
 }
 
@@ -143,20 +148,31 @@ func (m *connManager) tick(now Time, closing bool, out *Output) {
 	if healthy && m.cur.established {
 		m.failedDials, m.deniedAt, m.endpoint = 0, 0, (m.cur.endpoint+1)%m.cfg.Endpoints
 	}
-	if healthy && !closing && m.ackLatency*moveRoundTrips <= m.cfg.TTL/3 {
-		if ep, ok := m.rebalancer.probe(m.cfg, m.cur, m.renewals.ackedAt, now); ok {
+	if healthy && !closing {
+		if ep, ok := m.rebalancer.probe(m.cfg, m.cur, m.ackLatency, m.renewals.ackedAt, now); ok {
 			m.dial(Dial{Endpoint: ep, Rebalance: true}, now, out)
+			// A link that is slow itself must not win.
+			m.dialing.dialDeadline = min(m.dialing.dialDeadline, now+m.cfg.baseInterval())
 		}
 	}
 	if healthy || now < m.dialAt {
 		return
 	}
 	ep := m.endpoint
-	// The current endpoint is tried last, on a new connection: the gateway may be healthy and only the
-	// connection broken.
-	fresh := m.cur != nil && ep == m.cur.endpoint
 	m.endpoint = (ep + 1) % m.cfg.Endpoints
-	m.dial(Dial{Endpoint: ep, Fresh: fresh || m.failedDials >= m.cfg.Endpoints}, now, out)
+	m.dial(Dial{Endpoint: ep, Fresh: m.distrusts(ep, now)}, now, out)
+}
+
+// distrusts reports whether the pooled connection to an endpoint is presumed dead. It may be merely slow, and further
+// handshakes then slow the gateway more. A session that has no lease left to save therefore replaces connections at
+// doubling intervals, and the later the more endpoints it is already trying.
+func (m *connManager) distrusts(endpoint int, now Time) bool {
+	passes := m.failedDials / m.cfg.Endpoints
+	if m.renewals.acked && now < m.renewals.ackedAt+m.cfg.TTL {
+		// The current endpoint is tried last: the gateway may be healthy and only the connection broken.
+		return passes > 0 || m.cur != nil && endpoint == m.cur.endpoint
+	}
+	return m.rejection == nil && passes >= m.cfg.Endpoints && passes&(passes-1) == 0
 }
 
 // wake returns the time at which tick must run next, or 0 for never.
@@ -186,6 +202,9 @@ func (m *connManager) dial(d Dial, now Time, out *Output) {
 // dialTimeout returns a base timeout plus four RTTs, since connecting takes three. The base doubles with each
 // failed pass over the endpoints, in case the RTT is unknown.
 func (m *connManager) dialTimeout() time.Duration {
+	if reason.Of(m.rejection) == reason.Overloaded {
+		return overloadedDialTimeout
+	}
 	base := min(max(m.cfg.TTL/10, 250*time.Millisecond), maxDialTimeout/2)
 	return min(base<<min(m.failedDials/m.cfg.Endpoints, 4), maxDialTimeout) + 4*m.gatewayRTT
 }
@@ -193,7 +212,7 @@ func (m *connManager) dialTimeout() time.Duration {
 // dialFailed schedules the next dial: within 10 ms during a pass over the endpoints, and with exponential
 // backoff between passes.
 func (m *connManager) dialFailed(now Time) {
-	m.dialing = nil
+	m.dialing, m.rejection = nil, nil
 	m.failedDials++
 	if m.failedDials%m.cfg.Endpoints != 0 {
 		m.dialAt = now + m.cfg.jitter(10*time.Millisecond)
@@ -251,6 +270,15 @@ func (m *connManager) scheduleReconnect(c *stream, idle bool, renewAt, now Time)
 	m.dialFailed(now)
 }
 
+// rejected delays the next dial after stream c was rejected by a quota or for overload. Other gateways would probably
+// do the same, so only every third attempt pays for a handshake with another.
+func (m *connManager) rejected(c *stream, f *lockv1.Failure, retryAt Time) {
+	m.dialAt, m.rejection = max(m.dialAt, retryAt), f
+	if m.rejections++; m.rejections%3 != 0 {
+		m.endpoint = c.endpoint
+	}
+}
+
 // dialNow cancels an idle session's reconnect delay, because an operation needs the stream.
 func (m *connManager) dialNow() {
 	if m.dialDeferred {
@@ -293,10 +321,11 @@ func (m *connManager) recordReceive(now Time) {
 }
 
 // recordAck updates the latency estimates with the first ack of a renewal on the current stream.
-func (m *connManager) recordAck(number uint64, now Time) {
-	if number > m.cur.acked {
-		m.cur.acked, m.cur.renewed, m.flaps = number, true, 0
-		latency := now - m.renewals.sentAt(number)
+func (m *connManager) recordAck(e *lockv1.RenewedEvent, now Time) {
+	if e.Number > m.cur.acked {
+		m.cur.acked, m.cur.renewed, m.flaps = e.Number, true, 0
+		latency := now - m.renewals.sentAt(e.Number)
+		m.rebalancer.observeLink(m.cfg, latency-time.Duration(e.ElapsedMs)*time.Millisecond, now)
 		m.ackLatency = min(max(latency, m.ackLatency-m.ackLatency/4), m.cfg.TTL)
 		m.gatewayRTT = min(m.gatewayRTT, latency)
 		if m.congestedUntil = 0; latency > maxNetworkRTT {

@@ -16,7 +16,7 @@
 //   - the send time of the newest renewal that the hold's shard acknowledged, plus one TTL.
 //
 // The deadline that the application sees is earlier by a margin: Config.DriftPPM of the TTL for clock drift, plus the
-// larger of 20 ms and 0.5% of the TTL for scheduling delay. docs/design/stream-leases.md describes which
+// larger of 20 ms and 0.5% of the TTL for scheduling delay. docs/internals/stream-leases.md describes which
 // registrations a renewal lists.
 //
 // # Latency

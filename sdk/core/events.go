@@ -119,7 +119,7 @@ func (s *Session) handleEstablished(ttlMS uint64, now Time) {
 		s.renewAt = min(s.renewAt, now+s.renewInterval()-s.cfg.jitter(s.renewInterval()))
 	}
 	s.conn.cur.established, s.conn.failedDials = true, 0
-	s.conn.rejectedBy, s.conn.overQuota, s.conn.deniedAt = nil, nil, 0
+	s.conn.rejectedBy, s.conn.rejection, s.conn.deniedAt, s.conn.opened = nil, nil, 0, true
 }
 
 func lostReason(r lockv1.LostReason) LostReason {
@@ -163,8 +163,9 @@ func (s *Session) handleGranted(g *lockv1.GrantedEvent, now Time, out *Output) {
 	if s.observeRegistration(g.Shard, g.Registration, now, out) == nil {
 		if s.bySeq[g.Seq] == a && (a.phase == phaseSent || a.phase == phaseWaiting) {
 			// The granting registration has ended. Retry, and cancel the old seq in case the hold has
-			// migrated.
+			// migrated. The next renewal lists the shard in case a recovery has restored the registration.
 			s.retryWithNewSeq(a, true, s.retryDelay(a.tries), now, out)
+			s.shards[g.Shard].used = true
 		}
 		return
 	}
@@ -333,9 +334,9 @@ func (s *Session) fail(a *acquire, e *lockv1.EndedEvent, out *Output) {
 // succeeded.
 func isAmbiguous(f *lockv1.Failure) bool { return codes.Code(f.GetCode()) == codes.Unavailable }
 
-// isOverQuota reports whether f is a definite rejection by a quota.
+// isOverQuota reports whether f is a definite rejection by a quota, or for the client's share of a server's memory.
 func isOverQuota(f *lockv1.Failure) bool {
-	return reason.Of(f) == reason.QuotaExceeded && !isAmbiguous(f)
+	return (reason.Of(f) == reason.QuotaExceeded || reason.Of(f) == reason.MemoryLow) && !isAmbiguous(f)
 }
 
 func (s *Session) handleCancelled(c *lockv1.CancelledEvent, now Time) {

@@ -248,7 +248,7 @@ func (r *registration) assembleInventory(e *lockv1.InventoryEvent) *lockv1.Inven
 
 // removeOrphan releases an orphaned hold, or cancels an orphaned wait if token is 0.
 func (s *Session) removeOrphan(seq uint64, name string, token uint64, out *Output) {
-	a := &acquire{seq: seq, req: Request{Name: name}, token: token, heapIndex: -1, phase: phaseCancelling}
+	a := &acquire{seq: seq, req: Request{Name: name}, token: token, phase: phaseCancelling}
 	s.bySeq[seq] = a
 	if token != 0 {
 		a.phase, a.releaseResent = phaseReleasing, true

@@ -106,6 +106,11 @@ func (s *Session) checkLateRenewals(now Time, out *Output) {
 		if at := earlier(r.lateAt, r.deadline); at != 0 && at <= now {
 			if r.lateAt != 0 && r.listed {
 				out.Late += len(r.members)
+				// The gateway acknowledged only other shards, so no ack timeout is running. If it has failed since, the
+				// regular renewal would detect that too late.
+				if s.renewals.ackedAt > r.renewedAt && now >= s.conn.congestedUntil {
+					s.renewBy(now)
+				}
 			}
 			if r.lateAt = 0; r.deadline <= now {
 				r.deadline = 0
@@ -139,11 +144,12 @@ func (s *Session) handleRenewed(e *lockv1.RenewedEvent, now Time, out *Output) {
 		return
 	}
 	sent := s.renewals.sentAt(e.Number)
-	s.conn.recordAck(e.Number, now)
+	s.conn.recordAck(e, now)
 	if !s.renewals.acked || sent > s.renewals.ackedAt {
 		s.renewals.acked, s.renewals.ackedAt = true, sent
 	}
 	for _, c := range acks {
+		s.noteRestored(c, e.Number, now, out)
 		r := s.observeRegistration(c.Shard, c.Registration, now, out)
 		if r == nil {
 			continue

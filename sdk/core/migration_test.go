@@ -8,7 +8,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
+	"github.com/mortise-lock/mortise/sdk/internal/memservice"
 )
 
 func inventoryEvent(shard uint32, reg, epoch uint64, movedTo []uint32, seqsAndTokens ...uint64) *lockv1.SessionEvent {
@@ -218,6 +218,16 @@ func TestShortLeaseDelaysDelivery(t *testing.T) {
 	sent := r.now
 	r.event(ackEvent(r.s.renewals.last, 1, 5, 60, false), "granted #1")
 	r.checkLease(1, sent+ttl, Registration{1, 5})
+}
+
+// A grant whose registration expires before its delivery is retried at once, whatever else has migrated.
+func TestUndeliveredGrantIsRetriedAfterExpiry(t *testing.T) {
+	r := newHarness(t)
+	r.acquire("acquire 1")
+	r.granted(1, 7, ttl/4, 5)
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{
+		RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5,
+			Reason: lockv1.LostReason_LOST_REASON_EXPIRED, MovedToShards: []uint32{2}}}}, "cancel 1", "acquire 2")
 }
 
 // An undelivered grant is delivered once an inventory lists it, even if inventories always lag behind the
@@ -474,5 +484,40 @@ func TestEndedRegistrationCancelsWait(t *testing.T) {
 				t.Fatalf("got first incomplete seq %d, want 2", r.s.FirstIncompleteSeq())
 			}
 		})
+	}
+}
+
+// A recovery can restore a registration whose end the session has seen. Only a later renewal's ack proves that.
+func TestRegistrationRestoredByRecovery(t *testing.T) {
+	r := newHarness(t)
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{
+		RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: 1, Registration: 5}}})
+	earlier := r.s.renewals.last
+	r.event(ackEvent(earlier, 1, 5, 50, false))
+	r.acquire("acquire 1")
+	r.granted(1, 7, ttl, 5, "cancel 1", "acquire 2")
+	r.tick(r.s.renewAt-r.now, fmt.Sprintf("renew %d", earlier+1))
+	if !r.s.shards[1].listed {
+		t.Fatal("the renewal does not list the shard")
+	}
+	r.event(ackEvent(earlier+1, 1, 5, 50, false), "inventory 1")
+	r.granted(2, 8, ttl, 5, "granted #1")
+}
+
+// The survivor of a recovery can also hold a registration that precedes the one that the session knows as live.
+func TestEarlierRegistrationRestoredByRecovery(t *testing.T) {
+	r := newHarness(t)
+	r.acquire("acquire 1")
+	r.granted(1, 7, ttl, 8, "granted #1")
+	earlier := r.s.renewals.last
+	r.event(ackEvent(earlier, 1, 5, 50, false))
+	if got := r.s.shards[1].number; got != 8 {
+		t.Fatalf("an ack from before the grant changed the registration to %d", got)
+	}
+	r.tick(r.s.renewAt-r.now, fmt.Sprintf("renew %d", earlier+1))
+	r.s.Frame(r.now, r.id, &lockv1.SessionResponse{
+		Events: []*lockv1.SessionEvent{ackEvent(earlier+1, 1, 5, 50, false)}}, &r.out)
+	if got := r.s.shards[1].number; got != 5 {
+		t.Errorf("got registration %d, want the restored one, 5", got)
 	}
 }

@@ -71,7 +71,7 @@ func TestOverloadBackoffGrowsToARenewalInterval(t *testing.T) {
 
 func TestRetriesYieldToLeasesAtRisk(t *testing.T) {
 	for name, risk := range map[string]func(*harness){
-		"slow renewal": func(r *harness) { r.s.conn.recordAck(1, r.now+time.Second) },
+		"slow renewal": func(r *harness) { r.s.conn.recordAck(&lockv1.RenewedEvent{Number: 1}, r.now+time.Second) },
 		"inventory":    func(r *harness) { r.s.shard(1).deferAck(51, r.now) },
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 type registration struct {
 	number     uint64
 	maxEnded   uint64 // highest registration number known to have ended
+	knownAfter uint64 // number of the last renewal that was sent before number and maxEnded were known
 	knownEpoch uint64 // newest epoch applied (invariant K6); 0: none
 	renewedAt  Time   // send time of the newest renewal whose ack was applied
 	renewed    bool
@@ -126,9 +127,23 @@ func (s *Session) observeRegistration(shard uint32, number uint64, now Time, out
 		if r.number != 0 {
 			s.endRegistration(shard, r.number, Loss{Reason: LostExpired}, fateUnknown, now, out)
 		}
-		*r = registration{number: number, maxEnded: r.maxEnded, mayHaveDetached: r.mayHaveDetached, resync: r.resync}
+		*r = registration{number: number, maxEnded: r.maxEnded, knownAfter: s.renewals.last,
+			mayHaveDetached: r.mayHaveDetached, resync: r.resync}
 	}
 	return r
+}
+
+// noteRestored handles the ack of a renewal that was sent after its registration was known to have ended or been
+// superseded. Acks are linearizable, so the shard has been recovered from a replica that missed that change. It puts
+// new holds and waits into that registration, which the session must therefore accept again.
+func (s *Session) noteRestored(c *lockv1.RenewAck, renewal uint64, now Time, out *Output) {
+	r := s.shard(c.Shard)
+	if c.Registration == 0 || renewal <= r.knownAfter || c.Registration > r.maxEnded && c.Registration >= r.number {
+		return
+	}
+	s.endRegistration(c.Shard, r.number, Loss{Reason: LostExpired}, fateUnknown, now, out)
+	r.maxEnded = c.Registration - 1
+	s.suspectOrphan(c.Shard, now)
 }
 
 // holdFate says whether the holds and waits of an ended registration may survive on another shard.
@@ -167,13 +182,17 @@ func (s *Session) endRegistration(shard uint32, number uint64, loss Loss, fate h
 	if loss.Reason != LostExpired {
 		fate = fateLost
 	}
-	maySurvive := func(a *acquire) bool { return fate == fateMigrated || fate == fateUnknown && a.token != 0 }
+	// An undelivered grant is retried: the destinations may be those of other locks, and a search would delay the call
+	// by a TTL.
+	maySurvive := func(a *acquire) bool {
+		return a.phase != phaseUndelivered && (fate == fateMigrated || fate == fateUnknown && a.token != 0)
+	}
 	for _, a := range members {
 		if maySurvive(a) {
 			s.detach(a, now, out)
 		}
 	}
-	*r = registration{maxEnded: number}
+	*r = registration{maxEnded: number, knownAfter: s.renewals.last}
 	out.Ended = append(out.Ended, reg)
 	for _, a := range members {
 		if !maySurvive(a) && s.bySeq[a.seq] == a {

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 // Connected reports that a dial succeeded. The session switches to the new stream or drops it.
@@ -103,7 +104,7 @@ func (s *Session) handleStreamEnd(f *lockv1.Failure, now Time, out *Output) {
 	c := s.conn.cur
 	out.Drop = append(out.Drop, c.id)
 	out.Ops = out.Ops[:0]
-	s.conn.cur, s.conn.overQuota = nil, nil
+	s.conn.cur, s.conn.rejection = nil, nil
 	if s.closing && f == nil && c.established {
 		// The gateway ended the stream cleanly after Close.
 		s.end(Loss{Reason: LostSession}, nil, out)
@@ -114,13 +115,15 @@ func (s *Session) handleStreamEnd(f *lockv1.Failure, now Time, out *Output) {
 		return
 	}
 	s.conn.scheduleReconnect(c, s.idle(), s.renewAt, now)
-	if d, ok := s.retryAfter(f, 0); ok && isOverQuota(f) { // the other gateways enforce the same quota
-		s.conn.dialAt, s.conn.overQuota = max(s.conn.dialAt, now+d), f
+	if d, ok := s.retryAfter(f, 0); ok && isOverQuota(f) {
+		s.conn.rejected(c, f, now+d)
+	} else if ok && reason.Of(f) == reason.Overloaded { // the gateway has added the jitter
+		s.conn.rejected(c, f, now+retryHint(f))
 	}
 }
 
-// OverQuota returns the quota rejection that keeps the session from opening, or nil.
-func (s *Session) OverQuota() *lockv1.Failure { return s.conn.overQuota }
+// Rejection returns the failure with which a quota or an overloaded gateway keeps the session from opening, or nil.
+func (s *Session) Rejection() *lockv1.Failure { return s.conn.rejection }
 
 // Denial returns the failure with which a gateway has denied the session since it last had a healthy stream, or nil.
 func (s *Session) Denial() *lockv1.Failure {

@@ -223,7 +223,9 @@ func TestAcquiresWaitForAnUnresponsiveStream(t *testing.T) {
 func TestQueueingDelayAddsNoRenewals(t *testing.T) {
 	r := newHarness(t)
 	r.now += 3 * time.Second
-	if r.renewed(1, nil); r.s.renewInterval() != ttl/3 {
+	r.event(&lockv1.SessionEvent{
+		Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: 1, ElapsedMs: 3000}}})
+	if r.s.renewInterval() != ttl/3 {
 		t.Errorf("got a renewal every %v, want %v", r.s.renewInterval(), ttl/3)
 	}
 }

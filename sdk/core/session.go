@@ -242,7 +242,7 @@ func (s *Session) end(loss Loss, f *lockv1.Failure, out *Output) {
 // retryAfter returns the backoff for a failure and whether it is retryable. The server's retry hint takes
 // precedence.
 func (s *Session) retryAfter(f *lockv1.Failure, tries int) (time.Duration, bool) {
-	hint := time.Duration(min(f.GetDetail().GetRetryAfterMs(), 60_000)) * time.Millisecond
+	hint := retryHint(f)
 	switch codes.Code(f.GetCode()) {
 	case codes.Unavailable, codes.Aborted:
 	case codes.ResourceExhausted:
@@ -256,6 +256,10 @@ func (s *Session) retryAfter(f *lockv1.Failure, tries int) (time.Duration, bool)
 		return hint + s.cfg.jitter(hint/2), true
 	}
 	return s.cfg.backoff(tries), true
+}
+
+func retryHint(f *lockv1.Failure) time.Duration {
+	return time.Duration(min(f.GetDetail().GetRetryAfterMs(), 60_000)) * time.Millisecond
 }
 
 // backoff returns an exponential backoff with jitter for the given number of retries.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
+	"github.com/mortise-lock/mortise/sdk/internal/memservice"
 )
 
 // This file simulates several clients and a fake service in virtual time. Client clocks drift by up to 1%,

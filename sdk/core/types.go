@@ -14,9 +14,7 @@ type Time = time.Duration
 const (
 	// MaxWait is the longest wait that the server accepts. An acquire with a longer wait is retried, at the
 	// back of the queue, whenever MaxWait elapses.
-	MaxWait = 24 * time.Hour
-	// MaxLockDelay is the longest lock-delay that the service accepts.
-	MaxLockDelay = 60 * time.Second
+	MaxWait = lockv1.MaxWait
 	// minSchedulingMargin is the minimum allowance for scheduling delay in a hold's deadline.
 	minSchedulingMargin = 20 * time.Millisecond
 	// checksumMismatchTimeout is how long the client's and the shard's checksums of a registration's seqs may
@@ -30,6 +28,8 @@ const (
 	maxDialBackoff = time.Second
 	// maxDialTimeout caps the dial timeout, excluding its allowance for the RTT.
 	maxDialTimeout = 4 * time.Second
+	// overloadedDialTimeout applies after a rejection for overload, when a slow handshake is to be expected.
+	overloadedDialTimeout = 20 * time.Second
 )
 
 // Config configures a Session.

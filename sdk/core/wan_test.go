@@ -153,7 +153,8 @@ func TestLeasesSurviveWANFaults(t *testing.T) {
 					t.Run(fmt.Sprint("ttl=", ttl, "/latency=", oneWay, "/localGateway=", localGateway, "/", fault),
 						func(t *testing.T) {
 							for seed := range uint64(20) {
-								checkLeaseSurvives(t, new(f), seed+1, ttl, fault == "stalls")
+								fresh := f
+								checkLeaseSurvives(t, &fresh, seed+1, ttl, fault == "stalls")
 							}
 						})
 				}

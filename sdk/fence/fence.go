@@ -162,6 +162,18 @@ var ErrNotExclusive = errors.New("fence: fencing requires an exclusive lock")
 // ErrUnfenced is returned by [Table.Tx] for a grant of the fast tier, whose token is random.
 var ErrUnfenced = errors.New("fence: fencing requires a lock of the strict tier")
 
+// Grant is the part of a [mortise.Grant] that [Table.Tx] uses.
+type Grant interface {
+	Name() string
+	Token() mortise.Token
+	Mode() mortise.Mode
+	Tier() mortise.Tier
+	Fenced() bool
+	Err() error
+	Deadline() time.Time
+	Context() context.Context
+}
+
 // Tx begins a transaction, calls [Table.Check] with the grant's name and token, runs fn and commits. It rolls back and
 // returns the cause if the check or fn fails, or if the grant ends before the commit starts. A grant that is not
 // exclusive yields [ErrNotExclusive], and one that is not fenced yields [ErrUnfenced].
@@ -171,8 +183,8 @@ var ErrUnfenced = errors.New("fence: fencing requires a lock of the strict tier"
 // TTL), unless stricter limits are configured. The limits also apply to a healthy holder, so slower steps need a longer
 // TTL. For the MySQL dialect they are rounded up to seconds, and MySQL, unlike MariaDB, limits only SELECT statements.
 // SQLite has no server that could enforce them.
-func (t Table) Tx(ctx context.Context, db *sql.DB, g *mortise.Grant, fn func(*sql.Tx) error) error {
-	if g == nil {
+func (t Table) Tx(ctx context.Context, db *sql.DB, g Grant, fn func(*sql.Tx) error) error {
+	if g == nil || g == (*mortise.Grant)(nil) {
 		return errors.New("fence: the grant must not be nil")
 	}
 	if !g.Fenced() {
@@ -184,41 +196,29 @@ func (t Table) Tx(ctx context.Context, db *sql.DB, g *mortise.Grant, fn func(*sq
 	if db == nil || fn == nil {
 		return errors.New("fence: db and fn must not be nil")
 	}
-	return t.run(ctx, db, g.Name(), g.Token(), g, fn)
-}
-
-// lease is the part of a mortise.Grant that bounds a transaction.
-type lease interface {
-	Err() error
-	Deadline() time.Time
-	Context() context.Context
-}
-
-func (t Table) run(ctx context.Context, db *sql.DB, resource string, tok mortise.Token, l lease,
-	fn func(*sql.Tx) error) error {
-	if err := l.Err(); err != nil {
+	if err := g.Err(); err != nil {
 		return err
 	}
 	// database/sql rolls back when ctx ends, which unlocks the row even if fn keeps running.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stop := context.AfterFunc(l.Context(), cancel)
+	stop := context.AfterFunc(g.Context(), cancel)
 	defer stop()
 	session, err := t.openSession(ctx, db)
 	if err != nil {
-		return errors.Join(fmt.Errorf("fence: connect: %w", err), l.Err())
+		return errors.Join(fmt.Errorf("fence: connect: %w", err), g.Err())
 	}
 	defer session.close(ctx)
 	tx, err := session.BeginTx(ctx, nil)
 	if err != nil {
-		return errors.Join(fmt.Errorf("fence: begin: %w", err), l.Err())
+		return errors.Join(fmt.Errorf("fence: begin: %w", err), g.Err())
 	}
 	defer tx.Rollback() // a no-op after Commit
-	if err = t.checkWithTimeouts(ctx, session, tx, resource, tok, l); err == nil {
+	if err = t.checkWithTimeouts(ctx, session, tx, g); err == nil {
 		err = fn(tx)
 	}
 	stop() // interrupting the commit would leave its outcome unknown
-	if lost := l.Err(); lost != nil {
+	if lost := g.Err(); lost != nil {
 		return errors.Join(lost, err)
 	}
 	if err != nil {
@@ -232,16 +232,14 @@ func (t Table) run(ctx context.Context, db *sql.DB, resource string, tok mortise
 
 // checkWithTimeouts calls [Table.Check], and sets timeouts that make the database abort tx if the client
 // stops responding.
-func (t Table) checkWithTimeouts(
-	ctx context.Context, s session, tx *sql.Tx, resource string, tok mortise.Token, l lease,
-) error {
-	if err := s.limit(ctx, tx, clientTimeouts, time.Until(l.Deadline())); err != nil {
+func (t Table) checkWithTimeouts(ctx context.Context, s session, tx *sql.Tx, g Grant) error {
+	if err := s.limit(ctx, tx, clientTimeouts, time.Until(g.Deadline())); err != nil {
 		return fmt.Errorf("fence: set timeouts: %w", err)
 	}
-	if err := t.Check(ctx, tx, resource, tok); err != nil {
+	if err := t.Check(ctx, tx, g.Name(), g.Token()); err != nil {
 		return err
 	}
-	if err := s.limit(ctx, tx, statementTimeouts, time.Until(l.Deadline())); err != nil {
+	if err := s.limit(ctx, tx, statementTimeouts, time.Until(g.Deadline())); err != nil {
 		return fmt.Errorf("fence: set timeouts: %w", err)
 	}
 	return nil

@@ -8,6 +8,9 @@ func TestKeyIsStable(t *testing.T) {
 	if got, want := Key("payout", "INV-7"), "0a8db23c-c495-8c20-b410-0383668c7dee"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
+	if got, want := Key("payé", "🔒", ""), "590b99c5-701e-8ff6-a398-592a31614138"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
 }
 
 func TestArgumentBoundariesMatter(t *testing.T) {

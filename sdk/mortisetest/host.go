@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
+	"github.com/mortise-lock/mortise/sdk/internal/memservice"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
 )

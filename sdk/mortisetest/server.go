@@ -19,7 +19,7 @@ import (
 	"testing"
 
 	mortise "github.com/mortise-lock/mortise/sdk"
-	"github.com/mortise-lock/mortise/sdk/mortisetest/memservice"
+	"github.com/mortise-lock/mortise/sdk/internal/memservice"
 	"google.golang.org/grpc"
 )
 

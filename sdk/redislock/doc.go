@@ -1,6 +1,6 @@
 // Package redislock stores fast locks in Redis. Gateways use it when they are configured with Redis, and an
 // application can set it as mortise.Config.FastBackend to bypass the gateways. It is a separate package so that other
-// users of the SDK do not link go-redis. See docs/tiers.md for when to use it.
+// users of the SDK do not link go-redis. See docs/use/tiers.md for when to use it.
 //
 // # Keys
 //

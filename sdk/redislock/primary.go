@@ -11,6 +11,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/mortise-lock/mortise/proto/fast"
+	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"github.com/redis/go-redis/v9"
 )
 
@@ -37,7 +38,7 @@ type primary struct {
 func newPrimary(name string, cfg *Config) *primary {
 	p := &primary{
 		name: name, hash: xxhash.Sum64String(name), client: cfg.newClient(name), timeout: cfg.timeout(),
-		log: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)).With("primary", name),
+		log: cmp.Or(cfg.Logger, slog.New(compat.DiscardHandler)).With("primary", name),
 	}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	return p
@@ -72,7 +73,7 @@ func responded(err error) bool {
 	if err == nil {
 		return true
 	}
-	_, isReply := errors.AsType[redis.Error](err)
+	_, isReply := compat.AsType[redis.Error](err)
 	return isReply && !errors.Is(err, redis.Nil)
 }
 
@@ -113,7 +114,7 @@ func (p *primary) probe() {
 			p.down.Store(nil)
 			return
 		}
-		p.down.Store(new(p.explain(err, start)))
+		p.down.Store(compat.New(p.explain(err, start)))
 		select {
 		case <-p.ctx.Done():
 			return

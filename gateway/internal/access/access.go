@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	"github.com/mortise-lock/mortise/placement/policy"
-	"github.com/mortise-lock/mortise/proto/connlimit"
+	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/prometheus/client_golang/prometheus"
@@ -20,13 +20,15 @@ import (
 // settingsWait bounds the wait for the first placement map, or for a newer one that has been committed.
 const settingsWait = 2 * time.Second
 
-// Config configures a Guard. All fields except Superusers are required.
+// Config configures a Guard. All fields except Superusers and OnDenied are required.
 type Config struct {
 	// Superusers are certificate SANs and token hashes that have all verbs unless the policy revokes them. If there
 	// are any, access control is on even without a policy.
 	Superusers []string
 	// WhyNoMap returns the error that keeps the gateway from fetching a placement map, or nil.
 	WhyNoMap func(context.Context) error
+	// OnDenied is called for each unary call of an identity that its grants do not permit.
+	OnDenied func(caller api.Caller, method api.Method, req proto.Message, err error)
 	// Logger receives audit records regardless of its level.
 	Logger   *slog.Logger
 	Registry prometheus.Registerer
@@ -125,7 +127,9 @@ func (g *Guard) Call(
 	r := methodRules[method]
 	c.principal, err = s.authenticate(ctx, caller.Credential)
 	if err == nil && s.enforced {
-		err = r.check(c.identity, req).Err()
+		if err = r.check(c.identity, req).Err(); err != nil && g.cfg.OnDenied != nil {
+			g.cfg.OnDenied(identified(caller, c.principal), method, req, err)
+		}
 	}
 	if err != nil {
 		return api.Response{}, g.audit.denied(caller, c.principal, method.Name(), req, err)

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"

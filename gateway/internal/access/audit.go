@@ -16,12 +16,13 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -153,9 +154,12 @@ func (a *auditor) denied(caller api.Caller, p principal, action string, req prot
 	return err
 }
 
-// write bypasses the logger's level.
+// write bypasses the logger's level. Only a denial is a warning.
 func (a *auditor) write(r record, err error, details map[string]string) {
-	line := slog.NewRecord(time.Now(), slog.LevelWarn, "audit", 0)
+	line := slog.NewRecord(time.Now(), slog.LevelInfo, "audit", 0)
+	if code := status.Code(err); code == codes.PermissionDenied || code == codes.Unauthenticated {
+		line.Level = slog.LevelWarn
+	}
 	add := func(key, value string) { line.AddAttrs(slog.String(key, fmt.Sprintf("%.*s", maxFieldRunes, value))) }
 	line.AddAttrs(slog.Bool("audit", true))
 	add("action", r.action)

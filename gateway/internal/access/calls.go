@@ -9,7 +9,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
-	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -65,9 +65,6 @@ func (c call) handleAudited(ctx context.Context, r rule) (api.Response, error) {
 		m := c.req.ProtoReflect()
 		if actor := m.Descriptor().Fields().ByName("actor"); actor != nil {
 			m.Set(actor, protoreflect.ValueOfString(name))
-		}
-		if req, ok := c.req.(*placementv1.UpdateBalanceRequest); ok && req.GetPausedBy() != "" {
-			req.PausedBy = &name
 		}
 	}
 	record := newRecord(c.caller, c.principal, c.method.Name(), c.req) // the service may modify the request
@@ -160,7 +157,7 @@ func (c call) list(ctx context.Context) (api.Response, error) {
 		}
 		c.req = &lockv1.ListRequest{
 			Prefix: prefix, PageToken: req.PageToken, PageSize: new(size - uint32(len(page.Locks))),
-			WithWaiters: req.WithWaiters,
+			WithWaiters: req.WithWaiters, Session: req.Session,
 		}
 		resp, err := c.forward(ctx)
 		if err != nil {

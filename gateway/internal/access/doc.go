@@ -1,5 +1,5 @@
 // Package access authenticates, authorizes and audits client requests. It is api.Service middleware, so it covers gRPC
-// and HTTP alike. docs/access.md describes the behaviour for users.
+// and HTTP alike. docs/operate/access.md describes the behaviour for users.
 //
 //   - snapshot.go, authenticate.go: one version of the policy, and the way from a credential to an identity.
 //   - rules.go: the verb that each method and stream operation requires.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/sessiontoken"
-	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -95,7 +95,6 @@ var methodRules = map[api.Method]rule{
 	placementv1.PlacementService_Init_FullMethodName:            adminCluster.with(call.initCluster),
 	placementv1.PlacementService_TransferLeader_FullMethodName:  adminCluster,
 	placementv1.PlacementService_SetNodeState_FullMethodName:    adminCluster,
-	placementv1.PlacementService_UpdateBalance_FullMethodName:   adminCluster,
 	placementv1.PlacementService_UpdateSettings_FullMethodName:  adminCluster.with(call.updateSettings),
 	placementv1.PlacementService_MoveReplica_FullMethodName:     adminCluster,
 	placementv1.PlacementService_CancelOperator_FullMethodName:  adminCluster,

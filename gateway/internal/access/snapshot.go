@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"github.com/mortise-lock/mortise/gateway/internal/jwtauth"
-	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"golang.org/x/time/rate"
 )

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/rpc"
@@ -45,7 +46,7 @@ func withCheck(desc grpc.ServiceDesc, check func(context.Context, api.Method) er
 			if err := check(ctx, method); err != nil {
 				return nil, err
 			}
-			return m.Handler(srv, ctx, read, interceptor)
+			return m.Handler(srv, ctx, connlimit.MeterRequest(ctx, read), interceptor)
 		}
 	}
 	return &desc

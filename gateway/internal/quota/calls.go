@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	"github.com/mortise-lock/mortise/placement/quota"
+	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -135,7 +135,7 @@ func (c call) close(ctx context.Context, s session) (api.Response, error) {
 }
 
 func (c call) acquire(ctx context.Context, req *lockv1.AcquireRequest) (api.Response, error) {
-	r := acquireRequest(c.sessionOf(c.caller, req.SessionId), req.Name, req.GetWaitMs())
+	r := acquireRequest(c.sessionOf(c.caller, req.SessionId), req)
 	f, counted := c.admit(&r)
 	if f != nil && req.RequestId == "" { // without an ID, it cannot be a retry
 		return api.Response{}, f.Err()

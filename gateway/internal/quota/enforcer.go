@@ -1,7 +1,6 @@
 // Package quota limits the resources that one caller can use. Quotas are api.Service middleware, so they apply to gRPC
-// and HTTP alike. Enforcer applies the cluster's quotas on clients and prefixes, whose logic is in placement/quota.
-// PerAddress shares out this gateway's own capacity. Limits on the gateway as a whole are core.Limits; the core
-// enforces them because they also count its background work.
+// and HTTP alike. Enforcer applies the cluster's quotas on clients and prefixes, whose logic is in
+// placement/tenancy/quota. The gateway's own capacity needs no quota: package core divides it among the callers.
 package quota
 
 import (
@@ -12,12 +11,14 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
-	"github.com/mortise-lock/mortise/placement/quota"
+	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -25,12 +26,14 @@ import (
 // needs three.
 const renewalsPerTTL = 10
 
-// Config configures an Enforcer. All fields are required.
+// Config configures an Enforcer. All fields but OutOfMemory are required.
 type Config struct {
 	Tokens core.TokenSigner
 	// Conn returns the connection to a node's internal address, without blocking.
 	Conn     func(address string) grpc.ClientConnInterface
 	Registry prometheus.Registerer
+	// OutOfMemory reports whether to reject all new acquires of the strict tier, whose waits take the gateway's memory.
+	OutOfMemory func() bool
 }
 
 // Enforcer enforces the quotas of clients and prefixes at one gateway. It is safe for concurrent use.
@@ -114,7 +117,7 @@ func newSession(caller api.Caller, client string, ttlMS *uint64) session {
 	if shard.ValidateClient(client) != nil {
 		client = ""
 	}
-	s := session{client: cmp.Or(caller.Identity, client, caller.String()), ttl: core.DefaultTTL}
+	s := session{client: cmp.Or(caller.Identity, client, caller.String()), ttl: lockv1.DefaultTTL}
 	if ttlMS != nil {
 		s.ttl = millis(*ttlMS)
 	}
@@ -141,12 +144,26 @@ func lockName(name string) string {
 	return name
 }
 
-func acquireRequest(s session, name string, waitMS uint64) quota.Request {
-	adds := quota.Counts{Holds: 1, Waiters: int64(min(waitMS, 1))}
-	return quota.Request{Client: s.client, Name: lockName(name), TTL: s.ttl, Adds: adds}
+// acquire is an AcquireOp or an AcquireRequest.
+type acquire interface {
+	GetName() string
+	GetWaitMs() uint64
+	GetMinHoldMs() uint64
+}
+
+func acquireRequest(s session, a acquire) quota.Request {
+	return quota.Request{Client: s.client, Name: lockName(a.GetName()), TTL: s.ttl, MinHold: millis(a.GetMinHoldMs()),
+		Adds: quota.Counts{Holds: 1, Waiters: int64(min(a.GetWaitMs(), 1))}}
 }
 
 func (e *Enforcer) admit(r *quota.Request) (rejection *lockv1.Failure, counted bool) {
+	if r.Adds.Holds > 0 && e.cfg.OutOfMemory != nil && e.cfg.OutOfMemory() {
+		return &lockv1.Failure{
+			Code:    int32(codes.ResourceExhausted),
+			Message: "this gateway is nearly out of memory; new locks are rejected until memory is freed",
+			Detail:  &lockv1.ErrorDetail{Reason: reason.MemoryLow, RetryAfterMs: 1000},
+		}, false
+	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.meter.Admit(e.now(), r)

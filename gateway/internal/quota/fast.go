@@ -3,8 +3,7 @@ package quota
 import (
 	"cmp"
 
-	"github.com/mortise-lock/mortise/gateway/core"
-	"github.com/mortise-lock/mortise/placement/quota"
+	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
@@ -19,7 +18,7 @@ func (e *Enforcer) admitFast(client string, op *lockv1.FastOp) *lockv1.Failure {
 		return nil
 	case fast.Extend:
 		// The SDK extends a hold every third of its TTL or of the session's, whichever is shorter.
-		return e.admitRenewal(session{client, min(ttl, core.MinTTL), renewalKey{name: r.Name, token: op.GetToken()}})
+		return e.admitRenewal(session{client, min(ttl, lockv1.MinTTL), renewalKey{name: r.Name, token: op.GetToken()}})
 	case fast.Acquire:
 		r.TTL = ttl
 	default:

@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	"github.com/mortise-lock/mortise/placement/quota"
+	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -59,7 +59,7 @@ func (st *stream) filter(op *lockv1.SessionOp) *lockv1.Failure {
 	case *lockv1.SessionOp_Renew:
 		return st.e.admitRenewal(st.sess)
 	case *lockv1.SessionOp_Acquire:
-		r := acquireRequest(st.sess, o.Acquire.GetName(), o.Acquire.GetWaitMs())
+		r := acquireRequest(st.sess, o.Acquire)
 		f, counted := st.e.admit(&r)
 		if counted && f == nil {
 			st.track(pendingKey{seq: o.Acquire.GetSeq()}, &r)

@@ -6,11 +6,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/quota"
+	"google.golang.org/grpc/codes"
+
+	"github.com/mortise-lock/mortise/placement/tenancy/quota"
+	"github.com/mortise-lock/mortise/proto/await"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	"google.golang.org/grpc/codes"
 )
 
 const (
@@ -22,14 +24,7 @@ const (
 
 // Run exchanges usage reports with the nodes until ctx is done.
 func (e *Enforcer) Run(ctx context.Context) {
-	ticker := time.NewTicker(quota.SyncInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	await.Every(ctx, quota.SyncInterval, func() {
 		e.mu.Lock()
 		requests := e.meter.Report(e.now())
 		e.mu.Unlock()
@@ -46,7 +41,7 @@ func (e *Enforcer) Run(ctx context.Context) {
 			})
 		}
 		wg.Wait()
-	}
+	})
 }
 
 // recipients returns the nodes that must get q: all of them if it asks for counts, and otherwise the ledgers. Every

@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -118,11 +119,13 @@ type cluster struct {
 	t       *testing.T
 	c       *network
 	members map[string]*Gossip
+	// locate is the Config.Locate of the members.
+	locate func(context.Context, []Member) []string
 }
 
 func withCluster(t *testing.T, test func(t *testing.T, v *cluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		v := &cluster{t, &network{at: map[string]*port{}}, map[string]*Gossip{}}
+		v := &cluster{t, &network{at: map[string]*port{}}, map[string]*Gossip{}, nil}
 		defer func() {
 			v.setFaults(nil, nil)
 			for _, g := range v.members {
@@ -147,7 +150,7 @@ func (v *cluster) start(i int, addr string, join ...string) {
 	name := fmt.Sprintf("n%d", i)
 	g, err := Start(Config{
 		Self: Member{Name: name, Address: "x:1", Region: "eu", Node: uint64(i)}, Listen: addr, Join: join,
-		transport: v.c.open(addr),
+		Locate: v.locate, transport: v.c.open(addr),
 	})
 	if err != nil {
 		v.t.Fatal(err)
@@ -231,6 +234,32 @@ func TestPartitionHeals(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A long partition also heals if the only seed is gone, and a member has changed its address meanwhile.
+func TestPartitionHealsWithoutSeeds(t *testing.T) {
+	withCluster(t, func(t *testing.T, v *cluster) {
+		v.locate = func(_ context.Context, members []Member) (missing []string) {
+			for i, address := range []string{at(2), at(3), at(4), at(9)} {
+				if !slices.ContainsFunc(members, func(m Member) bool { return m.Node == uint64(i+2) }) {
+					missing = append(missing, address)
+				}
+			}
+			return missing
+		}
+		for i := 1; i <= clusterSize; i++ {
+			v.start(i, at(i), at(1))
+		}
+		v.awaitConvergence("after startup", 30*time.Second)
+		v.setFaults(func(from, to string) bool { return (from < at(4)) != (to < at(4)) }, nil)
+		v.kill(v.members["n1"])
+		delete(v.members, "n1")
+		v.kill(v.members["n5"])
+		v.advance(3 * time.Minute)
+		v.start(5, at(9), at(1))
+		v.setFaults(nil, nil)
+		v.awaitConvergence("after the partition", time.Minute)
+	})
 }
 
 // A member that was completely isolated rejoins.

@@ -10,14 +10,17 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/memberlist"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
-	"github.com/mortise-lock/mortise/proto/connlimit"
+
+	"github.com/mortise-lock/mortise/placement/clusterkey"
+	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
+	"github.com/mortise-lock/mortise/proto/await"
 )
 
 // Member is the metadata that a node advertises. Its JSON encoding must fit in memberlist.MetaMaxSize (512
@@ -48,14 +51,18 @@ type Config struct {
 	// Listen is the host:port for UDP and TCP. Advertise is the address that other nodes use, and defaults to
 	// Listen. Start resolves host names in both once.
 	Listen, Advertise string
-	// Join lists gossip addresses of other nodes. Addresses without a live member are retried indefinitely,
-	// as are members declared dead, so that partitions heal.
+	// Join lists gossip addresses of other nodes. Addresses without a live member are retried indefinitely.
 	Join []string
+	// Locate, if set, returns the gossip addresses of the cluster's nodes that are not among the members. They are
+	// joined periodically, so that a partition heals without the nodes of Join.
+	Locate func(ctx context.Context, members []Member) []string
 	// Keys encrypt all gossip traffic; nil disables encryption.
 	Keys   *clusterkey.Ring
 	Logger *slog.Logger
 	// Limiter, if set, limits incoming TCP connections.
 	Limiter *connlimit.Limiter
+	// OnMessage, if set, receives the data of other nodes' Send calls. It must not block or retain the data.
+	OnMessage func([]byte)
 
 	transport memberlist.Transport // replaces UDP and TCP in tests
 }
@@ -65,18 +72,20 @@ type Gossip struct {
 	log    *slog.Logger
 	list   *memberlist.Memberlist
 	cancel context.CancelFunc
-	done   chan struct{} // closed when keepJoined and watchNames have returned
+	done   chan struct{} // closed when the background goroutines have returned
+
+	onMessage func([]byte)
 
 	mu   sync.Mutex
 	self Member
 	// members is maintained from events, because memberlist concurrently mutates the nodes that its own
 	// Members method returns.
 	members map[string]Member
-	// dead maps the names of members declared dead to their gossip addresses.
-	dead map[string]string
 	// suspects holds the name conflicts reported since the last checkNames; conflicts holds the confirmed
 	// ones.
 	suspects, conflicts map[string]NameConflict
+	// strangers is keyed by gossip address.
+	strangers map[string]stranger
 }
 
 // updateTimeout bounds how long SetSelf waits for its broadcast.
@@ -85,11 +94,11 @@ const updateTimeout = 100 * time.Millisecond
 const (
 	// joinInterval is the time between join attempts while this node is the only member.
 	joinInterval = time.Second
-	// rejoinInterval is the time between attempts to reach missing members. Memberlist stops contacting dead
-	// nodes after 30 s, so a longer partition would otherwise never heal.
+	// rejoinInterval is the time between attempts to reach missing seeds.
 	rejoinInterval = 10 * time.Second
-	// maxDead bounds Gossip.dead.
-	maxDead = 256
+	// locateInterval is the time between calls of Config.Locate. Memberlist stops contacting dead nodes after 30 s, so
+	// a longer partition would otherwise never heal.
+	locateInterval = 3 * time.Second
 	// closeTimeout bounds how long Close waits for a join attempt.
 	closeTimeout = 200 * time.Millisecond
 )
@@ -99,8 +108,9 @@ func Start(cfg Config) (*Gossip, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	g := &Gossip{log: cfg.Logger, self: cfg.Self, members: map[string]Member{}, dead: map[string]string{},
+	g := &Gossip{log: cfg.Logger, self: cfg.Self, members: map[string]Member{},
 		suspects: map[string]NameConflict{}, conflicts: map[string]NameConflict{}, done: make(chan struct{})}
+	g.strangers, g.onMessage = map[string]stranger{}, cfg.OnMessage
 	const maxMeta = memberlist.MetaMaxSize - 100 // the cluster ID and node ID are added later
 	if g.NodeMeta(memberlist.MetaMaxSize) == nil || cfg.Self.ClusterID == "" && g.NodeMeta(maxMeta) == nil {
 		return nil, fmt.Errorf("gossip: the metadata of node %s exceeds %d bytes; use shorter names and addresses",
@@ -119,8 +129,8 @@ func Start(cfg Config) (*Gossip, error) {
 		mc.AdvertiseAddr, mc.AdvertisePort = advertise.IP.String(), advertise.Port
 	}
 	mc.Keyring = newKeyring(cfg.Keys)
-	mc.Delegate, mc.Events, mc.Conflict = g, g, g
-	mc.LogOutput = &logWriter{log: cfg.Logger, sampled: connlimit.SampleLog(cfg.Logger)}
+	mc.Delegate, mc.Events, mc.Conflict, mc.Alive = g, g, g, g
+	mc.LogOutput = logWriter{connlimit.SampleLog(cfg.Logger), g.onKeyMismatch}
 	mc.Transport = cfg.transport
 	// Let a node that restarts with a new address reclaim its name.
 	mc.DeadNodeReclaimTime = 5 * time.Second
@@ -140,18 +150,19 @@ func Start(cfg Config) (*Gossip, error) {
 	})
 	go func() {
 		defer close(g.done)
-		var both sync.WaitGroup
-		both.Go(func() { g.keepJoined(ctx, join) })
-		both.Go(func() { g.watchNames(ctx) }) // concurrently, since a join can block for long
-		both.Wait()
+		var all sync.WaitGroup
+		all.Go(func() { g.keepJoined(ctx, join) })
+		all.Go(func() { g.rejoin(ctx, cfg.Locate) })
+		all.Go(func() { await.Every(ctx, nameCheckInterval, g.checkNames) }) // a join can block for long
+		all.Wait()
 	}()
 	return g, nil
 }
 
-// keepJoined periodically joins missing nodes, to recover from partitions and from a restart of all nodes.
+// keepJoined periodically joins the seeds that are missing.
 func (g *Gossip) keepJoined(ctx context.Context, join []string) {
 	warned := false
-	for last := (time.Time{}); ; {
+	for last := (time.Time{}); ctx.Err() == nil; await.Sleep(ctx, joinInterval) {
 		alone := g.list.NumMembers() < 2
 		if missing := g.missing(join); len(missing) > 0 && (alone || time.Since(last) >= rejoinInterval) {
 			last = time.Now()
@@ -170,15 +181,20 @@ func (g *Gossip) keepJoined(ctx context.Context, join []string) {
 				g.log.Info("no gossip peer reachable yet; retrying", "join", strings.Join(missing, " "))
 			}
 		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(joinInterval):
+	}
+}
+
+// rejoin periodically joins the nodes that locate finds. Unreachable seeds must not delay it.
+func (g *Gossip) rejoin(ctx context.Context, locate func(context.Context, []Member) []string) {
+	for locate != nil && await.Sleep(ctx, locateInterval) {
+		// One join brings the members that its node knows. The choice is random, so that no address blocks the others.
+		if missing := locate(ctx, g.Members()); len(missing) > 0 {
+			_, _ = g.list.Join([]string{missing[rand.IntN(len(missing))]}) // a failure is retried
 		}
 	}
 }
 
-// missing returns the seed addresses and the addresses of dead members, except those at which a member is alive.
+// missing returns the seed addresses at which no member is alive.
 func (g *Gossip) missing(join []string) []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -187,7 +203,7 @@ func (g *Gossip) missing(join []string) []string {
 		alive[m.Gossip] = true
 	}
 	var out []string
-	for _, a := range append(slices.Sorted(maps.Values(g.dead)), join...) {
+	for _, a := range join {
 		if !alive[a] && !slices.Contains(out, a) {
 			out = append(out, a)
 		}
@@ -248,8 +264,18 @@ func (g *Gossip) NodeMeta(limit int) []byte {
 	return b
 }
 
-// NotifyMsg implements memberlist.Delegate. User messages are not used.
-func (g *Gossip) NotifyMsg([]byte) {}
+// Send sends one encrypted datagram to a gossip address (IP:port), whether or not a member is alive there. It may be
+// lost.
+func (g *Gossip) Send(address string, data []byte) {
+	_ = g.list.SendToAddress(memberlist.Address{Addr: address}, data) // an error is one more way to lose it
+}
+
+// NotifyMsg implements memberlist.Delegate.
+func (g *Gossip) NotifyMsg(data []byte) {
+	if g.onMessage != nil {
+		g.onMessage(data)
+	}
+}
 
 // GetBroadcasts implements memberlist.Delegate. User broadcasts are not used.
 func (g *Gossip) GetBroadcasts(int, int) [][]byte { return nil }
@@ -270,9 +296,6 @@ func (g *Gossip) NotifyJoin(n *memberlist.Node) {
 func (g *Gossip) NotifyLeave(n *memberlist.Node) {
 	g.mu.Lock()
 	delete(g.members, n.Name)
-	if n.State == memberlist.StateDead && len(g.dead) < maxDead {
-		g.dead[n.Name] = n.Address()
-	}
 	g.mu.Unlock()
 	g.log.Info("node left or was declared dead", "name", n.Name, "gossip", n.Address())
 }
@@ -289,53 +312,6 @@ func (g *Gossip) updateMember(n *memberlist.Node) {
 	m.Name, m.Gossip = n.Name, n.Address()
 	g.mu.Lock()
 	g.members[n.Name] = m
-	delete(g.dead, n.Name)
+	delete(g.strangers, n.Addr.String()) // its key may just have been corrected
 	g.mu.Unlock()
-}
-
-// logWriter adapts memberlist's log to slog, lowering each message's level.
-type logWriter struct {
-	log, sampled *slog.Logger
-
-	mu           sync.Mutex
-	lastMismatch time.Time // when a key mismatch was last logged
-}
-
-// keyMismatchLogInterval rate-limits logKeyMismatch.
-const keyMismatchLogInterval = time.Minute
-
-// logKeyMismatch explains a decryption failure, whose only other symptom is that the nodes do not discover
-// each other.
-func (w *logWriter) logKeyMismatch(line string) {
-	w.mu.Lock()
-	due := time.Since(w.lastMismatch) > keyMismatchLogInterval
-	if due {
-		w.lastMismatch = time.Now()
-	}
-	w.mu.Unlock()
-	if due {
-		_, from, _ := strings.Cut(line, "from=")
-		w.log.Error("cannot decrypt gossip from a node with a different cluster key: give all nodes and "+
-			"gateways the same cluster_key_file", "from", from)
-	}
-}
-
-func (w *logWriter) Write(p []byte) (int, error) {
-	line := strings.TrimSpace(string(p))
-	if i := strings.Index(line, "["); i >= 0 {
-		line = line[i:] // strip memberlist's timestamp
-	}
-	if l := strings.ToLower(line); strings.Contains(l, "decrypt") ||
-		strings.Contains(l, "encryption is configured but remote state is not encrypted") {
-		w.logKeyMismatch(line)
-	}
-	level := slog.LevelDebug
-	switch {
-	case strings.HasPrefix(line, "[ERR]"):
-		level = slog.LevelWarn
-	case strings.HasPrefix(line, "[WARN]"):
-		level = slog.LevelInfo
-	}
-	w.sampled.Log(context.Background(), level, line, "from", "memberlist")
-	return len(p), nil
 }

@@ -2,7 +2,7 @@ package gossip
 
 import (
 	"fmt"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
 	"strings"
 	"testing"
 	"time"

@@ -2,7 +2,7 @@ package gossip
 
 import (
 	"bytes"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
 	"log/slog"
 	"slices"
 	"strings"
@@ -32,7 +32,8 @@ func (l *logBuffer) String() string {
 func TestKeyMismatch(t *testing.T) {
 	var out logBuffer
 	right, err := Start(Config{Self: Member{Name: "right", Address: "127.0.0.1:1", Region: "r"}, Listen: "127.0.0.1:0",
-		Keys: clusterkey.Fixed("right"), Logger: slog.New(slog.NewTextHandler(&out, nil))})
+		Keys:   clusterkey.Fixed("right"),
+		Logger: slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelDebug}))})
 	if err != nil {
 		t.Fatal(err)
 	}

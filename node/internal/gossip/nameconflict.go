@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"context"
 	"encoding/json"
 	"maps"
 	"net"
@@ -17,6 +16,10 @@ type NameConflict struct {
 	// Known is the node that Members lists; Other is the one that memberlist ignores.
 	Known, Other Member
 }
+
+// nameAdvice covers a node that has no cluster yet, and may be meant for another one.
+const nameAdvice = "if the new node is meant for another cluster, correct its gossip.join and cluster key; otherwise " +
+	"give it a unique name"
 
 // maxSuspects bounds the unconfirmed name conflicts.
 const maxSuspects = 64
@@ -36,8 +39,9 @@ func (g *Gossip) NameConflicts() []NameConflict {
 func (g *Gossip) NotifyConflict(known, other *memberlist.Node) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if len(g.suspects) < maxSuspects {
-		g.suspects[known.Name] = NameConflict{memberOf(known), memberOf(other)}
+	c := NameConflict{memberOf(known), memberOf(other)}
+	if len(g.suspects) < maxSuspects && !otherCluster(c.Known.ClusterID, c.Other.ClusterID) {
+		g.suspects[known.Name] = c
 	}
 }
 
@@ -49,19 +53,6 @@ func memberOf(n *memberlist.Node) Member {
 }
 
 const nameCheckInterval = time.Second
-
-func (g *Gossip) watchNames(ctx context.Context) {
-	t := time.NewTicker(nameCheckInterval)
-	defer t.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-t.C:
-			g.checkNames()
-		}
-	}
-}
 
 // checkNames pings both addresses of each suspected or known conflict. A node acknowledges only pings for its
 // own name, so two acks confirm the conflict.
@@ -87,10 +78,10 @@ func (g *Gossip) checkNames() {
 		switch {
 		case !confirmed || logged:
 		case name == own:
-			g.log.Error("another node has this node's name; names must be unique: rename one of them and restart it",
+			g.log.Error("another node has this node's name; "+nameAdvice,
 				"name", name, "other", s.Other.displayAddress())
 		default:
-			g.log.Error("two nodes have the same name; names must be unique: rename one of them and restart it",
+			g.log.Error("two nodes have the same name; "+nameAdvice,
 				"name", name, "one", s.Known.displayAddress(), "other", s.Other.displayAddress())
 		}
 	}

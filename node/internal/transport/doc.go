@@ -10,12 +10,13 @@
 // full, messages are dropped and the peer is reported as Unreachable; Raft retransmits. If a stream breaks and the
 // next attempt to open it fails, the peer is reported as PeerDown, which is only a hint.
 //
+// While the direct link to a peer has failed, all streams pass through a relay (docs/internals/failed-links.md).
+//
 // # Handshake
 //
-// The header mortise-wire-version carries the sender's protocol version, and the first frame identifies the cluster,
-// the sender and the intended receiver. On a mismatch the receiver returns FAILED_PRECONDITION. Both sides log this at
-// most once a minute, and the sender backs off for up to 10 s. After other failures the backoff is 50 ms to 1 s. An
-// inbound stream from the peer resets the backoff.
+// The first frame identifies the cluster, the sender and the intended receiver. On a mismatch the receiver returns
+// FAILED_PRECONDITION. Both sides log this at most once a minute, and the sender backs off for up to 10 s. After other
+// failures the backoff is 50 ms to 1 s. An inbound stream from the peer resets the backoff.
 //
 // # Snapshots
 //
@@ -40,7 +41,7 @@
 //	  16 snapshot   uvarint index, term, length, ConfState (protobuf)
 //	  32 beats      uvarint count, then each: uvarint shard, from, to, term, commit
 //
-// The decoder rejects unknown flags. Decoded entry data aliases the frame.
+// The decoder rejects unknown flags, so the cluster version must gate a new one. Decoded entry data aliases the frame.
 //
 // # Invariants
 //

@@ -1,37 +1,19 @@
 package transport
 
 import (
-	"context"
 	"fmt"
-	"strconv"
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/worker"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+
+	"github.com/mortise-lock/mortise/node/worker"
 )
 
-// Protocol versions. The sender's version travels in a header, so the receiver can reject it without
-// understanding its frames. A missing header means version 1.
-const (
-	wireVersion    = 1
-	minWireVersion = 1 // the oldest supported version
-	versionHeader  = "mortise-wire-version"
-)
-
-// outgoingContext adds the version header to ctx.
-func outgoingContext(ctx context.Context) context.Context {
-	return metadata.AppendToOutgoingContext(ctx, versionHeader, strconv.Itoa(wireVersion))
-}
-
-// checkHandshake rejects a stream that is misaddressed (invariant TR1) or has an unsupported version. Its errors are
-// written for admins.
-func (t *Transport) checkHandshake(ctx context.Context, cluster string, from, to uint64) error {
-	err := t.checkVersion(ctx, from)
+// checkHandshake rejects a stream that is misaddressed (invariant TR1). Its errors are written for admins.
+func (t *Transport) checkHandshake(cluster string, from, to uint64) (err error) {
 	switch {
-	case err != nil:
 	case cluster != t.cfg.ClusterID:
 		err = status.Errorf(codes.FailedPrecondition,
 			"node %d belongs to cluster %.64q, but the node at this address belongs to cluster %q: "+
@@ -66,10 +48,9 @@ type handshake interface {
 
 // admit receives and checks a stream's handshake. frameName is the name of the expected first frame, for error
 // messages. On success the caller must call t.work.Done.
-func admit[Q any, O handshake](t *Transport, s interface {
-	Context() context.Context
-	Recv() (*Q, error)
-}, handshakeOf func(*Q) O, frameName string) (o O, err error) {
+func admit[Q any, O handshake](
+	t *Transport, recv func() (*Q, error), handshakeOf func(*Q) O, frameName string,
+) (o O, err error) {
 	if !t.startWork() {
 		return o, errClosing
 	}
@@ -78,7 +59,7 @@ func admit[Q any, O handshake](t *Transport, s interface {
 			t.work.Done()
 		}
 	}()
-	first, err := s.Recv()
+	first, err := recv()
 	if err != nil {
 		return o, err
 	}
@@ -86,29 +67,7 @@ func admit[Q any, O handshake](t *Transport, s interface {
 	if o = handshakeOf(first); o == none {
 		return o, status.Errorf(codes.InvalidArgument, "the first frame must be a %s", frameName)
 	}
-	return o, t.checkHandshake(s.Context(), o.GetClusterId(), o.GetFromNode(), o.GetToNode())
-}
-
-func (t *Transport) checkVersion(ctx context.Context, from uint64) error {
-	md, _ := metadata.FromIncomingContext(ctx)
-	values := md.Get(versionHeader)
-	if len(values) == 0 {
-		return nil
-	}
-	v, err := strconv.ParseUint(values[0], 10, 32)
-	switch {
-	case err != nil || len(values) > 1:
-		return status.Errorf(codes.InvalidArgument, "header %s must be a single integer", versionHeader)
-	case v > wireVersion:
-		return status.Errorf(codes.FailedPrecondition,
-			"node %d uses peer protocol version %d, but node %d supports at most %d: upgrade node %d",
-			from, v, t.cfg.Node, wireVersion, t.cfg.Node)
-	case v < minWireVersion:
-		return status.Errorf(codes.FailedPrecondition,
-			"node %d uses peer protocol version %d, but node %d requires at least %d: upgrade node %d",
-			from, v, t.cfg.Node, minWireVersion, from)
-	}
-	return nil
+	return o, t.checkHandshake(o.GetClusterId(), o.GetFromNode(), o.GetToNode())
 }
 
 // isPermanent reports whether err is a rejection that will persist until an admin intervenes.

@@ -2,18 +2,17 @@ package transport
 
 import (
 	"context"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/worker"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // After a handshake mismatch no message is delivered, the sender backs off, and both sides rate-limit their
@@ -75,38 +74,28 @@ func TestHello(t *testing.T) {
 		return &nodev1.RaftRequest{Hello: &nodev1.RaftHello{ClusterId: "c1", FromNode: 1, ToNode: 2, Class: "CONTROL"}}
 	}
 	with := func(f func(h *nodev1.RaftHello)) *nodev1.RaftRequest { q := good(); f(q.Hello); return q }
-	header := func(values ...string) metadata.MD { return metadata.MD{versionHeader: values} }
 	for name, c := range map[string]struct {
-		md       metadata.MD
 		q        *nodev1.RaftRequest
 		code     codes.Code
 		wantText string
 	}{
-		"good":            {header("1"), good(), codes.OK, ""},
-		"before versions": {nil, good(), codes.OK, ""},
-		"newer version": {
-			header(strconv.Itoa(wireVersion + 1)), good(), codes.FailedPrecondition, "upgrade node 2",
-		},
-		"newer, not decoded": {header("4000000000"), good(), codes.FailedPrecondition, "upgrade node 2"},
-		"too old":            {header("0"), good(), codes.FailedPrecondition, "upgrade node 1"},
-		"no version":         {header("new"), good(), codes.InvalidArgument, versionHeader},
-		"two versions":       {header("1", "2"), good(), codes.InvalidArgument, versionHeader},
-		"foreign cluster": {header("1"), with(func(h *nodev1.RaftHello) {
+		"good": {good(), codes.OK, ""},
+		"foreign cluster": {with(func(h *nodev1.RaftHello) {
 			h.ClusterId = "c9"
 		}), codes.FailedPrecondition, "empty data directory"},
-		"wrong node": {header("1"), with(func(h *nodev1.RaftHello) {
+		"wrong node": {with(func(h *nodev1.RaftHello) {
 			h.ToNode = 3
 		}), codes.FailedPrecondition, "advertise different addresses"},
-		"copy of itself": {header("1"), with(func(h *nodev1.RaftHello) {
+		"copy of itself": {with(func(h *nodev1.RaftHello) {
 			h.FromNode = 2
 		}), codes.FailedPrecondition, "two processes"},
-		"zero sender": {header("1"), with(func(h *nodev1.RaftHello) {
+		"zero sender": {with(func(h *nodev1.RaftHello) {
 			h.FromNode = 0
 		}), codes.InvalidArgument, "from_node"},
-		"unknown class": {header("1"), with(func(h *nodev1.RaftHello) {
+		"unknown class": {with(func(h *nodev1.RaftHello) {
 			h.Class = "BULK"
 		}), codes.InvalidArgument, `"APPEND"`},
-		"no hello": {header("1"), &nodev1.RaftRequest{}, codes.InvalidArgument, "must be a hello"},
+		"no hello": {&nodev1.RaftRequest{}, codes.InvalidArgument, "must be a hello"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, net *network, a, b *node) {
@@ -117,8 +106,7 @@ func TestHello(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer conn.Close()
-				s, err := nodev1.NewPeerServiceClient(conn).Raft(metadata.NewOutgoingContext(context.Background(),
-					c.md))
+				s, err := nodev1.NewPeerServiceClient(conn).Raft(t.Context())
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -193,7 +193,7 @@ func (n *node) openFolder() {
 
 // start runs the node, until it is stopped or the test ends.
 func (n *node) start() *node {
-	n.tr = New(Config{ClusterID: n.cluster, Node: n.id, Dial: n.net.dial, Files: testFiles{n},
+	n.tr = New(Config{ClusterID: n.cluster, Node: n.id, Dial: n.net.dial, Files: testFiles{n}, Witness: noWitness{},
 		Logger: slog.New(slog.NewTextHandler(&n.logs, nil)),
 		Deliver: func(ms []worker.RaftMessage) {
 			if n.deliver != nil {
@@ -277,6 +277,15 @@ func (n *node) list() []string {
 	slices.Sort(all)
 	return all
 }
+
+// noWitness accepts every directory.
+type noWitness struct{}
+
+func (noWitness) Position() *nodev1.Position                  { return nil }
+func (noWitness) LastSeen(worker.NodeID) *nodev1.Position     { return nil }
+func (noWitness) Saw(worker.NodeID, *nodev1.Position, uint64) {}
+func (noWitness) Check(worker.NodeID, *nodev1.Position) error { return nil }
+func (noWitness) Batch() uint64                               { return 0 }
 
 type peerService struct {
 	nodev1.UnimplementedPeerServiceServer

@@ -1,17 +1,20 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/worker"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/proto/await"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/rpc"
 )
 
 // peer holds the outbound connections and queues for one remote node.
@@ -48,6 +51,19 @@ func (t *Transport) dial(address string) (*grpc.ClientConn, error) {
 	return rpc.DialNode(address, rpc.NodeOptions{TLS: t.cfg.TLS, AckTimeout: 3 * time.Second, Dialer: t.cfg.Dial})
 }
 
+// client returns a client on the connection with the given index, or through a relay if the direct link has failed. It
+// calls cancel when that path is replaced, until release is called.
+func (p *peer) client(conn int, cancel context.CancelCauseFunc) (_ nodev1.PeerServiceClient, release func() bool) {
+	var cc grpc.ClientConnInterface = p.conns[conn]
+	path := context.Background()
+	if relays := p.t.cfg.Relays; relays != nil {
+		if path = relays.PathContext(p.address); relays.Relayed(p.address) {
+			cc = relays.Conn(p.address)
+		}
+	}
+	return nodev1.NewPeerServiceClient(cc), context.AfterFunc(path, func() { cancel(errPathReplaced) })
+}
+
 func (p *peer) closeConns() {
 	for _, c := range p.conns {
 		if c != nil {
@@ -72,10 +88,7 @@ func (o *outbox) put(m *worker.RaftMessage) bool {
 	}
 	o.queue = append(o.queue, *m)
 	o.bytes += n
-	select {
-	case o.wake <- struct{}{}:
-	default:
-	}
+	await.Notify(o.wake)
 	return true
 }
 
@@ -110,15 +123,10 @@ func (t *Transport) resetBackoff(node worker.NodeID) {
 	}
 	for _, o := range p.out {
 		o.mu.Lock()
-		up := o.up
+		if !o.up {
+			await.Notify(o.retry)
+		}
 		o.mu.Unlock()
-		if up {
-			continue
-		}
-		select {
-		case o.retry <- struct{}{}:
-		default:
-		}
 	}
 }
 
@@ -147,6 +155,8 @@ func (p *peer) run(class int) {
 				continue // without backoff
 			}
 			// A short-lived stream backs off like a failed attempt.
+		case errors.Is(err, errPathReplaced):
+			wait = minRedialBackoff
 		case broke:
 			broke = false
 			t.log.Info("peer is down", "peer", uint64(p.node), "address", p.address, "class", classNames[class],
@@ -172,7 +182,10 @@ func (p *peer) run(class int) {
 	}
 }
 
-var errHandshakeTimeout = errors.New("handshake timed out")
+var (
+	errHandshakeTimeout = errors.New("handshake timed out")
+	errPathReplaced     = errors.New("the path to the peer was replaced")
+)
 
 // stream opens a stream and sends on it until it fails. opened reports whether the handshake succeeded.
 func (p *peer) stream(class int) (opened bool, err error) {
@@ -180,19 +193,25 @@ func (p *peer) stream(class int) (opened bool, err error) {
 	defer cancel(nil)
 	timeout := time.AfterFunc(handshakeTimeout, func() { cancel(errHandshakeTimeout) })
 	defer timeout.Stop()
-	s, err := nodev1.NewPeerServiceClient(p.conns[class]).Raft(outgoingContext(ctx))
+	client, release := p.client(class, cancel)
+	defer release()
+	s, err := client.Raft(ctx)
 	if err != nil {
-		return false, err
+		return false, causeOr(ctx, err)
 	}
+	witness := p.t.cfg.Witness
 	hello := &nodev1.RaftHello{
 		ClusterId: p.t.cfg.ClusterID, FromNode: uint64(p.t.cfg.Node), ToNode: uint64(p.node), Class: classNames[class],
+		Position: witness.Position(), LastSeen: witness.LastSeen(p.node),
 	}
 	// If Send fails, Recv returns the stream's error.
 	_ = s.Send(&nodev1.RaftRequest{Hello: hello})
-	if _, err = s.Recv(); err != nil {
-		if ctx.Err() != nil {
-			err = context.Cause(ctx)
-		}
+	r, err := s.Recv()
+	if err == nil {
+		err = witness.Check(p.node, r.LastSeen)
+	}
+	if err != nil {
+		err = cmp.Or(context.Cause(ctx), err)
 		p.t.log.Debug("peer handshake failed", "peer", uint64(p.node), "class", classNames[class], "error", err)
 		return false, err
 	}
@@ -212,10 +231,26 @@ func (p *peer) stream(class int) (opened bool, err error) {
 	}()
 	var spare []worker.RaftMessage
 	var frame []byte
+	// Followers send each other no messages, but must know each other's position.
+	var announced uint64
+	announce := func() {
+		if b := witness.Batch(); b != announced {
+			announced = b
+			_ = s.Send(&nodev1.RaftRequest{Batch: b}) // the Recv goroutine reports an error
+		}
+	}
+	announce()
+	var ticks <-chan time.Time
+	if class == classControl {
+		ticks = time.Tick(announceInterval)
+	}
 	for {
 		select {
 		case <-ctx.Done():
 			return true, context.Cause(ctx)
+		case <-ticks:
+			announce()
+			continue
 		case <-o.wake:
 		}
 		batch := o.take(spare)
@@ -225,11 +260,10 @@ func (p *peer) stream(class int) (opened bool, err error) {
 			p.t.Stats.Sent.Add(uint64(n))
 			i += n
 			// gRPC has marshalled the frame when Send returns.
-			if s.Send(&nodev1.RaftRequest{Messages: frame}) != nil {
+			if s.Send(&nodev1.RaftRequest{Messages: frame, Batch: witness.Batch()}) != nil {
 				<-ctx.Done() // the Recv goroutine cancels ctx with the stream's error
 				return true, context.Cause(ctx)
 			}
-			p.t.Stats.Frames.Add(1)
 		}
 		clear(batch)
 		spare = batch

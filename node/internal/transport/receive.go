@@ -66,7 +66,7 @@ var errClosing = status.Error(codes.Unavailable, "this node is stopping")
 
 // ServeRaft implements PeerService.Raft.
 func (t *Transport) ServeRaft(s grpc.BidiStreamingServer[nodev1.RaftRequest, nodev1.RaftResponse]) error {
-	h, err := admit(t, s, (*nodev1.RaftRequest).GetHello, "hello")
+	h, err := admit(t, s.Recv, (*nodev1.RaftRequest).GetHello, "hello")
 	if err != nil {
 		return err
 	}
@@ -76,9 +76,12 @@ func (t *Transport) ServeRaft(s grpc.BidiStreamingServer[nodev1.RaftRequest, nod
 		return status.Errorf(codes.InvalidArgument, "class %.64q is unknown: want one of %q", h.Class, classNames)
 	}
 	from := worker.NodeID(h.FromNode)
+	if err := t.cfg.Witness.Check(from, h.LastSeen); err != nil {
+		return status.Error(codes.FailedPrecondition, err.Error())
+	}
 	in := t.fence(from, class)
 	number := in.open()
-	if err := s.Send(&nodev1.RaftResponse{Accepted: true}); err != nil {
+	if err := s.Send(&nodev1.RaftResponse{Accepted: true, LastSeen: t.cfg.Witness.LastSeen(from)}); err != nil {
 		return err
 	}
 	t.resetBackoff(from) // the peer is evidently up
@@ -86,6 +89,9 @@ func (t *Transport) ServeRaft(s grpc.BidiStreamingServer[nodev1.RaftRequest, nod
 		f, err := s.Recv()
 		if err != nil {
 			return err
+		}
+		if t.cfg.Witness.Saw(from, h.Position, f.Batch); len(f.Messages) == 0 {
+			continue
 		}
 		batch, err := decodeMessages(nil, f.Messages, from)
 		if err != nil {

@@ -91,7 +91,7 @@ func (in *incoming) written(n uint64) {
 // ServeSnapshot implements PeerService.Snapshot. It writes the snapshot to a file, then verifies, syncs and
 // installs it.
 func (t *Transport) ServeSnapshot(s grpc.ClientStreamingServer[nodev1.SnapshotRequest, nodev1.SnapshotResponse]) error {
-	h, err := admit(t, s, (*nodev1.SnapshotRequest).GetHeader, "header")
+	h, err := admit(t, s.Recv, (*nodev1.SnapshotRequest).GetHeader, "header")
 	if err != nil {
 		return err
 	}

@@ -10,12 +10,14 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/snapshot"
-	"github.com/mortise-lock/mortise/node/worker"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/mortise-lock/mortise/node/snapshot"
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/proto/await"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 const (
@@ -116,12 +118,7 @@ func (t *Transport) sendSnapshot(p *peer, m worker.RaftMessage) {
 		} else {
 			t.Stats.SnapshotsSent.Add(1)
 		}
-		if pause := p.failures.nextBackoff(m.Shard, done.Err != nil); pause > 0 {
-			select {
-			case <-time.After(pause):
-			case <-p.ctx.Done():
-			}
-		}
+		await.Sleep(p.ctx, p.failures.nextBackoff(m.Shard, done.Err != nil))
 		t.cfg.SnapshotSent(done)
 	}()
 }
@@ -152,7 +149,9 @@ func (p *peer) streamSnapshot(m *worker.RaftMessage) error {
 	defer cancel(nil)
 	stall := time.AfterFunc(snapshotStallTimeout, func() { cancel(errStalled) })
 	defer stall.Stop()
-	s, err := nodev1.NewPeerServiceClient(p.conns[numClasses]).Snapshot(outgoingContext(ctx))
+	client, release := p.client(numClasses, cancel)
+	defer release()
+	s, err := client.Snapshot(ctx)
 	if err != nil {
 		return causeOr(ctx, err)
 	}
@@ -173,7 +172,7 @@ func (p *peer) streamSnapshot(m *worker.RaftMessage) error {
 			// Returning cancels the stream, so the receiver cannot mistake this for EOF.
 			return err
 		}
-		if err := p.t.pacer.Wait(ctx, len(chunk)); err != nil {
+		if err := p.t.pacer.WaitN(ctx, len(chunk)); err != nil {
 			return causeOr(ctx, err)
 		}
 		left -= int64(len(chunk))

@@ -11,9 +11,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
+	"golang.org/x/time/rate"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement/relay"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 const (
@@ -26,6 +30,8 @@ const (
 	// maxRejectedBackoff replaces maxRedialBackoff after a permanent rejection. A reconfigured peer opens its
 	// own streams, which resets the backoff.
 	maxRejectedBackoff = 10 * time.Second
+	// announceInterval is how often a peer is sent a changed position without a message.
+	announceInterval = time.Second
 	// handshakeTimeout bounds the wait for the response to a RaftHello.
 	handshakeTimeout = 5 * time.Second
 )
@@ -61,15 +67,33 @@ type File interface {
 	Abort()
 }
 
+// Witness tracks the positions of the data directories of this node and its peers. No message passes between two
+// nodes until each has checked what the other has seen of it. A Witness must be safe for concurrent use.
+type Witness interface {
+	// Position returns this node's current position.
+	Position() *nodev1.Position
+	// LastSeen returns the latest position from which a peer has sent a message, or nil.
+	LastSeen(peer worker.NodeID) *nodev1.Position
+	// Saw records that a peer has sent a message at the given batch of a run.
+	Saw(peer worker.NodeID, run *nodev1.Position, batch uint64)
+	// Check returns an error if this node's directory lacks a position that a peer has seen, which may be nil.
+	Check(peer worker.NodeID, seen *nodev1.Position) error
+	// Batch is Position().Batch.
+	Batch() uint64
+}
+
 // Config configures a Transport. The callbacks may be called from any goroutine and must not block for long.
 type Config struct {
 	ClusterID string
 	Node      worker.NodeID
 	TLS       *tls.Config // nil means plaintext
 	// Dial, if set, replaces TCP for connections to peers.
-	Dial   func(ctx context.Context, address string) (net.Conn, error)
-	Logger *slog.Logger
-	Files  Files
+	Dial    func(ctx context.Context, address string) (net.Conn, error)
+	Logger  *slog.Logger
+	Files   Files
+	Witness Witness
+	// Relays, if set, carries the streams to the peers whose direct link has failed.
+	Relays *relay.Pool
 
 	// Deliver receives inbound messages other than MsgSnap.
 	Deliver func([]worker.RaftMessage)
@@ -87,7 +111,6 @@ type Config struct {
 // Stats are cumulative counters.
 type Stats struct {
 	Sent, Received atomic.Uint64 // messages
-	Frames         atomic.Uint64 // frames sent
 	Dropped        atomic.Uint64 // messages dropped because the queue was full or the peer disconnected
 	Rejected       atomic.Uint64 // inbound streams that failed the handshake
 	Breaks         atomic.Uint64 // established outbound streams that failed
@@ -113,7 +136,7 @@ type Transport struct {
 
 	outgoing chan struct{} // semaphore for outbound snapshots
 	incoming incoming
-	pacer    *Pacer        // shared by all outbound snapshots
+	pacer    *rate.Limiter // shared by all outbound snapshots
 	fileSeq  atomic.Uint64 // makes inbound file names unique
 	logLimit logLimiter
 	Stats    Stats
@@ -126,7 +149,7 @@ func New(cfg Config) *Transport {
 	}
 	t := &Transport{
 		cfg: cfg, log: cfg.Logger, peers: map[worker.NodeID]*peer{}, fences: map[worker.NodeID]*peerFences{},
-		outgoing: make(chan struct{}, maxSnapshots), pacer: NewPacer(snapshotRate, snapshotBurst),
+		outgoing: make(chan struct{}, maxSnapshots), pacer: rate.NewLimiter(snapshotRate, snapshotBurst),
 	}
 	t.incoming.init()
 	t.ctx, t.cancel = context.WithCancel(context.Background())

@@ -76,16 +76,16 @@ func seal(key, value []byte) []byte {
 
 var errChecksum = errors.New("checksum does not match")
 
-// unseal verifies the checksum and returns the payload, which aliases value.
-func unseal(key, value []byte) ([]byte, error) {
+// unseal verifies the checksum and returns a reader of the payload, which aliases value.
+func unseal(key, value []byte) *reader {
 	if len(value) < sumLen {
-		return nil, fmt.Errorf("value has only %d bytes", len(value))
+		return &reader{err: fmt.Errorf("value has only %d bytes", len(value))}
 	}
 	sum := crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, value[sumLen:])
 	if binary.LittleEndian.Uint32(value) != sum {
-		return nil, errChecksum
+		return &reader{err: errChecksum}
 	}
-	return value[sumLen:], nil
+	return &reader{b: value[sumLen:]}
 }
 
 // reader decodes uvarints from a payload. The first error is sticky.
@@ -129,11 +129,7 @@ func appendEntry(b []byte, e *raftpb.Entry) []byte {
 }
 
 func decodeEntry(key, value []byte, index uint64) (*raftpb.Entry, error) {
-	p, err := unseal(key, value)
-	if err != nil {
-		return nil, err
-	}
-	r := reader{b: p}
+	r := unseal(key, value)
 	term, typ := r.uvarint("term"), r.uvarint("type")
 	if r.err != nil {
 		return nil, r.err
@@ -157,11 +153,7 @@ func appendHardState(b []byte, h logstore.HardState) []byte {
 }
 
 func decodeHardState(key, value []byte) (h logstore.HardState, err error) {
-	p, err := unseal(key, value)
-	if err != nil {
-		return h, err
-	}
-	r := reader{b: p}
+	r := unseal(key, value)
 	h = logstore.HardState{Term: r.uvarint("term"), Vote: r.uvarint("vote"), Commit: r.uvarint("commit")}
 	return h, r.end()
 }
@@ -181,11 +173,7 @@ func appendBase(b []byte, replica, truncated uint64, base *logstore.Base) ([]byt
 }
 
 func decodeBase(key, value []byte) (replica, truncated uint64, base logstore.Base, err error) {
-	p, err := unseal(key, value)
-	if err != nil {
-		return 0, 0, base, err
-	}
-	r := reader{b: p}
+	r := unseal(key, value)
 	replica = r.uvarint("replica")
 	base.Index, base.Term = r.uvarint("index"), r.uvarint("term")
 	truncated = r.uvarint("truncated index")

@@ -35,11 +35,7 @@ func (t *tombstones) set(id shard.ID, next uint64) {
 func (s *Store) Destroyed(id shard.ID, replica uint64) bool { return replica < s.tombs.get(id) }
 
 func decodeTombstone(key, value []byte) (uint64, error) {
-	p, err := unseal(key, value)
-	if err != nil {
-		return 0, err
-	}
-	r := reader{b: p}
+	r := unseal(key, value)
 	next := r.uvarint("replica")
 	if err := r.end(); err != nil {
 		return 0, err

@@ -34,9 +34,7 @@ func (s *Store) Failed() error {
 // so it acquires no store lock.
 func (s *Store) fail(err error) {
 	s.failure.once.Do(func() {
-		if pebble.IsCorruptionError(err) && !errors.Is(err, logstore.ErrCorrupt) {
-			err = fmt.Errorf("%w: %w", logstore.ErrCorrupt, err)
-		}
+		err = markCorrupt(err)
 		if s.failure.opened.Load() {
 			err = s.annotate(err)
 			s.failure.annotated.Store(true)
@@ -56,6 +54,14 @@ func (s *Store) fail(err error) {
 			s.mu.Unlock()
 		}()
 	})
+}
+
+// markCorrupt makes Pebble's corruption errors wrap logstore.ErrCorrupt.
+func markCorrupt(err error) error {
+	if pebble.IsCorruptionError(err) && !errors.Is(err, logstore.ErrCorrupt) {
+		return fmt.Errorf("%w: %w", logstore.ErrCorrupt, err)
+	}
+	return err
 }
 
 // guard runs f on a new goroutine and returns when f does or the store fails. Calls into Pebble need it

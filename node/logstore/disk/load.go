@@ -1,12 +1,12 @@
 package disk
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -44,14 +44,7 @@ func (s *Store) load() (_ []logstore.ReplicaState, err error) {
 	if err != nil {
 		return nil, err
 	}
-	defer func() {
-		if e := it.Close(); e != nil && err == nil {
-			err = e
-		}
-		if pebble.IsCorruptionError(err) && !errors.Is(err, logstore.ErrCorrupt) {
-			err = fmt.Errorf("%w: %w", logstore.ErrCorrupt, err)
-		}
-	}()
+	defer func() { err = markCorrupt(cmp.Or(err, it.Close())) }()
 	all := map[shard.ID]*loadedShard{}
 	for ok := it.First(); ok; ok = it.Next() {
 		if it.Key()[0] == prefixStore {

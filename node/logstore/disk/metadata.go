@@ -29,17 +29,14 @@ func (s *Store) get(key []byte) ([]byte, error) {
 		return nil, nil
 	}
 	if err != nil {
-		if pebble.IsCorruptionError(err) {
-			return nil, fmt.Errorf("%w: %q: %w", logstore.ErrCorrupt, key, err)
-		}
-		return nil, err
+		return nil, fmt.Errorf("%q: %w", key, markCorrupt(err))
 	}
 	defer func() { _ = c.Close() }()
-	p, err := unseal(key, v)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %q: %w", logstore.ErrCorrupt, key, err)
+	r := unseal(key, v)
+	if r.err != nil {
+		return nil, fmt.Errorf("%w: %q: %w", logstore.ErrCorrupt, key, r.err)
 	}
-	return append([]byte{}, p...), nil
+	return append([]byte{}, r.b...), nil
 }
 
 func (s *Store) getNumber(key []byte) (n uint64, found bool, err error) {
@@ -151,23 +148,26 @@ func (s *Store) PutMeta(name string, value []byte) error {
 
 // Meta returns the value stored by PutMeta, or nil if there is none.
 func (s *Store) Meta(name string) ([]byte, error) {
-	if err := s.Failed(); err != nil {
+	var v []byte
+	if err := s.use(func() (err error) { v, err = s.get(metaKey(name)); return err }); err != nil {
 		return nil, err
 	}
-	if !s.closeMu.TryRLock() {
-		return nil, pebble.ErrClosed
-	}
-	defer s.closeMu.RUnlock()
-	var v []byte
-	err := s.guard(func() (err error) {
-		v, err = s.get(metaKey(name))
-		return err
-	})
-	return v, err
+	return v, nil
 }
 
 // set writes and syncs one key. The first sumLen bytes of value are reserved for the checksum.
 func (s *Store) set(key, value []byte) error {
+	return s.use(func() error {
+		err := s.wal.write(s.db, true, func() error { return s.db.Set(key, seal(key, value), pebble.Sync) })
+		if err != nil {
+			s.fail(err)
+		}
+		return err
+	})
+}
+
+// use is guard for a call that may follow Close or a failure.
+func (s *Store) use(f func() error) error {
 	if err := s.Failed(); err != nil {
 		return err
 	}
@@ -175,11 +175,5 @@ func (s *Store) set(key, value []byte) error {
 		return pebble.ErrClosed
 	}
 	defer s.closeMu.RUnlock()
-	return s.guard(func() error {
-		err := s.wal.write(s.db, true, func() error { return s.db.Set(key, seal(key, value), pebble.Sync) })
-		if err != nil {
-			s.fail(err)
-		}
-		return err
-	})
+	return s.guard(f)
 }

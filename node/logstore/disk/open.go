@@ -20,6 +20,9 @@ import (
 // Defaults and limits.
 const (
 	defaultMemTableSize = 64 << 20
+	cacheSize           = 32 << 20
+	// fullSizeMemory is the Options.MemoryLimit below which those two sizes shrink in proportion.
+	fullSizeMemory = 2 << 30
 	// defaultLowSpace leaves enough space for the WALs and flushes of two memtables.
 	defaultLowSpace      = 256 << 20
 	defaultSlowThreshold = 500 * time.Millisecond
@@ -72,15 +75,26 @@ type Options struct {
 	// block.
 	OnStall        func(Stall)
 	StallThreshold time.Duration
-	// ProbeInterval is the interval at which an idle store rewrites its watermark to detect a disk failure.
+	// ProbeInterval is the interval at which the store rewrites its watermark to detect a disk failure.
 	// Default 10 s.
 	ProbeInterval time.Duration
 	// StallTimeout is the duration of a file operation at which the store fails. Default 60 s.
 	StallTimeout time.Duration
 	// MemTableSize is Pebble's memtable size in bytes. Default 64 MiB.
 	MemTableSize int
+	// MemoryLimit, if set, is the memory of the process in bytes. It lowers the default sizes of the memtables and the
+	// cache so that they take at most about a seventh of it.
+	MemoryLimit uint64
 	// LowSpace is the threshold of LowOnSpace in bytes. Default 256 MiB.
 	LowSpace uint64
+}
+
+// scaled returns a default size under o.MemoryLimit.
+func (o *Options) scaled(size, least int) int {
+	if o.MemoryLimit == 0 || o.MemoryLimit >= fullSizeMemory {
+		return size
+	}
+	return max(int(uint64(size)*o.MemoryLimit/fullSizeMemory), least)
 }
 
 // Store implements logstore.Store. All methods are safe for concurrent use,
@@ -88,6 +102,7 @@ type Options struct {
 type Store struct {
 	opts     Options
 	timed    vfs.FS // Options.FS with stall detection
+	tracked  *trackingFS
 	stalls   *stallDetector
 	fs       vfs.FS // Options.FS with stall detection and fail-stop on write errors
 	lock     *pebble.Lock
@@ -135,7 +150,7 @@ func Open(o Options) (*Store, error) {
 	o.StallThreshold = cmp.Or(o.StallThreshold, defaultStallThreshold)
 	o.ProbeInterval = cmp.Or(o.ProbeInterval, defaultProbeInterval)
 	o.StallTimeout = cmp.Or(o.StallTimeout, defaultStallTimeout)
-	o.MemTableSize = cmp.Or(o.MemTableSize, defaultMemTableSize)
+	o.MemTableSize = cmp.Or(o.MemTableSize, o.scaled(defaultMemTableSize, 2*maxBatchBytes))
 	o.LowSpace = cmp.Or(o.LowSpace, defaultLowSpace)
 	s := &Store{opts: o, log: o.Logger, shards: map[shard.ID]*replica{},
 		writerDone: make(chan struct{})}
@@ -143,8 +158,9 @@ func Open(o Options) (*Store, error) {
 	s.marks.requests = make(chan struct{}, 1)
 	s.failure.done = make(chan struct{})
 	s.stalls = newStallDetector(&o, s.fail)
-	s.timed = timedFS{o.FS, s.stalls}
-	s.fs = failStopFS{s.timed, s.fail}
+	s.tracked = &trackingFS{FS: o.FS, files: map[string]*fileState{}}
+	s.timed = timedFS{s.tracked, s.stalls, nil}
+	s.fs = timedFS{s.tracked, s.stalls, s.fail}
 	go s.stalls.run()
 	err := s.guard(s.open)
 	if err == nil {
@@ -176,6 +192,9 @@ func (s *Store) open() error {
 		}
 		return err
 	}
+	if err := s.Track(o.Dir, ".sst", "LOCK", "marker."); err != nil {
+		return err
+	}
 	mark, used, err := s.readWatermarks()
 	if err != nil {
 		return err
@@ -195,10 +214,7 @@ func (s *Store) open() error {
 		return err
 	}
 	if err := s.openPebble(); err != nil {
-		if pebble.IsCorruptionError(err) {
-			return fmt.Errorf("%w: %w", logstore.ErrCorrupt, err)
-		}
-		return err
+		return markCorrupt(err)
 	}
 	created, err := s.checkFormat(d.Exists)
 	if err != nil {
@@ -240,7 +256,7 @@ func (s *Store) openPebble() (err error) {
 		L0StopWritesThreshold:       32,
 		LBaseMaxBytes:               64 << 20,
 		MaxOpenFiles:                500,
-		CacheSize:                   32 << 20,
+		CacheSize:                   int64(s.opts.scaled(cacheSize, 1<<20)),
 		CompactionConcurrencyRange:  func() (int, int) { return 1, 1 },
 		BytesPerSync:                512 << 10,
 		MaxManifestFileSize:         128 << 20,
@@ -296,7 +312,10 @@ func (s *Store) annotate(err error) error {
 		return fmt.Errorf("%s: %w: use this node's directory, or an empty one to join as a new node", dir, err)
 	case errors.Is(err, logstore.ErrCorrupt):
 		return fmt.Errorf("%s: %w: do not restart the node with this data; move the directory away and join "+
-			"as a new node", dir, err)
+			"as a new node, and keep the directory until the cluster is healthy", dir, err)
+	case errors.Is(err, ErrFileLost):
+		return fmt.Errorf("%s: %w: if the volume or the files were only moved, put them back; then restart the node",
+			dir, err)
 	case vfs.IsNoSpaceError(err):
 		return fmt.Errorf("%s: %w: free some space and restart the node: %w", dir, ErrNoSpace, err)
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS):

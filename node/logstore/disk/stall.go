@@ -151,14 +151,6 @@ func (p *stallDetector) close() {
 	<-p.done
 }
 
-// Stalled returns the current stall, if any. It never blocks.
-func (s *Store) Stalled() (Stall, bool) {
-	if st := s.stalls.current.Load(); st != nil {
-		return *st, true
-	}
-	return Stall{}, false
-}
-
 // FS returns the store's file system with stall detection, for other files on the same disk. A stall on those
 // files also fails the store.
 func (s *Store) FS() vfs.FS { return s.timed }

@@ -20,6 +20,7 @@ import (
 type hangingFS struct {
 	vfs.FS
 	armed   atomic.Bool
+	blocked atomic.Bool // an operation has been blocked
 	once    sync.Once
 	release chan struct{}
 }
@@ -28,6 +29,7 @@ func hang(fs vfs.FS, which func(errorfs.Op) bool) *hangingFS {
 	h := &hangingFS{release: make(chan struct{})}
 	h.FS = errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if h.armed.Load() && which(op) {
+			h.blocked.Store(true)
 			<-h.release
 		}
 		return nil
@@ -57,6 +59,16 @@ func (x *stalls) record(s Stall) {
 	}
 }
 
+// eventually polls ok for up to a minute.
+func eventually(t *testing.T, condition string, ok func() bool) {
+	t.Helper()
+	for end := time.Now().Add(time.Minute); !ok(); <-time.After(time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("timed out waiting until %s", condition)
+		}
+	}
+}
+
 func kind(k ...errorfs.OpKind) func(errorfs.Op) bool {
 	return func(op errorfs.Op) bool {
 		for _, x := range k {
@@ -78,27 +90,30 @@ func TestSlowDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustLoad(t, s)
-	if st, ok := s.Stalled(); ok {
-		t.Fatalf("stalled before anything was slow: %v", st)
-	}
+	// On a busy machine, any operation can exceed the threshold and be reported too.
+	healthy := func() bool { return s.stalls.current.Load() == nil }
+	eventually(t, "the idle store is not stalled", healthy)
 	h.armed.Store(true)
 	step := newHistory(rand.New(rand.NewPCG(4, 4))).nextAppend(1)
 	step.NeedSync = true
 	s.Submit([]logstore.Append{step})
-	if st := <-x.started; st.Op != "syncing" || !strings.HasSuffix(st.Path, ".log") || st.Duration < o.StallThreshold {
-		t.Errorf("unexpected stall %v", st)
-	}
-	if _, ok := s.Stalled(); !ok {
-		t.Error("not stalled while a sync hangs")
-	}
+	eventually(t, "the sync of the WAL is reported", func() bool {
+		if len(x.started) == 0 {
+			return false
+		}
+		st := <-x.started
+		if st.Duration < o.StallThreshold {
+			t.Errorf("unexpected stall %v", st)
+		}
+		return st.Op == "syncing" && strings.HasSuffix(st.Path, ".log")
+	})
+	eventually(t, "the store is stalled", func() bool { return !healthy() })
 	h.end()
 	if err := a.wait(1); err != nil {
 		t.Fatal(err)
 	}
 	<-x.ended
-	if st, ok := s.Stalled(); ok {
-		t.Errorf("still stalled: %v", st)
-	}
+	eventually(t, "the store is no longer stalled", healthy)
 	if st := s.Stats(); st.SlowOps == 0 {
 		t.Errorf("stats %+v", st)
 	}
@@ -124,7 +139,13 @@ func TestPermanentStall(t *testing.T) {
 			var log safeBuffer
 			o := testOptions(h, a)
 			o.Logger = slog.New(slog.NewTextHandler(&log, nil))
-			o.StallThreshold, o.StallTimeout, o.OnStall = 20*time.Millisecond, 80*time.Millisecond, x.record
+			// On a busy machine, a healthy operation could reach a short timeout. The test advances the clock instead.
+			o.StallThreshold, o.StallTimeout = 20*time.Millisecond, time.Hour
+			var last atomic.Pointer[Stall]
+			o.OnStall = func(st Stall) {
+				last.Store(&st)
+				x.record(st)
+			}
 			s, err := Open(o)
 			if err != nil {
 				t.Fatal(err)
@@ -151,8 +172,13 @@ func TestPermanentStall(t *testing.T) {
 			}
 			s.Stats() // does not hang
 			s.LowOnSpace()
+			eventually(t, "an operation hangs", h.blocked.Load)
+			eventually(t, "the store fails", func() bool {
+				s.stalls.clock.Add(int64(o.StallTimeout))
+				return s.Failed() != nil
+			})
 			<-s.failure.done
-			err = s.Failed()
+			st, err = *last.Load(), s.Failed()
 			if !errors.Is(err, ErrStalled) || !strings.Contains(err.Error(), st.Path) ||
 				!strings.Contains(err.Error(), o.Dir) {
 				t.Errorf("failed with %v, want ErrStalled, %s and the directory", err, st.Path)

@@ -70,6 +70,18 @@ func (s *Store) Stats() Stats {
 	return st
 }
 
+// SyncLatency returns the lower quartile of the sync latencies of the last ten seconds, or 0 if there were too few to
+// judge. A slow disk delays nearly all syncs, whereas a shortage of CPU time delays only some.
+func (s *Store) SyncLatency() time.Duration {
+	const window, minSamples = 10 * time.Second, 5
+	recent := s.syncs.since(time.Now().Add(-window))
+	if len(recent) < minSamples {
+		return 0
+	}
+	slices.Sort(recent)
+	return recent[len(recent)/4]
+}
+
 // usageCache caches the disk usage. Both statfs and Pebble's metrics can block on a stalled disk, so it is
 // refreshed in the background.
 type usageCache struct {

@@ -11,7 +11,9 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/mortise-lock/mortise/node/logstore"
+	"github.com/mortise-lock/mortise/proto/await"
 )
 
 const (
@@ -35,10 +37,7 @@ type watermarks struct {
 // request schedules a rewrite of the watermark file. It does not block, because Pebble's flush callback calls
 // it.
 func (w *watermarks) request() {
-	select {
-	case w.requests <- struct{}{}:
-	default:
-	}
+	await.Notify(w.requests)
 }
 
 func (s *Store) startWatermarks() {
@@ -46,21 +45,27 @@ func (s *Store) startWatermarks() {
 	w.stop, w.done = make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(w.done)
-		probe := time.NewTicker(s.opts.ProbeInterval)
+		probe, files := time.NewTicker(s.opts.ProbeInterval), time.NewTicker(s.opts.ProbeInterval/fileChecksPerProbe)
 		defer probe.Stop()
-		for seen := uint64(0); ; {
+		defer files.Stop()
+		for {
+			write := true
 			select {
 			case <-w.stop:
 				return
 			case <-w.requests:
 			case <-probe.C:
-				if n := s.syncs.count.Load(); n != seen {
-					seen = n
-					continue
-				}
+			case <-files.C:
+				write = false
+			}
+			if s.Failed() == nil {
+				s.checkFiles() // first, because it explains a failed write
 			}
 			if s.Failed() != nil {
 				return
+			}
+			if !write {
+				continue
 			}
 			if err := s.writeWatermark(watermarkFile, w.durable.Load()); err != nil {
 				s.fail(fmt.Errorf("the watermark could not be written: %w", err))
@@ -95,32 +100,13 @@ func encodeWatermark(seq uint64) []byte {
 
 func (s *Store) writeWatermark(file string, seq uint64) error {
 	path := func(name string) string { return s.fs.PathJoin(s.opts.Dir, name) }
-	f, err := s.fs.Create(path(watermarkTmp), vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(encodeWatermark(seq))
-	if err == nil {
-		err = f.Sync()
-	}
-	if e := f.Close(); err == nil {
-		err = e
-	}
-	if err != nil {
+	if err := WriteFile(s.fs, path(watermarkTmp), encodeWatermark(seq)); err != nil {
 		return err
 	}
 	if err := s.fs.Rename(path(watermarkTmp), path(file)); err != nil {
 		return err
 	}
-	dir, err := s.fs.OpenDir(s.opts.Dir)
-	if err != nil {
-		return err
-	}
-	err = dir.Sync()
-	if e := dir.Close(); err == nil {
-		err = e
-	}
-	return err
+	return SyncDir(s.fs, s.opts.Dir)
 }
 
 // readWatermarks returns the last batch known to be durable, and whether the store has been opened before.

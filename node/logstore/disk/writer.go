@@ -1,11 +1,13 @@
 package disk
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+
 	"github.com/mortise-lock/mortise/node/logstore"
 )
 
@@ -199,22 +201,14 @@ func (s *Store) Close() error {
 
 // closePebble flushes before closing. This moves all data from the WAL to sstables, where damage cannot be
 // mistaken for a torn write.
-func (s *Store) closePebble() (err error) {
-	keep := func(e error) {
-		if err == nil && e != nil {
-			err = s.annotate(e)
-		}
-	}
-	keep(s.db.Flush())
+func (s *Store) closePebble() error {
+	err := s.db.Flush()
 	if err == nil {
-		keep(s.writeWatermark(watermarkFile, s.seq))
+		err = s.writeWatermark(watermarkFile, s.seq)
 	}
 	if s.Failed() != nil {
 		return s.Failed()
 	}
 	s.closeMu.Lock() // never unlocked, so that later calls cannot use the closed database
-	keep(s.marks.live.Close())
-	keep(s.db.Close())
-	keep(s.lock.Close())
-	return err
+	return s.annotate(cmp.Or(err, s.marks.live.Close(), s.db.Close(), s.lock.Close()))
 }

@@ -1,5 +1,5 @@
 # Three nodes with Prometheus and Grafana, for evaluation on one machine. There is no TLS and no access control, so
-# ports are published only on loopback. See docs/deployment.md.
+# ports are published only on loopback. See docs/operate/deployment.md.
 name: mortise
 
 x-mortise: &mortise
@@ -23,35 +23,38 @@ services:
     pull_policy: build
     build: {context: ../../.., dockerfile: ops/deploy/docker/Dockerfile}
     environment:
+      XDG_STATE_HOME: /var/lib/mortise-state
       MORTISE_NAME: n1
       MORTISE_ADVERTISE: n1:7422
       MORTISE_GOSSIP_ADVERTISE: n1:7423
       MORTISE_GATEWAY_ADVERTISE: n1:7420
       MORTISE_GATEWAY_HTTP_ADVERTISE: n1:7421
     ports: ["127.0.0.1:7420:7420", "127.0.0.1:7421:7421"]
-    volumes: ["n1:/var/lib/mortise"]
+    volumes: ["n1:/var/lib/mortise", "state:/var/lib/mortise-state"]
 
   n2:
     <<: *node
     environment:
+      XDG_STATE_HOME: /var/lib/mortise-state
       MORTISE_NAME: n2
       MORTISE_ADVERTISE: n2:7422
       MORTISE_GOSSIP_ADVERTISE: n2:7423
       MORTISE_GATEWAY_ADVERTISE: n2:7420
       MORTISE_GATEWAY_HTTP_ADVERTISE: n2:7421
     ports: ["127.0.0.1:7430:7420", "127.0.0.1:7431:7421"]
-    volumes: ["n2:/var/lib/mortise"]
+    volumes: ["n2:/var/lib/mortise", "state:/var/lib/mortise-state"]
 
   n3:
     <<: *node
     environment:
+      XDG_STATE_HOME: /var/lib/mortise-state
       MORTISE_NAME: n3
       MORTISE_ADVERTISE: n3:7422
       MORTISE_GOSSIP_ADVERTISE: n3:7423
       MORTISE_GATEWAY_ADVERTISE: n3:7420
       MORTISE_GATEWAY_HTTP_ADVERTISE: n3:7421
     ports: ["127.0.0.1:7440:7420", "127.0.0.1:7441:7421"]
-    volumes: ["n3:/var/lib/mortise"]
+    volumes: ["n3:/var/lib/mortise", "state:/var/lib/mortise-state"]
 
   # Changes nothing if the cluster exists.
   init:
@@ -93,3 +96,5 @@ volumes:
   n2:
   n3:
   prometheus:
+  # The lease files must outlive `down -v`, so that the next cluster waits for the leases of this one.
+  state: {name: mortise-state, external: true}

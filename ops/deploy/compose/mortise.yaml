@@ -10,5 +10,3 @@ gateway:
   grpc: 0.0.0.0:7420
   http: 0.0.0.0:7421
 metrics_listen: 0.0.0.0:7424
-limits:
-  address_share: 100 # clients on the host all have the address of the bridge

@@ -2,17 +2,15 @@
 #   docker build -f ops/deploy/docker/Dockerfile --build-arg VERSION=$(git describe --always) -t mortise .
 FROM --platform=$BUILDPLATFORM golang:1.26 AS build
 WORKDIR /src
-COPY go.mod go.sum ./
-RUN go mod download
 COPY . .
 ARG TARGETARCH
 ARG VERSION=unknown
 # The CAs verify OIDC issuers and Redis servers. A new named volume inherits the owner of its directory.
-RUN make dist PLATFORMS="linux/$TARGETARCH" VERSION="$VERSION" \
+RUN make binaries PLATFORMS="linux/$TARGETARCH" VERSION="$VERSION" \
  && install -D "dist/mortise-linux-$TARGETARCH" /image/usr/local/bin/mortise \
  && install -D -m 0644 LICENSE /image/usr/share/doc/mortise/LICENSE \
  && install -D -m 0644 /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs/ca-certificates.crt \
- && install -d /volume/mortise
+ && install -d /volume/mortise /volume/mortise-state
 
 FROM scratch
 COPY --from=build /image /

@@ -1,311 +1,631 @@
-# Run with `promtool test rules alerts_test.yml`. Each alert is silent at the first time and fires at the second.
+# Run with `promtool test rules alerts_test.yml`. Each test stages a disaster or a harmless event, and lists the alerts
+# that have fired by the given time. Most have too few series to report the cluster's health, and ignore that alert.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
-  - interval: 1m
+
+  # Availability
+  - name: one of two clusters in a job loses its quorum
+    interval: 1m
     input_series:
-      - series: 'mortise_cluster_state{job="mortise", instance="n1"}'
-        values: 2x19 3x40
+      - {series: 'mortise_cluster_state{mortise_cluster="a", instance="n1"}', values: 1x9 3x10}
+      - {series: 'mortise_cluster_state{mortise_cluster="a", instance="n2"}', values: 1x9 stale}
+      - {series: 'mortise_cluster_state{mortise_cluster="b", instance="m1"}', values: 1x20}
+      - {series: 'mortise_cluster_info{mortise_cluster="a", cluster_name="old"}', values: 1x4 stale}
+      - {series: 'mortise_cluster_info{mortise_cluster="a", cluster_name="prod"}', values: _x4 1x15}
+      - {series: 'mortise_cluster_info{mortise_cluster="b", cluster_name="dev"}', values: 1x20}
+    promql_expr_test:
+      - eval_time: 11m
+        expr: &fired |
+          group by (alertname, mortise_cluster, instance) (
+            last_over_time(ALERTS{alertstate="firing", alertname!="MortiseHealthMissing"}[1d]))
+      - eval_time: 12m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseShardUnavailable", mortise_cluster="a"}'}
     alert_rule_test:
-      - {alertname: MortiseShardUnavailable, eval_time: 20m}
       - alertname: MortiseShardUnavailable
-        eval_time: 21m
+        eval_time: 12m
         exp_alerts:
-          - exp_labels: {job: mortise, severity: critical}
+          - exp_labels: {mortise_cluster: a, severity: critical}
             exp_annotations:
+              cluster_name: prod
               summary: Shards have no leader or no quorum.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#shard-unavailable
-  - interval: 1m
+              runbook_url: http://127.0.0.1:7421/ui/docs/operate/runbook.md#shard-unavailable
+  - name: a node restarts, and later five nodes are scaled down to three
+    interval: 1m
     input_series:
-      - series: 'mortise_cluster_nodes_down{job="mortise", instance="n1"}'
-        values: 0x19 1x40
+      - {series: 'mortise_cluster_shards_at_risk{mortise_cluster="a", instance="n1"}', values: 0 17 17 0 17x10}
+    promql_expr_test:
+      - {eval_time: 8m, expr: *fired}
     alert_rule_test:
-      - {alertname: MortiseNodeDown, eval_time: 21m}
-      - alertname: MortiseNodeDown
-        eval_time: 22m
+      - alertname: MortiseNoFaultTolerance
+        eval_time: 9m
         exp_alerts:
-          - exp_labels: {job: mortise, severity: warning}
+          - exp_labels: {mortise_cluster: a, severity: critical}
             exp_annotations:
-              summary: A node does not respond to its peers.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#node-down
-  - interval: 1m
+              cluster_name: ""
+              summary: One more failure would stop some shards.
+              runbook_url: http://127.0.0.1:7421/ui/docs/operate/runbook.md#no-fault-tolerance
+  - name: a node that is cut off does not page
+    interval: 1m
     input_series:
-      - series: 'mortise_gateway_nodes_relayed{job="mortise", instance="n1"}'
-        values: 0x60
-      - series: 'mortise_node_peers_relayed{job="mortise", instance="n1"}'
-        values: 0x19 1x40
-    alert_rule_test:
-      - {alertname: MortiseLinkDown, eval_time: 21m}
-      - alertname: MortiseLinkDown
-        eval_time: 22m
-        exp_alerts:
-          - exp_labels: {job: mortise, instance: n1, severity: warning}
-            exp_annotations:
-              summary: Server n1 reaches some nodes only through a relay.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#link-down
-  - interval: 1m
+      - {series: 'mortise_cluster_state{mortise_cluster="a", instance="n1"}', values: 1x4 3x15}
+      - {series: 'mortise_cluster_state{mortise_cluster="a", instance="n2"}', values: 1x4 2x15}
+      - {series: 'mortise_cluster_nodes_down{mortise_cluster="a", instance="n2"}', values: 0x4 1x15}
+    promql_expr_test:
+      - {eval_time: 6m, expr: *fired}
+      - eval_time: 20m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseNodeDown", mortise_cluster="a"}'}
+  - name: two scrapes see an ordinary election
+    interval: 1m
     input_series:
-      - series: 'mortise_cluster_shards_under_replicated{job="mortise", instance="n1"}'
-        values: 1x60
-      - series: 'mortise_cluster_shards_lagging{job="mortise", instance="n1"}'
-        values: 0x60
-      - series: 'mortise_cluster_nodes_down{job="mortise", instance="n1"}'
-        values: 1x19 0x40
-    alert_rule_test:
-      - {alertname: MortiseShardDegraded, eval_time: 34m}
-      - alertname: MortiseShardDegraded
-        eval_time: 35m
-        exp_alerts:
-          - exp_labels: {job: mortise, severity: warning}
-            exp_annotations:
-              summary: Replicas are missing or behind, although all nodes are up.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#shard-degraded
-  - interval: 1m
+      - {series: 'mortise_cluster_state{mortise_cluster="a", instance="n1"}', values: 1x4 3 3 1x10}
+      - {series: 'mortise_cluster_unavailable_seconds_total{mortise_cluster="a", instance="n1"}', values: 0x4 5x12}
+    promql_expr_test:
+      - {eval_time: 15m, expr: *fired}
+  - name: an outage of 40 s lies between two scrapes
+    interval: 1m
     input_series:
-      - series: 'mortise_gateway_shards{job="mortise", instance="n1"}'
-        values: 6x60
-      - series: 'mortise_gateway_shards_led{job="mortise", instance="n1"}'
-        values: 4x60
-      - series: 'mortise_cluster_state{job="mortise", instance="n1"}'
-        values: 3x19 1x40
-    alert_rule_test:
-      - {alertname: MortiseGatewayIsolated, eval_time: 21m}
-      - alertname: MortiseGatewayIsolated
-        eval_time: 22m
-        exp_alerts:
-          - exp_labels: {job: mortise, instance: n1, severity: warning}
-            exp_annotations:
-              summary: Gateway n1 cannot reach the leaders of some shards.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#gateway-isolated
-  - interval: 1m
+      - {series: 'mortise_cluster_state{mortise_cluster="a", instance="n1"}', values: 1x10}
+      - {series: 'mortise_cluster_unavailable_seconds_total{mortise_cluster="a", instance="n1"}', values: 0x4 35x5}
+    promql_expr_test:
+      - {eval_time: 4m, expr: *fired}
+      - eval_time: 5m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseShardInterrupted", mortise_cluster="a"}'}
+  - name: a node crashes every three minutes, another restarts once, and so does another program
+    interval: 1m
     input_series:
-      - series: 'mortise_node_unplanned_elections_total{job="mortise", instance="n1"}'
-        values: 0x4 2x15 3+1x39
-      - series: 'mortise_node_leaders{job="mortise", instance="n1"}'
-        values: 6x60
-    alert_rule_test:
-      - {alertname: MortiseFrequentElections, eval_time: 25m}
-      - alertname: MortiseFrequentElections
-        eval_time: 35m
-        exp_alerts:
-          - exp_labels: {job: mortise, severity: warning}
-            exp_annotations:
-              summary: Shards keep losing their leaders.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#frequent-elections
-  - interval: 1m
+      - {series: 'mortise_cluster_nodes_down{mortise_cluster="a", instance="n2"}', values: 0 0 1 0 0 1 0 0 1 0 0 1 0}
+      - {series: 'process_start_time_seconds{mortise_cluster="a", instance="n1"}', values: 0x2 150x2 330x2 510x2 690}
+      - {series: 'process_start_time_seconds{mortise_cluster="a", instance="n3"}', values: 0x4 290x7}
+      - {series: 'process_start_time_seconds{instance="web"}', values: 0+60x12}
+    promql_expr_test:
+      - {eval_time: 8m, expr: *fired}
+      - eval_time: 12m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseServerRestarting", mortise_cluster="a", instance="n1"}'}
+  - name: a dead node in one cluster does not hide a degraded other
+    interval: 1m
     input_series:
-      - series: 'up{job="mortise", instance="n1"}'
-        values: 1x19 0x40
-      - series: 'up{job="other"}'
-        values: 0x60
-    alert_rule_test:
-      - {alertname: MortiseScrapeFailed, eval_time: 21m}
-      - alertname: MortiseScrapeFailed
-        eval_time: 22m
-        exp_alerts:
-          - exp_labels: {job: mortise, instance: n1, severity: warning}
-            exp_annotations:
-              summary: Prometheus cannot scrape n1.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#scrape-failed
-  - interval: 1m
+      - {series: 'mortise_cluster_shards_under_replicated{mortise_cluster="a", instance="n1"}', values: 1x20}
+      - {series: 'mortise_cluster_shards_lagging{mortise_cluster="a", instance="n1"}', values: 0x20}
+      - {series: 'mortise_cluster_nodes_down{mortise_cluster="a", instance="n1"}', values: 0x20}
+      - {series: 'mortise_cluster_shards_under_replicated{mortise_cluster="b", instance="m1"}', values: 1x20}
+      - {series: 'mortise_cluster_shards_lagging{mortise_cluster="b", instance="m1"}', values: 0x20}
+      - {series: 'mortise_cluster_nodes_down{mortise_cluster="b", instance="m1"}', values: 1x20}
+    promql_expr_test:
+      - eval_time: 14m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseNodeDown", mortise_cluster="b"}'}
+      - eval_time: 15m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseNodeDown", mortise_cluster="b"}'}
+          - {value: 1, labels: '{alertname="MortiseShardDegraded", mortise_cluster="a"}'}
+  - name: all standalone gateways leave service discovery
+    interval: 1m
     input_series:
-      - series: 'mortise_cluster_state{job="mortise", instance="n1"}'
-        values: 1x19 stale
-    alert_rule_test:
-      - {alertname: MortiseHealthMissing, eval_time: 24m}
-      - alertname: MortiseHealthMissing
-        eval_time: 25m
-        exp_alerts:
-          - exp_labels: {severity: critical}
-            exp_annotations:
-              summary: No node reports the health of the cluster.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#health-missing
-  - interval: 1m
+      - {series: 'mortise_node_gateway_streams{mortise_cluster="a", instance="n1"}', values: 2x4 0x10}
+      - {series: 'mortise_node_gateway_streams{mortise_cluster="a", instance="n2"}', values: 2x4 0x10}
+      - {series: 'mortise_node_gateway_streams{mortise_cluster="b", instance="m1"}', values: 0x15}
+      - {series: 'mortise_node_gateway_streams{mortise_cluster="b", instance="m2"}', values: 1x15}
+    promql_expr_test:
+      - {eval_time: 6m, expr: *fired}
+      - eval_time: 7m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseNoGateway", mortise_cluster="a"}'}
+  - name: an outage excuses only the gateways of its own cluster, and a failed scrape none
+    interval: 1m
     input_series:
-      - series: 'mortise_node_low_on_space{job="mortise", instance="n1"}'
-        values: 0x19 1x40
-    alert_rule_test:
-      - {alertname: MortiseDiskFull, eval_time: 20m}
-      - alertname: MortiseDiskFull
-        eval_time: 21m
-        exp_alerts:
-          - exp_labels: {job: mortise, instance: n1, severity: critical}
-            exp_annotations:
-              summary: The disk of n1 is nearly full; its leaders reject new locks.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#disk-full
-  - interval: 1m
+      - {series: 'mortise_gateway_shards{mortise_cluster="a", instance="g1"}', values: 6 6 stale 6x10}
+      - {series: 'mortise_gateway_shards_led{mortise_cluster="a", instance="g1"}', values: 4 4 stale 4x10}
+      - {series: 'mortise_cluster_state{mortise_cluster="a", instance="n1"}', values: 1x12}
+      - {series: 'mortise_gateway_shards{mortise_cluster="b", instance="g2"}', values: 6x12}
+      - {series: 'mortise_gateway_shards_led{mortise_cluster="b", instance="g2"}', values: 0x12}
+      - {series: 'mortise_cluster_state{mortise_cluster="b", instance="m1"}', values: 3x12}
+    promql_expr_test:
+      - eval_time: 4m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseGatewayIsolated", mortise_cluster="a", instance="g1"}'}
+          - {value: 1, labels: '{alertname="MortiseShardUnavailable", mortise_cluster="b"}'}
+  - name: a gateway never gets a map, and another is replaced while it starts
+    interval: 1m
     input_series:
-      - series: 'mortise_node_disk_free_bytes{job="mortise", instance="n1"}'
-        values: 4000000000-50000000x60
-      - series: 'mortise_node_disk_free_bytes{job="mortise", instance="n2"}'
-        values: 4000000000-1000000x60
-    alert_rule_test:
-      - {alertname: MortiseDiskFilling, eval_time: 10m}
-      - alertname: MortiseDiskFilling
-        eval_time: 20m
-        exp_alerts:
-          - exp_labels: {job: mortise, instance: n1, severity: warning}
-            exp_annotations:
-              summary: The disk of n1 will be full within four hours.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#disk-filling
-  - interval: 1m
+      - {series: 'mortise_gateway_shards{instance="g1"}', values: 0x10}
+      - {series: 'mortise_gateway_shards_led{instance="g1"}', values: 0x10}
+      - {series: 'mortise_gateway_shards{instance="g2"}', values: 0 stale}
+      - {series: 'mortise_gateway_shards_led{instance="g2"}', values: 0 stale}
+    promql_expr_test:
+      - eval_time: 10m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseGatewayIsolated", instance="g1"}'}
+  - name: a link flaps, and another fails once
+    interval: 1m
     input_series:
-      - series: 'mortise_node_disk_stalled_seconds{job="mortise", instance="n1"}'
-        values: 0x9 3 0x8 20 0x40
-    alert_rule_test:
-      - {alertname: MortiseDiskStalled, eval_time: 19m}
-      - alertname: MortiseDiskStalled
-        eval_time: 22m
-        exp_alerts:
-          - exp_labels: {job: mortise, instance: n1, severity: critical}
-            exp_annotations:
-              summary: The disk of n1 stopped responding.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#disk-stalled
-  - interval: 1m
+      - {series: 'mortise_node_peers_relayed{mortise_cluster="a", instance="n1"}', values: 1 0 1 0 1 0 1 0 1 0}
+      - {series: 'mortise_gateway_nodes_relayed{mortise_cluster="a", instance="g1"}', values: 0 1 0x8}
+    promql_expr_test:
+      - eval_time: 9m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseLinkDown", mortise_cluster="a", instance="n1"}'}
+  - name: every shard of a small cluster has several elections, next to a large cluster
+    interval: 1m
     input_series:
-      - series: 'mortise_node_sync_seconds_bucket{job="mortise", instance="n1", le="0.128"}'
-        values: 0+600x20 12000x40
-      - series: 'mortise_node_sync_seconds_bucket{job="mortise", instance="n1", le="0.512"}'
-        values: 0+600x60
-      - series: 'mortise_node_sync_seconds_bucket{job="mortise", instance="n1", le="+Inf"}'
-        values: 0+600x60
-    alert_rule_test:
-      - {alertname: MortiseSlowDisk, eval_time: 25m}
-      - alertname: MortiseSlowDisk
-        eval_time: 35m
-        exp_alerts:
-          - exp_labels: {job: mortise, instance: n1, severity: warning}
-            exp_annotations:
-              summary: The p99 fsync latency of n1 exceeds 250 ms.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#slow-disk
-  - interval: 1m
+      - {series: 'mortise_node_unplanned_elections_total{mortise_cluster="a", instance="n1"}', values: 0x4 20x20}
+      - {series: 'mortise_node_leaders{mortise_cluster="a", instance="n1"}', values: 6x25}
+      - {series: 'mortise_node_unplanned_elections_total{mortise_cluster="b", instance="m1"}', values: 0x25}
+      - {series: 'mortise_node_leaders{mortise_cluster="b", instance="m1"}', values: 1000x25}
+    promql_expr_test:
+      - {eval_time: 9m, expr: *fired}
+      - eval_time: 10m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseFrequentElections", mortise_cluster="a"}'}
+  - name: one shard of a thousand flaps, and a node of another cluster dies once
+    interval: 1m
     input_series:
-      - series: 'mortise_tls_expiry_timestamp_seconds{job="mortise", instance="n1", file="cert_file"}'
-        values: 1210800x60
-      - series: 'mortise_tls_lifetime_seconds{job="mortise", instance="n1", file="cert_file"}'
-        values: 31536000x60
-      - series: 'mortise_tls_expiry_timestamp_seconds{job="mortise", instance="n2", file="cert_file"}'
-        values: 40000x60
-      - series: 'mortise_tls_lifetime_seconds{job="mortise", instance="n2", file="cert_file"}'
-        values: 86400x60
-    alert_rule_test:
-      - {alertname: MortiseCertificateExpiring, eval_time: 20m}
-      - alertname: MortiseCertificateExpiring
-        eval_time: 30m
-        exp_alerts:
-          - exp_labels: {job: mortise, instance: n1, file: cert_file, severity: warning}
-            exp_annotations:
-              summary: The certificate in tls.cert_file of n1 expires soon.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#certificate-expiring
-  - interval: 1m
+      - {series: 'mortise_node_unplanned_elections_total{mortise_cluster="a", instance="n1"}', values: 0+3x25}
+      - {series: 'mortise_node_leaders{mortise_cluster="a", instance="n1"}', values: 1000x25}
+      - {series: 'mortise_node_unplanned_elections_total{mortise_cluster="b", instance="m1"}', values: 0x4 300x20}
+      - {series: 'mortise_node_leaders{mortise_cluster="b", instance="m1"}', values: 1000x25}
+    promql_expr_test:
+      - eval_time: 25m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseFrequentElections", mortise_cluster="a"}'}
+
+  # Scrapes
+  - name: scrapes fail in a job with another name, also after a pod changes its address
+    interval: 1m
     input_series:
-      - series: 'mortise_reload_failed{job="mortise", instance="n1", setting="tls"}'
-        values: 0x19 1x40
-    alert_rule_test:
-      - {alertname: MortiseReloadFailed, eval_time: 24m}
-      - alertname: MortiseReloadFailed
-        eval_time: 25m
-        exp_alerts:
-          - exp_labels: {job: mortise, instance: n1, setting: tls, severity: warning}
-            exp_annotations:
-              summary: The files of tls on n1 are invalid.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#reload-failed
-  - interval: 1m
+      - {series: 'mortise_key_info{mortise_cluster="a", instance="n1", job="hosts"}', values: 1x4 stale}
+      - {series: 'up{instance="n1", job="hosts"}', values: 1x4 0x10}
+      - {series: 'mortise_key_info{mortise_cluster="a", instance="10.0.0.1", pod="m-0", job="pods"}', values: 1x4 stale}
+      - {series: 'up{instance="10.0.0.1", pod="m-0", job="pods"}', values: 1x4 stale}
+      - {series: 'up{instance="10.0.0.2", pod="m-0", job="pods"}', values: _x5 0x10}
+      - {series: 'up{instance="10.0.0.1", pod="web", job="pods"}', values: _x5 0x10}
+      - {series: 'up{instance="new", job="mortise"}', values: _x5 0x10}
+    promql_expr_test:
+      - {eval_time: 6m, expr: *fired}
+      - eval_time: 15m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseScrapeFailed", instance="n1"}'}
+          - {value: 1, labels: '{alertname="MortiseScrapeFailed", instance="10.0.0.2"}'}
+          - {value: 1, labels: '{alertname="MortiseScrapeFailed", instance="new"}'}
+  - name: a running node leaves service discovery; another cluster shrinks, and has always had nodes elsewhere
+    interval: 1m
     input_series:
-      - series: 'mortise_node_expired_total{job="mortise", instance="n1"}'
-        values: 0+3x20 660+600x39
-    alert_rule_test:
-      - {alertname: MortiseLeasesExpiring, eval_time: 22m}
-      - alertname: MortiseLeasesExpiring
-        eval_time: 30m
-        exp_alerts:
-          - exp_labels: {job: mortise, severity: warning}
-            exp_annotations:
-              summary: Clients lose their locks because their leases expire.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#leases-expiring
-  - interval: 1m
+      - {series: 'mortise_cluster_nodes{mortise_cluster="a", instance="n1"}', values: 2x20}
+      - {series: 'mortise_cluster_nodes_down{mortise_cluster="a", instance="n1"}', values: 0x20}
+      - {series: 'mortise_node_info{mortise_cluster="a", instance="n1", replica="0"}', values: 1x20}
+      - {series: 'mortise_node_info{mortise_cluster="a", instance="n1", replica="1"}', values: 1x20}
+      - {series: 'mortise_node_info{mortise_cluster="a", instance="n2"}', values: 1x4 stale}
+      - {series: 'mortise_cluster_nodes{mortise_cluster="b", instance="m1"}', values: 2x4 1x15}
+      - {series: 'mortise_cluster_nodes_down{mortise_cluster="b", instance="m1"}', values: 0x20}
+      - {series: 'mortise_node_info{mortise_cluster="b", instance="m1"}', values: 1x20}
+      - {series: 'mortise_node_info{mortise_cluster="b", instance="m2"}', values: 1x4 stale}
+      - {series: 'mortise_cluster_nodes{mortise_cluster="c", instance="k1"}', values: 6x20}
+      - {series: 'mortise_cluster_nodes_down{mortise_cluster="c", instance="k1"}', values: 0x20}
+      - {series: 'mortise_node_info{mortise_cluster="c", instance="k1"}', values: 1x20}
+    promql_expr_test:
+      - {eval_time: 14m, expr: *fired}
+      - eval_time: 20m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseNodeNotScraped", mortise_cluster="a"}'}
+  - name: one of two clusters vanishes, and the job of the other is renamed
+    interval: 1m
     input_series:
-      - series: 'mortise_node_rejected_total{job="mortise", instance="n1"}'
-        values: 0x20 600+600x39
-    alert_rule_test:
-      - {alertname: MortiseOverloaded, eval_time: 22m}
-      - alertname: MortiseOverloaded
-        eval_time: 30m
-        exp_alerts:
-          - exp_labels: {job: mortise, instance: n1, severity: warning}
-            exp_annotations:
-              summary: n1 rejects requests for lack of capacity.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#overloaded
-  - interval: 1m
+      - {series: 'mortise_cluster_state{mortise_cluster="a", instance="n1"}', values: 1x4 stale}
+      - {series: 'mortise_cluster_state{mortise_cluster="b", instance="m1", job="old"}', values: 1x4 stale}
+      - {series: 'mortise_cluster_state{mortise_cluster="b", instance="m1", job="new"}', values: _x5 1x20}
+    promql_expr_test:
+      - eval_time: 9m
+        expr: &missing |
+          group by (alertname, mortise_cluster, namespace) (
+            last_over_time(ALERTS{alertstate="firing", alertname="MortiseHealthMissing"}[1d]))
+      - eval_time: 20m
+        expr: *missing
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseHealthMissing", mortise_cluster="a"}'}
+  - name: a cluster is never initialized, and a new node of another waits to join
+    interval: 1m
     input_series:
-      - series: 'mortise_gateway_grant_seconds_bucket{job="mortise", instance="n1", tier="strict", le="0.256"}'
-        values: 0+600x20 12000x40
-      - series: 'mortise_gateway_grant_seconds_bucket{job="mortise", instance="n1", tier="strict", le="1.024"}'
-        values: 0+600x60
-      - series: 'mortise_gateway_grant_seconds_bucket{job="mortise", instance="n1", tier="strict", le="+Inf"}'
-        values: 0+600x60
-    alert_rule_test:
-      - {alertname: MortiseSlowGrants, eval_time: 25m}
-      - alertname: MortiseSlowGrants
-        eval_time: 35m
-        exp_alerts:
-          - exp_labels: {job: mortise, tier: strict, severity: warning}
-            exp_annotations:
-              summary: The p99 latency of granting a free strict lock exceeds 500 ms.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#slow-grants
-  - interval: 1m
+      - {series: 'mortise_node_info{instance="n1", namespace="x"}', values: 1x10}
+      - {series: 'mortise_node_info{instance="m2", namespace="y"}', values: 1x10}
+      - {series: 'mortise_cluster_state{mortise_cluster="b", instance="m1", namespace="y"}', values: 1x10}
+    promql_expr_test:
+      - eval_time: 10m
+        expr: *missing
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseHealthMissing", namespace="x"}'}
+  - name: nothing is scraped
+    interval: 1m
     input_series:
-      - series: 'mortise_node_quota_rejected_total{job="mortise", instance="n1"}'
-        values: 0x20 600+600x39
-    alert_rule_test:
-      - {alertname: MortiseHotName, eval_time: 25m}
-      - alertname: MortiseHotName
-        eval_time: 35m
-        exp_alerts:
-          - exp_labels: {job: mortise, severity: warning}
-            exp_annotations:
-              summary: Shard leaders reject requests that exceed a quota, usually that of one lock.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#hot-name
-  - interval: 1m
+      - {series: 'up{instance="web"}', values: 1x10}
+    promql_expr_test:
+      - eval_time: 5m
+        expr: *missing
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseHealthMissing"}'}
+
+  # Resources
+  - name: a disk is full now and then
+    interval: 1m
     input_series:
-      - series: 'mortise_gateway_quota_rejected_total{job="mortise", instance="n1", limit="client_rate"}'
-        values: 0x20 600+600x39
-      - series: 'mortise_gateway_quota_rejected_total{job="mortise", instance="n1", limit="name_rate"}'
-        values: 0x20 600+600x39
-    alert_rule_test:
-      - {alertname: MortiseClientThrottled, eval_time: 25m}
-      - alertname: MortiseClientThrottled
-        eval_time: 35m
-        exp_alerts:
-          - exp_labels: {job: mortise, limit: client_rate, severity: warning}
-            exp_annotations:
-              summary: Gateways reject requests that exceed the quota client_rate.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#client-throttled
-  - interval: 1m
+      - {series: 'mortise_node_low_on_space{mortise_cluster="a", instance="n1"}', values: 0x4 1 0 1 0 1 0}
+    promql_expr_test:
+      - {eval_time: 4m, expr: *fired}
+      - eval_time: 5m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseDiskFull", mortise_cluster="a", instance="n1"}'}
+  - name: a disk fills steadily, another slowly, and a third gets one large file
+    interval: 1m
     input_series:
-      - series: 'mortise_node_info{job="mortise", instance="n1", version="v1"}'
-        values: 1x400
-      - series: 'mortise_node_info{job="mortise", instance="n2", version="v2"}'
-        values: 1x400
-    alert_rule_test:
-      - {alertname: MortiseVersionSkew, eval_time: 5h}
-      - alertname: MortiseVersionSkew
-        eval_time: 6h
-        exp_alerts:
-          - exp_labels: {job: mortise, severity: warning}
-            exp_annotations:
-              summary: The nodes have run different versions for six hours.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#version-skew
-  - interval: 1m
+      - {series: 'mortise_node_disk_free_bytes{mortise_cluster="a", instance="n1"}', values: 4e9-5e7x60}
+      - {series: 'mortise_node_disk_free_bytes{mortise_cluster="a", instance="n2"}', values: 4e9-1e6x60}
+      - {series: 'mortise_node_disk_free_bytes{mortise_cluster="a", instance="n3"}', values: 2e10x20 1e10x40}
+    promql_expr_test:
+      - {eval_time: 15m, expr: *fired}
+      - eval_time: 60m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseDiskFilling", mortise_cluster="a", instance="n1"}'}
+  - name: a disk stalls until the node exits, and another between two scrapes
+    interval: 1m
     input_series:
-      - series: 'mortise_cluster_balancer_paused{job="mortise", instance="n1"}'
-        values: 1x400
+      - {series: 'mortise_node_disk_stalled_seconds{mortise_cluster="a", instance="n1"}', values: 0x4 3 0x3 20 stale}
+      - {series: 'mortise_node_disk_stalled_seconds{mortise_cluster="a", instance="n2"}', values: 0x15}
+      - {series: 'mortise_node_sync_seconds_bucket{mortise_cluster="a", instance="n2", le="0.128"}', values: 0+1000x15}
+      - {series: 'mortise_node_sync_seconds_bucket{mortise_cluster="a", instance="n2", le="4.096"}', values: 0+1000x15}
+      - series: 'mortise_node_sync_seconds_bucket{mortise_cluster="a", instance="n2", le="+Inf"}'
+        values: 0+1000x9 10001+1000x5
+    promql_expr_test:
+      - {eval_time: 8m, expr: *fired}
+      - eval_time: 10m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseDiskStalled", mortise_cluster="a", instance="n1"}'}
+          - {value: 1, labels: '{alertname="MortiseDiskStalled", mortise_cluster="a", instance="n2"}'}
+  - name: a snapshot cannot be written, and another node restarts after old errors
+    interval: 1m
+    input_series:
+      - {series: 'mortise_node_snapshot_errors_total{mortise_cluster="a", instance="n1"}', values: 0x4 1x5}
+      - {series: 'mortise_node_snapshot_errors_total{mortise_cluster="a", instance="n2"}', values: 7x4 0x5}
+    promql_expr_test:
+      - eval_time: 10m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseWritesFailing", mortise_cluster="a", instance="n1"}'}
+  - name: a disk becomes slow, and its node restarts
+    interval: 30s
+    input_series:
+      - series: 'mortise_node_sync_seconds_bucket{mortise_cluster="a", instance="n1", le="0.128"}'
+        values: 0+300x10 3000x10 0x20
+      - series: 'mortise_node_sync_seconds_bucket{mortise_cluster="a", instance="n1", le="0.512"}'
+        values: 0+300x21 0+300x20
+      - series: 'mortise_node_sync_seconds_bucket{mortise_cluster="a", instance="n1", le="+Inf"}'
+        values: 0+300x21 0+300x20
+    promql_expr_test:
+      - {eval_time: 15m, expr: *fired}
+      - eval_time: 17m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseSlowDisk", mortise_cluster="a", instance="n1"}'}
+  - name: a resource is full now and then, in one large burst, or once
+    interval: 1m
+    input_series:
+      - series: 'mortise_resource_full{mortise_cluster="a", instance="n1", resource="r"}'
+        values: 1 0 1 0 1 0 1 0 0 0 0
+      - {series: 'mortise_resource_denials_total{mortise_cluster="a", instance="n2", resource="r"}', values: 0 50000x9}
+      - {series: 'mortise_resource_full{mortise_cluster="a", instance="n3", resource="r"}', values: 0 1 1 0x8}
+      - {series: 'mortise_resource_denials_total{mortise_cluster="a", instance="n3", resource="r"}', values: 0 3x9}
+    promql_expr_test:
+      - eval_time: 10m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseResourceFull", mortise_cluster="a", instance="n1"}'}
+          - {value: 1, labels: '{alertname="MortiseResourceFull", mortise_cluster="a", instance="n2"}'}
+  - name: a certificate expires and fails the scrape; another is replaced with its pod; a third is short-lived
+    interval: 1m
+    input_series:
+      - {series: 'mortise_tls_expiry_timestamp_seconds{mortise_cluster="a", instance="n1"}', values: 3600x59 stale}
+      - {series: 'mortise_tls_lifetime_seconds{mortise_cluster="a", instance="n1"}', values: 7200x59 stale}
+      - {series: 'up{instance="n1"}', values: 1x59 0x30}
+      - {series: 'mortise_tls_expiry_timestamp_seconds{mortise_cluster="a", instance="n2"}', values: 3600x10 stale}
+      - {series: 'mortise_tls_lifetime_seconds{mortise_cluster="a", instance="n2"}', values: 7200x10 stale}
+      - {series: 'up{instance="n2"}', values: 1x10 stale}
+      - {series: 'mortise_tls_expiry_timestamp_seconds{mortise_cluster="a", instance="n3"}', values: 40000x90}
+      - {series: 'mortise_tls_lifetime_seconds{mortise_cluster="a", instance="n3"}', values: 86400x90}
+    promql_expr_test:
+      - eval_time: 30m
+        expr: &firing |
+          count by (alertname, instance, severity) (
+            ALERTS{alertstate="firing", alertname="MortiseCertificateExpiring"})
+      - eval_time: 40m
+        expr: *firing
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseCertificateExpiring", instance="n1", severity="warning"}'}
+      - eval_time: 90m
+        expr: *firing
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseCertificateExpiring", instance="n1", severity="warning"}'}
+          - {value: 1, labels: '{alertname="MortiseCertificateExpiring", instance="n1", severity="critical"}'}
+  - name: files are invalid at a server whose scrapes sometimes fail, and briefly at another
+    interval: 1m
+    input_series:
+      - series: 'mortise_reload_failed{mortise_cluster="a", instance="n1", setting="tls"}'
+        values: 1 1 stale 1 1 stale 1 1
+      - {series: 'mortise_reload_failed{mortise_cluster="a", instance="n2", setting="tls"}', values: 0 1 1 1 0x4}
+    promql_expr_test:
+      - {eval_time: 4m, expr: *fired}
+      - eval_time: 7m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseReloadFailed", mortise_cluster="a", instance="n1"}'}
+
+  # Traffic
+  - name: a million leases expire in one step
+    interval: 1m
+    input_series:
+      - {series: 'mortise_node_expired_total{mortise_cluster="a", instance="n1"}', values: 0x14 1000000x15}
+      - {series: 'mortise_node_expired_total{mortise_cluster="b", instance="m1"}', values: 0x30}
+    promql_expr_test:
+      - {eval_time: 14m, expr: *fired}
+      - eval_time: 15m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseLeasesExpiring", mortise_cluster="a"}'}
+  - name: a million leases expire in one step, with scrapes every 30 s, and the node dies
+    interval: 30s
+    input_series:
+      - {series: 'mortise_node_expired_total{mortise_cluster="a", instance="n1"}', values: 0x29 1000000 stale}
+    promql_expr_test:
+      - {eval_time: 14m, expr: *fired}
+      - eval_time: 15m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseLeasesExpiring", mortise_cluster="a"}'}
+  - name: a million leases expire before the first scrape of a pod with a new address
+    interval: 1m
+    input_series:
+      - {series: 'mortise_node_expired_total{mortise_cluster="a", instance="n1"}', values: 0x14 stale}
+      - {series: 'mortise_node_expired_total{mortise_cluster="a", instance="n9"}', values: _x16 1000000x5}
+      - {series: 'process_start_time_seconds{mortise_cluster="a", instance="n9"}', values: _x16 920x5}
+    promql_expr_test:
+      - {eval_time: 15m, expr: *fired}
+      - eval_time: 16m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseLeasesExpiring", mortise_cluster="a"}'}
+  - name: leases expire right after a restart resets the counter
+    interval: 1m
+    input_series:
+      - {series: 'mortise_node_expired_total{mortise_cluster="a", instance="n1"}', values: 50000x14 2000x5}
+      - {series: 'process_start_time_seconds{mortise_cluster="a", instance="n1"}', values: -9999x14 870x5}
+    promql_expr_test:
+      - {eval_time: 14m, expr: *fired}
+      - eval_time: 15m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseLeasesExpiring", mortise_cluster="a"}'}
+  - name: Prometheus begins to scrape a server with old expiries
+    interval: 1m
+    input_series:
+      - {series: 'mortise_node_expired_total{mortise_cluster="a", instance="n1"}', values: _x5 1000000x20}
+      - series: 'mortise_team_losses_total{mortise_cluster="a", instance="n1", scope="client", loss="expired", subject="t"}'
+        values: _x5 1000000x20
+      - {series: 'process_start_time_seconds{mortise_cluster="a", instance="n1"}', values: _x5 -9999x20}
+    promql_expr_test:
+      - {eval_time: 25m, expr: *fired}
+  - name: one lease with a million holds expires
+    interval: 1m
+    input_series:
+      - {series: 'mortise_node_expired_total{mortise_cluster="a", instance="n1"}', values: 0x14 1x5}
+      - series: 'mortise_team_losses_total{mortise_cluster="a", instance="n1", scope="client", loss="expired", subject="t"}'
+        values: 0x14 1000000x5
+    promql_expr_test:
+      - {eval_time: 14m, expr: *fired}
+      - eval_time: 15m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseLeasesExpiring", mortise_cluster="a"}'}
+  - name: a small cluster loses all of its holds, and a large one as many
+    interval: 1m
+    input_series:
+      - series: 'mortise_team_losses_total{mortise_cluster="a", instance="n1", scope="client", loss="expired", subject="t"}'
+        values: 0x14 20x5
+      - {series: 'mortise_node_holds{mortise_cluster="a", instance="n1"}', values: 20x14 0x5}
+      - series: 'mortise_team_losses_total{mortise_cluster="b", instance="m1", scope="client", loss="expired", subject="t"}'
+        values: 0x14 20x5
+      - {series: 'mortise_node_holds{mortise_cluster="b", instance="m1"}', values: 5000x20}
+    promql_expr_test:
+      - {eval_time: 14m, expr: *fired}
+      - eval_time: 20m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseLeasesExpiring", mortise_cluster="a"}'}
+  - name: two Prometheus servers report the same trickle of expiries
+    interval: 1m
+    input_series:
+      - {series: 'mortise_node_expired_total{mortise_cluster="a", instance="n1", replica="0"}', values: 0+40x30}
+      - {series: 'mortise_node_expired_total{mortise_cluster="a", instance="n1", replica="1"}', values: 0+40x30}
+      - series: 'mortise_team_losses_total{mortise_cluster="a", instance="n1", replica="0", scope="client", loss="expired", subject="t"}'
+        values: 0+6x30
+      - series: 'mortise_team_losses_total{mortise_cluster="a", instance="n1", replica="1", scope="client", loss="expired", subject="t"}'
+        values: 0+6x30
+      - series: 'mortise_team_losses_total{mortise_cluster="a", instance="n1", scope="prefix", loss="expired", subject="p/"}'
+        values: 0+6x30
+    promql_expr_test:
+      - {eval_time: 30m, expr: *fired}
+  - name: a node sheds one burst, and a gateway sheds steadily
+    interval: 1m
+    input_series:
+      - {series: 'mortise_node_rejected_total{mortise_cluster="a", instance="n1"}', values: 0x9 50000x10}
+      - series: 'mortise_team_rejections_total{mortise_cluster="a", instance="g1", scope="client", cause="capacity"}'
+        values: 0x9 100+100x10
+      - series: 'mortise_team_rejections_total{mortise_cluster="a", instance="g2", scope="client", cause="quota"}'
+        values: 0+9000x20
+    promql_expr_test:
+      - {eval_time: 9m, expr: *fired}
+      - eval_time: 20m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseOverloaded", mortise_cluster="a", instance="n1"}'}
+          - {value: 1, labels: '{alertname="MortiseOverloaded", mortise_cluster="a", instance="g1"}'}
+  - name: Redis is down, so that no fast grant is slow; a few strict acquires fail in another cluster
+    interval: 1m
+    input_series:
+      - series: 'mortise_team_acquires_total{mortise_cluster="a", instance="n1", scope="client", tier="fast", result="failed"}'
+        values: 0x4 60+60x10
+      - series: 'mortise_team_acquires_total{mortise_cluster="a", instance="n1", scope="client", tier="strict", result="granted"}'
+        values: 0+9000x15
+      - series: 'mortise_team_acquires_total{mortise_cluster="b", instance="m1", scope="client", tier="strict", result="failed"}'
+        values: 0+60x15
+      - series: 'mortise_team_acquires_total{mortise_cluster="b", instance="m1", scope="client", tier="strict", result="granted"}'
+        values: 0+9000x15
+    promql_expr_test:
+      - {eval_time: 10m, expr: *fired}
+      - eval_time: 15m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseAcquiresFailing", mortise_cluster="a"}'}
+  - name: grants are slow in a small cluster, next to a busy one
+    interval: 1m
+    input_series:
+      - {series: 'mortise_gateway_grant_seconds_bucket{mortise_cluster="a", instance="n1", le="0.256"}', values: 0x15}
+      - series: 'mortise_gateway_grant_seconds_bucket{mortise_cluster="a", instance="n1", le="1.024"}'
+        values: 0+60x15
+      - {series: 'mortise_gateway_grant_seconds_bucket{mortise_cluster="a", instance="n1", le="+Inf"}', values: 0+60x15}
+      - series: 'mortise_gateway_grant_seconds_bucket{mortise_cluster="b", instance="m1", le="0.256"}'
+        values: 0+90000x15
+      - series: 'mortise_gateway_grant_seconds_bucket{mortise_cluster="b", instance="m1", le="1.024"}'
+        values: 0+90000x15
+      - series: 'mortise_gateway_grant_seconds_bucket{mortise_cluster="b", instance="m1", le="+Inf"}'
+        values: 0+90000x15
+    promql_expr_test:
+      - {eval_time: 10m, expr: *fired}
+      - eval_time: 11m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseSlowGrants", mortise_cluster="a"}'}
+  - name: quotas reject requests in one cluster, and fewer in another that is scraped twice
+    interval: 1m
+    input_series:
+      - {series: 'mortise_node_quota_rejected_total{mortise_cluster="a", instance="n1"}', values: 0+600x15}
+      - series: 'mortise_gateway_quota_rejected_total{mortise_cluster="a", instance="n1", limit="client_holds"}'
+        values: _ _ 500+120x13
+      - {series: 'mortise_node_quota_rejected_total{mortise_cluster="b", instance="m1", replica="0"}', values: 0+200x15}
+      - series: 'mortise_gateway_quota_rejected_total{mortise_cluster="b", instance="m1", limit="client_rate", replica="0"}'
+        values: 0+40x15
+      - {series: 'mortise_node_quota_rejected_total{mortise_cluster="b", instance="m1", replica="1"}', values: 0+200x15}
+      - series: 'mortise_gateway_quota_rejected_total{mortise_cluster="b", instance="m1", limit="client_rate", replica="1"}'
+        values: 0+40x15
+    promql_expr_test:
+      - {eval_time: 10m, expr: *fired}
+      - eval_time: 15m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseHotName", mortise_cluster="a"}'}
+          - {value: 1, labels: '{alertname="MortiseClientThrottled", mortise_cluster="a"}'}
+
+  # Maintenance
+  - name: one region is not upgraded, and a scrape fails; another cluster has its own version
+    interval: 5m
+    input_series:
+      - series: 'mortise_node_info{mortise_cluster="a", instance="n1", cluster="eu", version="v1"}'
+        values: 1x40 stale 1x40
+      - {series: 'mortise_node_info{mortise_cluster="a", instance="n2", cluster="us", version="v2"}', values: 1x80}
+      - {series: 'mortise_node_info{mortise_cluster="b", instance="m1", version="v3"}', values: 1x80}
+    promql_expr_test:
+      - {eval_time: 359m, expr: *fired}
+      - eval_time: 360m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseVersionSkew", mortise_cluster="a"}'}
+  - name: the balancer stays paused while all pods change their addresses
+    interval: 5m
+    input_series:
+      - {series: 'mortise_cluster_balancer_paused{mortise_cluster="a", instance="n1"}', values: 1x40 stale}
+      - {series: 'mortise_cluster_balancer_paused{mortise_cluster="a", instance="n9"}', values: _x42 1x40}
+      - {series: 'mortise_cluster_balancer_paused{mortise_cluster="b", instance="m1"}', values: 0x80}
+    promql_expr_test:
+      - {eval_time: 359m, expr: *fired}
+      - eval_time: 360m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseBalancerPaused", mortise_cluster="a"}'}
+
+  - name: a client leaks locks, and the memory pressure comes and goes
+    interval: 1m
+    input_series:
+      - {series: 'mortise_memory_pressure{mortise_cluster="a", instance="n1"}', values: 0x9 1 0 1 0 2 0x10}
+      - {series: 'mortise_memory_pressure{mortise_cluster="a", instance="n2"}', values: 0x25}
+    promql_expr_test:
+      - {eval_time: 9m, expr: *fired}
+      - eval_time: 10m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseMemoryLow", mortise_cluster="a", instance="n1"}'}
     alert_rule_test:
-      - {alertname: MortiseBalancerPaused, eval_time: 5h}
-      - alertname: MortiseBalancerPaused
-        eval_time: 6h
+      - alertname: MortiseMemoryLow
+        eval_time: 13m
         exp_alerts:
-          - exp_labels: {job: mortise, severity: warning}
+          - exp_labels: {mortise_cluster: a, instance: n1, severity: critical}
             exp_annotations:
-              summary: The balancer has been paused for six hours, so failed nodes are not repaired.
-              runbook_url: https://github.com/mortise-lock/mortise/blob/main/docs/runbook.md#balancer-paused
+              cluster_name: ""
+              summary: The memory of n1 is near its limit; new locks are or will soon be rejected.
+              runbook_url: http://127.0.0.1:7421/ui/docs/operate/runbook.md#memory-low
+
+  # Findings
+  - name: one clock stays wrong and another is corrected; one key stays wrong and another is copied
+    interval: 1m
+    input_series:
+      - {series: 'mortise_cluster_findings{mortise_cluster="a", finding="clock-skew"}', values: 1x20}
+      - {series: 'mortise_cluster_findings{mortise_cluster="b", finding="clock-skew"}', values: 1x4 0x15}
+      - {series: 'mortise_cluster_findings{mortise_cluster="a", finding="wrong-cluster-key"}', values: 1 0x19}
+      - {series: 'mortise_cluster_findings{mortise_cluster="b", finding="wrong-cluster-key"}', values: 1x20}
+    promql_expr_test:
+      - eval_time: 20m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseClockSkew", mortise_cluster="a"}'}
+          - {value: 1, labels: '{alertname="MortiseWrongClusterKey", mortise_cluster="b"}'}
+  - name: a move is canceled and retried under changing meta leaders, and another waits for a large snapshot
+    interval: 1m
+    input_series:
+      - series: 'mortise_cluster_findings{mortise_cluster="a", instance="n1", finding="operation-stuck"}'
+        values: 1 1 0 0 0 1 1 0x15
+      - series: 'mortise_cluster_findings{mortise_cluster="a", instance="n2", finding="operation-stuck"}'
+        values: 0x9 1 1 0 0 0 1 1 0x5
+      - {series: 'mortise_cluster_findings{mortise_cluster="b", finding="operation-stuck"}', values: 1 1 0x20}
+    promql_expr_test:
+      - eval_time: 20m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseOperationStuck", mortise_cluster="a"}'}
+  - name: one node is restored in one cluster, and all in another
+    interval: 1m
+    input_series:
+      - {series: 'mortise_cluster_findings{mortise_cluster="a", finding="quarantined"}', values: 0 0 1}
+      - {series: 'mortise_cluster_findings{mortise_cluster="b", finding="old-copy"}', values: 0 0 1}
+    promql_expr_test:
+      - {eval_time: 1m, expr: *fired}
+      - eval_time: 2m
+        expr: *fired
+        exp_samples:
+          - {value: 1, labels: '{alertname="MortiseQuarantined", mortise_cluster="a"}'}
+          - {value: 1, labels: '{alertname="MortiseOldCopy", mortise_cluster="b"}'}

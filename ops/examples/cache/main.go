@@ -1,5 +1,5 @@
 // Command cache prints a report from a cache file that many processes share. When the file is stale, one process
-// rebuilds it under a lock of the fast tier. See docs/examples.md.
+// rebuilds it under a lock of the fast tier. See docs/use/examples.md.
 package main
 
 import (

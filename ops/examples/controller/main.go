@@ -1,5 +1,5 @@
 // Command controller runs a control loop on one of several replicas, and reports the leader on all of them. See
-// docs/examples.md.
+// docs/use/examples.md.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// Command cron runs a job once per period, on whichever of many hosts is first. See docs/examples.md.
+// Command cron runs a job once per period, on whichever of many hosts is first. See docs/use/examples.md.
 package main
 
 import (

@@ -1,5 +1,5 @@
 // Command otel reports the SDK's acquires and holds to OpenTelemetry. It takes a lock, and prints the resulting spans
-// and metrics as JSON. To use it in an application, copy hook.go. See docs/go.md.
+// and metrics as JSON. To use it in an application, copy hook.go. See docs/use/go.md.
 package main
 
 import (

@@ -1,50 +1,126 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
+	"os/user"
 	"strconv"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// call runs an RPC against each endpoint in turn until one returns a definitive response, so the RPC must be
-// safe to repeat. If all endpoints fail, it returns the most informative error. A signal cancels the call. op
-// names the operation in error messages.
-func call[R any](
-	ctx context.Context, a *app, op string, do func(context.Context, *grpc.ClientConn) (R, error),
-) (R, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.timeout)
+// conn is the connection behind the clients in App.
+type conn func(ctx context.Context, method string, req, resp proto.Message) error
+
+// Invoke implements grpc.ClientConnInterface.
+func (c conn) Invoke(ctx context.Context, method string, req, resp any, _ ...grpc.CallOption) error {
+	return c(ctx, method, req.(proto.Message), resp.(proto.Message))
+}
+
+// NewStream fails, because no command uses a stream of these clients.
+func (conn) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+	return nil, errors.ErrUnsupported
+}
+
+func (a *App) invoke(ctx context.Context, method string, req, resp proto.Message) error {
+	a.Sign(req)
+	err := a.Try(ctx, func(ctx context.Context, cc *grpc.ClientConn) error { return cc.Invoke(ctx, method, req, resp) })
+	if r, ok := resp.(interface{ GetMap() *placementv1.Map }); ok && err == nil {
+		a.seen = r.GetMap()
+	}
+	return err
+}
+
+// Sign records the user and --reason in a request. If it has no field for the user, its reason names them.
+func (a *App) Sign(request proto.Message) {
+	req := request.ProtoReflect()
+	fields, text := req.Descriptor().Fields(), a.Reason
+	if f := fields.ByName("actor"); f != nil {
+		req.Set(f, protoreflect.ValueOfString(CurrentUser()))
+	} else {
+		text += " (by " + CurrentUser() + ")"
+	}
+	if f := fields.ByName("reason"); f != nil {
+		req.Set(f, protoreflect.ValueOfString(text))
+	}
+}
+
+// CurrentUser returns the local user name, for audit records.
+func CurrentUser() string {
+	if u, err := user.Current(); err == nil && len(u.Username) <= 64 {
+		return u.Username
+	}
+	return "unknown"
+}
+
+// invokeDriver retries until the request timeout while the meta shard has no leader. A change is applied once, and
+// only if no other admin has changed the same object since the command read the map.
+func (a *App) invokeDriver(ctx context.Context, method string, req, resp proto.Message) error {
+	end, ctx := time.Now().Add(a.Timeout), rpc.NewRequest(ctx, a.seen.GetGeneration())
+	if d, ok := ctx.Deadline(); ok && d.Before(end) {
+		end = d
+	}
+	for sent := false; ; {
+		err := a.invoke(ctx, method, req, resp)
+		if sent = sent || Sent(err); status.Code(err) == codes.Unavailable && Responded(err) && !needsInit(err) &&
+			time.Until(end) > PollInterval {
+			if err = a.Sleep(ctx, PollInterval); err == nil {
+				continue
+			}
+		}
+		if e, ok := errors.AsType[*Error](err); ok && sent && isChange(req) && Is(e, Unreachable, Interrupted) {
+			e.Err = fmt.Errorf("%w; the change may still take effect", e.Err)
+		}
+		return err
+	}
+}
+
+// isChange reports whether a request of the placement service changes the cluster.
+func isChange(q any) bool {
+	switch q := q.(type) {
+	case interface{ GetDryRun() bool }:
+		return !q.GetDryRun()
+	case interface{ GetActor() string }, *placementv1.CancelOperatorRequest, *placementv1.TransferLeaderRequest:
+		return true
+	}
+	return false
+}
+
+// Try calls do with each endpoint in turn until one returns a definitive response, so its RPCs must be safe to repeat.
+// If all endpoints fail, it returns the most informative error, as an *Error. A signal cancels the call.
+func (a *App) Try(ctx context.Context, do func(context.Context, *grpc.ClientConn) error) error {
+	ctx, cancel := context.WithTimeout(ctx, a.Timeout)
 	defer cancel()
-	ctx, release := a.interruptible(ctx)
+	ctx, release := a.Interruptible(ctx)
 	defer release()
 	if a.clusterID != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, lockv1.ClusterIDHeader, a.clusterID)
 	}
-	var r R
+	deadline, _ := ctx.Deadline()
+	timeout, sent := time.Until(deadline), false
 	var err error
 	var at []string // the endpoints that failed with err
-	for i, endpoint := range a.endpoints {
-		cc, failed := a.dial(endpoint)
-		if failed == nil {
-			// A dead gateway may hang, so leave time for the remaining endpoints.
-			one, stop := ctx, context.CancelFunc(func() {})
-			if left := len(a.endpoints) - i; left > 1 {
-				one, stop = context.WithTimeout(ctx, a.timeout/2)
-			}
-			r, failed = do(one, cc)
-			stop()
-			cc.Close()
+	for i, endpoint := range a.Endpoints {
+		limit := timeout
+		if i < len(a.Endpoints)-1 {
+			limit /= 2 // a dead gateway may hang, so leave time for the remaining endpoints
 		}
+		failed := a.tryEndpoint(ctx, endpoint, limit, do)
+		sent = sent || mayHaveArrived(failed)
 		switch best, rank := responseRank(err), responseRank(failed); {
 		case len(at) == 0 || rank > best:
 			err, at = failed, []string{endpoint}
@@ -55,15 +131,31 @@ func call[R any](
 			break
 		}
 	}
-	if responseRank(err) == rankUnavailable { // if the cluster is uninitialised, report that as the root cause
-		if cause := a.notReadyCause(ctx, at[0]); needsInit(cause) {
-			err = cause
-		}
+	if Responded(err) { // if the cluster is uninitialised, report that as the root cause
+		err = cmp.Or(a.uninitialised(ctx, at[0]), err)
 	}
 	if code := release(); code != 0 {
-		return r, &Error{Kind: Interrupted, Code: code, Err: errors.New(op + ": interrupted")}
+		return &Error{Kind: Interrupted, Code: code, Err: errors.New(a.Op + ": interrupted"), sent: sent}
 	}
-	return r, fromRPC(err, op, at)
+	if err == nil {
+		return nil
+	}
+	e := fromRPC(err, a.Op, at)
+	e.sent = sent
+	return e
+}
+
+func (a *App) tryEndpoint(
+	ctx context.Context, endpoint string, limit time.Duration, do func(context.Context, *grpc.ClientConn) error,
+) error {
+	cc, err := a.dial(endpoint)
+	if err != nil {
+		return err
+	}
+	defer cc.Close()
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	return do(ctx, cc)
 }
 
 // Ranks of an endpoint's response, from least to most informative.
@@ -84,44 +176,61 @@ func responseRank(err error) int {
 		return rankDefinitive
 	case isGatewayMessage(status.Convert(err).Message()):
 		return rankUnavailable
-	case rpcText(err) == timedOut:
+	case RPCText(err) == TimedOut:
 		return rankTimeout
 	}
 	return rankNoConnection
 }
 
-// checkHealth runs the gRPC health check. An error means that the endpoint is unreachable.
-func (a *app) checkHealth(ctx context.Context, endpoint string) (serving bool, err error) {
-	cc, err := a.dial(endpoint)
-	if err != nil {
-		return false, err
+// Responded reports whether err is a gateway's explanation of why it cannot serve.
+func Responded(err error) bool { return responseRank(err) == rankUnavailable }
+
+// mayHaveArrived reports whether a request that failed with err may nevertheless have been executed.
+func mayHaveArrived(err error) bool {
+	switch rank := responseRank(err); {
+	case rank == rankNoConnection:
+		return RPCText(err) == closedByPeer
+	case rank == rankDefinitive:
+		return status.Code(err) == codes.Canceled
 	}
-	defer cc.Close()
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	r, err := healthpb.NewHealthClient(cc).Check(ctx, &healthpb.HealthCheckRequest{})
-	return r.GetStatus() == healthpb.HealthCheckResponse_SERVING, err
+	return !needsInit(err)
 }
 
-// notReadyCause returns the reason why a reachable gateway is not ready.
-func (a *app) notReadyCause(ctx context.Context, endpoint string) error {
-	fallback := errors.New("gateway " + endpoint + " cannot reach every shard's leader")
-	cc, err := a.dial(endpoint)
-	if err != nil {
-		return fallback
-	}
-	defer cc.Close()
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	// GetMap reveals whether the cluster is uninitialised.
-	_, err = placementv1.NewPlacementServiceClient(cc).GetMap(ctx, &placementv1.GetMapRequest{})
+// uninitialised returns the gateway's error if it belongs to no cluster yet, and otherwise nil.
+func (a *App) uninitialised(ctx context.Context, endpoint string) error {
+	err := a.tryEndpoint(ctx, endpoint, time.Second, func(ctx context.Context, cc *grpc.ClientConn) error {
+		_, err := placementv1.NewPlacementServiceClient(cc).GetMap(ctx, &placementv1.GetMapRequest{})
+		return err
+	})
 	if needsInit(err) {
 		return err
 	}
-	return fallback
+	return nil
 }
 
-func isHostPort(s string) bool {
+// Unready returns nil if a gateway passes the gRPC health check, and otherwise the cause.
+func (a *App) Unready(ctx context.Context) (cause error) {
+	for _, endpoint := range a.Endpoints {
+		var r *healthpb.HealthCheckResponse
+		err := a.tryEndpoint(ctx, endpoint, time.Second, func(ctx context.Context, cc *grpc.ClientConn) (err error) {
+			r, err = healthpb.NewHealthClient(cc).Check(ctx, &healthpb.HealthCheckRequest{})
+			return err
+		})
+		switch {
+		case err != nil:
+			cause = cmp.Or(cause, err)
+		case r.Status == healthpb.HealthCheckResponse_SERVING:
+			return nil
+		default:
+			cause = cmp.Or(a.uninitialised(ctx, endpoint),
+				fmt.Errorf("gateway %s cannot reach every shard's leader", endpoint))
+		}
+	}
+	return cause
+}
+
+// IsHostPort reports whether s is a host and a port other than 0.
+func IsHostPort(s string) bool {
 	host, port, err := net.SplitHostPort(s)
 	if err != nil || host == "" {
 		return false

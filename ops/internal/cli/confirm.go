@@ -6,31 +6,30 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 )
 
 var errNotConfirmed = errors.New("aborted; nothing was changed")
 
-// confirm prints the description of a change and, unless --yes was given, prompts for confirmation.
-func (a *app) confirm(cmd *cobra.Command, yes bool, description string) error {
-	a.logf("%s", description)
-	if yes {
+// Confirm prints the description of a change and, unless --yes was given, prompts for confirmation.
+func (a *App) Confirm(format string, args ...any) error {
+	a.Logf(format, args...)
+	if a.yes {
 		return nil
 	}
-	reply, err := a.prompt(cmd, "Continue? [y/N] ", "--yes")
+	reply, err := a.prompt("Continue? [y/N] ", "--yes")
 	if err == nil && reply != "y" && reply != "yes" {
-		return &Error{Kind: Failed, Err: errNotConfirmed}
+		return errNotConfirmed
 	}
 	return err
 }
 
 // prompt prints a question and returns the reply in lower case. If stdin is not a terminal, it returns a
 // usage error that suggests the given flag instead.
-func (a *app) prompt(cmd *cobra.Command, question, flag string) (string, error) {
+func (a *App) prompt(question, flag string) (string, error) {
 	if _, err := unix.IoctlGetWinsize(int(a.In.Fd()), unix.TIOCGWINSZ); err != nil {
-		return "", usagef("rerun with "+flag, "%s requires confirmation, but standard input is not a terminal",
-			strings.TrimPrefix(cmd.CommandPath(), "mortise "))
+		return "", Usagef("rerun with "+flag, "%s requires confirmation, but standard input is not a terminal",
+			strings.TrimPrefix(a.cmd.CommandPath(), "mortise "))
 	}
 	_, _ = a.Err.Write([]byte(question))
 	reply := make(chan string, 1)
@@ -54,23 +53,22 @@ func (a *app) prompt(cmd *cobra.Command, question, flag string) (string, error) 
 // confirmDigits is the length of the cluster ID prefix that confirms an unsafe operation.
 const confirmDigits = 8
 
-// confirmCluster makes the user enter a prefix of the cluster ID, which guards against confirming out of
-// habit. It prompts unless --cluster supplied the prefix. next is the command to suggest after a mismatch.
-func (a *app) confirmCluster(cmd *cobra.Command, id, given, next string) error {
-	digits := id[:min(confirmDigits, len(id))]
+// ConfirmDataLoss is like Confirm, and then makes the user enter a prefix of the cluster ID, which guards against
+// confirming out of habit. It prompts unless --cluster supplied the prefix. next is the command to suggest after a
+// mismatch.
+func (a *App) ConfirmDataLoss(warning, id, next string) (err error) {
+	if err := a.Confirm("%s", warning); err != nil {
+		return err
+	}
+	digits, given := id[:min(confirmDigits, len(id))], a.confirmed
 	if given == "" {
-		var err error
 		question := fmt.Sprintf("To accept the data loss, type the cluster ID prefix (%s): ", digits)
-		if given, err = a.prompt(cmd, question, "--cluster "+digits); err != nil {
+		if given, err = a.prompt(question, "--cluster "+digits); err != nil {
 			return err
 		}
 	}
 	if len(given) < len(digits) || !strings.HasPrefix(id, strings.ToLower(given)) {
-		return &Error{
-			Kind: Failed,
-			Err:  fmt.Errorf("cluster ID mismatch (expected %s, got %q): %w", digits, given, errNotConfirmed),
-			Next: next,
-		}
+		return Failf(next, "cluster ID mismatch (expected %s, got %q): %w", digits, given, errNotConfirmed)
 	}
 	return nil
 }

@@ -3,10 +3,9 @@ package cli
 import (
 	"cmp"
 	"crypto/tls"
-	"fmt"
 	"strconv"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/proto/rpc"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/spf13/cobra"
@@ -51,7 +50,7 @@ func (t *tlsFlags) resolve(f *pflag.FlagSet, getenv func(string) string) (err er
 	}
 	if text := getenv("MORTISE_TLS"); !f.Changed("tls") {
 		if t.enabled, err = strconv.ParseBool(cmp.Or(text, "false")); err != nil {
-			return usagef("mortise help", "MORTISE_TLS must be true or false, got %q", text)
+			return Usagef("mortise help", "MORTISE_TLS must be true or false, got %q", text)
 		}
 	}
 	t.enabled = t.enabled || t.files != mortise.TLSFiles{}
@@ -65,35 +64,35 @@ func (t *tlsFlags) load() (*tls.Config, error) {
 	}
 	config, err := t.files.Load()
 	if err != nil {
-		return nil, &Error{Kind: BadConfig, Err: fmt.Errorf("TLS: %w", err),
-			Next: "check --ca-file, --cert-file and --key-file, or their environment variables"}
+		return nil, Errorf(BadConfig, "check --ca-file, --cert-file and --key-file, or their environment variables",
+			"TLS: %w", err)
 	}
 	return config, nil
 }
 
-// bearerToken returns the user's token, if any. No flag takes the token itself, because other users can read a
+// BearerToken returns the user's token, if any. No flag takes the token itself, because other users can read a
 // process's arguments.
-func (a *app) bearerToken() bench.BearerToken {
-	return bench.BearerToken{
+func (a *App) BearerToken() loadgen.BearerToken {
+	return loadgen.BearerToken{
 		File: cmp.Or(a.tokenFile, a.getenv("MORTISE_AUTH_TOKEN_FILE")), Value: a.getenv("MORTISE_AUTH_TOKEN"),
 	}
 }
 
 // dial returns a connection to a gateway for short-lived calls.
-func (a *app) dial(endpoint string) (*grpc.ClientConn, error) {
+func (a *App) dial(endpoint string) (*grpc.ClientConn, error) {
 	config, err := a.tls.load()
 	if err != nil {
 		return nil, err
 	}
-	if token := a.bearerToken().Credentials(); token != nil {
+	if token := a.BearerToken().Credentials(); token != nil {
 		return rpc.DialGateway(endpoint, config, grpc.WithPerRPCCredentials(token))
 	}
 	return rpc.DialGateway(endpoint, config)
 }
 
-// sdkConfig returns the SDK configuration with which commands open sessions.
-func (a *app) sdkConfig() (mortise.Config, error) {
-	cfg := mortise.Config{Endpoints: a.endpoints, ClusterID: a.clusterID, Credentials: a.bearerToken().Credentials()}
+// SDKConfig returns the SDK configuration with which commands open sessions.
+func (a *App) SDKConfig() (mortise.Config, error) {
+	cfg := mortise.Config{Endpoints: a.Endpoints, ClusterID: a.clusterID, Credentials: a.BearerToken().Credentials()}
 	if a.tls.enabled {
 		cfg.TLSFiles = &a.tls.files
 	}

@@ -1,14 +1,19 @@
-// Package cli implements the mortise command line. Files are named after command groups: lock_run.go has
-// "mortise lock run".
+// Package cli is the part of the mortise command line that all commands share: the connection to a cluster, common
+// flags, errors and output. The commands are in the packages below it, in files that are named after them:
+// lockcmd/lock_run.go has "mortise lock run". ops/mortise assembles them, and tests the command line as a whole.
+//
+// A command that reads from the cluster is an App.Listing or an App.Query, and one that changes it is an App.Change.
+// It calls the generated clients in App, and passes the response to App.Print.
 //
 // Every command follows these rules:
 //
 //   - C1. Stdout carries only the result. Progress, warnings and prompts go to stderr.
-//   - C2. The output of -o json is stable: fields may be added but never change meaning. Durations are
-//     numbers with the unit in the key, and times are RFC 3339.
-//   - C3. Commands return an *Error. Only package main maps its Kind to an exit code.
+//   - C2. The output of -o json is stable: fields may be added but never change meaning. It consists of the response
+//     messages, so a new field of a message needs no code here. JSON describes the encoding.
+//   - C3. Run returns an *Error. Its Kind is the exit code.
 //   - C4. Errors end with a suggested next step.
 //   - C5. Help begins with an example.
-//   - C6. Mutating commands prompt for confirmation unless --yes is set.
+//   - C6. Mutating commands prompt for confirmation unless --yes is set. The exception is lock set-limit, which ends no
+//     hold and can be undone.
 //   - C7. Long operations run in the cluster and outlive the command; --wait polls for their completion.
 package cli

@@ -1,60 +1,53 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/mortise-lock/mortise/proto/reason"
-	mortise "github.com/mortise-lock/mortise/sdk"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
-// Kind classifies an Error. Package main maps each kind to an exit code.
+// Kind classifies an Error. Its value is the exit code, which exitCodes describes.
 type Kind int
 
 // Kinds of failure.
 const (
-	// Failed: any other reason.
-	Failed Kind = iota
-	// Usage: the command line is wrong.
-	Usage
-	// NotFound: no such lock, session, shard, node, region, pin or pattern.
-	NotFound
-	// Unreachable: the cluster is unreachable or has no quorum.
-	Unreachable
-	// NotAcquired: the lock is busy, or the wait timed out. A non-zero Code overrides the exit code.
-	NotAcquired
-	// Denied: not permitted, or over a limit.
-	Denied
-	// BadConfig: the configuration is invalid.
-	BadConfig
-	// LockLost: the lock was lost while held.
-	LockLost
-	// NotStarted: lock run failed before it could start the user's command.
-	NotStarted
-	// CantExecute, NoCommand: the command is not executable, or was not found.
-	CantExecute
-	NoCommand
-	// Degraded: a check such as cluster diagnose found a problem, or cluster status --wait timed out on one.
-	Degraded
-	// CommandStatus: lock run passes on the exit status of the user's command, in Code. Nothing is printed.
-	CommandStatus
-	// Interrupted: a signal cancelled the operation. Code is 128 plus the signal number.
-	Interrupted
+	// CommandStatus passes on the exit status in Error.Code, such as that of the user's command. Nothing is printed.
+	CommandStatus Kind = 0
+	Failed        Kind = 1
+	Usage         Kind = 2
+	Degraded      Kind = 3
+	NotFound      Kind = 66
+	Unreachable   Kind = 69
+	NotAcquired   Kind = 75
+	Denied        Kind = 77
+	BadConfig     Kind = 78
+	LockLost      Kind = 80
+	NotStarted    Kind = 125
+	CantExecute   Kind = 126
+	NoCommand     Kind = 127
+	// Interrupted means that a signal cancelled the operation. Error.Code is 128 plus the signal number.
+	Interrupted Kind = 130
 )
 
 // Error is the error type of all commands.
 type Error struct {
 	Kind Kind
-	// Code is set for CommandStatus and Interrupted, and for NotAcquired if the
-	// user chose one.
+	// Code overrides the exit code, unless it is 0.
 	Code int
 	Err  error
 	// Next is the command or the step to try next.
 	Next string
+
+	status *status.Status
+	sent   bool
 }
 
 func (e *Error) Error() string {
@@ -70,13 +63,43 @@ func (e *Error) Error() string {
 
 func (e *Error) Unwrap() error { return e.Err }
 
-func usagef(next, format string, args ...any) error {
-	return &Error{Kind: Usage, Err: fmt.Errorf(format, args...), Next: next}
+// GRPCStatus returns the status of the failed RPC, if any, for status.Code and reason.FromError.
+func (e *Error) GRPCStatus() *status.Status { return e.status }
+
+// Errorf returns an *Error. next is the command or the step to try next.
+func Errorf(kind Kind, next, format string, args ...any) error {
+	return &Error{Kind: kind, Err: fmt.Errorf(format, args...), Next: next}
 }
 
-// sdkText formats an SDK error for display. It strips "mortise:" prefixes, because package main adds one, and
+// Failf returns an error of kind Failed.
+func Failf(next, format string, args ...any) error { return Errorf(Failed, next, format, args...) }
+
+// Usagef returns an error of kind Usage.
+func Usagef(next, format string, args ...any) error { return Errorf(Usage, next, format, args...) }
+
+// Is reports whether err is an *Error of one of the kinds.
+func Is(err error, kinds ...Kind) bool {
+	e, ok := errors.AsType[*Error](err)
+	return ok && slices.Contains(kinds, e.Kind)
+}
+
+// Sent reports whether an attempt of the request that failed with err may have been executed.
+func Sent(err error) bool {
+	e, ok := errors.AsType[*Error](err)
+	return ok && e.sent
+}
+
+// WithHint replaces the suggested next step of a rejected request. Unreachable and Interrupted errors are unchanged.
+func WithHint(err error, next string) error {
+	if e, ok := errors.AsType[*Error](err); ok && !Is(e, Unreachable, Interrupted) {
+		e.Next = next
+	}
+	return err
+}
+
+// SDKText formats an SDK error for display. It strips "mortise:" prefixes, because package main adds one, and
 // a leading context error, because each command has its own wording for timeouts and interruptions.
-func sdkText(err error) string {
+func SDKText(err error) string {
 	text := strings.ReplaceAll(": "+err.Error(), ": mortise: ", ": ")
 	for _, cause := range []error{context.DeadlineExceeded, context.Canceled} {
 		text = strings.TrimPrefix(text, ": "+cause.Error())
@@ -84,98 +107,91 @@ func sdkText(err error) string {
 	return strings.TrimPrefix(text, ": ")
 }
 
-// lostError reports a lost lock. event is what happened to it.
-func lostError(name, event string, cause error, tier tierFlag) *Error {
-	e := &Error{Kind: LockLost, Err: fmt.Errorf("lock %s %s: %s", name, event, lostText(cause))}
-	if e.Next = tier.showCommand(name); errors.Is(cause, mortise.ErrDenied) {
-		e.Next = credentialHint
-	}
-	return e
+// RPCText returns a user-facing description of a gRPC error.
+func RPCText(err error) string { return SimplifyTransportError(status.Convert(err).Message()) }
+
+const (
+	untrusted = "the gateway's certificate is not trusted (see --ca-file and --server-name): $1"
+	rejected  = "the gateway rejected the TLS handshake (see --cert-file): $1"
+	trustHint = "if the gateway uses TLS, pass its CA with --ca-file"
+)
+
+// transportErrors recognizes failed connections by their text, because gRPC flattens the errors into a status message.
+// The first match applies. Only TLS has hints, since every other command would fail alike.
+var transportErrors = []struct{ pattern, text, hint string }{
+	{`connection refused`, "connection refused", ""},
+	{`server preface.*(closed network connection|deadline exceeded)`, TimedOut, ""},
+	{`does not look like a TLS handshake`,
+		"the endpoint does not use TLS; omit the TLS flags and their environment variables",
+		"omit --tls, --ca-file, --cert-file and --key-file, and unset their environment variables"},
+	{`x509: (certificate has expired.*?)"?$`, untrusted,
+		"renew the gateway's certificate with 'mortise cert create-node --overwrite', or correct the clock"},
+	{`x509: ((certificate is (not )?valid for|cannot validate).*?)"?$`, untrusted,
+		"use a host name of the gateway's certificate in --endpoints, or pass one with --server-name"},
+	{`x509: (.*?)"?$`, untrusted, "pass the CA that issued the gateway's certificate with --ca-file"},
+	{`remote error: tls: (expired certificate)`, rejected,
+		"renew your certificate with 'mortise cert create-client --overwrite'"},
+	{`remote error: tls: (.*?)"?$`, rejected, "pass a certificate of the cluster's CA with --cert-file and --key-file"},
+	{`server preface: EOF|connection reset`, closedByPeer, trustHint},
+	{`frame too large|server preface|missing selected ALPN`,
+		"not a gRPC server; is this the HTTP port? The default gRPC port is 7420", ""},
+	{`no such host|produced zero addresses`, "no such host", ""},
+	{`record lookup error`, "DNS lookup failed", ""},
+	{`no route to host|network is unreachable`, "host unreachable", ""},
+	{`^(context (deadline exceeded|canceled))?$|waiting for connections to become ready|i/o timeout`, TimedOut, ""},
+	{`broken pipe|EOF$`, closedByPeer, trustHint},
 }
 
-// lostText formats the reason and fencing token of a lost lock.
-func lostText(err error) string {
-	e, ok := errors.AsType[*mortise.LostError](err)
-	if !ok {
-		return sdkText(err)
-	}
-	if e.Cause != nil {
-		return fmt.Sprintf("%s, token %d", sdkText(e.Cause), e.Token)
-	}
-	if e.Comment != "" {
-		return fmt.Sprintf("%v (%s: %s), token %d", e.Reason, e.Actor, e.Comment, e.Token)
-	}
-	return fmt.Sprintf("%v, token %d", e.Reason, e.Token)
-}
-
-// rpcText returns a user-facing description of a gRPC error.
-func rpcText(err error) string { return simplifyTransportError(status.Convert(err).Message()) }
-
-// simplifyTransportError shortens a gRPC transport error to an actionable message, and returns other messages
-// unchanged. It has to match on text because gRPC flattens transport errors into the status message.
-func simplifyTransportError(text string) string {
+// explain shortens a gRPC transport error to an actionable message, and returns other messages unchanged.
+func explain(message string) (text, hint string) {
 	// Errors from broken streams include gRPC's status prefix.
-	if i := strings.LastIndex(text, "rpc error: code = "); i >= 0 {
-		_, text, _ = strings.Cut(text[i:], " desc = ")
+	if i := strings.LastIndex(message, "rpc error: code = "); i >= 0 {
+		_, message, _ = strings.Cut(message[i:], " desc = ")
 	}
-	switch {
-	case strings.Contains(text, "connection refused"):
-		return "connection refused"
-	case strings.Contains(text, "server preface") && (strings.Contains(text, "closed network connection") ||
-		strings.Contains(text, "deadline exceeded")):
-		return timedOut // gRPC timed out waiting for the HTTP/2 preface
-	case strings.Contains(text, "does not look like a TLS handshake"):
-		return "the endpoint does not use TLS; omit the TLS flags and their environment variables"
-	case strings.Contains(text, "x509: "):
-		_, cause, _ := strings.Cut(strings.TrimSuffix(text, `"`), "x509: ")
-		return "the gateway's certificate is not trusted (see --ca-file and --server-name): " + cause
-	case strings.Contains(text, "remote error: tls: "):
-		_, cause, _ := strings.Cut(strings.TrimSuffix(text, `"`), "remote error: tls: ")
-		return "the gateway rejected the TLS handshake (see --cert-file): " + cause
-	case strings.Contains(text, "server preface: EOF"), strings.Contains(text, "connection reset"):
-		return closedByPeer
-	case strings.Contains(text, "frame too large"), strings.Contains(text, "server preface"),
-		strings.Contains(text, "missing selected ALPN"):
-		return "not a gRPC server; is this the HTTP port? The default gRPC port is 7420"
-	case strings.Contains(text, "no such host"), strings.Contains(text, "produced zero addresses"):
-		return "no such host"
-	case strings.Contains(text, "record lookup error"):
-		return "DNS lookup failed"
-	case strings.Contains(text, "no route to host"), strings.Contains(text, "network is unreachable"):
-		return "host unreachable"
-	case text == context.DeadlineExceeded.Error(), text == context.Canceled.Error(), text == "",
-		strings.Contains(text, "while waiting for connections to become ready"), strings.Contains(text, "i/o timeout"):
-		return timedOut
-	case strings.Contains(text, "broken pipe"), strings.HasSuffix(text, "EOF"):
-		return closedByPeer
+	for _, e := range transportErrors {
+		pattern := regexp.MustCompile("(?s)" + e.pattern)
+		if match := pattern.FindStringSubmatchIndex(message); match != nil {
+			return string(pattern.ExpandString(nil, e.text, message, match)), e.hint
+		}
 	}
+	return message, ""
+}
+
+// SimplifyTransportError is like RPCText, for the message of an error.
+func SimplifyTransportError(message string) string {
+	text, _ := explain(message)
 	return text
 }
 
 // isGatewayMessage reports whether a status message came from a gateway rather than from the gRPC transport.
-func isGatewayMessage(text string) bool { return text != "" && simplifyTransportError(text) == text }
+func isGatewayMessage(text string) bool { return text != "" && SimplifyTransportError(text) == text }
 
 const (
-	timedOut     = "timed out"
+	// TimedOut is the text of SimplifyTransportError for any timeout.
+	TimedOut     = "timed out"
 	closedByPeer = "connection closed by the peer; if the endpoint uses TLS, check --ca-file and --cert-file"
 )
 
-// noResponseError returns the error for endpoints that did not respond.
-func noResponseError(op, at, cause string) error {
+// NoResponseError returns the error for endpoints that did not respond.
+func NoResponseError(op, at, cause string) error {
 	return fmt.Errorf("%s: no response from %s: %s", op, at, cause)
 }
 
 // needsInit reports whether err comes from a node that belongs to no cluster yet.
 func needsInit(err error) bool { return reason.FromError(err) == reason.NotInitialized }
 
-func tokenNotCurrent(err error) bool { return reason.FromError(err) == reason.TokenNotCurrent }
-
-// unavailableHint suggests the next command after every endpoint was unavailable.
-func unavailableHint(err error, at string) string {
+// UnavailableHint suggests the next command after every endpoint was unavailable.
+func UnavailableHint(err error, at string) string {
 	if needsInit(err) {
 		return "mortise server init --endpoints " + at
 	}
-	return "mortise cluster status --endpoints " + at
+	return cmp.Or(tlsHint(err), "mortise cluster status --endpoints "+at)
+}
+
+// tlsHint returns the remedy for a failed TLS handshake, or "" if err is none.
+func tlsHint(err error) string {
+	_, hint := explain(err.Error())
+	return hint
 }
 
 // rejectionHint suggests the next command after NotFound or InvalidArgument: the matching list command, or
@@ -188,85 +204,68 @@ func rejectionHint(op string, c codes.Code) string {
 	if words[0] == "lock" && c == codes.InvalidArgument {
 		return "mortise help names"
 	}
-	if words[0] == "session" || words[0] == "shard" || c == codes.NotFound && words[0] != "server" {
+	if words[0] == "session" || words[0] == "shard" && words[1] != "balance" ||
+		c == codes.NotFound && words[0] != "server" {
 		return "mortise " + words[0] + " ls"
 	}
 	return "mortise " + words[0] + " " + words[1] + " --help"
 }
 
 // fromRPC converts the gRPC error of operation op to an *Error with a kind and a suggested next step.
-func fromRPC(err error, op string, endpoints []string) error {
-	if err == nil {
-		return nil
-	}
-	var cliErr *Error
-	if errors.As(err, &cliErr) {
-		return err
+func fromRPC(err error, op string, endpoints []string) *Error {
+	if e, ok := errors.AsType[*Error](err); ok {
+		return e
 	}
 	at := strings.Join(endpoints, ",")
 	s, isStatus := status.FromError(err)
 	if !isStatus {
-		if errors.Is(err, context.DeadlineExceeded) {
-			s = status.New(codes.DeadlineExceeded, timedOut)
-		} else {
+		if !errors.Is(err, context.DeadlineExceeded) {
 			return &Error{Kind: Failed, Err: fmt.Errorf("%s: %w", op, err)}
 		}
+		s = status.New(codes.DeadlineExceeded, TimedOut)
 	}
-	e := &Error{
-		Kind: Failed, Err: fmt.Errorf("%s: %s", op, s.Message()), Next: "mortise cluster status --endpoints " + at,
-	}
+	e := &Error{Kind: Failed, Err: fmt.Errorf("%s: %s", op, s.Message()), status: s}
+	e.Next = "mortise cluster status --endpoints " + at
 	switch s.Code() {
 	case codes.Unavailable, codes.DeadlineExceeded:
 		e.Kind = Unreachable
-		cause := rpcText(s.Err())
-		e.Err, e.Next = noResponseError(op, at, cause), unavailableHint(err, at)
+		cause := RPCText(s.Err())
+		e.Err, e.Next = NoResponseError(op, at, cause), UnavailableHint(err, at)
 		if s.Code() == codes.Unavailable && isGatewayMessage(s.Message()) {
 			e.Err = fmt.Errorf("%s: %s responded: %s", op, at, cause)
 		}
-		if strings.HasPrefix(op, "cluster status") && !needsInit(err) {
-			e.Next = "pass another gateway in --endpoints, or start a local cluster with 'mortise dev'"
+		if strings.HasPrefix(op, "cluster status") && !needsInit(err) && tlsHint(err) == "" {
+			e.Next = "pass another gateway in --endpoints"
+			if at == DefaultEndpoint && cause == "connection refused" {
+				e.Next += ", or start a local cluster with 'mortise dev'"
+			}
 		}
 	case codes.NotFound:
 		e.Kind, e.Next = NotFound, rejectionHint(op, s.Code())
 	case codes.Unauthenticated:
-		e.Kind, e.Next = Denied, credentialHint
+		e.Kind, e.Next = Denied, CredentialHint
 	case codes.PermissionDenied:
-		e.Kind, e.Next = Denied, grantHint
+		e.Kind, e.Next = Denied, GrantHint
 	case codes.ResourceExhausted:
 		e.Kind = Denied
 	case codes.InvalidArgument:
-		e.Kind = Usage
-		e.Next = rejectionHint(op, s.Code())
-	case codes.Aborted:
-		if op == "server init" {
-			e.Next = "mortise server init --help"
-		}
-	case codes.FailedPrecondition:
-		if op == "server init" { // cluster status is useless before init
-			e.Next = "rerun when all nodes are up"
-		}
+		e.Kind, e.Next = Usage, rejectionHint(op, s.Code())
 	case codes.Canceled:
 		e.Kind = Interrupted
-		e.Code = 130
 	}
-	if reason.FromError(err) == reason.WrongCluster {
-		e.Next = wrongClusterHint
-	}
-	if reason.FromError(err) == reason.FastBackend { // its text resembles a failure to reach the gateway
-		e.Err, e.Next = fmt.Errorf("%s: %s", op, s.Message()), fastBackendHint
-	}
-	if tokenNotCurrent(err) {
-		words := strings.SplitN(op, " ", 3) // "lock", the verb and the name
-		e.Next = tierFlag{}.showCommand(words[len(words)-1])
+	switch reason.FromError(err) {
+	case reason.WrongCluster:
+		e.Next = WrongClusterHint
+	case reason.FastBackend: // its text resembles a failure to reach the gateway
+		e.Err, e.Next = fmt.Errorf("%s: %s", op, s.Message()), FastBackendHint
 	}
 	return e
 }
 
+// Next steps that several commands suggest.
 const (
-	credentialHint = "pass a valid credential with --cert-file and --key-file, or --auth-token-file"
-	grantHint      = "ask an admin to grant the verb; see mortise help policy"
+	CredentialHint   = "pass a valid credential with --cert-file and --key-file, or --auth-token-file"
+	GrantHint        = "ask an admin to grant the verb; see mortise help policy"
+	FastBackendHint  = "check that Redis primary, and the redis section of the gateway's configuration"
+	WrongClusterHint = "set --endpoints to a gateway of the expected cluster"
 )
-
-const fastBackendHint = "check that Redis primary, and the redis section of the gateway's configuration"
-
-const wrongClusterHint = "set --endpoints to a gateway of the expected cluster"

@@ -9,28 +9,28 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// exitCodes documents the exit codes of package main.
+// exitCodes documents the exit codes.
 var exitCodes = []struct {
-	code    int
+	code    Kind
 	meaning string
 }{
 	{0, "success"},
-	{1, "general failure"},
-	{2, "invalid usage"},
-	{3, "the cluster is degraded, or a check found a problem"},
-	{66, "no such lock, session, shard, node, region, pin or pattern"},
-	{69, "cluster unreachable or without quorum"},
-	{75, "lock not acquired: busy with --try, or --timeout expired (override with -E)"},
-	{77, "permission denied or limit exceeded"},
-	{78, "invalid configuration"},
-	{80, "lock lost while held; any running command was stopped"},
-	{125, "mortise failed before it could start the command"},
-	{126, "command not executable"},
-	{127, "command not found"},
+	{Failed, "general failure"},
+	{Usage, "invalid usage"},
+	{Degraded, "the cluster is degraded, or a check found a problem"},
+	{NotFound, "no such lock, session, shard, node, region, pin or pattern"},
+	{Unreachable, "cluster unreachable or without quorum"},
+	{NotAcquired, "lock not acquired: busy with --try, or --timeout expired (override with -E)"},
+	{Denied, "permission denied or limit exceeded"},
+	{BadConfig, "invalid configuration"},
+	{LockLost, "lock lost while held; any running command was stopped"},
+	{NotStarted, "mortise failed before it could start the command"},
+	{CantExecute, "command not executable"},
+	{NoCommand, "command not found"},
 }
 
-// exitCodesHelp returns the help section that lists the given exit codes.
-func exitCodesHelp(codes ...int) string {
+// ExitCodes returns the help section that lists the given exit codes.
+func ExitCodes(codes ...Kind) string {
 	var b strings.Builder
 	b.WriteString("\nExit codes other than 0, 1 and 2 (see 'mortise help exit-codes'):\n")
 	for _, x := range exitCodes {
@@ -43,18 +43,18 @@ func exitCodesHelp(codes ...int) string {
 
 func newNames() *cobra.Command {
 	return &cobra.Command{Use: "names", Short: "Rules for lock names",
-		Long: example("mortise lock run invoice/INV-55102 -- ./pay.sh") +
+		Long: Example("mortise lock run invoice/INV-55102 -- ./pay.sh") +
 			fmt.Sprintf(`A lock name is 1 to %d bytes of UTF-8 without control characters. Names are
 case-sensitive, and locks need not be created before use. By convention a name
 starts with a resource type and a slash, so that 'mortise lock ls invoice/' lists
 related locks. Quote names that contain spaces or shell metacharacters, and put --
-before a name that starts with a dash.
+before a name that starts with a dash: 'mortise lock run -- -x -- true'.
 `, shard.MaxName)}
 }
 
 func newExitCodes() *cobra.Command {
 	var b strings.Builder
-	b.WriteString(example("mortise lock run --try backup -- ./backup.sh; [ $? = 75 ] && echo busy") +
+	b.WriteString(Example("mortise lock run --try backup -- ./backup.sh; [ $? = 75 ] && echo busy") +
 		"Exit codes of mortise:\n\n")
 	for _, x := range exitCodes {
 		fmt.Fprintf(&b, "  %-12d %s\n", x.code, x.meaning)

@@ -1,149 +1,100 @@
 package cli
 
 import (
-	"encoding/json"
 	"fmt"
-	"slices"
 	"strings"
 	"text/tabwriter"
-	"time"
 
-	"github.com/mortise-lock/mortise/placement/diagnosis"
+	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// print writes v as JSON, or the rows as a table.
-func (a *app) print(v any, header string, rows [][]string) error {
-	if a.output == "json" {
-		return a.printJSON(v, "  ")
-	}
-	w := tabwriter.NewWriter(a.Out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, strings.ReplaceAll(header, " ", "\t"))
-	for _, r := range rows {
-		fmt.Fprintln(w, strings.Join(r, "\t"))
-	}
-	return w.Flush()
-}
-
-// printResult writes v as JSON, or text as a line.
-func (a *app) printResult(v any, text string) error {
-	if a.output == "json" {
-		return a.printJSON(v, "  ")
-	}
-	_, err := fmt.Fprintln(a.Out, text)
+// Print writes v as JSON with -o json. Otherwise it writes the sections, such as strings and tables, with a blank line
+// between those that are not empty.
+func (a *App) Print(v any, sections ...any) error {
+	_, err := a.Out.Write(a.format(v, sections))
 	return err
 }
 
-// enumName returns the name of a protobuf enum value in lower case, without prefix.
-func enumName(value fmt.Stringer, prefix string) string {
-	return strings.ToLower(strings.TrimPrefix(value.String(), prefix))
+// Printf is like Print for one line of text.
+func (a *App) Printf(v any, format string, args ...any) error {
+	return a.Print(v, fmt.Sprintf(format, args...))
 }
 
-// printJSON writes one JSON document, on a single line if indent is empty.
-func (a *app) printJSON(v any, indent string) error {
-	e := json.NewEncoder(a.Out)
-	e.SetEscapeHTML(false)
-	e.SetIndent("", indent)
-	return e.Encode(v)
-}
-
-// formatMillis formats milliseconds as a duration, such as "1.84s".
-func formatMillis(n uint64) string {
-	return (time.Duration(n) * time.Millisecond).Round(time.Millisecond).String()
-}
-
-func orDash(s string) string {
-	if s == "" {
-		return "-"
+func (a *App) format(v any, sections []any) []byte {
+	if a.output == "json" {
+		return JSON(v, a.seen, "  ")
 	}
-	return s
-}
-
-func plural(n int, one string) string {
-	if n == 1 {
-		return "1 " + one
+	var texts []string
+	for _, s := range sections {
+		if text := strings.TrimSuffix(fmt.Sprint(s), "\n"); text != "" {
+			texts = append(texts, text+"\n")
+		}
 	}
-	return fmt.Sprintf("%d %ss", n, one)
+	return []byte(strings.Join(texts, "\n"))
 }
 
-func formatList(names []string) string { return orDash(strings.Join(names, ",")) }
+// A Table is text in aligned columns.
+type Table struct{ lines []string }
 
-// parenthesize formats an optional reason as a parenthesized suffix.
-func parenthesize(reason string) string {
-	if reason == "" {
+// NewTable returns a table with the column names in header, which are separated by spaces.
+func NewTable(header string) *Table { return &Table{[]string{strings.ReplaceAll(header, " ", "\t")}} }
+
+// Blank is a cell that continues the one above it.
+const Blank = " "
+
+// Add appends a row. A float64 is a rate, a []string a list, and a bool "yes" or "no". Nil and "" become a dash.
+func (t *Table) Add(cells ...any) {
+	texts := make([]string, len(cells))
+	for i, c := range cells {
+		switch c := c.(type) {
+		case nil:
+		case float64:
+			texts[i] = Rate(c)
+		case []string:
+			texts[i] = List(c)
+		case bool:
+			texts[i] = map[bool]string{true: "yes", false: "no"}[c]
+		case protoreflect.Enum:
+			texts[i] = enumName(c)
+		default:
+			texts[i] = fmt.Sprint(c)
+		}
+		texts[i] = OrDash(texts[i])
+	}
+	t.lines = append(t.lines, strings.Join(texts, "\t"))
+}
+
+// If returns the cell if its value is known, and otherwise nil.
+func If(known bool, cell any) any {
+	if known {
+		return cell
+	}
+	return nil
+}
+
+// IfSet returns the cell of an optional field.
+func IfSet[T any](p *T) any {
+	if p == nil {
+		return nil
+	}
+	return *p
+}
+
+func (t *Table) String() string { return Align(t.lines) }
+
+// IfAny returns the table as text, or "" if it has no rows.
+func (t *Table) IfAny() string {
+	if len(t.lines) == 1 {
 		return ""
 	}
-	return " (" + reason + ")"
+	return t.String()
 }
 
-// formatTime formats Unix milliseconds as RFC 3339 in UTC.
-func formatTime(unixMS uint64) string {
-	return time.UnixMilli(int64(unixMS)).UTC().Format(time.RFC3339Nano)
-}
-
-// shellQuote quotes s for a POSIX shell, if necessary.
-func shellQuote(s string) string { return diagnosis.ShellQuote(s) }
-
-// formatShards formats sorted shard IDs as "shard 3" or "shards 1-3, 7".
-func formatShards(ids []uint32) string {
-	if len(ids) == 1 {
-		return fmt.Sprintf("shard %d", ids[0])
-	}
-	return "shards " + formatRanges(ids)
-}
-
-// formatRanges formats sorted IDs as "0-3, 7".
-func formatRanges(ids []uint32) string {
-	var parts []string
-	for i := 0; i < len(ids); {
-		j := i
-		for j+1 < len(ids) && ids[j+1] == ids[j]+1 {
-			j++
-		}
-		if part := fmt.Sprint(ids[i]); j > i {
-			parts = append(parts, fmt.Sprintf("%s-%d", part, ids[j]))
-		} else {
-			parts = append(parts, part)
-		}
-		i = j + 1
-	}
-	return strings.Join(parts, ", ")
-}
-
-// formatMicros formats microseconds as a rounded duration, and 0 (unknown) as "-".
-func formatMicros(us uint64) string {
-	d := time.Duration(us) * time.Microsecond
-	switch {
-	case us == 0:
-		return "-"
-	case d >= 10*time.Millisecond:
-		return d.Round(time.Millisecond).String()
-	case d >= time.Millisecond:
-		return d.Round(100 * time.Microsecond).String()
-	}
-	return d.String()
-}
-
-// formatRate formats a rate, with one decimal place if it is below 10.
-func formatRate(r float64) string {
-	if r < 10 {
-		return fmt.Sprintf("%.1f", r)
-	}
-	return fmt.Sprintf("%.0f", r)
-}
-
-const partialListHelp = `
-If only some shards respond, their rows are shown and the exit code is 0. The
-other shards are named on standard error, and in unreachable_shards of -o json.
-`
-
-// warnUnreachable reports the shards missing from a listing. It returns them sorted, distinct and non-nil, for JSON.
-func (a *app) warnUnreachable(shards []uint32) []uint32 {
-	if len(shards) == 0 {
-		return []uint32{}
-	}
-	slices.Sort(shards)
-	shards = slices.Compact(shards)
-	a.logf("the list is incomplete; unreachable shards: %s (see mortise cluster status)",
-		strings.Trim(fmt.Sprint(shards), "[]"))
-	return shards
+// Align aligns the tab-separated cells of lines.
+func Align(lines []string) string {
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, strings.Join(lines, "\n"))
+	_ = w.Flush() // a Builder does not fail
+	return b.String()
 }

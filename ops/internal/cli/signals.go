@@ -15,8 +15,8 @@ var ignoredAtStart = map[syscall.Signal]bool{
 	syscall.SIGINT: signal.Ignored(syscall.SIGINT),
 }
 
-// keepIgnored ignores s, in this process and its children, if the process was started with s ignored.
-func keepIgnored(s syscall.Signal) {
+// KeepIgnored ignores s, in this process and its children, if the process was started with s ignored.
+func KeepIgnored(s syscall.Signal) {
 	if ignoredAtStart[s] {
 		signal.Ignore(s)
 	}
@@ -31,9 +31,9 @@ func signalExitCode(s os.Signal) int {
 	return 0
 }
 
-// interruptible returns a context that a terminating signal cancels. release stops consuming a.Signals and
+// Interruptible returns a context that a terminating signal cancels. release stops consuming a.Signals and
 // returns the exit code of the received signal, or 0. It is idempotent.
-func (a *app) interruptible(ctx context.Context) (_ context.Context, release func() int) {
+func (a *App) Interruptible(ctx context.Context) (_ context.Context, release func() int) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan int, 1)
 	go func() {
@@ -57,9 +57,9 @@ func (a *app) interruptible(ctx context.Context) (_ context.Context, release fun
 	})
 }
 
-// untilSignal returns a context that the first SIGINT, SIGTERM or SIGHUP cancels. A second signal exits the
+// UntilSignal returns a context that the first SIGINT, SIGTERM or SIGHUP cancels. A second signal exits the
 // process. If hup is not nil, SIGHUP calls it instead.
-func (a *app) untilSignal(ctx context.Context, hup func()) (context.Context, context.CancelFunc) {
+func (a *App) UntilSignal(ctx context.Context, hup func()) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		first := true

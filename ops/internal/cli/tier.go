@@ -8,18 +8,29 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// tierFlag is the value of --tier. The zero value is strict.
-type tierFlag struct{ mortise.Tier }
+// TierFlag is the value of --tier. The zero value is strict.
+type TierFlag struct{ mortise.Tier }
 
-func (f *tierFlag) add(c *cobra.Command) {
+// Add registers the flag.
+func (f *TierFlag) Add(c *cobra.Command) {
 	c.Flags().Var(f, "tier", "strict, or fast for a best-effort lock that is not fenced")
 	_ = c.RegisterFlagCompletionFunc("tier",
 		cobra.FixedCompletions([]string{"strict", "fast"}, cobra.ShellCompDirectiveNoFileComp))
 }
 
-func (f *tierFlag) Type() string { return "string" }
+// Type implements pflag.Value.
+func (f *TierFlag) Type() string { return "string" }
 
-func (f *tierFlag) Set(s string) error {
+// Proto returns the tier for a request.
+func (f TierFlag) Proto() lockv1.Tier {
+	if f.Tier == mortise.Fast {
+		return lockv1.Tier_TIER_FAST
+	}
+	return lockv1.Tier_TIER_STRICT
+}
+
+// Set implements pflag.Value.
+func (f *TierFlag) Set(s string) error {
 	for _, t := range []mortise.Tier{mortise.Strict, mortise.Fast} {
 		if s == t.String() {
 			f.Tier = t
@@ -29,17 +40,10 @@ func (f *tierFlag) Set(s string) error {
 	return errors.New("must be strict or fast")
 }
 
-func (f tierFlag) proto() lockv1.Tier {
+// ShowCommand returns the command that shows a lock in this tier.
+func (f TierFlag) ShowCommand(name string) string {
 	if f.Tier == mortise.Fast {
-		return lockv1.Tier_TIER_FAST
+		return "mortise lock show --tier fast " + Operand(name)
 	}
-	return lockv1.Tier_TIER_STRICT
-}
-
-// showCommand returns the command that shows a lock in this tier.
-func (f tierFlag) showCommand(name string) string {
-	if f.Tier == mortise.Fast {
-		return "mortise lock show --tier fast " + shellQuote(name)
-	}
-	return "mortise lock show " + shellQuote(name)
+	return "mortise lock show " + Operand(name)
 }

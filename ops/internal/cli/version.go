@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"fmt"
 	"runtime"
 	"runtime/debug"
 
@@ -21,8 +20,8 @@ type Build struct {
 	MaxClusterVersion uint32 `json:"max_cluster_version"`
 }
 
-// build combines the version set at link time with the Go build info.
-func (e *Env) build() Build {
+// Build combines the version set at link time with the Go build info.
+func (e *Env) Build() Build {
 	b := Build{Version: e.Version, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
 	b.MinClusterVersion, b.MaxClusterVersion = placement.MinClusterVersion, placement.MaxClusterVersion
 	if info, ok := debug.ReadBuildInfo(); ok {
@@ -41,20 +40,18 @@ func (e *Env) build() Build {
 	return b
 }
 
-func newVersion(a *app) *cobra.Command {
+func newVersion(a *App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "version",
 		Short: "Show the version of this program",
-		Long: example("mortise version -o json") +
+		Long: Example("mortise version -o json") +
 			`Shows the version of this binary and, in JSON, the cluster versions that it supports.
 For the versions of a cluster's nodes, use 'mortise cluster upgrade status'.
 `,
-		Args: exactArgs(0, "no arguments"),
-		RunE: func(*cobra.Command, []string) error {
-			b := a.build()
-			return a.printResult(b, fmt.Sprintf("mortise %s %s %s", b.Version, b.Go, b.Platform))
-		},
 	}
-	c.Flags().StringVarP(&a.output, "output", "o", "table", "output format: table or json")
-	return c
+	c.RunE = func(*cobra.Command, []string) error {
+		b := a.Build()
+		return a.Printf(b, "mortise %s %s %s", b.Version, b.Go, b.Platform)
+	}
+	return a.OutputFlag(c)
 }

@@ -16,7 +16,7 @@ func TestChangesOfEachSetting(t *testing.T) {
 		switch f.typ.Kind() {
 		case reflect.Bool:
 			text = fmt.Sprint(!f.get(&old.Config).(bool))
-		case reflect.Int, reflect.Uint64:
+		case reflect.Int:
 			text = "77"
 		}
 		if err := f.set(&updated.Config, text); err != nil {

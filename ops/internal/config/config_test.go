@@ -94,8 +94,8 @@ func TestWriteReadsBack(t *testing.T) {
 	c.Listen, c.Advertise, c.MetricsListen = "127.0.0.1:1", "10.0.0.1:1", "127.0.0.1:9"
 	c.Gossip = Gossip{"127.0.0.1:2", "10.0.0.1:2", []string{"127.0.0.1:2", "[::1]:3"}}
 	c.Gateway = Gateway{Enabled: true, GRPC: "127.0.0.1:4", HTTP: ""}
-	c.Insecure, c.TokenFloor = true, 1<<52
-	c.Log, c.Limits = Log{"debug", "json"}, Limits{16, 1, 2, 3, 4, 5, 6}
+	c.Insecure = true
+	c.Log, c.Limits = Log{"debug", "json"}, Limits{16, 1, 2, 3, 4, 5}
 	b, err := Write(c)
 	if err != nil {
 		t.Fatal(err)
@@ -113,7 +113,7 @@ func TestWriteReadsBack(t *testing.T) {
 	}
 }
 
-// docs/config.md must match settings.go.
+// docs/reference/config.md must match settings.go.
 func TestReferenceIsFresh(t *testing.T) {
 	src, err := os.ReadFile("settings.go")
 	if err != nil {
@@ -123,9 +123,9 @@ func TestReferenceIsFresh(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "config.md"))
+	got, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "reference", "config.md"))
 	if err != nil || string(got) != string(want) {
-		t.Errorf("docs/config.md is stale (%v); run go generate ./ops/internal/config", err)
+		t.Errorf("docs/reference/config.md is stale (%v); run go generate ./ops/internal/config", err)
 	}
 }
 

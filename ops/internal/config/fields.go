@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -53,7 +54,7 @@ func kindName(t reflect.Type) string {
 	switch t.Kind() {
 	case reflect.Bool:
 		return "true or false"
-	case reflect.Int, reflect.Uint64:
+	case reflect.Int:
 		return "an integer"
 	case reflect.Slice:
 		return "a list of strings"
@@ -81,12 +82,6 @@ func (f field) set(c *Config, text string) error {
 			return bad
 		}
 		v.SetInt(n)
-	case reflect.Uint64:
-		n, err := strconv.ParseUint(strings.ReplaceAll(text, "_", ""), 10, 64)
-		if err != nil {
-			return bad
-		}
-		v.SetUint(n)
 	case reflect.Slice:
 		var list []string
 		for s := range strings.SplitSeq(text, ",") {
@@ -112,10 +107,13 @@ func didYouMean(key string, candidates []string) string {
 
 // nearest returns the candidate with the smallest edit distance from key, or "" if none is close.
 func nearest(key string, candidates []string) string {
-	best, bestDistance := "", 1+len(key)/2
+	return nearestWithin(len(key)/2, strings.ToLower(key), candidates)
+}
+
+func nearestWithin(edits int, key string, candidates []string) (best string) {
 	for _, c := range candidates {
-		if d := editDistance(strings.ToLower(key), c); d < bestDistance {
-			best, bestDistance = c, d
+		if d := editDistance(key, c); d <= edits {
+			best, edits = c, d-1
 		}
 	}
 	return best
@@ -128,19 +126,13 @@ func Misspelt(variable string, also ...string) string {
 	if !strings.HasPrefix(variable, "MORT") {
 		return ""
 	}
-	best, bestDistance := "", 3
 	for _, p := range Paths() {
 		also = append(also, Env(p))
 	}
-	for _, known := range also {
-		if d := editDistance(variable, known); d < bestDistance {
-			best, bestDistance = known, d
-		}
-	}
-	if bestDistance == 0 {
+	if slices.Contains(also, variable) {
 		return ""
 	}
-	return best
+	return nearestWithin(2, variable, also)
 }
 
 // editDistance returns the edit distance, counting a transposition of adjacent bytes as one edit.

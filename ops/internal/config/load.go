@@ -5,13 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/url"
 	"os"
+	"path/filepath"
 	"reflect"
 	"slices"
 	"strconv"
 	"strings"
 
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
 	"github.com/mortise-lock/mortise/sdk/redislock"
 	"go.yaml.in/yaml/v3"
 )
@@ -37,6 +39,8 @@ type Loaded struct {
 	Keys clusterkey.Keys
 	// RedisClient is the redis section with its files read. Its Primaries are empty for the embedded backend.
 	RedisClient redislock.Config
+	// LeasePath is LeaseFile or its default, which is empty without a state directory.
+	LeasePath string
 	// Origin maps each explicitly set key to its source: "file:line", an environment variable or a flag.
 	Origin map[string]string
 }
@@ -86,7 +90,26 @@ func Load(s Sources) (*Loaded, error) {
 		slices.SortStableFunc(l.problems, func(a, b Problem) int { return rank(a) - rank(b) })
 		return nil, &Error{l.problems}
 	}
+	l.LeasePath = cmp.Or(l.LeaseFile, DefaultLeaseFile(s.Env, cmp.Or(l.Advertise, l.Listen)))
 	return &l.Loaded, nil
+}
+
+// DefaultLeaseFile returns the path of the lease file with the given name in the user's state directory, or "" if the
+// environment env has none.
+func DefaultLeaseFile(env []string, name string) string {
+	get := func(key string) (value string) {
+		for _, entry := range env {
+			if v, ok := strings.CutPrefix(entry, key+"="); ok {
+				value = v
+			}
+		}
+		return value
+	}
+	dir := cmp.Or(get("XDG_STATE_HOME"), filepath.Join(get("HOME"), ".local", "state"))
+	if !filepath.IsAbs(dir) {
+		return ""
+	}
+	return filepath.Join(dir, "mortise", url.PathEscape(name)+".json")
 }
 
 // rank puts problems with a line first, in order of line.
@@ -251,8 +274,7 @@ func (l *loader) value(path string, line int, n *yaml.Node) {
 		target.Set(reflect.ValueOf(list))
 		return
 	}
-	want := map[reflect.Kind]string{reflect.String: "!!str", reflect.Bool: "!!bool", reflect.Int: "!!int",
-		reflect.Uint64: "!!int"}[f.typ.Kind()]
+	want := map[reflect.Kind]string{reflect.String: "!!str", reflect.Bool: "!!bool", reflect.Int: "!!int"}[f.typ.Kind()]
 	if n.Kind != yaml.ScalarNode {
 		l.errorAtLine(n.Line, "%s must be %s, not a list or a mapping", path, kindName(f.typ))
 		return

@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// Reference generates docs/config.md from the source of settings.go. It lists each setting's comment, type,
+// Reference generates docs/reference/config.md from the source of settings.go. It lists each setting's comment, type,
 // default and environment variable.
 func Reference(source []byte) ([]byte, error) {
 	file, err := parser.ParseFile(token.NewFileSet(), "settings.go", source, parser.ParseComments)

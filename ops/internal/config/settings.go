@@ -15,7 +15,7 @@ const (
 	ModeGateway = "gateway"
 )
 
-// Config is the server configuration. The field comments are published as docs/config.md. Settings tagged
+// Config is the server configuration. The field comments are published as docs/reference/config.md. Settings tagged
 // reload:"true" can change without a restart.
 type Config struct {
 	// The role of this process. A `node` hosts replicas and, unless `gateway.enabled` is false, serves
@@ -64,7 +64,7 @@ type Config struct {
 	Gateway Gateway `yaml:"gateway"`
 
 	// TLS for all listeners except gossip, which the cluster key encrypts. It must be on for all servers of a
-	// cluster or for none. The files are reloaded within a second of a change; see docs/security.md.
+	// cluster or for none. The files are reloaded within a second of a change; see docs/operate/security.md.
 	TLS TLS `yaml:"tls"`
 
 	// Access control at this process's gateway. The policy is cluster-wide; see `mortise policy`.
@@ -95,16 +95,21 @@ type Config struct {
 	// node, and acquire and release any lock. With TLS, it allows a non-loopback gateway without `auth.superusers`.
 	Insecure bool `yaml:"insecure"`
 
-	// The lower bound for fencing tokens in a cluster that is initialised through this node; at most 2^52. 0
-	// means Unix time in seconds times 2^20. Set it when rebuilding a lost cluster on a host with an
-	// unreliable clock, because new tokens must exceed all tokens ever issued.
-	TokenFloor uint64 `yaml:"token_floor"`
+	// The memory that the process may use, in MiB; at least 128. 0 selects the limit of its cgroup at startup, or else
+	// the machine's memory. New locks are rejected near the limit; see docs/operate/operations.md.
+	MemoryLimitMiB int `yaml:"memory_limit_mib"`
+
+	// A file outside `data_dir` in which a node records how long its leases can last. After a reinstallation with empty
+	// data directories, `mortise server init` waits until they have ended. The default is named after the node's
+	// address, and is in `$XDG_STATE_HOME/mortise` or `~/.local/state/mortise`.
+	LeaseFile string `yaml:"lease_file"`
 
 	// Logging. Logs go to standard error.
 	Log Log `yaml:"log"`
 
 	// Per-gateway resource limits. Requests over a limit are rejected with RESOURCE_EXHAUSTED and a retry
-	// delay.
+	// delay. The defaults of streams, calls, unary_sessions and ops are lower under a memory limit below 4 GiB; see
+	// docs/operate/operations.md.
 	Limits Limits `yaml:"limits"`
 }
 
@@ -250,25 +255,22 @@ type Limits struct {
 	// A caller over its share has its largest connection closed.
 	BufferMiB int `yaml:"buffer_mib"`
 
-	// Maximum open session streams, 1 to 1,000,000.
+	// Maximum open session streams, 1 to 1,000,000. One identity can use 80% of them.
 	Streams int `yaml:"streams"`
 
 	// Maximum in-flight operations per session stream, including waits, 1 to 1,000,000.
 	StreamOps int `yaml:"stream_ops"`
 
-	// Maximum in-flight unary gRPC and HTTP calls, 1 to 1,000,000.
+	// Maximum in-flight unary gRPC and HTTP calls, 1 to 1,000,000. Calls that renew or free locks have another limit of
+	// the same size. One identity can use 80% of each.
 	Calls int `yaml:"calls"`
 
-	// Maximum cached unary sessions, 1 to 10,000,000.
+	// Maximum cached unary sessions, 1 to 10,000,000. Beyond it, the least recently used idle one is dropped.
 	UnarySessions int `yaml:"unary_sessions"`
 
-	// Maximum in-flight operations across all session streams, 1 to 10,000,000. Beyond it, new acquires are
-	// rejected.
+	// Maximum in-flight acquires across all session streams, including waits, 1 to 10,000,000. Releases and cancels
+	// have another limit of the same size. One identity can use 80% of each.
 	Ops int `yaml:"ops"`
-
-	// The percentage of the stream and call limits that one identity may use, or without access control one client
-	// address, 1 to 100. Set it to 100 if all clients have the same one, such as the address of a proxy.
-	AddressShare int `yaml:"address_share"`
 }
 
 // Default returns the default configuration.
@@ -284,7 +286,7 @@ func Default() Config {
 		Redis:   Redis{TimeoutMS: 500, PoolSize: 64},
 		Log:     Log{Level: "info", Format: "text"},
 		Limits: Limits{
-			Streams: 20_000, StreamOps: 65_536, Calls: 20_000, UnarySessions: 100_000, Ops: 262_144, AddressShare: 50,
+			Streams: 20_000, StreamOps: 65_536, Calls: 20_000, UnarySessions: 100_000, Ops: 262_144,
 		},
 	}
 }

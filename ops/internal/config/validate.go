@@ -9,14 +9,10 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/mortise-lock/mortise/placement/policy"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	"github.com/mortise-lock/mortise/proto/pki"
 )
-
-// maxTokenFloor leaves headroom for fencing tokens to grow while staying below 2^53, where a float64 is
-// exact.
-const maxTokenFloor = 1 << 52
 
 func (l *loader) check() {
 	c := &l.Config
@@ -43,10 +39,8 @@ func (l *loader) check() {
 	l.checkLimit("limits.calls", c.Limits.Calls, 1_000_000)
 	l.checkLimit("limits.unary_sessions", c.Limits.UnarySessions, 10_000_000)
 	l.checkLimit("limits.ops", c.Limits.Ops, 10_000_000)
-	l.checkLimit("limits.address_share", c.Limits.AddressShare, 100)
-	if c.TokenFloor > maxTokenFloor {
-		l.errorAtSetting("token_floor", "token_floor must be at most 2^52 (%d), got %d",
-			uint64(maxTokenFloor), c.TokenFloor)
+	if m := c.MemoryLimitMiB; m != 0 && (m < 128 || m > 1<<30) {
+		l.errorAtSetting("memory_limit_mib", "memory_limit_mib must be 0, or 128 to 2^30, got %d", m)
 	}
 	if c.Mode == ModeGateway {
 		l.checkGateway()
@@ -107,8 +101,7 @@ func (l *loader) checkGateway() {
 		l.errorAtSetting("gateway.enabled", "gateway.enabled must be true in mode gateway")
 	}
 	for _, p := range []string{"listen", "advertise", "gossip.listen", "gossip.advertise", "gossip.join",
-		"gateway.advertise", "gateway.http_advertise",
-		"zone", "token_floor"} {
+		"gateway.advertise", "gateway.http_advertise", "zone", "lease_file"} {
 		if l.Origin[p] != "" {
 			l.errorAtSetting(p, "%s is not allowed in mode gateway; remove it, or set mode: node", p)
 		}

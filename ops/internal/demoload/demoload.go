@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mortise-lock/mortise/proto/await"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
@@ -102,7 +103,7 @@ func Run(ctx context.Context, cfg mortise.Config, unary lockv1.LockServiceClient
 	}
 	for job := 1; ; job++ {
 		crash(ctx, unary, fmt.Sprintf("reports/job-%d", job))
-		if !sleep(ctx, jitter(crashInterval)) {
+		if !await.Sleep(ctx, jitter(crashInterval)) {
 			return nil
 		}
 	}
@@ -120,11 +121,11 @@ func (s service) runClient(ctx context.Context, c *mortise.Client) {
 }
 
 func (s service) runWorker(ctx context.Context, c *mortise.Client) {
-	for sleep(ctx, jitter(time.Duration(float64(s.pause)*slowdown(time.Now())))) {
+	for await.Sleep(ctx, jitter(time.Duration(float64(s.pause)*slowdown(time.Now())))) {
 		grant, err := s.acquire(ctx, c)
 		if err != nil {
-			sleep(ctx, retryDelay)
-		} else if sleep(ctx, jitter(s.hold)) {
+			await.Sleep(ctx, retryDelay)
+		} else if await.Sleep(ctx, jitter(s.hold)) {
 			_ = grant.Release(ctx) // the lock may have been force-released
 		}
 	}
@@ -147,13 +148,3 @@ func slowdown(now time.Time) float64 {
 
 // jitter returns a uniformly distributed duration between half and one and a half times the mean.
 func jitter(mean time.Duration) time.Duration { return mean/2 + rand.N(mean) }
-
-// sleep waits for d, and reports false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}

@@ -40,7 +40,7 @@ func Addrs(n int) ([]string, error) {
 			return nil, fmt.Errorf("found %d free ports on 127.0.0.1 from %d to %d, need %d",
 				len(addrs), firstPort, lastPort-1, n)
 		}
-		if address := addressOf(reserved.ports[reserved.next]); free(address) {
+		if address := addressOf(reserved.ports[reserved.next]); Check(address, true) == nil {
 			addrs = append(addrs, address)
 		}
 		reserved.next++
@@ -71,16 +71,19 @@ func reserveBlock() bool {
 
 func addressOf(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
 
-func free(address string) bool {
+// Check returns an error unless address can be bound for TCP and, if udp is set, for UDP too.
+func Check(address string, udp bool) error {
 	l, err := net.Listen("tcp", address)
 	if err != nil {
-		return false
+		return err
 	}
-	l.Close()
+	defer l.Close()
+	if !udp {
+		return nil
+	}
 	u, err := net.ListenPacket("udp", address)
 	if err != nil {
-		return false
+		return err
 	}
-	u.Close()
-	return true
+	return u.Close()
 }

@@ -2,10 +2,7 @@ package server
 
 import (
 	"fmt"
-	"runtime/debug"
 	"syscall"
-
-	"github.com/mortise-lock/mortise/proto/connlimit"
 )
 
 // connLimits are the connection limits per listener. They are separate so that a full listener cannot block
@@ -23,23 +20,12 @@ const (
 	// memoryPerConn is the part of the memory limit that allows one connection on each client listener. An idle one
 	// takes about a quarter of it.
 	memoryPerConn = 256 << 10
-	// maxAdminConns bounds the scrapes in progress, which need no credential and take about 2 MiB each.
+	// maxAdminConns bounds the wait of a scrape. Scrapes need no credential, and run one at a time.
 	maxAdminConns = 32
 )
 
-// memoryLimit returns the Go runtime's memory limit in bytes, which is the largest int64 if there is none.
-func memoryLimit() int64 { return debug.SetMemoryLimit(-1) }
-
-// bufferBytes resolves the setting limits.buffer_mib.
-func bufferBytes(settingMiB int) int64 {
-	if settingMiB > 0 {
-		return int64(settingMiB) << 20
-	}
-	return min(max(memoryLimit()/16, 16<<20), connlimit.DefaultBufferBytes)
-}
-
 // readConnLimits divides the process's file descriptors, after a reserve for storage, peers and gossip.
-func readConnLimits() (connLimits, error) {
+func readConnLimits(memoryLimit int64) (connLimits, error) {
 	var r syscall.Rlimit // the Go runtime has already raised the soft limit to the hard limit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &r); err != nil {
 		return connLimits{}, fmt.Errorf("read the file descriptor limit: %w", err)
@@ -47,7 +33,7 @@ func readConnLimits() (connLimits, error) {
 	total := int(min(r.Cur, 1<<30))
 	reserve := min(total/2, maxReservedDescriptors)
 	unit := max((total-reserve)/32, 1)
-	byMemory := int(min(memoryLimit()/memoryPerConn, 1<<30))
+	byMemory := int(min(memoryLimit/memoryPerConn, 1<<30))
 	return connLimits{
 		grpc: min(20*unit, byMemory), http: min(10*unit, byMemory), admin: min(unit, maxAdminConns),
 		unverified: max(reserve/8, 1),

@@ -9,8 +9,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/httpjson"
-	"github.com/mortise-lock/mortise/proto/connlimit"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
 )
 
 // serveHTTP serves h at the address of the named setting. An empty address disables the listener, and a nil config
@@ -54,10 +53,10 @@ func (s *Server) closeHTTP() (err error) {
 	return err
 }
 
-// probeHandler serves /metrics, /livez and /readyz.
+// probeHandler serves /metrics, /livez, /readyz and, with a gateway, /readyz/fault-tolerance.
 func (s *Server) probeHandler() http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(s.registry, promhttp.HandlerOpts{}))
+	mux.Handle("GET /metrics", connlimit.Buffered(s.monitor.Handler(s.registry)))
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		if !s.Ready() {
@@ -67,6 +66,15 @@ func (s *Server) probeHandler() http.Handler {
 		}
 		fmt.Fprintln(w, "ok")
 	})
+	if s.gateway != nil {
+		mux.HandleFunc("GET /readyz/fault-tolerance", func(w http.ResponseWriter, _ *http.Request) {
+			if err := s.gateway.CheckFaultTolerance(); err != nil {
+				http.Error(w, "no node may stop: "+err.Error(), http.StatusServiceUnavailable)
+				return
+			}
+			fmt.Fprintln(w, "ok")
+		})
+	}
 	return mux
 }
 

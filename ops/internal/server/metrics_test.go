@@ -25,35 +25,46 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-var rewrite = flag.Bool("rewrite", false, "rewrite the tables in docs/metrics.md")
+var rewrite = flag.Bool("rewrite", false, "rewrite the tables in docs/reference/metrics.md")
 
 // labels lists the permitted metric labels and the bound on each one's cardinality. Client-chosen values such
 // as lock names must never be labels.
 var labels = map[string]string{
 	"caller_region": "the regions in the configurations of gateways, 64 at most; the rest is `other`",
-	"reason":        "the reasons of [access control](access.md#credentials), such as `ACCESS_DENIED`; 8 at most",
-	"limit":         "the scope and limit of a [quota](quotas.md), such as `client_rate`; 13 at most",
-	"listener":      "`grpc`, `http`, `metrics`, `pprof`, `internal` and `gossip`",
-	"resource":      "`connections` and `bytes`, and both with the prefix `unidentified_`",
-	"method":        "the methods of the services in `proto/`, such as `Acquire`",
-	"code":          "the 17 codes of gRPC, such as `OK` and `Unavailable`",
-	"op":            "the kinds of operations on a session stream, 8 and `unknown`",
-	"event":         "the kinds of events on a session stream, 16 and `unknown`",
-	"file":          "`cert_file`, `ca_file` and `client_ca_file`",
-	"setting":       "`tls` and `cluster_key_file`",
-	"key_id":        "the IDs of the loaded cluster keys, 4 at most",
-	"key_role":      "`staged`, `primary` and `retired`",
-	"result":        "`ok`, `conflict` (held by another token, or free), `strict_only`, `rejected` or `failed`",
-	"tier":          "`strict` or `fast`",
-	"verb":          "`acquire`, `extend`, `release`, `describe` or `unknown`",
-	"version":       "the one version of the process",
+	"reason": "the reasons of [access control](../operate/access.md#credentials), such as " +
+		"`ACCESS_DENIED`; 8 at most",
+	"limit":    "the scope and limit of a [quota](../operate/quotas.md), such as `client_rate`; 13 at most",
+	"listener": "`grpc`, `http`, `metrics`, `pprof`, `internal` and `gossip`",
+	"resource": "the [shared resources](../operate/security.md#shared-resources), such as `http_connections`",
+	"scope":    "`client` or `prefix`",
+	"subject":  "the [teams](../use/teams.md) that the policy and the quotas name, and `(other)`",
+	"cause":    "`quota`, `capacity`, `denied` or `invalid`",
+	"loss":     "`expired`, `forced`, `revoked` or `dropped`",
+	"method":   "the methods of the services in `proto/`, such as `Acquire`",
+	"code":     "the 17 codes of gRPC, such as `OK` and `Unavailable`",
+	"op":       "the kinds of operations on a session stream, 8 and `unknown`",
+	"event":    "the kinds of events on a session stream, 16 and `unknown`",
+	"file":     "`cert_file`, `ca_file` and `client_ca_file`",
+	"setting":  "`tls` and `cluster_key_file`",
+	"key_id":   "the IDs of the loaded cluster keys, 4 at most",
+	"key_role": "`staged`, `primary` and `retired`",
+	"result": "of a fast operation `ok`, `conflict` (held by another token, or free), `strict_only`, `rejected` or " +
+		"`failed`; of a team's acquire one of [five](../use/teams.md#metrics)",
+	"finding":      "`clock-skew`, `operation-stuck`, `wrong-cluster-key`, `quarantined` and `old-copy`",
+	"cluster_name": "the one name of the cluster",
+	"tier":         "`strict` or `fast`",
+	"verb":         "`acquire`, `extend`, `release`, `describe` or `unknown`",
+	"version":      "the one version of the process",
 }
 
 // units lists the units of metrics without a unit suffix.
 var units = map[string]string{
 	"mortise_cluster_state":            "1 to 3",
 	"mortise_cluster_balancer_paused":  "0 or 1",
+	"mortise_resource_full":            "0 or 1",
 	"mortise_reload_failed":            "0 or 1",
+	"mortise_memory_pressure":          "0 to 2",
+	"mortise_cluster_info":             "always 1",
 	"mortise_key_info":                 "always 1",
 	"mortise_node_info":                "always 1",
 	"mortise_node_low_on_space":        "0 or 1",
@@ -183,7 +194,7 @@ type metric struct {
 	labels     []string
 }
 
-// TestMetricsDocument compares docs/metrics.md with everything that a node
+// TestMetricsDocument compares docs/reference/metrics.md with everything that a node
 // with its gateway registers.
 func TestMetricsDocument(t *testing.T) {
 	s, cc := startOne(t)
@@ -243,7 +254,7 @@ func TestMetricsDocument(t *testing.T) {
 	slices.Sort(bounds)
 	table += "\n| label | values |\n| --- | --- |\n" + strings.Join(bounds, "\n") + "\n\n"
 
-	file := filepath.Join("..", "..", "..", "docs", "metrics.md")
+	file := filepath.Join("..", "..", "..", "docs", "reference", "metrics.md")
 	text, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -266,7 +277,7 @@ func TestMetricsDocument(t *testing.T) {
 	}
 	for _, name := range regexp.MustCompile(`mortise_[a-z0-9_]+`).FindAllString(before+after, -1) {
 		family := strings.TrimSuffix(strings.TrimSuffix(name, "_bucket"), "_sum")
-		if _, ok := all[name]; !ok && all[family].kind != "histogram" {
+		if _, ok := all[name]; !ok && name != "mortise_cluster" && all[family].kind != "histogram" {
 			t.Errorf("%s names %s, which does not exist", file, name)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/proto/pki"
 )
 
@@ -19,7 +20,7 @@ func must[T any](v T, err error) T {
 
 // testCA issues the certificates of all servers and clients in these tests.
 var (
-	testCA   = must(pki.NewCA("test", 24*time.Hour))
+	testCA   = must(certauth.NewCA("test", 24*time.Hour))
 	nodePair = must(testCA.IssueNode("n1", []string{"127.0.0.1"}, 24*time.Hour))
 )
 

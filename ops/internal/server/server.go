@@ -8,24 +8,31 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"net/http"
+	"os"
 	"path/filepath"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+
 	"github.com/mortise-lock/mortise/gateway"
-	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/node/host"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/internal/gctuner"
+	"github.com/mortise-lock/mortise/ops/internal/loopback"
+	"github.com/mortise-lock/mortise/ops/internal/memory"
 	"github.com/mortise-lock/mortise/ops/internal/servertls"
-	"github.com/mortise-lock/mortise/proto/connlimit"
+	"github.com/mortise-lock/mortise/placement/observe/monitor"
+	"github.com/mortise-lock/mortise/placement/observe/scrape"
+	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/sdk/redislock"
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
 )
 
 // Server is a running node, gateway or both.
@@ -39,8 +46,11 @@ type Server struct {
 	served  chan error // results of the serving goroutines
 	running int
 	watcher *watcher
+	memory  *memory.Monitor
+	cpu     cpuMeter
 	// registry backs /metrics.
 	registry *prometheus.Registry
+	monitor  *monitor.Monitor
 	logTail  logTail
 }
 
@@ -51,11 +61,15 @@ func Start(c *config.Loaded, version string, log *slog.Logger) (*Server, error) 
 	s := &Server{fatal: make(chan error, 1), served: make(chan error, 3), registry: reg}
 	s.log = slog.New(teeHandler{log.Handler(), slog.NewTextHandler(&s.logTail, nil)})
 	reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	s.watcher = newWatcher(s.log, reg)
+	s.log.Info("starting mortise", "version", version, "mode", c.Mode, "name", c.Name, "pid", os.Getpid())
+	s.watcher, s.cpu.at = newWatcher(s.log, reg), time.Now()
 	deadline := time.Now().Add(busyTimeout)
 	if err := awaitPorts(c, deadline); err != nil {
 		return nil, err
 	}
+	limit, source := memory.Limit(c.MemoryLimitMiB, s.log)
+	s.log.Info("memory limit", "mib", limit>>20, "source", source)
+	s.memory = memory.Start(limit, s.log, reg)
 	if err := s.start(c, version, reg, deadline); err != nil {
 		s.abandon()
 		return nil, err
@@ -105,7 +119,7 @@ func awaitPorts(c *config.Loaded, deadline time.Time) error {
 	}
 	for _, p := range ports {
 		for p.address != "" {
-			err := tryPort(p.address, p.udp)
+			err := loopback.Check(p.address, p.udp)
 			if err == nil {
 				break
 			}
@@ -116,22 +130,6 @@ func awaitPorts(c *config.Loaded, deadline time.Time) error {
 		}
 	}
 	return nil
-}
-
-func tryPort(address string, udp bool) error {
-	l, err := net.Listen("tcp", address)
-	if err != nil {
-		return err
-	}
-	defer l.Close()
-	if !udp {
-		return nil
-	}
-	u, err := net.ListenPacket("udp", address)
-	if err != nil {
-		return err
-	}
-	return u.Close()
 }
 
 // openNode opens the node, retrying until deadline while its data directory is locked.
@@ -156,27 +154,31 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		return err
 	}
 	keys := s.openKeys(c)
+	s.monitor = monitor.New(monitor.Config{
+		Server: c.Name, HasShards: c.Mode == config.ModeNode, Logger: s.log, Registry: reg,
+	})
+	memoryLimit := cmp.Or(int64(s.memory.Status().LimitBytes), math.MaxInt64)
 	g := gateway.Config{
 		TLS: certs.ClientListener(), NodeTLS: certs.PeerDialer(),
 		ClusterKeys: keys, Seeds: c.Gateway.Seeds, Name: c.Name, Region: c.Region,
 		Listen: c.Gateway.GRPC, HTTPListen: c.Gateway.HTTP, Logger: s.log.With("part", "gateway"), Registry: reg,
-		Limits: core.Limits{
-			Streams: c.Limits.Streams, StreamOps: c.Limits.StreamOps, Calls: c.Limits.Calls,
-			UnarySessions: c.Limits.UnarySessions, Ops: c.Limits.Ops,
-		},
-		AddressShare: c.Limits.AddressShare, Superusers: c.Auth.Superusers,
+		Limits: gatewayLimits(c, memoryLimit), OutOfMemory: s.memory.Critical, FreeMemory: s.memory.Free,
+		Superusers: c.Auth.Superusers, Monitor: s.monitor,
 	}
-	conns, err := readConnLimits()
+	conns, err := readConnLimits(memoryLimit)
 	if err != nil {
 		return err
 	}
 	hosts := append([]string{c.Gateway.HTTP, c.Gateway.HTTPAdvertise, c.MetricsListen, c.PprofListen}, c.HTTPHosts...)
 	g.MaxConns, g.MaxHTTPConns, g.HTTPHosts = conns.grpc, conns.http, hosts
-	g.BufferBytes = bufferBytes(c.Limits.BufferMiB)
+	g.BufferBytes = bufferBytes(c.Limits.BufferMiB, memoryLimit)
 	limiter := func(name string, maxConns int) *connlimit.Limiter {
-		return connlimit.New(connlimit.Config{
+		l := connlimit.New(connlimit.Config{
 			Name: name, MaxConns: maxConns, BufferBytes: g.BufferBytes, Logger: s.log, Registry: reg,
+			FreeMemory: g.FreeMemory,
 		})
+		go s.monitor.Watch(s.watcher.ctx, l.SampleResources)
+		return l
 	}
 	if c.DataDir != "" {
 		g.MapPath = filepath.Join(c.DataDir, "gateway-map")
@@ -194,8 +196,10 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 				}
 				return ""
 			},
-			ClusterKeys: keys, TokenFloor: c.TokenFloor, Version: version, Logger: s.log.With("part", "node"),
-			Registry: reg, Certificates: certs.Certificates, OnPolicy: certs.SetPolicy,
+			ClusterKeys: keys, Version: version, Logger: s.log.With("part", "node"),
+			Registry: reg, Certificates: certs.Certificates, OnPolicy: certs.SetPolicy, Monitor: s.monitor,
+			Memory:     s.memory.Status,
+			LeaseFile:  c.LeasePath,
 			DebugFiles: func() map[string][]byte { return s.debugFiles(c) },
 			OnFatal: func(err error) {
 				select {
@@ -203,10 +207,14 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 				default:
 				}
 			}}
+		h.Process = s.processStatus
 		h.PeerLimiter, h.GossipLimiter = limiter("internal", conns.unverified), limiter("gossip", conns.unverified)
 		if c.Gateway.Enabled {
 			h.GatewayAddress, h.HTTPAddress = cmp.Or(c.Gateway.Advertise, c.Gateway.GRPC),
 				cmp.Or(c.Gateway.HTTPAdvertise, c.Gateway.HTTP)
+		}
+		if err := applyTestLimits(&h); err != nil {
+			return err
 		}
 		if s.node, err = openNode(h, deadline); err != nil {
 			return err
@@ -214,6 +222,9 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		g.Seeds, g.Local = []string{s.node.Address()}, s.node
 	} else {
 		g.OnPolicy = certs.SetPolicy
+		g.Describe = func(st *placementv1.GatewayStatus) {
+			st.Version, st.Process, st.Certificates = version, s.processStatus(), certs.Certificates()
+		}
 	}
 	if c.Gateway.Enabled {
 		if len(c.RedisClient.Primaries) > 0 {
@@ -246,7 +257,7 @@ func (s *Server) openTLS(c config.TLS) (*servertls.Source, error) {
 	if err != nil {
 		return nil, fmt.Errorf("tls: %w", err)
 	}
-	s.registry.MustRegister(certs)
+	s.registry.MustRegister(scrape.Func(certs.Export))
 	s.watcher.watch("tls", certs.Reload)
 	return certs, nil
 }
@@ -324,6 +335,7 @@ const gatewayGrace = 2 * time.Second
 // Stop shuts down gracefully: it drains the gateway's clients, transfers leaderships, and closes storage.
 func (s *Server) Stop(ctx context.Context) error {
 	defer s.watcher.stop()
+	defer s.memory.Stop()
 	var errs []error
 	if s.gateway != nil {
 		grace, cancel := context.WithTimeout(ctx, gatewayGrace)
@@ -346,6 +358,7 @@ func (s *Server) Stop(ctx context.Context) error {
 
 // abandon releases the resources of a failed Start.
 func (s *Server) abandon() {
+	s.memory.Stop()
 	s.watcher.stop()
 	_ = s.closeHTTP()
 	if s.gateway != nil && s.running > 0 {

@@ -2,10 +2,15 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/mortise-lock/mortise/proto/await"
 )
 
 // watchInterval is the time between reads of a watched file. Polling, unlike file notifications, also follows
@@ -18,6 +23,8 @@ type watcher struct {
 	stop   context.CancelFunc
 	log    *slog.Logger
 	failed *prometheus.GaugeVec
+	// lastErrors maps each setting whose files are invalid to the error text.
+	lastErrors sync.Map
 }
 
 func newWatcher(log *slog.Logger, reg prometheus.Registerer) *watcher {
@@ -35,12 +42,7 @@ func newWatcher(log *slog.Logger, reg prometheus.Registerer) *watcher {
 func (w *watcher) watch(setting string, reload func() (changed bool, err error)) {
 	failed := w.failed.WithLabelValues(setting)
 	go func() {
-		for lastError := ""; ; {
-			select {
-			case <-w.ctx.Done():
-				return
-			case <-time.After(watchInterval):
-			}
+		for lastError := ""; await.Sleep(w.ctx, watchInterval); {
 			changed, err := reload()
 			switch {
 			case err == nil:
@@ -49,11 +51,22 @@ func (w *watcher) watch(setting string, reload func() (changed bool, err error))
 				}
 				lastError = ""
 				failed.Set(0)
+				w.lastErrors.Delete(setting)
 			case err.Error() != lastError:
 				lastError = err.Error()
 				failed.Set(1)
+				w.lastErrors.Store(setting, lastError)
 				w.log.Error("files were not reloaded; keeping the last valid version", "setting", setting, "error", err)
 			}
 		}
 	}()
+}
+
+// errors returns the current error of each setting whose files are invalid.
+func (w *watcher) errors() (all []string) {
+	for setting, text := range w.lastErrors.Range {
+		all = append(all, fmt.Sprint(setting, ": ", text))
+	}
+	slices.Sort(all)
+	return all
 }

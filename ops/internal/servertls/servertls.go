@@ -23,10 +23,11 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/policy"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
+
+	"github.com/mortise-lock/mortise/placement/observe/scrape"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // Source holds the last valid version of a server's Files. It is safe for concurrent use. A nil Source stands for
@@ -218,24 +219,14 @@ func (s *Source) Certificates() []*placementv1.Certificate {
 	}
 }
 
-var (
-	expiryDesc = prometheus.NewDesc("mortise_tls_expiry_timestamp_seconds",
-		"Unix time at which the first certificate in the loaded version of a file expires.", []string{"file"}, nil)
-	lifetimeDesc = prometheus.NewDesc("mortise_tls_lifetime_seconds",
-		"Validity period of the certificate in a file that expires first.", []string{"file"}, nil)
-)
-
-// Describe implements prometheus.Collector.
-func (s *Source) Describe(ch chan<- *prometheus.Desc) {
-	ch <- expiryDesc
-	ch <- lifetimeDesc
-}
-
-// Collect implements prometheus.Collector.
-func (s *Source) Collect(ch chan<- prometheus.Metric) {
+// Export is a scrape.Func.
+func (s *Source) Export(m scrape.Metrics) {
+	expiry := m.Labeled("mortise_tls_expiry_timestamp_seconds",
+		"Unix time at which the first certificate in the loaded version of a file expires.", "file")
+	lifetime := m.Labeled("mortise_tls_lifetime_seconds",
+		"Validity period of the certificate in a file that expires first.", "file")
 	for _, c := range s.Certificates() {
-		start, end := float64(c.NotBeforeUnixMs/1000), float64(c.NotAfterUnixMs/1000)
-		ch <- prometheus.MustNewConstMetric(expiryDesc, prometheus.GaugeValue, end, c.File)
-		ch <- prometheus.MustNewConstMetric(lifetimeDesc, prometheus.GaugeValue, end-start, c.File)
+		expiry(c.NotAfterUnixMs/1000, c.File)
+		lifetime(c.NotAfterUnixMs/1000-c.NotBeforeUnixMs/1000, c.File)
 	}
 }

@@ -17,11 +17,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/policy"
-	"github.com/mortise-lock/mortise/proto/connlimit"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/mortise-lock/mortise/ops/internal/certauth"
+	"github.com/mortise-lock/mortise/placement/observe/scrape"
+	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/pki"
-	"github.com/prometheus/client_golang/prometheus"
 )
 
 func must[T any](v T, err error) T {
@@ -31,14 +34,14 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-func newCA(name string) *pki.CA { return must(pki.NewCA(name, 100*time.Hour)) }
+func newCA(name string) *certauth.CA { return must(certauth.NewCA(name, 100*time.Hour)) }
 
-func nodeOf(ca *pki.CA, validity time.Duration) pki.Pair {
+func nodeOf(ca *certauth.CA, validity time.Duration) pki.Pair {
 	return must(ca.IssueNode("n", []string{"127.0.0.1"}, validity))
 }
 
 // customNode returns a modified node certificate, such as another issuer might create.
-func customNode(ca *pki.CA, modify func(*x509.Certificate)) pki.Pair {
+func customNode(ca *certauth.CA, modify func(*x509.Certificate)) pki.Pair {
 	pair := nodeOf(ca, time.Hour)
 	leaf, parent := must(pair.TLS()).Leaf, must(ca.TLS())
 	modify(leaf)
@@ -59,7 +62,7 @@ func write(t *testing.T, f Files, pair pki.Pair, peerCAs, clientCAs []byte) {
 	}
 }
 
-func open(t *testing.T, ca *pki.CA, clientCAs []byte) *Source {
+func open(t *testing.T, ca *certauth.CA, clientCAs []byte) *Source {
 	in := func(dir string) Files {
 		return Files{filepath.Join(dir, "crt"), filepath.Join(dir, "key"), filepath.Join(dir, "ca"),
 			filepath.Join(dir, "client-ca"), []string{pki.PeerName, spiffeID}}
@@ -183,7 +186,7 @@ func TestInvalidFilesKeepLastVersion(t *testing.T) {
 		t.Error("the new certificate is not served")
 	}
 	reg := prometheus.NewRegistry()
-	reg.MustRegister(s)
+	reg.MustRegister(scrape.Func(s.Export))
 	for _, m := range must(reg.Gather())[0].Metric {
 		isLeaf := m.Label[0].GetValue() == "cert_file"
 		if isLeaf != (m.Gauge.GetValue() == float64(want.NotAfter.Unix())) {

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/mortise-lock/mortise/proto/bootclock"
 )
 
 // sendTimeout bounds a write to the guard process. A write blocks only if the guard has been suspended for so
@@ -19,7 +19,7 @@ const sendTimeout = time.Second
 
 // schedule is the supervisor's message to the guard. The first one starts the command.
 type schedule struct {
-	KillAt time.Duration // on the clock of bootTime
+	KillAt time.Duration // on the clock of package bootclock, which all processes share
 	Grace  time.Duration
 	// Command is the path followed by argv, in the first message only. It is not passed as arguments to the
 	// guard, because `pkill -f` aimed at the command would then match the guard too. It is bytes because JSON
@@ -61,7 +61,7 @@ func runGuard(conn *os.File) {
 	schedules := receive[schedule](conn)
 	report := func(s jobState) { _ = json.NewEncoder(conn).Encode(s) } // a dead supervisor is detected on read
 	current, ok := <-schedules
-	if !ok || bootTime() >= current.KillAt {
+	if !ok || bootclock.Now() >= current.KillAt {
 		report(jobState{Expired: true, Done: true, Status: syscall.WaitStatus(syscall.SIGKILL)})
 		return
 	}
@@ -85,7 +85,7 @@ func runGuard(conn *os.File) {
 	for state := (jobState{PID: pid}); ; {
 		j.track()
 		state.Done = !reap(&state) && (hasSubreaper || !j.running())
-		wait := min(pollInterval, current.KillAt-bootTime())
+		wait := min(pollInterval, current.KillAt-bootclock.Now())
 		if state.Expired = state.Expired || wait <= 0; state.Expired {
 			j.kill()
 			wait = pollInterval
@@ -111,7 +111,7 @@ func runGuard(conn *os.File) {
 				break
 			}
 			schedules = nil
-			current.KillAt = min(current.KillAt, bootTime()+current.Grace)
+			current.KillAt = min(current.KillAt, bootclock.Now()+current.Grace)
 			j.terminate()
 		}
 	}
@@ -172,7 +172,7 @@ func (g *guard) schedule(killAt time.Time, grace time.Duration) {
 	if g.command == nil {
 		_ = g.conn.SetWriteDeadline(time.Now().Add(sendTimeout))
 	}
-	message := schedule{bootTime() + time.Until(killAt), grace, g.command}
+	message := schedule{bootclock.Now() + time.Until(killAt), grace, g.command}
 	_ = json.NewEncoder(g.conn).Encode(message) // a dead guard is detected when g.states closes
 	g.command = nil
 }
@@ -184,13 +184,4 @@ func (g *guard) stop() {
 	g.conn.Close()
 	for range g.states { // unblock the decoder
 	}
-}
-
-// bootTime reads a system-wide monotonic clock, so the supervisor and the guard can exchange its values.
-func bootTime() time.Duration {
-	var ts unix.Timespec
-	if err := unix.ClockGettime(bootClock, &ts); err != nil {
-		panic("supervise: this system has no monotonic clock: " + err.Error())
-	}
-	return time.Duration(ts.Nano())
 }

@@ -89,14 +89,14 @@ func TestDiesWithItsSupervisor(t *testing.T) {
 
 // The guard enforces the deadline while the supervisor's process group is stopped.
 func TestSupervisorStopped(t *testing.T) {
-	supervisor, pid := orphan(t, "3s")
+	supervisor, pid := orphan(t, "8s") // the lease also covers the start of all processes
 	stopped := time.Now()
 	if err := syscall.Kill(-supervisor.Pid, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	await(t, "the job to exit", func() bool { return !alive(pid) })
-	if took := time.Since(stopped); *long && took > 3*time.Second {
-		t.Errorf("the job ran for %v with a lease of 3s", took)
+	if took := time.Since(stopped); *long && took > 8*time.Second {
+		t.Errorf("the job ran for %v with a lease of 8s", took)
 	}
 }
 

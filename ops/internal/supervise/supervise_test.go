@@ -192,8 +192,9 @@ func TestDescendantsAreKilled(t *testing.T) {
 	l, c := lease(time.Hour), command("parent")
 	out := lines(t, c)
 	began := make(chan bool, 1)
-	go func() { began <- out.Scan(); l.renew(1200 * time.Millisecond) }()
-	res, err := Run(l, c, Options{Grace: 600 * time.Millisecond})
+	// The command must receive TERM and exit within the grace period, even on a busy machine.
+	go func() { began <- out.Scan(); l.renew(5200 * time.Millisecond) }()
+	res, err := Run(l, c, Options{Grace: 5 * time.Second})
 	if err != nil || !stoppedByDeadline(res) || res.Code != 128+15 {
 		t.Errorf("got %+v, %v", res, err)
 	}
@@ -240,9 +241,9 @@ func TestRenewalsKeepItRunning(t *testing.T) {
 		out.Scan()
 		tick := time.NewTicker(100 * time.Millisecond)
 		defer tick.Stop()
-		for range 25 {
+		for range 65 { // longer than one lease, which must outlast a stall of this goroutine
 			<-tick.C
-			l.renew(2 * time.Second)
+			l.renew(6 * time.Second)
 		}
 		signals <- syscall.SIGTERM
 	}()

@@ -7,11 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const (
-	// bootClock keeps running while the host is suspended.
-	bootClock    = unix.CLOCK_MONOTONIC_RAW
-	hasSubreaper = false
-)
+const hasSubreaper = false
 
 func setSubreaper(bool) error { return nil }
 

@@ -11,11 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const (
-	// bootClock keeps running while the host is suspended.
-	bootClock    = unix.CLOCK_BOOTTIME
-	hasSubreaper = true
-)
+const hasSubreaper = true
 
 // setSubreaper controls whether this process becomes the parent of its orphaned descendants.
 func setSubreaper(on bool) error {

@@ -19,7 +19,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/mortise-lock/mortise/gateway/console"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
@@ -118,7 +118,7 @@ func start(t *testing.T) *fixture {
 	// These holds expire.
 	locks := lockv1.NewLockServiceClient(c.Dial(c.GRPC))
 	for _, name := range []string{"ledger/crashed", "tenant/crashed"} {
-		req := &lockv1.OpenSessionRequest{Client: "crasher", TtlMs: new(uint64(3000))}
+		req := &lockv1.OpenSessionRequest{Client: "crasher", TtlMs: new(uint64(6000))}
 		s, err := locks.OpenSession(t.Context(), req)
 		check(t, err)
 		_, err = locks.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: s.SessionId, Name: name})
@@ -152,7 +152,7 @@ func (f *fixture) pages() (pages []string) {
 	_, query, _ := strings.Cut(f.releasePage(), "?")
 	for _, route := range console.Routes() {
 		page, ok := strings.CutPrefix(strings.TrimSuffix(route, "{$}"), "GET "+console.Prefix)
-		if ok && page != "static/" && page != "sign-in" {
+		if ok && page != "static/" && page != "docs/" && page != "sign-in" {
 			pages = append(pages, page+"?"+query)
 		}
 	}
@@ -324,6 +324,10 @@ func (f *fixture) testLiveData(t *testing.T) {
 	f.open(t, "sessions")
 	f.awaitText(t, "#sessions", "worker-7", hostileClient)
 	f.checkInert(t)
+	f.open(t, lockPage(hostileName))
+	f.click(t, `a[href^="/ui/sessions?id="]`)
+	f.awaitText(t, "#session", "worker-7", hostileName, "holds")
+	f.checkInert(t)
 
 	_, err := f.cluster.Placement().StartMigration(t.Context(), &placementv1.StartMigrationRequest{
 		Kind:  &placementv1.StartMigrationRequest_Split{Split: &placementv1.SplitShard{Shard: 1}},
@@ -332,11 +336,13 @@ func (f *fixture) testLiveData(t *testing.T) {
 	check(t, err)
 	f.open(t, "topology")
 	for _, s := range f.cluster.Servers {
-		f.awaitText(t, fmt.Sprintf("[data-node=%s]", s.Name), "live", s.Listen)
+		f.awaitText(t, fmt.Sprintf("[data-node=%s]", s.Name), "up", s.Listen, "CPU", "MiB")
 	}
 	f.awaitText(t, "#pins", "in place")
 	f.awaitText(t, "#events", hostileReason)
 	f.checkInert(t)
+	f.click(t, `a[href="/ui/links"]`)
+	f.awaitText(t, "#links", "n3", " ms")
 	f.click(t, `a[href="/ui/shards"]`)
 	f.awaitText(t, "#shards", "placement map", "healthy")
 	f.click(t, `a[href="/ui/plan"]`)

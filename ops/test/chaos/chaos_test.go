@@ -68,6 +68,9 @@ func newWorld(t *testing.T, seed uint64) *world {
 	w.startServers()
 	w.clientHosts = []*host{w.net.addHost("c1"), w.net.addHost("c2")}
 	w.waitAvailable(30 * time.Second)
+	if out, err := w.cli(w.servers[0].GRPC, "shard", "balance", "set", "--replace-after", "10s", "--yes"); err != nil {
+		t.Fatal(err, out)
+	}
 	l, err := net.Listen("unix", w.store)
 	if err != nil {
 		t.Fatal(err)
@@ -86,8 +89,8 @@ func (w *world) waitAvailable(within time.Duration) {
 			if err != nil {
 				return err
 			}
-			if st.NodesDown > 0 || st.Leaderless > 0 {
-				return fmt.Errorf("%s reports: %s", s.Name, st.Health)
+			if len(st.NodesDown) > 0 || len(st.ShardsWithoutLeader) > 0 {
+				return fmt.Errorf("%s reports: %s", s.Name, st.Summary)
 			}
 		}
 		return nil
@@ -209,6 +212,27 @@ func TestChaos(t *testing.T) {
 		return err
 	})
 	w.checkHistory()
+	w.checkRepairs()
+}
+
+// checkRepairs requires that every shard has all its replicas again, and that a long run has exercised each repair.
+func (w *world) checkRepairs() {
+	cluster.Eventually(w.t, 2*time.Minute, "a healthy cluster", func() error {
+		if out, err := w.cli(w.servers[0].GRPC, "cluster", "status", "--wait", "5s"); err != nil {
+			return fmt.Errorf("%w: %s", err, out)
+		}
+		return nil
+	})
+	for _, r := range []struct{ what, pattern string }{
+		{"relayed links", "relaying through another node"},
+		{"impaired nodes", "this node is impaired"},
+		{"shards with three voters", `members changed.* voters="\[\d+ \d+ \d+\]" learners=\[\] outgoing_voters=\[\]`},
+	} {
+		n := w.countLogged(r.pattern)
+		if w.t.Logf("figure: %d %s", n, r.what); n == 0 && *duration >= 10*time.Minute && *nodes > 3 {
+			w.t.Errorf("there were no %s", r.what)
+		}
+	}
 }
 
 func pauseFor(d time.Duration) { pause(context.Background(), d) }

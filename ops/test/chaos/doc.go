@@ -2,9 +2,9 @@
 // record.
 //
 // Each node and each client host has its own network namespace. The faults are SIGKILL, SIGTERM, SIGSTOP,
-// one-way and two-way partitions, full disks, CPU starvation and leadership transfers. Clients timestamp
-// their events (package history) with the machine's monotonic clock, and package checker verifies the merged
-// history.
+// one-way and two-way partitions and failed links, full and nearly full disks, CPU starvation, leadership transfers,
+// and the loss of two nodes for long enough to shrink the shards. Clients timestamp their events (package history)
+// with the machine's monotonic clock, and package checker verifies the merged history.
 //
 //	go test ./ops/test/chaos -v -timeout 0 -args -seed 0 -duration 1h -tls
 //

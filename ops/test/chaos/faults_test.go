@@ -20,6 +20,18 @@ type fault struct {
 
 func pick[T any](w *world, of []T) T { return of[w.rng.IntN(len(of))] }
 
+// longFaults has the longest duration of the groups whose faults must last until the cluster has adapted. They run in
+// addition to the others.
+var longFaults = map[string]time.Duration{"link": 20 * time.Second, "space": 20 * time.Second, "size": time.Minute}
+
+// onLink applies a fault to the link between two random nodes.
+func onLink(f func(a, b *host) func()) func(w *world) (func(), bool) {
+	return func(w *world) (func(), bool) {
+		order := w.rng.Perm(len(w.servers))
+		return f(w.servers[order[0]].host, w.servers[order[1]].host), true
+	}
+}
+
 // onNode applies a fault to a random node, unless that node is down.
 func onNode(f func(w *world, s *server) func()) func(w *world) (func(), bool) {
 	return func(w *world) (func(), bool) {
@@ -34,13 +46,13 @@ func onNode(f func(w *world, s *server) func()) func(w *world) (func(), bool) {
 var faults = []fault{
 	{"kill a node", "node", onNode(func(w *world, s *server) func() {
 		s.Proc.Kill()
-		return func() { w.cluster.Launch(s.Server) }
+		return func() { w.launch(s) }
 	})},
 	{"kill all nodes", "node", func(w *world) (func(), bool) {
 		for _, s := range w.servers {
 			s.Proc.Kill()
 		}
-		return func() { w.cluster.Launch(w.cluster.Servers...) }, true
+		return func() { w.launch(w.servers...) }, true
 	}},
 	{"pause a node", "node", onNode(func(w *world, s *server) func() {
 		s.Proc.Signal(syscall.SIGSTOP)
@@ -56,29 +68,39 @@ var faults = []fault{
 				w.t.Errorf("%s did not stop within 30 s of SIGTERM", s.Name)
 				p.Kill()
 			}
-			w.cluster.Launch(s.Server)
+			w.launch(s)
 		}
 	})},
 	{"unplug a node", "node", onNode(func(w *world, s *server) func() { return s.host.unplug() })},
 	{"drop packets from a node", "node", onNode(func(w *world, s *server) func() { return s.host.dropOutbound() })},
 	{"drop packets to a node", "node", onNode(func(w *world, s *server) func() { return s.host.dropInbound() })},
-	{"partition two nodes", "node", func(w *world) (func(), bool) {
-		i := w.rng.IntN(len(w.servers))
-		a, b := w.servers[i].host, w.servers[(i+1)%len(w.servers)].host
-		one := a.dropTo(b)
-		if w.rng.IntN(2) == 0 {
-			return one, true
+	{"cut a link", "link", onLink(func(a, b *host) func() {
+		one, other := a.dropTo(b), b.dropTo(a)
+		return func() { one(); other() }
+	})},
+	{"cut a link one way", "link", onLink((*host).dropTo)},
+	{"shrink the cluster", "size", func(w *world) (func(), bool) {
+		var lost []*server
+		for _, i := range w.rng.Perm(len(w.servers))[:max(0, min(2, len(w.servers)-3))] {
+			lost = append(lost, w.servers[i])
+			w.servers[i].removed = true
+			w.servers[i].Proc.Kill()
 		}
-		other := b.dropTo(a)
-		return func() { one(); other() }, true
+		return func() {
+			for _, s := range lost {
+				s.removed = false
+			}
+			w.launch(lost...)
+		}, len(lost) > 0
 	}},
+	{"nearly fill a disk", "space", onNode(func(_ *world, s *server) func() { return s.fillDisk(100 << 20) })},
 	{"fill a disk", "disk", onNode(func(w *world, s *server) func() {
-		free := s.fillDisk()
+		free := s.fillDisk(0)
 		return func() {
 			free()
 			// A node exits when it cannot write its log, so restart it as a supervisor would. If it exits
 			// later, injectFaults restarts it at the end.
-			w.cluster.Launch(s.Server)
+			w.launch(s)
 		}
 	})},
 	{"unplug clients", "clients", func(w *world) (func(), bool) { return pick(w, w.clientHosts).unplug(), true }},
@@ -136,7 +158,7 @@ var faults = []fault{
 	}},
 }
 
-// injectFaults injects random faults, at most two at a time, for the duration d. Then it heals them all.
+// injectFaults injects random faults, at most two short ones at a time, for the duration d. Then it heals them all.
 func (w *world) injectFaults(d time.Duration) {
 	type activeFault struct {
 		group string
@@ -155,7 +177,13 @@ func (w *world) injectFaults(d time.Duration) {
 	}
 	for end := time.Now().Add(d); time.Now().Before(end); <-time.After(100 * time.Millisecond) {
 		heal(false)
-		if len(open) >= 2 || w.rng.IntN(8) > 0 {
+		short := 0
+		for _, b := range open {
+			if longFaults[b.group] == 0 {
+				short++
+			}
+		}
+		if short >= 2 || w.rng.IntN(8) > 0 {
 			continue
 		}
 		f := pick(w, faults)
@@ -169,11 +197,13 @@ func (w *world) injectFaults(d time.Duration) {
 		w.faults[f.name]++
 		w.t.Logf("%s", f.name)
 		w.log.Record(history.Event{At: now(), Kind: history.Fault, Client: -1, Node: -1, Note: f.name})
-		open = append(open, activeFault{
-			f.group, time.Now().Add(time.Duration(500+w.rng.IntN(6500)) * time.Millisecond), undo,
-		})
+		lasts := time.Duration(500+w.rng.IntN(6500)) * time.Millisecond
+		if most := longFaults[f.group]; most != 0 {
+			lasts = most - time.Duration(w.rng.Int64N(int64(most/2)))
+		}
+		open = append(open, activeFault{f.group, time.Now().Add(lasts), undo})
 	}
 	heal(true)
 	pauseFor(time.Second)
-	w.cluster.Launch(w.cluster.Servers...) // restarts the nodes that exited because of a fault
+	w.launch(w.servers...) // restarts the nodes that exited because of a fault
 }

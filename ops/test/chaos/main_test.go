@@ -3,6 +3,7 @@ package chaos
 import (
 	"flag"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -16,7 +17,7 @@ var (
 	duration = flag.Duration("duration", 40*time.Second, "length of the fault injection phase")
 	tail     = flag.Duration("tail", 30*time.Second, "how long the load continues after all faults are healed")
 	seedFlag = flag.Uint64("seed", 1, "seed of the fault schedule; 0: random")
-	nodes    = flag.Int("nodes", 3, "number of nodes")
+	nodes    = flag.Int("nodes", 5, "number of nodes; the cluster shrinks only if there are more than three")
 	tlsFlag  = flag.Bool("tls", false, "use mutual TLS on all connections")
 	keep     = flag.String("keep", "", "file for the history of a failed run; empty: a temporary one")
 )
@@ -61,7 +62,7 @@ func sendDatagrams(to string) int {
 	return 0
 }
 
-// listen prints whether a datagram arrives within one second.
+// listen prints whether a datagram arrives until half a second after the end of stdin.
 func listen() int {
 	c, err := net.ListenPacket("udp", ":"+datagramPort)
 	if err != nil {
@@ -69,7 +70,8 @@ func listen() int {
 		return 1
 	}
 	fmt.Println("ready")
-	_ = c.SetReadDeadline(time.Now().Add(time.Second))
+	_, _ = io.Copy(io.Discard, os.Stdin) // the socket buffers what arrives meanwhile
+	_ = c.SetReadDeadline(time.Now().Add(500 * time.Millisecond))
 	if _, _, err := c.ReadFrom(make([]byte, 10)); err != nil {
 		fmt.Println("timeout")
 	} else {

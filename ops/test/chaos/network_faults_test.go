@@ -16,6 +16,11 @@ func TestNetworkFaults(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		in, err := l.StdinPipe()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer in.Close()
 		if err := l.Start(); err != nil {
 			t.Fatal(err)
 		}
@@ -26,6 +31,7 @@ func TestNetworkFaults(t *testing.T) {
 		if err := from.role("send", to.addr).Run(); err != nil {
 			t.Fatal(err)
 		}
+		in.Close()
 		lines.Scan()
 		_ = l.Wait()
 		return lines.Text() == "received"

@@ -5,15 +5,19 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"syscall"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // server is a node with its own host and disk.
 type server struct {
 	*cluster.Server
 	host *host
+	// removed is set while the cluster has shrunk without this node.
+	removed bool
 }
 
 // diskSize leaves more free space than the threshold below which a node rejects new locks.
@@ -42,16 +46,38 @@ func (w *world) startServers() {
 	w.cluster.Init("--shards", fmt.Sprint(lockShards))
 }
 
-// fillDisk uses up all free space on the server's disk.
-func (s *server) fillDisk() (undo func()) {
-	name := filepath.Join(filepath.Dir(s.DataDir), "filler")
-	f, err := os.Create(name)
+// launch starts those of the servers that are neither running nor removed.
+func (w *world) launch(servers ...*server) {
+	for _, s := range servers {
+		if !s.removed {
+			w.cluster.Launch(s.Server)
+		}
+	}
+}
+
+// fillDisk uses up the space on the server's disk, except for the given number of bytes.
+func (s *server) fillDisk(leave int64) (undo func()) {
+	f, err := os.CreateTemp(filepath.Dir(s.DataDir), "filler")
 	s.host.net.must(err)
+	defer f.Close()
 	for block := make([]byte, 1<<20); err == nil; {
+		var fs syscall.Statfs_t
+		if s.host.net.must(syscall.Fstatfs(int(f.Fd()), &fs)); int64(fs.Bavail)*fs.Bsize <= leave {
+			break
+		}
 		_, err = f.Write(block)
 	}
-	f.Close()
-	return func() { _ = os.Remove(name) }
+	return func() { _ = os.Remove(f.Name()) }
+}
+
+// countLogged returns the number of matches of a regular expression in the logs of all nodes.
+func (w *world) countLogged(pattern string) (n int) {
+	for _, s := range w.servers {
+		log, err := os.ReadFile(s.Proc.Log)
+		w.net.must(err)
+		n += len(regexp.MustCompile(pattern).FindAll(log, -1))
+	}
+	return n
 }
 
 // cli runs a mortise command on a client host, with a timeout of 10 s. The test process itself has no route to the
@@ -66,18 +92,17 @@ func (w *world) cli(endpoint string, args ...string) (string, error) {
 
 // status is the JSON output of `mortise cluster status`.
 type status struct {
-	Health     string `json:"health"`
-	NodesDown  int    `json:"nodes_down"`
-	Leaderless int    `json:"shards_without_leader"`
-	Holds      int64  `json:"holds"`
-	Waits      int64  `json:"waits"`
+	placementv1.Health
+	State     string `json:"state"`
+	Nodes     []any  `json:"nodes"`
+	Placement struct{ Migrations []any }
 }
 
-func (w *world) clusterStatus(endpoint string) (status, error) {
-	var s status
+func (w *world) clusterStatus(endpoint string) (*status, error) {
+	s := new(status)
 	out, err := w.cli(endpoint, "cluster", "status", "-o", "json")
 	if err != nil {
 		return s, fmt.Errorf("%w: %s", err, out)
 	}
-	return s, json.Unmarshal([]byte(out), &s)
+	return s, json.Unmarshal([]byte(out), s)
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -62,21 +63,28 @@ var conns = struct {
 	open map[connKey]*grpc.ClientConn
 }{open: map[connKey]*grpc.ClientConn{}}
 
-// Get fetches a path from an HTTP address, with a timeout of two seconds.
+// Get fetches a path from an HTTP address, with a timeout of 30 seconds. It removes the label mortise_cluster from
+// metrics, since its value differs in each run.
 func Get(addr, path string) (code int, body string, err error) {
 	return get(http.Client{}, "http://"+addr+path)
 }
 
 func get(client http.Client, url string) (code int, body string, err error) {
-	client.Timeout = 2 * time.Second
+	client.Timeout = 30 * time.Second
 	r, err := client.Get(url)
 	if err != nil {
 		return 0, "", err
 	}
 	defer r.Body.Close()
 	b, err := io.ReadAll(r.Body)
+	if strings.HasSuffix(url, "/metrics") {
+		b = clusterLabel.ReplaceAll(b, []byte("$1"))
+	}
 	return r.StatusCode, string(b), err
 }
+
+var clusterLabel = regexp.MustCompile(
+	`\{mortise_cluster="\w+"\}|(\{)mortise_cluster="\w+",|,mortise_cluster="\w+"`)
 
 // Ready returns nil if /readyz succeeds at an HTTP address. Otherwise the error includes the response body.
 func Ready(addr string) error { return readiness(Get(addr, "/readyz")) }

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/ops/internal/config"
 	"github.com/mortise-lock/mortise/ops/test/netns"
-	"github.com/mortise-lock/mortise/proto/pki"
 )
 
 // Server is a node or a standalone gateway, run by `mortise server run`.
@@ -24,6 +24,8 @@ type Server struct {
 	Binary string
 	// Descriptors, if set, is the server's `ulimit -n` from the next Launch on.
 	Descriptors int
+	// Cgroup, if set, is the directory of the cgroup in which it starts.
+	Cgroup string
 	// Env is added to its environment.
 	Env []string
 	// Proc is the latest process. It is nil before the first Launch, even if `mortise dev` started the server.
@@ -47,7 +49,7 @@ type Cluster struct {
 	// StartTimeout is how long WaitReady waits for one server.
 	StartTimeout time.Duration
 	// CA issues the certificates of a secure cluster. It is nil for plaintext.
-	CA *pki.CA
+	CA *certauth.CA
 
 	gossipAddrs []string
 }
@@ -116,8 +118,11 @@ func (c *Cluster) Launch(servers ...*Server) {
 		if s.Descriptors > 0 {
 			args = append([]string{"sh", "-ec", `ulimit -n "$0"; exec "$@"`, fmt.Sprint(s.Descriptors)}, args...)
 		}
+		if s.Cgroup != "" {
+			args = append([]string{"sh", "-ec", `echo $$ >"$0/cgroup.procs"; exec "$@"`, s.Cgroup}, args...)
+		}
 		cmd := s.namespace.Command(args[0], args[1:]...)
-		cmd.Env = append(cmd.Environ(), s.Env...)
+		cmd.Env = append(append(cmd.Environ(), "XDG_STATE_HOME="+c.Dir), s.Env...) // clusters can reuse addresses
 		// Use Spawn, which registers no test cleanup. Cleanups run in reverse order, so that of StartProcess
 		// would kill a restarted server before the test's clients have closed.
 		p, err := Spawn(s.Name, filepath.Join(filepath.Dir(s.ConfigFile), "log"), cmd)
@@ -170,7 +175,7 @@ func (c *Cluster) Kill(servers ...*Server) {
 func (c *Cluster) WaitExited(servers ...*Server) {
 	c.T.Helper()
 	for _, s := range servers {
-		Eventually(c.T, 10*time.Second, s.Name+" to exit", func() error {
+		Eventually(c.T, 30*time.Second, s.Name+" to exit", func() error {
 			if Alive(s.PID()) || s.Proc != nil && s.Proc.Running() {
 				return fmt.Errorf("pid %d is still running", s.PID())
 			}

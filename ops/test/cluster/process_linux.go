@@ -34,6 +34,12 @@ func Main(m *testing.M) {
 			panic(fmt.Sprintf("building ops/mortise: %v\n%s", err, out))
 		}
 	}
+	// Keep the lease files of `mortise dev` and of other servers without a Cluster out of the home directory.
+	state, err := os.MkdirTemp("", "mortise-state-")
+	if err := errors.Join(err, os.Setenv("XDG_STATE_HOME", state)); err != nil {
+		panic(err)
+	}
+	defer os.RemoveAll(state)
 	m.Run()
 }
 

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/proto/pki"
+	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/sdk/redislock"
 	"github.com/redis/go-redis/v9"
 )
@@ -134,7 +134,7 @@ func StartSentinelGroup(t *testing.T) *SentinelGroup {
 
 	g.Config = redislock.Config{
 		Primaries: []string{"a", "b"}, Sentinels: []string{g.sentinel.Addr}, DB: 3, TLS: clientTLS,
-		Username: "locks", Password: "locks-secret", SentinelPassword: "admin-secret", Timeout: 2 * time.Second,
+		Username: "locks", Password: "locks-secret", SentinelPassword: "admin-secret", Timeout: 5 * time.Second,
 	}
 	g.ServerConfig = fmt.Sprintf(redisSection, g.sentinel.Addr, writeFile(t, dir, "password", "locks-secret\n"),
 		writeFile(t, dir, "sentinel-password", "admin-secret\n"), pemFile)
@@ -174,7 +174,7 @@ func redisCredentials(t *testing.T) (string, *tls.Config) {
 			t.Fatal(err)
 		}
 	}
-	ca, err := pki.NewCA("Redis test CA", CertValidity)
+	ca, err := certauth.NewCA("Redis test CA", CertValidity)
 	check(err)
 	pair, err := ca.IssueNode("redis", []string{"127.0.0.1"}, CertValidity)
 	check(err)

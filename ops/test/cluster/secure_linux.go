@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/proto/pki"
 	"github.com/mortise-lock/mortise/proto/rpc"
 	mortise "github.com/mortise-lock/mortise/sdk"
@@ -26,7 +27,7 @@ func NewSecure(t *testing.T) *Cluster {
 	t.Helper()
 	c := New(t)
 	var err error
-	c.CA, err = pki.NewCA("test CA", 10*CertValidity)
+	c.CA, err = certauth.NewCA("test CA", 10*CertValidity)
 	c.must(err)
 	c.must(pki.WriteFile(c.CAFile(), c.CA.Cert, 0o600))
 	return c

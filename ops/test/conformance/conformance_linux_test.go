@@ -27,12 +27,14 @@ type world struct {
 	gateway *cluster.Server   // standalone, to be killed
 	locks   lockv1.LockServiceClient
 	log     *history.Log // of the correct SDKs
+	env     []string     // the clients' TLS settings
 }
 
 var healthyLink = wan.Link{Delay: 5 * time.Millisecond}
 
 // newWorld returns a world without nodes, whose network has the given numbers of hosts per namespace.
-func newWorld(t *testing.T, hosts ...int) *world {
+func newWorld(c *cluster.Cluster, hosts ...int) *world {
+	t := c.T
 	net, err := wan.New(hosts...)
 	if err != nil {
 		t.Fatal(err)
@@ -48,19 +50,25 @@ func newWorld(t *testing.T, hosts ...int) *world {
 		t.Logf("the emulated network delivered packets up to %v late", lag.Round(time.Millisecond))
 		net.Close()
 	})
-	return &world{Cluster: cluster.New(t), net: net, log: &history.Log{}}
+	return &world{Cluster: c, net: net, log: &history.Log{}}
 }
 
 func (w *world) start(specs []cluster.NodeSpec, initFlags ...string) {
-	w.Launch(w.AddNodes(specs...)...)
+	w.AddNodes(specs...)
+	for _, n := range specs {
+		if w.CA != nil {
+			w.IssueNode(n.Name, n.IP, hostName)
+		}
+	}
+	w.Launch(w.Servers...)
 	w.Init(initFlags...)
 	w.WaitReady(w.Servers...)
-	w.locks = lockv1.NewLockServiceClient(w.Dial(w.GRPC))
+	w.locks, w.env = lockv1.NewLockServiceClient(w.Dial(w.GRPC)), w.ClientEnv("client")
 }
 
 // startRegions starts three nodes in each of the regions "eu" and "us". All names start in "eu".
-func startRegions(t *testing.T, shardsPerRegion int) *world {
-	w := newWorld(t, 3, 3)
+func startRegions(c *cluster.Cluster, shardsPerRegion int) *world {
+	w := newWorld(c, 3, 3)
 	w.healthy = healthyLink
 	w.setLink(w.healthy)
 	var specs []cluster.NodeSpec
@@ -124,8 +132,12 @@ type subject struct {
 func (w *world) startSubject(l language, log *history.Log, onlyFault string) *subject {
 	s := &subject{language: l, w: w, log: log, onlyFault: onlyFault}
 	s.proxy = startProxy(w.T, s.addresses(w.gateway, w.eu[0], w.eu[1]))
-	s.holder = startProcess(w.T, l, l.name+"-holder", ttl, log, s.proxy.endpoints)
-	s.rival = startProcess(w.T, l, l.name+"-rival", ttl, log, s.addresses(w.us...))
+	if onlyFault == "" { // the holder must use the standalone gateway until that is killed
+		s.proxy.set(condition{down: true}, s.addresses(w.eu...)...)
+	}
+	s.holder = startProcess(w.T, l, l.name+"-holder", ttl, log, s.proxy.endpoints, w.env...)
+	s.rival = startProcess(w.T, l, l.name+"-rival", ttl, log, s.addresses(w.us...), w.env...)
+	s.rival.await(w.T, s.rival.started, "the start")
 	return s
 }
 
@@ -145,7 +157,7 @@ func (s *subject) contend(rng *rand.Rand, stop <-chan struct{}) {
 		{Name: "mixed/mutex"}, {Name: "moving/mutex"}, {Name: "mixed/rw"}, {Name: "mixed/rw", Mode: "shared"},
 		{Name: "moving/pool", Mode: "counted", Limit: 2},
 	}
-	for !isClosed(stop, time.Duration(rng.IntN(80))*time.Millisecond) {
+	for !isClosed(stop, time.Duration(rng.IntN(60*len(languages)))*time.Millisecond) {
 		c := commands[rng.IntN(len(commands))]
 		c.TimeoutMS = 1 + rng.Int64N(300)
 		a := s.holder.start(c)
@@ -204,11 +216,12 @@ func (w *world) inject(f fault, subjects []*subject) {
 
 // TestConformance drives all SDKs through the same faults. The scenarios assert liveness, and leave safety to the
 // checker, which must accept the joint history of the SDKs and reject that of each mutant.
+//
+// It is not parallel to the other tests, because their load could exhaust its short leases.
 func TestConformance(t *testing.T) {
 	netns.SkipUnlessRoot(t)
 	install(t)
-	t.Parallel()
-	w := startRegions(t, 2)
+	w := startRegions(cluster.NewSecure(t), 2)
 	w.pin("us/")
 	w.gateway = w.StartGateway("gateway", cluster.FreeAddr(t))
 	var correct, broken []*subject
@@ -245,8 +258,8 @@ func TestConformance(t *testing.T) {
 	for _, v := range checker.Check(events, checker.Options{Stats: &stats}) {
 		t.Error(v)
 	}
-	t.Logf("figure: 3 SDKs, %d faults: %d events, %d grants, %d describes", len(faults), len(events), stats.Grants,
-		stats.Describes)
+	t.Logf("figure: %d clients, %d faults: %d events, %d grants, %d describes", len(correct), len(faults), len(events),
+		stats.Grants, stats.Describes)
 	for _, s := range correct {
 		if !slices.ContainsFunc(events, func(e history.Event) bool {
 			return e.Kind == history.BeliefBegins && e.Client == s.holder.index && e.Mode == history.Counted

@@ -1,22 +1,33 @@
-// Package conformance tests the Go, Python and TypeScript SDKs as real processes. TestConformance injects faults and
-// passes the history to package checker. TestLinks requires that the SDKs keep their locks while one network link
-// drops all packets. TestSDKs runs each SDK's own tests and the program of its guide.
-// TestRenewals checks that the cost of renewals does not depend on the number of locks.
+// Package conformance tests the SDKs as real processes.
+//
+//   - TestConformance injects faults of the cluster, and passes the history to package checker.
+//   - TestNetwork has the faults of DNS and of a client's links, cancellation, shutdown and a disaster recovery.
+//   - TestLinks requires that the SDKs keep their locks while one link between nodes drops all packets.
+//   - TestRenewals checks that the cost of renewals does not depend on the number of locks.
+//   - TestFleetOfClients holds 200,000 locks through a node restart.
+//   - TestSDKs runs the own tests and the guides of the Python and TypeScript SDKs, and TestPackages their linters.
+//
+// TestConformance, TestNetwork and TestSDKs use TLS. TestLinks and TestRenewals read the traffic, and do not.
 //
 // # Drivers
 //
-// A driver is a program that wraps one client. Its arguments are the client name, the TTL in milliseconds, and the
-// host:port of each gateway. It reads commands from stdin and writes events to stdout, as lines of JSON, and closes the
-// client at the end of the input. Acquires run concurrently.
+// A driver is a program that wraps one client. Its arguments are the client name and the TTL in milliseconds; all other
+// settings come from the SDK's environment variables. It reads commands from stdin and writes events to stdout, as
+// lines of JSON. Its first event is {"event":"started"}. At the end of the input it closes the client, without
+// releasing anything itself, and exits. Acquires run concurrently.
 //
-//	{"id":1,"op":"acquire","name":"job","mode":"counted","limit":2,"timeout_ms":500,"signal":false}
+//	{"id":1,"op":"acquire","name":"job","mode":"counted","limit":2,"timeout_ms":500,"try":false,"signal":false}
 //	{"id":1,"op":"release"}
 //
-// Every event has "id", "event", and "at_us", which is CLOCK_MONOTONIC in microseconds. A non-empty "error" fails the
-// test. An acquire yields either the first of these events, or the other three in order:
+// With "try" the acquire does not queue, and "max_hold_ms" limits its hold. A release that precedes the grant cancels
+// the acquire, if the SDK can do that.
 //
-//	abandoned  The acquire was not granted within timeout_ms.
+// The other events have "id", "event", and "at_us", which is CLOCK_MONOTONIC in microseconds. A non-empty "error" fails
+// the test. An acquire yields either the first of these events, or the others in order:
+//
+//	abandoned  The acquire was cancelled, or not granted within timeout_ms.
 //	granted    The acquire returned "token".
+//	suspect    The SDK warned of late renewals. This occurs any number of times.
 //	ended      The client stopped acting as holder, after a loss or the release command. With "signal", at_us is the
 //	           time of that notification. Otherwise the driver checks the grant's validity every 10 ms, and at_us is
 //	           the time before the last check that succeeded.

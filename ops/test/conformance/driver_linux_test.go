@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -20,29 +22,34 @@ type goDriver struct {
 	mu     sync.Mutex // serializes writes to stdout
 }
 
-func runGoDriver(name, ttlMS string, endpoints []string) error {
+func runGoDriver(name, ttlMS string) error {
 	ms, err := strconv.Atoi(ttlMS)
 	if err != nil {
 		return err
 	}
-	d := &goDriver{}
-	d.client, err = mortise.Open(context.Background(), mortise.Config{
-		Endpoints: endpoints, ClientName: name, SessionTTL: time.Duration(ms) * time.Millisecond,
-	})
+	cfg, err := mortise.ConfigFromEnv()
 	if err != nil {
 		return err
 	}
-	stops := map[uint64]chan struct{}{}
+	cfg.ClientName, cfg.SessionTTL = name, time.Duration(ms)*time.Millisecond
+	d := &goDriver{}
+	d.emit(command{}, event{Event: "started"})
+	if d.client, err = mortise.Open(context.Background(), cfg); err != nil {
+		return err
+	}
+	stops := map[uint64]context.CancelFunc{}
 	for in := json.NewDecoder(os.Stdin); ; {
 		var c command
 		if in.Decode(&c) != nil {
-			return d.client.Close(context.Background())
+			fmt.Fprintln(os.Stderr, "Close:", d.client.Close(context.Background())) // the test checks the effect
+			return nil
 		}
 		if c.Op == "acquire" {
-			stops[c.ID] = make(chan struct{})
-			go d.hold(c, stops[c.ID])
+			ctx, cancel := context.WithCancel(context.Background())
+			stops[c.ID] = cancel
+			go d.hold(ctx, c)
 		} else {
-			close(stops[c.ID])
+			stops[c.ID]()
 			delete(stops, c.ID)
 		}
 	}
@@ -57,23 +64,31 @@ func (d *goDriver) emit(c command, e event) {
 
 func nowMicros() int64 { return int64(now() / 1000) }
 
-func (d *goDriver) acquire(c command) (*mortise.Grant, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Duration(c.TimeoutMS)*time.Millisecond)
+func (d *goDriver) acquire(ctx context.Context, c command) (*mortise.Grant, error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(c.TimeoutMS)*time.Millisecond)
 	defer cancel()
-	switch c.Mode {
-	case "shared":
-		return d.client.RLock(ctx, c.Name)
-	case "counted":
-		return d.client.Acquire(ctx, c.Name, mortise.Permits{Take: 1, Of: int(c.Limit)})
+	opts := []mortise.AcquireOption{mortise.WithOnSuspect(func(mortise.Suspect) { d.emit(c, event{Event: "suspect"}) })}
+	if c.MaxHoldMS > 0 {
+		opts = append(opts, mortise.WithMaxHold(time.Duration(c.MaxHoldMS)*time.Millisecond))
 	}
-	return d.client.Lock(ctx, c.Name)
+	switch {
+	case c.Try:
+		return d.client.TryLock(ctx, c.Name, opts...)
+	case c.Mode == "shared":
+		return d.client.RLock(ctx, c.Name, opts...)
+	case c.Mode == "counted":
+		return d.client.Acquire(ctx, c.Name, mortise.Permits{Take: 1, Of: int(c.Limit)}, opts...)
+	}
+	return d.client.Lock(ctx, c.Name, opts...)
 }
 
-func (d *goDriver) hold(c command, stop <-chan struct{}) {
-	g, err := d.acquire(c)
+func (d *goDriver) hold(ctx context.Context, c command) {
+	stop := ctx.Done()
+	g, err := d.acquire(ctx, c)
 	if err != nil {
 		e := event{Event: "abandoned", AtUS: nowMicros()}
-		if !errors.Is(err, context.DeadlineExceeded) {
+		expected := []error{context.DeadlineExceeded, context.Canceled, mortise.ErrHeld, mortise.ErrUnavailable}
+		if !slices.ContainsFunc(expected, func(target error) bool { return errors.Is(err, target) }) {
 			e.Error = err.Error()
 		}
 		d.emit(c, e)

@@ -20,7 +20,7 @@ type fault struct {
 }
 
 // faults run in this order. The freeze ends the sessions of the standalone gateway, which has no region, so that all
-// holders have their home shards in "eu" when the link is cut.
+// holders have their root shards in "eu" when the link is cut.
 var faults = []fault{
 	{"killed gateway", killedGateway, []func(*world){func(w *world) { w.Kill(w.gateway) }}},
 	{"dropped response", droppedResponse, nil},
@@ -30,7 +30,7 @@ var faults = []fault{
 		func(w *world) { w.setLink(wan.Link{Cut: true}) },
 		func(w *world) { w.setLink(healthyLink) },
 	}},
-	{"cut home", cutHome, []func(*world){
+	{"cut root", cutRoot, []func(*world){
 		func(w *world) { w.setLink(wan.Link{Cut: true}) },
 		func(w *world) { w.setLink(healthyLink) },
 	}},
@@ -74,9 +74,7 @@ func (s *subject) survives(t *testing.T, prefix string, disrupt func()) {
 
 func killedGateway(t *testing.T, s *subject, kill func()) {
 	s.survives(t, "killed/"+s.name, func() {
-		if got, want := s.proxy.busiest(), s.addresses(s.w.gateway)[0]; got != want {
-			t.Errorf("the holder uses the gateway %s, not %s, which is to be killed", got, want)
-		}
+		s.proxy.set(condition{}, s.addresses(s.w.eu...)...)
 		kill()
 	})
 }
@@ -94,50 +92,65 @@ func migratingName(t *testing.T, s *subject, migrate func()) {
 // droppedResponse loses the response to an acquire that was granted. A retry must return that grant, and an acquire
 // that gives up must free the lock.
 func droppedResponse(t *testing.T, s *subject, _ func()) {
-	defer s.proxy.restore()
-	prefix := "dropped/" + s.name
-	anchor := s.holder.lock(t, prefix+"/anchor") // keeps the session alive, so that no expiry hides an orphan
+	prefix, gateways := "dropped/"+s.name, s.addresses(s.w.eu[0])
+	proxy := startProxy(t, gateways)
+	p := startProcess(t, s.language, s.name+"-deaf", longTTL, s.log, proxy.endpoints, s.w.env...)
+	anchor := p.lock(t, prefix+"/anchor") // opens a session and a connection
 
-	s.proxy.dropResponses(prefix + "/retried")
-	retried := s.holder.start(command{Name: prefix + "/retried"})
+	proxy.set(condition{mute: true}, gateways...)
+	retried := p.start(command{Name: prefix + "/retried"})
 	token := s.await(t, prefix+"/retried", 1, 0).Holders[0].Token
-	s.proxy.restore()
+	proxy.set(condition{}, gateways...)
 	if retried.granted(t).token != token {
 		t.Errorf("the retry returned token %d, want the first attempt's %d", retried.token, token)
 	}
 	retried.unlock(t)
 
-	s.proxy.dropResponses(prefix + "/abandoned")
-	abandoned := s.holder.start(command{Name: prefix + "/abandoned", TimeoutMS: time.Second.Milliseconds()})
+	proxy.set(condition{mute: true}, gateways...)
+	abandoned := p.start(command{Name: prefix + "/abandoned", TimeoutMS: linkTTL.Milliseconds()})
 	s.await(t, prefix+"/abandoned", 1, 0)
 	if abandoned.await(t, abandoned.returned, "the timeout"); abandoned.token != 0 {
 		t.Fatal("the acquire was granted although its responses were dropped")
 	}
-	s.proxy.restore()
+	proxy.set(condition{}, gateways...)
 	s.await(t, prefix+"/abandoned", 0, 0)
 	anchor.unlock(t)
+	p.stop()
 }
 
-// frozenClient stops the holder until the rival has its locks. One was granted before the freeze. The grant of the
-// other waits in the holder's socket buffer until its lease has ended.
+// frozenClient stops the holder until the rival has its locks. One was granted before the freeze. The grants of the
+// others wait in the holder's socket buffer until their leases have ended.
 func frozenClient(t *testing.T, s *subject, _ func()) {
-	early, late := "frozen/"+s.name+"/early", "frozen/"+s.name+"/late"
-	held, blocker := s.holder.lock(t, early), s.rival.lock(t, late)
-	waiting := s.holder.start(command{Name: late})
-	s.await(t, late, 1, 1)
+	prefix := "frozen/" + s.name
+	held := s.holder.lock(t, prefix+"/early")
+	var blockers, waiting []*acquire
+	for i := range 3 { // staggered, so that the freeze finds at least one poll blocked at the gateway
+		name := fmt.Sprint(prefix, "/late", i)
+		blockers = append(blockers, s.rival.lock(t, name))
+		waiting = append(waiting, s.holder.start(command{Name: name}))
+		s.await(t, name, 1, 1)
+		time.Sleep(ttl / 20)
+	}
 	s.holder.freeze()
 	defer s.holder.resume()
-	blocker.unlock(t)
-	successors := []*acquire{s.rival.lock(t, early), s.rival.lock(t, late)}
+	for _, a := range blockers {
+		a.startRelease()
+	}
+	var successors []*acquire
+	for _, a := range append(blockers, held) {
+		successors = append(successors, s.rival.lock(t, a.base.Name))
+	}
 	s.holder.resume()
 	held.requireLost(t)
-	s.holder.lock(t, "frozen/"+s.name+"/next").unlock(t)
+	s.holder.lock(t, prefix+"/next").unlock(t)
 	for _, a := range successors {
 		a.unlock(t)
 	}
 	// If the grant arrived just before the freeze took effect, it has been lost.
-	waiting.granted(t).startRelease()
-	waiting.await(t, waiting.done, "the release")
+	for _, a := range waiting {
+		a.granted(t).startRelease()
+		a.await(t, a.done, "the release")
+	}
 }
 
 // cutRegion separates the holder from two of its three locks, so that its renewals cover only some shards.
@@ -159,17 +172,17 @@ func cutRegion(t *testing.T, s *subject, step func()) {
 	local.unlock(t)
 }
 
-// cutHome separates a client from the gateway and the region in which it opened its session. Its locks are in the other
+// cutRoot separates a client from the gateway and the region in which it opened its session. Its locks are in the other
 // region, where it must keep one and acquire another.
-func cutHome(t *testing.T, s *subject, step func()) {
+func cutRoot(t *testing.T, s *subject, step func()) {
 	gateways := s.addresses(s.w.us[0], s.w.eu[0])
 	proxy := startProxy(t, gateways)
-	p := startProcess(t, s.language, s.name+"-traveller", ttl, s.log, proxy.endpoints)
-	held := p.lock(t, "home/"+s.name+"/held")
+	p := startProcess(t, s.language, s.name+"-traveller", ttl, s.log, proxy.endpoints, s.w.env...)
+	held := p.lock(t, "root/"+s.name+"/held")
 	step()
-	proxy.block(gateways[0])
+	proxy.set(condition{frozen: true}, gateways[0])
 	isClosed(held.done, ttl)
-	p.lock(t, "home/"+s.name+"/next").unlock(t)
+	p.lock(t, "root/"+s.name+"/next").unlock(t)
 	held.unlock(t)
 	step()
 	p.stop()

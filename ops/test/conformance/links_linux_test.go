@@ -74,21 +74,21 @@ func TestLinks(t *testing.T) {
 		for fault, links := range map[string][]link{"import-lost": up, "response-lost": down} {
 			for _, l := range links {
 				run(fmt.Sprint(prefix, fault, "/", l), false, func(t *testing.T) {
-					cutDuringMerge(startNodes(t, nodes), l, importFaults[fault](l))
+					cutDuringMerge(startNodes(cluster.New(t), nodes), l, importFaults[fault](l))
 				})
 			}
 		}
 	}
 	for fault, cut := range importFaults {
 		run("2-regions/"+fault, fault == "response-lost", func(t *testing.T) {
-			cutDuringRehoming(startRegions(t, 1), cut(link{0, 1}))
+			cutDuringRehoming(startRegions(cluster.New(t), 1), cut(link{0, 1}))
 		})
 	}
 }
 
 // startNodes starts one region, with each node in a namespace of its own.
-func startNodes(t *testing.T, nodes int) *world {
-	w := newWorld(t, slices.Repeat([]int{1}, nodes)...)
+func startNodes(c *cluster.Cluster, nodes int) *world {
+	w := newWorld(c, slices.Repeat([]int{1}, nodes)...)
 	specs := cluster.NodeSpecs(nodes)
 	for i, r := range w.net.Regions {
 		specs[i].IP, specs[i].Namespace = r.Addrs[0], r.Namespace
@@ -147,7 +147,7 @@ func (w *world) holdAtEnds(l link) (h *holders, from, to uint32) {
 
 // cutInTurn cuts and heals one link after the other.
 func cutInTurn(t *testing.T, nodes int, links []link, directions func(link) []link) {
-	parent := startNodes(t, nodes)
+	parent := startNodes(cluster.New(t), nodes)
 	if !*allLinks {
 		links = links[:1]
 	}
@@ -186,7 +186,7 @@ func cutDuringRehoming(w *world, cut []link) {
 	const marked = "moving/marked"
 	h := w.startHolders(w.eu, w.eu[0])
 	h.hold("staying/", 5)
-	moving := h.hold("moving/", 5) // few enough for one span
+	moving := h.hold("moving/", 4) // all clients together must stay within one span of 50
 	from, called := slices.Collect(maps.Keys(w.names("moving/", 1)))[0], w.names("called/", 1)
 	heal := w.cutAtImport(marked, w.eu[0], link{0, 1}, cut, func(ctx context.Context) error {
 		_, err := w.Placement().SetPin(ctx, &placementv1.SetPinRequest{Prefix: "moving/", Region: "us", Actor: "test"})

@@ -13,15 +13,20 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
-const repository = "../../.."
+const (
+	repository = "../../.."
+	// pythonTools is where "make tools" installs those of the Python SDK, relative to the repository.
+	pythonTools = ".cache/python/bin/"
+)
 
-// stage is a directory with the installed SDKs. Its subdirectory "python" is a copy of the Python SDK's source. Its
-// subdirectory "node" is an application that has the packed TypeScript SDK as a dependency.
+// stage is a directory with the installed SDKs. Its subdirectory "python" has the Python SDK as pip installs it, and
+// its tests. Its subdirectory "node" is an application that has the packed TypeScript SDK as a dependency. Its
+// subdirectory "java" has the classes of the Java SDK and its driver.
 var stage string
 
 func TestMain(m *testing.M) {
 	if os.Getenv(driverEnv) != "" {
-		if err := runGoDriver(os.Args[1], os.Args[2], os.Args[3:]); err != nil {
+		if err := runGoDriver(os.Args[1], os.Args[2]); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
@@ -38,9 +43,14 @@ func TestMain(m *testing.M) {
 // installScript fills the stage. It compiles the TypeScript tests and guide against the package as published.
 const installScript = `
 cd "$REPOSITORY/sdk"
-cp -R python/src "$STAGE/python"
-cp python/tests/*.py "$STAGE/python"
-cp typescript/test/*.ts "$STAGE/node"
+cp -R python "$STAGE/source" # the build writes to it
+rm -rf "$STAGE/source/build" # pip would prefer the output of an earlier install to the source
+"$REPOSITORY/` + pythonTools + `pip" install -q --disable-pip-version-check --no-index --no-build-isolation \
+	--target "$STAGE/python" "$STAGE/source"
+cp python/tests/*.py python/pyproject.toml "$STAGE/python"
+javac -encoding UTF-8 -d "$STAGE/java" \
+	$(find java/client/src/main/java/io java/client/src/test/java/conformance -type f)
+cp typescript/test/* "$STAGE/node"
 cd typescript
 mkdir -p "$STAGE/node/node_modules/mortise-lock"
 ln -s "$PWD"/node_modules/* "$STAGE/node/node_modules"
@@ -56,12 +66,10 @@ var installOnce = sync.OnceValue(func() error {
 	if err != nil {
 		return err
 	}
-	guide, err := guideBlock("typescript", "ts")
-	if err != nil {
-		return err
-	}
 	os.Mkdir(filepath.Join(stage, "node"), 0o700)
-	os.WriteFile(filepath.Join(stage, "node", "guide.ts"), []byte(guide), 0o600)
+	for i, program := range guidePrograms("typescript", "ts") {
+		os.WriteFile(filepath.Join(stage, "node", fmt.Sprint("guide", i, ".ts")), []byte(program), 0o600)
+	}
 	cmd := exec.Command("sh", "-ec", installScript)
 	cmd.Env = append(os.Environ(), "REPOSITORY="+root, "STAGE="+stage)
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -73,7 +81,8 @@ var installOnce = sync.OnceValue(func() error {
 // install fills the stage, or skips the test if a toolchain is missing.
 func install(t *testing.T) {
 	t.Helper()
-	requireTools(t, "python3", "node", "npm", filepath.Join(repository, "sdk/typescript/node_modules/.bin/tsc"))
+	requireTools(t, "python3", "node", "npm", filepath.Join(repository, "sdk/typescript/node_modules/.bin/tsc"),
+		"java", "javac", filepath.Join(repository, pythonTools, "pip"))
 	if err := installOnce(); err != nil {
 		t.Fatal(err)
 	}
@@ -88,14 +97,14 @@ func requireTools(t *testing.T, tools ...string) {
 	}
 }
 
-// guideBlock returns the first code block of a kind in the guide of a language.
-func guideBlock(language, kind string) (string, error) {
-	text, err := os.ReadFile(filepath.Join(repository, "docs", language+".md"))
-	m := regexp.MustCompile("(?s)```" + kind + "\n(.*?)```").FindSubmatch(text)
-	if m == nil {
-		return "", fmt.Errorf("docs/%s.md has no %s block (%v)", language, kind, err)
+// guidePrograms returns the code blocks of a kind in the guide of a language. The first is a fenced write, and the
+// others are elections.
+func guidePrograms(language, kind string) (programs []string) {
+	text, _ := os.ReadFile(filepath.Join(repository, "docs", "use", language+".md")) // TestSDKs requires programs
+	for _, m := range regexp.MustCompile("(?s)```"+kind+"\n(.*?)```").FindAllSubmatch(text, -1) {
+		programs = append(programs, string(m[1]))
 	}
-	return string(m[1]), nil
+	return programs
 }
 
 // language is an SDK under test.
@@ -106,13 +115,21 @@ type language struct {
 	driver []string
 	grpc   bool
 	broken bool // a mutant, whose errors are expected
+	// except names the networkCases that the SDK is known to fail. Its guide must state them as limits.
+	except []string
 }
 
 var (
-	golang     = language{name: "go", driver: []string{"/proc/self/exe"}, grpc: true}
+	golang     = language{name: "go", driver: []string{fmt.Sprintf("/proc/%d/exe", os.Getpid())}, grpc: true}
 	python     = language{name: "python", dir: "python", driver: []string{"python3", "driver.py"}}
+	asyncio    = language{name: "asyncio", dir: "python", driver: []string{"python3", "async_driver.py"}}
 	typescript = language{name: "typescript", dir: "node", driver: []string{"node", "driver.js"}}
-	languages  = []language{golang, python, typescript}
+	// The flags save CPU time and memory, and turn the JVM's DNS cache off.
+	java = language{name: "java", dir: "java", driver: []string{
+		"java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx64m", "-Dsun.net.inetaddr.ttl=0",
+		"-Dsun.net.inetaddr.negative.ttl=0", "-cp", ".", "conformance.Driver",
+	}}
+	languages = []language{golang, python, asyncio, typescript, java}
 )
 
 // mutant is a deliberately broken SDK, whose history under one fault the checker must reject.
@@ -130,11 +147,11 @@ var mutants = []mutant{
 	},
 	{
 		"lease-counted-from-response", "frozen client", python,
-		"mortise/_client.py", "lease_end(sent,", "lease_end(_clock.now(),",
+		"mortise/_core/engine.py", "lease_end(sent,", "lease_end(scheduler.now,",
 	},
 	{
 		"partial-renewal-extends-all", "cut region", python,
-		"mortise/_lease.py", `state == "held"`, `state != "lost"`,
+		"mortise/_core/lease.py", `state == "held"`, `state != "lost"`,
 	},
 }
 

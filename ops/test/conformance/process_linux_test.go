@@ -2,12 +2,14 @@ package conformance
 
 import (
 	"encoding/json"
+	"flag"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -19,11 +21,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const (
-	ttl = 4 * time.Second
-	// stepTimeout bounds each wait for an event that must occur.
-	stepTimeout = 40 * time.Second
-)
+// stepTimeout bounds each wait for an event that must occur.
+const stepTimeout = 40 * time.Second
+
+// ttl is the TTL of the clients of TestConformance. The default outlasts a stall of a few seconds.
+var ttl time.Duration
+
+func init() {
+	flag.DurationVar(&ttl, "ttl", 12*time.Second, "the TTL in TestConformance; P12 holds from 6s")
+}
 
 // now reads the history's clock. CLOCK_MONOTONIC is shared by all processes on the machine.
 func now() history.Time {
@@ -40,6 +46,8 @@ type command struct {
 	Mode      string `json:"mode,omitempty"`
 	Limit     uint32 `json:"limit,omitempty"`
 	TimeoutMS int64  `json:"timeout_ms"`
+	Try       bool   `json:"try"`
+	MaxHoldMS int64  `json:"max_hold_ms,omitempty"`
 	Signal    bool   `json:"signal"`
 }
 
@@ -63,9 +71,12 @@ type process struct {
 	index int
 	sdk   language
 	log   *history.Log
+	// started is closed once the driver reads commands.
+	started chan struct{}
+	closing atomic.Bool
 
+	in       io.WriteCloser // a command is one write, which is atomic
 	mu       sync.Mutex
-	in       io.WriteCloser
 	acquires map[uint64]*acquire
 }
 
@@ -78,15 +89,23 @@ type acquire struct {
 	token          uint64 // valid once returned is closed; 0 if abandoned
 	release        uint64 // call ID of the release
 	lost           bool   // valid once done is closed
+	suspected      bool   // likewise
 }
 
+// startProcess starts a driver. env has the TLS settings of a secure cluster.
 func startProcess(
-	t *testing.T, l language, name string, ttl time.Duration, log *history.Log, endpoints []string,
+	t *testing.T, l language, name string, ttl time.Duration, log *history.Log, endpoints []string, env ...string,
 ) *process {
 	t.Helper()
-	cmd := exec.Command(l.driver[0], slices.Concat(l.driver[1:], []string{name, fmt.Sprint(ttl.Milliseconds())},
-		endpoints)...)
-	cmd.Dir, cmd.Env = filepath.Join(stage, l.dir), append(os.Environ(), driverEnv+"=1")
+	cmd := exec.Command(l.driver[0], slices.Concat(l.driver[1:], []string{name, fmt.Sprint(ttl.Milliseconds())})...)
+	scheme := "http://"
+	if slices.ContainsFunc(env, func(v string) bool { return strings.HasPrefix(v, "MORTISE_CA_FILE=") }) {
+		scheme = "https://"
+	}
+	cmd.Dir, cmd.Env = filepath.Join(stage, l.dir), slices.Concat(os.Environ(), env, []string{
+		driverEnv + "=1", "MORTISE_ENDPOINTS=" + strings.Join(endpoints, ","),
+		"MORTISE_HTTP_ENDPOINTS=" + scheme + strings.Join(endpoints, ","+scheme),
+	})
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -101,7 +120,7 @@ func startProcess(
 	t.Cleanup(reading.Wait)
 	p := &process{
 		Process: cluster.StartProcess(t, name, cmd), t: t, index: int(lastID.Add(1)), sdk: l, log: log, in: in,
-		acquires: map[uint64]*acquire{},
+		acquires: map[uint64]*acquire{}, started: make(chan struct{}),
 	}
 	p.record(history.Event{Kind: history.SessionOpened, TTL: history.Time(ttl)})
 	reading.Go(func() {
@@ -110,6 +129,10 @@ func startProcess(
 			var e event
 			if d.Decode(&e) != nil {
 				return
+			}
+			if e.Event == "started" {
+				close(p.started)
+				continue
 			}
 			p.mu.Lock()
 			a := p.acquires[e.ID]
@@ -129,8 +152,6 @@ func (p *process) record(e history.Event) {
 }
 
 func (p *process) send(c command) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
 	json.NewEncoder(p.in).Encode(c) // if the process has exited, the wait for its event fails
 }
 
@@ -169,10 +190,16 @@ func (p *process) resume() {
 	p.record(history.Event{Kind: history.Resumed})
 }
 
-// stop makes the driver close its client, and requires a clean exit.
+// close makes the driver close its client.
+func (p *process) close() {
+	p.closing.Store(true)
+	p.in.Close()
+}
+
+// stop is like close, and then requires a clean exit.
 func (p *process) stop() {
 	p.t.Helper()
-	p.in.Close()
+	p.close()
 	if status := p.Wait(p.t, stepTimeout); status != 0 {
 		p.t.Errorf("%s exited with status %d", p.Name, status)
 	}
@@ -191,7 +218,7 @@ func (a *acquire) record(kind history.Kind, op history.Op, outcome history.Outco
 }
 
 func (a *acquire) handle(e event) {
-	if e.Error != "" && !a.p.sdk.broken {
+	if e.Error != "" && !a.p.sdk.broken && !a.p.closing.Load() {
 		a.p.t.Errorf("%s: %s: %s", a.p.Name, a.base.Name, e.Error)
 	}
 	switch at := history.Time(e.AtUS * 1000); e.Event {
@@ -204,6 +231,12 @@ func (a *acquire) handle(e event) {
 		a.record(history.Return, history.Acquire, history.OK, at)
 		a.record(history.BeliefBegins, 0, 0, at)
 		close(a.returned)
+	case "suspect":
+		select {
+		case <-a.done:
+		default:
+			a.suspected = true
+		}
 	case "ended":
 		a.release = lastID.Add(1)
 		a.record(history.BeliefEnds, 0, 0, at)
@@ -218,11 +251,16 @@ func (a *acquire) handle(e event) {
 	}
 }
 
-func (a *acquire) await(t *testing.T, c <-chan struct{}, desc string) {
+func (p *process) await(t *testing.T, c <-chan struct{}, desc string) {
 	t.Helper()
 	if !isClosed(c, stepTimeout+ttl) {
-		t.Fatalf("%s: %s: timed out waiting for %s", a.p.Name, a.base.Name, desc)
+		t.Fatalf("%s: timed out waiting for %s", p.Name, desc)
 	}
+}
+
+func (a *acquire) await(t *testing.T, c <-chan struct{}, desc string) {
+	t.Helper()
+	a.p.await(t, c, desc+" of "+a.base.Name)
 }
 
 // granted waits for the grant.
@@ -234,7 +272,7 @@ func (a *acquire) granted(t *testing.T) *acquire {
 	return a
 }
 
-// startRelease sends the release command. It may be sent once, also after a loss.
+// startRelease sends the release command. It may be sent once, also before the grant or after a loss.
 func (a *acquire) startRelease() { a.p.send(command{ID: a.base.Call, Op: "release"}) }
 
 // unlock releases the grant, which must not have been lost.

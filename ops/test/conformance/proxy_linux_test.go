@@ -1,14 +1,22 @@
 package conformance
 
 import (
-	"bytes"
 	"net"
 	"sync"
 	"testing"
+	"time"
 )
 
-// proxy relays the TCP connections of one client to gateways, and can drop responses. It does not parse them, so it
-// serves both HTTP and gRPC.
+// condition is the state of a client's link to one gateway. The zero value is a working link.
+type condition struct {
+	down         bool          // connections are closed
+	frozen       bool          // connections open, but their data waits, as at a stopped process
+	mute         bool          // responses are discarded; the connection is closed when that ends
+	delay        time.Duration // added to each round trip
+	connectDelay time.Duration // added to each new connection
+}
+
+// proxy relays the TCP connections of one client to gateways. It does not parse them, so it serves HTTP, gRPC and TLS.
 //
 // SDKs order their endpoints at random. The proxy therefore assigns gateways to its listeners in the order of their
 // first use, which makes the first gateway the one that the client prefers.
@@ -16,30 +24,47 @@ type proxy struct {
 	endpoints []string
 
 	mu         sync.Mutex
-	unassigned []string       // gateways
-	sent       map[string]int // request bytes by gateway
-	marker     []byte         // a request that contains it mutes its connection
-	muted      map[net.Conn]bool
-	blocked    string // a gateway that receives no more requests
+	changed    sync.Cond // of conditions
+	unassigned []string  // gateways
+	conditions map[string]condition
+	gatewayOf  map[net.Conn]string // by open connection of the client
+	muted      map[net.Conn]bool   // those that have lost a response
 }
 
+// startProxy starts a proxy with one endpoint per gateway.
 func startProxy(t *testing.T, gateways []string) *proxy {
-	p := &proxy{unassigned: gateways, sent: map[string]int{}, muted: map[net.Conn]bool{}}
+	p := newProxy(t, gateways)
 	for range gateways {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { l.Close() })
-		p.endpoints = append(p.endpoints, l.Addr().String())
-		go func() {
-			gateway := sync.OnceValue(p.assign)
-			for client, err := l.Accept(); err == nil; client, err = l.Accept() {
-				go p.relay(client, gateway())
-			}
-		}()
+		p.listen(t, "127.0.0.1:0")
 	}
 	return p
+}
+
+func newProxy(t *testing.T, gateways []string) *proxy {
+	p := &proxy{
+		unassigned: gateways, conditions: map[string]condition{}, gatewayOf: map[net.Conn]string{},
+		muted: map[net.Conn]bool{},
+	}
+	p.changed.L = &p.mu
+	t.Cleanup(func() { p.set(condition{down: true}, gateways...) })
+	return p
+}
+
+// listen adds an endpoint, and returns its address.
+func (p *proxy) listen(t *testing.T, addr string) string {
+	l, err := net.Listen("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	p.endpoints = append(p.endpoints, l.Addr().String())
+	go func() {
+		gateway := sync.OnceValue(p.assign)
+		for client, err := l.Accept(); err == nil; client, err = l.Accept() {
+			go p.relay(client, gateway())
+		}
+	}()
+	return l.Addr().String()
 }
 
 func (p *proxy) assign() (gateway string) {
@@ -49,72 +74,75 @@ func (p *proxy) assign() (gateway string) {
 	return gateway
 }
 
+// set changes the links to some gateways.
+func (p *proxy) set(c condition, gateways ...string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, g := range gateways {
+		p.conditions[g] = c
+	}
+	for client, g := range p.gatewayOf {
+		if c := p.conditions[g]; c.down || p.muted[client] && !c.mute {
+			client.Close()
+		}
+	}
+	p.changed.Broadcast()
+}
+
 func (p *proxy) relay(client net.Conn, gateway string) {
-	server, err := net.Dial("tcp", gateway)
-	if err != nil {
-		client.Close()
+	defer client.Close()
+	p.mu.Lock()
+	c := p.conditions[gateway]
+	p.gatewayOf[client] = gateway
+	p.mu.Unlock()
+	defer func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		delete(p.gatewayOf, client)
+		delete(p.muted, client)
+	}()
+	if c.down {
 		return
 	}
-	go p.copy(client, server, func([]byte) bool { return !p.muted[client] })
-	p.copy(server, client, func(request []byte) bool {
-		p.sent[gateway] += len(request)
-		if p.marker != nil && bytes.Contains(request, p.marker) {
-			p.muted[client] = true
-		}
-		return gateway != p.blocked
-	})
+	time.Sleep(c.connectDelay)
+	if server, err := net.Dial("tcp", gateway); err == nil {
+		go p.copy(server, client, gateway, false)
+		p.copy(client, server, gateway, true)
+	}
 }
 
-// copy forwards the chunks for which pass, called with p.mu held, returns true. It then closes both connections.
-func (p *proxy) copy(to, from net.Conn, pass func([]byte) bool) {
+// copy forwards one direction of a connection, and then closes both ends.
+func (p *proxy) copy(to, from net.Conn, gateway string, responses bool) {
+	type chunk struct {
+		data []byte
+		read time.Time
+	}
+	chunks := make(chan chunk, 1024)
+	go func() {
+		defer close(chunks)
+		for buf := make([]byte, 16<<10); ; {
+			n, err := from.Read(buf)
+			if err != nil {
+				return
+			}
+			chunks <- chunk{append([]byte(nil), buf[:n]...), time.Now()}
+		}
+	}()
 	defer to.Close()
 	defer from.Close()
-	for buf := make([]byte, 64<<10); ; {
-		n, err := from.Read(buf)
-		if err != nil {
-			return
-		}
+	for next := range chunks {
 		p.mu.Lock()
-		ok := pass(buf[:n])
+		for p.conditions[gateway].frozen {
+			p.changed.Wait()
+		}
+		c := p.conditions[gateway]
+		if responses && c.mute {
+			p.muted[to] = true
+		}
+		pass := !p.muted[to] && !c.down
 		p.mu.Unlock()
-		if ok {
-			to.Write(buf[:n])
+		if time.Sleep(time.Until(next.read.Add(c.delay / 2))); pass {
+			to.Write(next.data)
 		}
 	}
-}
-
-// dropResponses discards all further responses on each connection that carries a request for the lock.
-func (p *proxy) dropResponses(lock string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.marker = []byte(lock)
-}
-
-// block discards all further requests to a gateway.
-func (p *proxy) block(gateway string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.blocked = gateway
-}
-
-// restore ends dropResponses, and closes the affected connections.
-func (p *proxy) restore() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for c := range p.muted {
-		c.Close()
-	}
-	p.marker = nil
-}
-
-// busiest returns the gateway that has received the most bytes.
-func (p *proxy) busiest() (gateway string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for g, n := range p.sent {
-		if n > p.sent[gateway] {
-			gateway = g
-		}
-	}
-	return gateway
 }

@@ -2,6 +2,7 @@ package conformance
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,8 +14,8 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	"github.com/mortise-lock/mortise/placement/policy"
-	"github.com/mortise-lock/mortise/sdk/fence/sqltest"
+	"github.com/mortise-lock/mortise/ops/test/sqltest"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 )
 
 const (
@@ -31,6 +32,8 @@ identities:
 	maxGuideLines = 29
 )
 
+var rounds = flag.Int("rounds", 500, "the number of random interrupts, and of task cancellations, in Python's tests")
+
 // shell runs commands in one directory with additional environment variables.
 type shell struct {
 	t   *testing.T
@@ -39,7 +42,8 @@ type shell struct {
 }
 
 func (s shell) try(args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(s.t.Context(), 3*time.Minute) // a failed test may leave a client running
+	// A failed test may leave a client running.
+	ctx, cancel := context.WithTimeout(s.t.Context(), 15*time.Minute+time.Duration(*rounds)*time.Second/10)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	cmd.Dir, cmd.Env = s.dir, append(os.Environ(), s.env...)
@@ -48,21 +52,25 @@ func (s shell) try(args ...string) (string, error) {
 }
 
 // run requires a command to succeed, and to print want.
-func (s shell) run(want string, args ...string) {
+func (s shell) run(want string, args ...string) string {
 	s.t.Helper()
-	if out, err := s.try(args...); err != nil || !strings.Contains(out, want) {
+	out, err := s.try(args...)
+	if err != nil || !strings.Contains(out, want) {
 		s.t.Fatalf("%q: %v; want success and %q in the output:\n%s", args, err, want, out)
 	}
+	return out
 }
 
-// block returns a code block of a guide.
-func (s shell) block(language, kind string) string {
+// programs returns the programs of a guide.
+func (s shell) programs(language, kind string) []string {
 	s.t.Helper()
-	text, err := guideBlock(language, kind)
-	if lines := strings.Count(text, "\n"); err != nil || lines > maxGuideLines {
-		s.t.Fatalf("the guide's %s block has %d lines, want 1 to %d (%v)", kind, lines, maxGuideLines, err)
+	programs := guidePrograms(language, kind)
+	if len(programs) < 2 || slices.ContainsFunc(programs, func(p string) bool {
+		return strings.Count(p, "\n") > maxGuideLines
+	}) {
+		s.t.Fatalf("the guide has %d programs, want at least 2 of at most %d lines", len(programs), maxGuideLines)
 	}
-	return text
+	return programs
 }
 
 // checkGuide requires a guide's program to write with a current token, and not with a stale one. The command sql runs
@@ -85,34 +93,63 @@ func TestSDKs(t *testing.T) {
 	install(t)
 	t.Parallel()
 	c := cluster.StartSecure(t, cluster.NodeSpec{Name: "n1", ExtraConfig: "auth: {superusers: [admin]}\n"})
-	env := append(c.ClientEnv(cluster.Admin), "MORTISE_HTTP_ENDPOINTS="+c.URL(c.HTTP, ""), "TEST_TOKEN="+bearerToken,
-		"MORTISE_BIN="+cluster.Binary, "PYTHONPATH="+filepath.Join(stage, python.dir), "PYTHONDONTWRITEBYTECODE=1")
+	var (
+		postgres sqltest.Postgres
+		mariaDB  sqltest.MariaDB
+	)
+	defer postgres.Stop()
+	defer mariaDB.Stop()
+	env := slices.Concat(c.ClientEnv(cluster.Admin), postgres.Env(t), []string{
+		"MORTISE_HTTP_ENDPOINTS=" + c.URL(c.HTTP, ""), "MORTISE_BIN=" + cluster.Binary, "TEST_TOKEN=" + bearerToken,
+		"DATABASE_URL=" + postgres.URL(t), "TEST_MYSQL=" + mariaDB.Addr(t), fmt.Sprint("TEST_ROUNDS=", *rounds),
+		"PYTHONPATH=" + filepath.Join(stage, python.dir),
+	})
+	root, _ := filepath.Abs(repository)
+	tools := filepath.Join(root, pythonTools) + "/"
 	os.WriteFile(filepath.Join(c.Dir, "policy.yaml"), fmt.Appendf(nil, sdkPolicy, policy.HashToken(bearerToken)), 0o600)
 	shell{t, c.Dir, env}.run("is in force", cluster.Binary, "policy", "apply", "--yes", "policy.yaml")
 
 	var running sync.WaitGroup
 	defer running.Wait()
-	// t.Parallel would make the subtests queue behind TestConformance on a machine with few CPUs.
+	// t.Parallel would make the subtests queue behind those of TestRenewals on a machine with few CPUs.
 	subtest := func(name string, f func(t *testing.T)) { running.Go(func() { t.Run(name, f) }) }
 	subtest("python", func(t *testing.T) {
+		t.Log(shell{t, filepath.Join(stage, python.dir), env}.run("passed", tools+"pytest", "-q", "--durations=3"))
 		s := shell{t, t.TempDir(), env}
-		s.run("OK", "python3", "-m", "unittest", "test_client")
-		s.checkGuide([]string{"python3", "-c", s.block("python", "python")}, []string{"python3", "-c",
+		programs := s.programs("python", "python")
+		s.checkGuide([]string{"python3", "-c", programs[0]}, []string{"python3", "-c",
 			"import sqlite3, sys; print(*sqlite3.connect('invoices.db', isolation_level=None).execute(sys.argv[1]))"})
-	})
-	subtest("python types", func(t *testing.T) {
-		requireTools(t, "mypy")
-		s := shell{t, filepath.Join(repository, "sdk/python"), nil}
-		s.run("Success", "mypy", "--cache-dir", os.DevNull)
+		for _, program := range programs[1:] {
+			s.run("leading with token", "python3", "-c", program)
+		}
 	})
 	subtest("typescript", func(t *testing.T) {
 		s := shell{t, filepath.Join(stage, typescript.dir), env}
 		s.run("fail 0", "node", "client.test.js")
-		var db sqltest.Postgres
-		defer db.Stop()
-		s.env = slices.Concat(env, db.Env(t), []string{"DATABASE_URL=" + db.URL(t)})
-		s.block("typescript", "ts") // install has compiled it
-		s.run("", "psql", "-c", s.block("typescript", "sql"))
-		s.checkGuide([]string{"node", "guide.js"}, []string{"psql", "-c"})
+		s.checkGuide([]string{"node", "guide0.js"}, []string{"psql", "-c"})
+		for i := range s.programs("typescript", "ts")[1:] { // install has compiled them
+			s.run("leading with token", "node", fmt.Sprint("guide", i+1, ".js"))
+		}
+		s.run("", "node", "node_modules/typescript/bin/tsc", "--strict", "--target", "es2022", "--module", "commonjs",
+			"--types", "node", "--skipLibCheck", "commonjs.cts")
+		s.run("1 passed", "node", "node_modules/jest/bin/jest.js", "--no-cache", "--testMatch", "**/commonjs.cjs")
 	})
+}
+
+// TestPackages runs the linters of the Python and TypeScript SDKs, and checks the licences of what users install.
+func TestPackages(t *testing.T) {
+	install(t)
+	root, _ := filepath.Abs(repository)
+	tools := filepath.Join(root, pythonTools) + "/"
+	s := shell{t, filepath.Join(root, "sdk/python"), nil}
+	s.run("", tools+"ruff", "check", "--no-cache")
+	s.run("", tools+"ruff", "format", "--no-cache", "--check", "src", "tests")
+	s.run("Success", tools+"mypy", "--cache-dir", os.DevNull)
+
+	s.dir, tools = stage, filepath.Join(root, "sdk/typescript/node_modules/.bin")+"/"
+	s.run("All good", "sh", "-c", tools+"publint run --strict mortise-lock-*.tgz")
+	s.run("No problems found", "sh", "-c", tools+"attw --no-definitely-typed mortise-lock-*.tgz")
+	for _, licence := range []string{"python/mortise_lock-*/licenses", "node/node_modules/mortise-lock"} {
+		s.run("", "sh", "-c", `cmp "$0" `+licence+"/LICENSE", filepath.Join(root, "LICENSE"))
+	}
 }

@@ -15,7 +15,7 @@ import (
 	logdisk "github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/ops/internal/loopback"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
@@ -89,9 +89,10 @@ func start(t *testing.T, l *syncFault) *cluster {
 		// The verifier assumes that lock names never change shards. The simulator covers crashes during
 		// migrations.
 		func() error {
-			_, err := placed.UpdateBalance(ctx, &placementv1.UpdateBalanceRequest{
-				PausedBy: new("test"), PauseReason: new("the test needs a fixed placement"),
-			})
+			_, err := placed.UpdateSettings(ctx, &placementv1.UpdateSettingsRequest{Actor: "test",
+				Settings: &placementv1.Settings{
+					Balance: &placementv1.Balance{PausedBy: "test", PauseReason: "the test needs a fixed placement"},
+				}})
 			return err
 		},
 	} {

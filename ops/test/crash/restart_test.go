@@ -128,7 +128,7 @@ func (n *restartedNode) write(s worker.WriteSnapshot) worker.SnapshotWritten {
 	w, err := n.folder.Create(s.File, s.Shard, s.Index)
 	if err == nil {
 		defer w.Abort()
-		if _, err = s.Snapshot.WriteSnapshot(w); err == nil {
+		if _, err = s.Snapshot.WriteTo(w); err == nil {
 			done.Bytes, err = w.Commit()
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"go.yaml.in/yaml/v3"
 )
 
 const chart = "ops/deploy/helm/mortise"
@@ -21,6 +22,10 @@ func TestChartValues(t *testing.T) {
 	run(t, repository, "helm", "lint", "--strict", chart)
 	for value, want := range map[string]string{
 		"replicas=2": "two nodes lose quorum", "replica=3": "replica", "init.when=sometimes": "when",
+		"region=EU": "region",
+		"join={a:7423},networkPolicy.enabled=false,init.nodes=6": "join needs region",
+		"join={a:7423},region=eu,init.nodes=6":                   "networkPolicy.peers",
+		"join={a:7423},region=eu,networkPolicy.enabled=false":    "a cluster of its own",
 	} {
 		out, err := exec.Command("helm", "template", filepath.Join(repository, chart), "--set", value).CombinedOutput()
 		if err == nil || !strings.Contains(string(out), want) {
@@ -37,51 +42,43 @@ func TestChartValues(t *testing.T) {
 	}
 }
 
-// TestChart runs the Kubernetes commands of docs/deployment.md: it installs the chart, destroys the volume of the pod
-// that the init job addresses, and upgrades the release. Locks are held throughout.
-func TestChart(t *testing.T) {
-	need(t, "helm", "kubectl")
-	api, n, dir := startControlPlane(t), newNetwork(t), t.TempDir()
-	startKubelet(t, api, n)
-	ops, err := filepath.Abs(filepath.Join(repository, "ops"))
-	must(t, err)
-	must(t, errors.Join(os.Symlink(ops, dir+"/ops"), os.Symlink(cluster.Binary, dir+"/mortise")))
-	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
-	t.Setenv("IMAGE", "mortise")
-	shell := func(script string) string {
-		t.Helper()
-		start := time.Now()
-		defer func() { t.Logf("%v: %.60q", time.Since(start).Round(time.Second), script) }()
-		return run(t, dir, "bash", "-euc", script)
+// TestChartReusedValues renders the chart as `helm upgrade --reuse-values` does after a version without these values.
+func TestChartReusedValues(t *testing.T) {
+	need(t, "helm")
+	old := filepath.Join(t.TempDir(), "mortise")
+	must(t, os.CopyFS(old, os.DirFS(filepath.Join(repository, chart))))
+	var values map[string]any
+	must(t, yaml.Unmarshal([]byte(read(t, chart+"/values.yaml")), &values))
+	for _, key := range []string{"region", "join", "gateways", "guard"} {
+		delete(values, key)
 	}
-	_, guide, _ := strings.Cut(read(t, "docs/deployment.md"), "\n## Kubernetes\n")
-	blocks := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(guide, -1)
-	install, upgrade, loseVolume := blocks[0][1], blocks[1][1], blocks[2][1]
+	values["init"] = map[string]any{"when": "install", "args": []string{}}
+	values["networkPolicy"] = map[string]any{"enabled": true}
+	data, err := yaml.Marshal(values)
+	must(t, errors.Join(err, os.WriteFile(filepath.Join(old, "values.yaml"), data, 0o644)))
+	for _, set := range []string{"replicas=3", "gateways.replicas=2,init.reinstall=true"} {
+		want := run(t, repository, "helm", "template", chart, "--set", set)
+		if got := run(t, "", "helm", "template", old, "--set", set); got != want {
+			t.Errorf("%s: the missing values do not get their defaults:\n%s", set, got)
+		}
+	}
+}
+
+// TestChart runs the commands of docs/operate/kubernetes.md: it installs the chart, destroys the volume of
+// the pod that the init job addresses, upgrades the release and adds gateways. Locks are held throughout.
+func TestChart(t *testing.T) {
+	g := newChartGuide(t)
+	api, shell := g.api, g.shell
+	install, upgrade, loseVolume, addGateways := g.blocks[0], g.blocks[1], g.blocks[2], g.blocks[3]
 
 	shell(install)
 	// The API server validates the other branches of the templates.
 	shell("helm template other " + chart + ` --set replicas=5,tls.enabled=false,zones.fromPodLabel=true \
 		--set nodeSelector.disk=ssd,podLabels.team=a,podAnnotations.a=b,persistence.storageClass=fast \
-		--set 'init.args={--shards,8}' |
+		--set 'init.args={--shards,8}',gateways.replicas=2 |
 	 kubectl -n locks apply --dry-run=server --validate=strict --warnings-as-errors -f -`)
 
-	client, err := n.create("client")
-	must(t, err)
-	env := []string{"MORTISE_ENDPOINTS=mortise.locks.svc:7420"}
-	files := map[string]string{"CA": "ca.crt", "CERT": "client-admin.crt", "KEY": "client-admin.key"}
-	for variable, name := range files {
-		data, err := os.ReadFile(filepath.Join(dir, "certs", name))
-		must(t, errors.Join(err, client.write(name, data, 0o440)))
-		env = append(env, "MORTISE_"+variable+"_FILE=/"+name)
-	}
-	cli := func(line string) string {
-		t.Helper()
-		out, err := client.command(env, strings.Fields(line)...).CombinedOutput()
-		if err != nil {
-			t.Fatalf("mortise %s: %v\n%s", line, err, out)
-		}
-		return string(out)
-	}
+	client, env, cli := g.connect("mortise.locks.svc:7420")
 	var pods []string
 	for i := range 3 {
 		pods = append(pods, fmt.Sprintf("mortise-%d.mortise-peers.locks.svc.cluster.local:7420", i))
@@ -112,20 +109,124 @@ func TestChart(t *testing.T) {
 			"apiVersion": "policy/v1", "kind": "Eviction", "metadata": map[string]string{"name": "mortise-1"},
 		}, nil)
 	}
-	cluster.Eventually(t, 10*time.Second, "the disruption budget to protect the other pods", func() error {
+	protected := func() error {
 		if err := evict(); err == nil || !strings.Contains(err.Error(), "disruption budget") {
 			return fmt.Errorf("eviction: %v", err)
 		}
 		return nil
-	})
+	}
+	cluster.Eventually(t, 10*time.Second, "the disruption budget to protect the other pods", protected)
 	shell("helm upgrade mortise " + chart + " -n locks --reuse-values --set init.when=always --wait --wait-for-jobs")
 	// The pod is ready only once its replicas are rebuilt, so no waiting is needed.
-	if nodes := cli("node ls"); strings.Contains(nodes, ".lost-") {
+	if nodes := cli("cluster status"); strings.Contains(nodes, ".lost-") {
 		t.Errorf("the pod is ready before the rebuild has finished:\n%s", nodes)
 	}
 	check("after the loss of a volume")
-	must(t, evict())
+	cluster.Eventually(t, 20*time.Second, "the disruption budget to permit an eviction", evict)
+
+	// All remaining pods of the StatefulSet are ready, so only the guard shows that none may stop.
+	shell(`kubectl -n locks scale statefulset mortise --replicas 2
+		kubectl -n locks wait --for=delete pod/mortise-2 --timeout 1m
+		kubectl -n locks wait --for=jsonpath={.status.expectedPods}=3 pdb/mortise`)
+	cluster.Eventually(t, 20*time.Second, "the guard to protect the remaining pods", protected)
+	shell("kubectl -n locks scale statefulset mortise --replicas 3")
+	check("after scaling down and up")
 
 	shell(upgrade)
 	check("after a rolling update")
+
+	shell(addGateways)
+	check("through standalone gateways")
+	shell("kubectl -n locks scale deployment mortise-gateway --replicas 0")
+	cluster.Eventually(t, time.Minute, "the service to lose its gateways", func() error {
+		if client.command(env, "lock", "show", "a", "--request-timeout", "1s").Run() == nil {
+			return errors.New("it still leads to a server")
+		}
+		return nil
+	})
+
+	uninstalled := time.Now()
+	shell("helm uninstall mortise -n locks; kubectl -n locks delete pods,pvc --all")
+	shell("helm install mortise " + chart + " -n locks --set init.longestTTLSeconds=20 --wait --wait-for-jobs")
+	if args := shell("kubectl -n locks get jobs -o yaml"); !strings.Contains(args, "--longest-ttl=50s") {
+		t.Errorf("the init job does not wait for the old leases:\n%s", args)
+	}
+	if elapsed := time.Since(uninstalled); elapsed < 20*time.Second {
+		t.Errorf("the new cluster is ready after %v, before the old leases have ended", elapsed)
+	}
+}
+
+// TestChartRegions installs two releases as one cluster, and takes a lock of one region through the other's service.
+func TestChartRegions(t *testing.T) {
+	g := newChartGuide(t)
+	credentials, _, _ := strings.Cut(g.blocks[0], "helm install")
+	g.shell(credentials + g.blocks[4])
+	client, env, cli := g.connect("mortise-eu.locks.svc:7420")
+	cli("pin set ledger/ us --yes --wait")
+	hold := client.command(env, "lock", "hold", "ledger/1")
+	_, err := hold.StdinPipe() // the command holds the lock until stdin is closed
+	must(t, err)
+	cluster.StartProcess(t, "holder", hold).WaitLog(t, `"token":\d+`, time.Minute)
+	status := cli("cluster status --wait 2m")
+	for _, node := range []string{`mortise-eu-2 .*\beu\b`, `mortise-us-2 .*\bus\b`} {
+		if !regexp.MustCompile(node).MatchString(status) {
+			t.Errorf("no node matches %s:\n%s", node, status)
+		}
+	}
+}
+
+// chartGuide runs the commands of docs/operate/kubernetes.md against a control plane of its own.
+type chartGuide struct {
+	t       *testing.T
+	api     *apiClient
+	network *network
+	dir     string
+	blocks  []string
+}
+
+func newChartGuide(t *testing.T) *chartGuide {
+	need(t, "helm", "kubectl")
+	g := &chartGuide{t: t, api: startControlPlane(t), network: newNetwork(t), dir: t.TempDir()}
+	startKubelet(t, g.api, g.network)
+	ops, err := filepath.Abs(filepath.Join(repository, "ops"))
+	must(t, err)
+	must(t, errors.Join(os.Symlink(ops, g.dir+"/ops"), os.Symlink(cluster.Binary, g.dir+"/mortise")))
+	t.Setenv("PATH", g.dir+":"+os.Getenv("PATH"))
+	t.Setenv("IMAGE", "mortise")
+	guide := read(t, "docs/operate/kubernetes.md")
+	for _, m := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(guide, -1) {
+		g.blocks = append(g.blocks, m[1])
+	}
+	if len(g.blocks) != 5 {
+		t.Fatalf("the guide has %d scripts, but the tests run 5", len(g.blocks))
+	}
+	return g
+}
+
+func (g *chartGuide) shell(script string) string {
+	g.t.Helper()
+	start := time.Now()
+	defer func() { g.t.Logf("%v: %.60q", time.Since(start).Round(time.Second), script) }()
+	return run(g.t, g.dir, "bash", "-euc", script)
+}
+
+// connect returns a container and an environment for the admin, and a function that runs the CLI with them.
+func (g *chartGuide) connect(endpoint string) (client *container, env []string, cli func(line string) string) {
+	client, err := g.network.create("client")
+	must(g.t, err)
+	env = []string{"MORTISE_ENDPOINTS=" + endpoint}
+	files := map[string]string{"CA": "ca.crt", "CERT": "client-admin.crt", "KEY": "client-admin.key"}
+	for variable, name := range files {
+		data, err := os.ReadFile(filepath.Join(g.dir, "certs", name))
+		must(g.t, errors.Join(err, client.write(name, data, 0o440)))
+		env = append(env, "MORTISE_"+variable+"_FILE=/"+name)
+	}
+	return client, env, func(line string) string {
+		g.t.Helper()
+		out, err := client.command(env, strings.Fields(line)...).CombinedOutput()
+		if err != nil {
+			g.t.Fatalf("mortise %s: %v\n%s", line, err, out)
+		}
+		return string(out)
+	}
 }

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -99,6 +100,7 @@ func TestCompose(t *testing.T) {
 	need(t, "docker-compose", "promtool")
 	var project struct {
 		Configs  map[string]struct{ File string }
+		Volumes  map[string]struct{ External bool }
 		Services map[string]struct {
 			Image            string
 			Command          []string
@@ -122,6 +124,18 @@ func TestCompose(t *testing.T) {
 		for _, v := range s.Volumes {
 			_, err := c.attach("", v.Target)
 			must(t, err)
+			volume, named := project.Volumes[v.Source]
+			if !named {
+				t.Errorf("%s mounts %s of the host", name, v.Source)
+			}
+			if v.Target == s.Environment["XDG_STATE_HOME"] && !volume.External {
+				t.Errorf("down -v would remove the lease file of %s", name)
+			}
+			// A new volume is writable only if the image has its directory.
+			if dir := "/volume/" + filepath.Base(v.Target); s.Image == "mortise" &&
+				!slices.Contains(strings.Fields(read(t, "ops/deploy/docker/Dockerfile")), dir) {
+				t.Errorf("the image lacks %s", v.Target)
+			}
 		}
 	}
 	must(t, n.setHosts(hosts))

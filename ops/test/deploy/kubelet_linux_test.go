@@ -35,9 +35,13 @@ type pod struct {
 			Args []string
 			Env  []struct {
 				Name, Value string
-				ValueFrom   struct{ FieldRef struct{ FieldPath string } }
+				ValueFrom   struct {
+					FieldRef         struct{ FieldPath string }
+					ResourceFieldRef struct{ Resource, Divisor string }
+				}
 			}
-			Ports []struct {
+			Resources struct{ Limits struct{ Memory string } }
+			Ports     []struct {
 				Name          string
 				ContainerPort int
 			}
@@ -150,6 +154,14 @@ func (k *kubelet) start(p pod) error {
 	var env, references []string
 	for _, e := range spec.Env {
 		value := strings.NewReplacer(references...).Replace(e.Value) + fields[e.ValueFrom.FieldRef.FieldPath]
+		if ref := e.ValueFrom.ResourceFieldRef; ref.Resource != "" {
+			amount, unit, mib := 0, "", map[string]int{"Mi": 1, "Gi": 1 << 10}
+			if _, err := fmt.Sscanf(spec.Resources.Limits.Memory, "%d%s", &amount, &unit); err != nil ||
+				mib[unit] == 0 || ref.Resource != "limits.memory" || ref.Divisor != "1Mi" {
+				return fmt.Errorf("unsupported reference %v to %v", ref, spec.Resources)
+			}
+			value = fmt.Sprint(amount * mib[unit])
+		}
 		env, references = append(env, e.Name+"="+value), append(references, "$("+e.Name+")", value)
 	}
 	if err := c.start(c.command(env, spec.Args...)); err != nil {

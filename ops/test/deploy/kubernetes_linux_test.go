@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	"github.com/mortise-lock/mortise/proto/pki"
 )
 
 const kubeconfig = `apiVersion: v1
@@ -40,7 +40,7 @@ func startControlPlane(t *testing.T) *apiClient {
 	dir, etcd, peer := t.TempDir(), "http://"+cluster.FreeAddr(t), "http://"+cluster.FreeAddr(t)
 	address := cluster.FreeAddr(t)
 	_, port, _ := net.SplitHostPort(address)
-	ca, err := pki.NewCA("kubernetes", time.Hour)
+	ca, err := certauth.NewCA("kubernetes", time.Hour)
 	must(t, err)
 	pair, err := ca.IssueNode("admin", []string{"127.0.0.1"}, time.Hour) // for both the server and its clients
 	must(t, err)
@@ -70,7 +70,7 @@ func startControlPlane(t *testing.T) *apiClient {
 		--service-account-issuer test --service-account-key-file tls.crt --service-account-signing-key-file tls.key`)
 	cluster.Eventually(t, 3*time.Minute, "the API server", func() error { return api.do("GET", "/readyz", nil, nil) })
 	start(`kube-controller-manager --kubeconfig config --secure-port 0 --leader-elect=false
-		--controllers statefulset,job,disruption,serviceaccount,pvc-protection`)
+		--controllers statefulset,deployment,replicaset,job,disruption,serviceaccount,pvc-protection`)
 	return api
 }
 

@@ -14,8 +14,9 @@ import (
 
 	"github.com/coreos/go-oidc/v3/oidc"
 	"github.com/coreos/go-oidc/v3/oidc/oidctest"
+	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/pki"
 	mortise "github.com/mortise-lock/mortise/sdk"
@@ -135,7 +136,7 @@ func (c *tenantCluster) sdk(
 }
 
 // tlsWith returns a configuration that presents the certificate even if the server does not list its CA.
-func (c *tenantCluster) tlsWith(t *testing.T, ca *pki.CA, name string) *tls.Config {
+func (c *tenantCluster) tlsWith(t *testing.T, ca *certauth.CA, name string) *tls.Config {
 	t.Helper()
 	config := &tls.Config{RootCAs: c.CA.Pool()}
 	if name != "" {

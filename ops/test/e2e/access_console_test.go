@@ -17,7 +17,9 @@ import (
 )
 
 // publicConsoleRoutes need no credential, and make no calls.
-var publicConsoleRoutes = []string{"GET /ui/static/", "GET /ui/sign-in", "POST /ui/sign-in", "POST /ui/sign-out"}
+var publicConsoleRoutes = []string{
+	"GET /ui/static/", "GET /ui/docs/", "GET /ui/sign-in", "POST /ui/sign-in", "POST /ui/sign-out",
+}
 
 // checkConsoleToken signs in to a secure dev cluster's console with the URL and the token that its output names.
 func checkConsoleToken(t *testing.T, dir, output string) {

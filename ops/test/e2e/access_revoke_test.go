@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/proto/rpc"
@@ -28,7 +28,7 @@ func (c *tenantCluster) denyList(t *testing.T) {
 	leaked := c.write(t, "leaked.crt", string(must(os.ReadFile(c.ClientFiles(cluster.Admin).Cert))(t)))
 	c.cli(t, cluster.Admin, "policy revoke --yes --certificate "+leaked, 1, "would lock its author out")
 
-	const ttl = 4 * time.Second
+	const ttl = shortTTL
 	withJWT := func(subject string) *mortise.Client {
 		return c.sdk(t, "", mortise.BearerToken(c.jwt(subject, time.Now().Add(time.Hour))), ttl)
 	}

@@ -18,10 +18,10 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/console"
 	"github.com/mortise-lock/mortise/gateway/httpjson"
+	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/pki"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
@@ -268,7 +268,7 @@ func (c *tenantCluster) attackSurface(t *testing.T) {
 		"request_id": strings.Repeat("1", 32), "client": "c", "reason": "attack", "actor": "root",
 		"scope": placementv1.QuotaScope_QUOTA_SCOPE_PREFIX.Number(),
 	}
-	noCert, foreignCA := c.tlsWith(t, nil, ""), must(pki.NewCA("test CA", time.Hour))(t)
+	noCert, foreignCA := c.tlsWith(t, nil, ""), must(certauth.NewCA("test CA", time.Hour))(t)
 	attackers := []*attacker{
 		{name: "anonymous", tls: noCert, reason: reason.CredentialMissing},
 		{name: "foreign CA", tls: c.tlsWith(t, foreignCA, "root"), reason: handshakeFailed},

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -184,7 +184,7 @@ func (c *tenantCluster) releaseByToken(t *testing.T) {
 
 // refreshCredentials holds locks, with a waiter for each, across the expiry of a JWT and of a certificate.
 func (c *tenantCluster) refreshCredentials(t *testing.T) {
-	const ttl, validity = 4 * time.Second, 3 * time.Second
+	const ttl, validity = shortTTL, 5 * time.Second
 	expires := time.Now().Add(validity)
 	tokenFile := c.write(t, "jwt", c.jwt("payouts:1", expires))
 	files := c.ClientFiles("spiffe://example.org/ledger/short-lived")
@@ -219,7 +219,7 @@ func (c *tenantCluster) refreshCredentials(t *testing.T) {
 }
 
 func (c *tenantCluster) revocation(t *testing.T) {
-	revoked, narrowed := c.sdk(t, "", mortise.BearerToken(payoutsToken), 2*time.Second), c.sdk(t, ledgerCert, nil, 0)
+	revoked, narrowed := c.sdk(t, "", mortise.BearerToken(payoutsToken), shortTTL), c.sdk(t, ledgerCert, nil, 0)
 	lost, kept := lock(t, revoked, "payouts/lost", time.Minute), lock(t, narrowed, "ledger/kept", time.Minute)
 	c.apply(t, "root", strings.NewReplacer(
 		policy.HashToken(payoutsToken).String(), policy.HashToken("another token").String(),

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
@@ -22,17 +22,18 @@ type benchCommand struct {
 }
 
 type benchOutput struct {
-	Phases          []bench.Result
+	Phases          []loadgen.Result
 	Lost, Elections int
+	Verdict         *loadgen.Verdict
 }
 
 // startBench runs `mortise bench`. The default TTL is so long that only a clean shutdown frees its locks in time.
-func startBench(t *testing.T, c *cluster.Cluster, args string) *benchCommand {
+func startBench(t *testing.T, c *cluster.Cluster, args string, extra ...string) *benchCommand {
 	b := &benchCommand{}
 	command, flags, _ := strings.Cut(args, " ")
 	line := fmt.Sprintf("bench %s --clients 5 --processes 2 --ttl 5m --request-timeout 1m -o json --endpoints %s %s",
 		command, c.GRPC, flags)
-	cmd := exec.Command(cluster.Binary, strings.Fields(line)...)
+	cmd := exec.Command(cluster.Binary, append(strings.Fields(line), extra...)...)
 	cmd.Stdout = &b.stdout
 	b.Process = cluster.StartProcess(t, "mortise bench", cmd)
 	return b
@@ -60,7 +61,7 @@ func TestBench(t *testing.T) {
 	}
 	run("Fleet", func(t *testing.T) {
 		dir := t.TempDir()
-		out := startBench(t, c, "fleet --locks 101 --rate 50 --duration 500ms --profile-dir "+dir).wait(t, 0)
+		out := startBench(t, c, "fleet --locks 101 --rate 50 --duration 500ms --step 0s --profile-dir "+dir).wait(t, 0)
 		fill, pairs := out.Phases[0], out.Phases[1]
 		if fill.Completed != 101 || pairs.Held != 101 || pairs.Completed != 25 || pairs.Acquire.P50 == 0 {
 			t.Errorf("got %+v, want 101 locks and 25 pairs", out)
@@ -72,9 +73,34 @@ func TestBench(t *testing.T) {
 		}
 	})
 	run("Mix", func(t *testing.T) {
-		out := startBench(t, c, "fleet --mix --locks 0 --rate 60 --duration 500ms").wait(t, 0)
+		out := startBench(t, c, "fleet --mix --locks 0 --rate 60 --duration 500ms --step 0s").wait(t, 0)
 		if p := out.Phases; len(p) != 2 || p[0].Completed != 30 || p[1].Completed != 70 || p[1].Acquire.P99 == 0 {
 			t.Errorf("got %+v, want 30 strict and 70 fast pairs", out)
+		}
+	})
+	// The outcome depends on the machine, so only its form is checked.
+	run("VerdictFromTwoHosts", func(t *testing.T) {
+		var flags []string
+		hosts := []string{filepath.Join(t.TempDir(), "a"), filepath.Join(t.TempDir(), "b")}
+		for _, script := range hosts {
+			if err := os.WriteFile(script, []byte(`: >"$0.used"; exec "$@"`), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			flags = append(flags, "--load-command", "sh "+script+" "+cluster.Binary)
+		}
+		out := startBench(t, c, "fleet --locks 11 --rate 100 --duration 100ms", flags...).wait(t, 0)
+		if p := out.Phases[1]; p.Held != 11 || p.Completed != 10 {
+			t.Errorf("got %+v, want the 11 locks and 10 pairs of both hosts", p)
+		}
+		v := out.Verdict
+		if v == nil || v.Target != 18_000 || v.Limit == "" || v.Steps[0].Operations != 4500 ||
+			v.Steps[0].FastP99MS == 0 || v.Steps[0].LagP99MS == 0 {
+			t.Errorf("got the verdict %#v, want a search from 4500 operations/s", v)
+		}
+		for _, script := range hosts {
+			if _, err := os.Stat(script + ".used"); err != nil {
+				t.Error(err)
+			}
 		}
 	})
 	run("FastPairs", func(t *testing.T) {
@@ -92,7 +118,8 @@ func TestBench(t *testing.T) {
 		}
 	})
 	run("ExcessIsDropped", func(t *testing.T) {
-		r := startBench(t, c, "fleet --locks 0 --rate 1000000 --duration 100ms --max-pending 2").wait(t, 1).Phases[0]
+		b := startBench(t, c, "fleet --locks 0 --rate 1000000 --duration 100ms --max-pending 2 --step 0s")
+		r := b.wait(t, 1).Phases[0]
 		if r.Offered != 100_000 || r.Dropped == 0 || r.Completed+r.Dropped != r.Offered {
 			t.Errorf("got %+v, want 100000 pairs, each completed or dropped", r.Counts)
 		}

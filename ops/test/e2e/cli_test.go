@@ -44,9 +44,17 @@ func TestLockRun(t *testing.T) {
 	_, o := call(t, dev.http, "Acquire", object{"session_id": session, "name": "cli/busy"})
 	for _, args := range [][]string{{"--try"}, {"--timeout", "300ms"}} {
 		all := append(append([]string{"lock", "run"}, args...), "cli/busy", "--", "true")
-		if _, errs, status := cluster.CLI(t, dev.env(), all...); status != 75 || !strings.Contains(errs, "someone") {
-			t.Errorf("%v while held: status %d, want 75 and the holder's name; %s", args, status, errs)
-		}
+		// The timeout can end before the first response, which names the holder.
+		cluster.Eventually(t, 30*time.Second, "status 75 and the holder's name", func() error {
+			_, errs, status := cluster.CLI(t, dev.env(), all...)
+			if status == 75 && strings.Contains(errs, "someone") {
+				return nil
+			}
+			if args[0] == "--try" || status != 75 && status != 69 {
+				t.Fatalf("%v while held: status %d, want 75 and the holder's name; %s", args, status, errs)
+			}
+			return fmt.Errorf("%v: status %d: %s", args, status, errs)
+		})
 	}
 	if code, o := call(t, dev.http, "Release", object{"name": "cli/busy", "token": o.number(t, "token")}); code !=
 		http.StatusOK {
@@ -88,8 +96,8 @@ func TestLockRunKilled(t *testing.T) {
 	pidFile := filepath.Join(t.TempDir(), "pid")
 	work := `trap "" TERM; echo $$ >` + pidFile + `.new; mv ` + pidFile + `.new ` + pidFile +
 		`; while :; do sleep 0.1; done`
-	cmd := exec.Command(cluster.Binary, "lock", "run", "--ttl", "3s", "cli/killed", "--", "sh", "-c", "sh -c '"+work+
-		"' & wait")
+	cmd := exec.Command(cluster.Binary, "lock", "run", "--ttl", shortTTL.String(), "--grace", "0.5s", "cli/killed",
+		"--", "sh", "-c", "sh -c '"+work+"' & wait")
 	cmd.Env = append(os.Environ(), dev.env()...)
 	p := cluster.StartProcess(t, "lock run", cmd)
 	var pid int
@@ -139,7 +147,7 @@ func TestSessionRevokeByIDAndToken(t *testing.T) {
 // signalled.
 func TestLockHold(t *testing.T) {
 	dev := shared.use(t)
-	cmd := exec.Command(cluster.Binary, "lock", "hold", "--ttl", "2s", "cli/hold")
+	cmd := exec.Command(cluster.Binary, "lock", "hold", "--ttl", shortTTL.String(), "cli/hold")
 	cmd.Env = append(os.Environ(), dev.env()...)
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
@@ -154,7 +162,7 @@ func TestLockHold(t *testing.T) {
 		t.Fatalf("lock hold printed %q (%v), want one JSON line with name and token", log, err)
 	}
 	// Outlast the TTL to prove that the command renews its lease.
-	time.Sleep(3 * time.Second)
+	time.Sleep(shortTTL + time.Second)
 	if o := describe(t, dev.http, "cli/hold"); fmt.Sprintf("%.0f", grant["token"]) != fmt.Sprint(o.number(t, "token")) {
 		t.Errorf("token mismatch: lock hold printed %v, Describe returned %v", grant, o)
 	}
@@ -177,9 +185,8 @@ func TestReadCommandsPrintJSON(t *testing.T) {
 		{"lock ls cli/", "locks"},
 		{"lock show cli/read", ""},
 		{"session ls", "sessions"},
-		{"node ls", "nodes"},
 		{"shard ls", "shards"},
-		{"cluster status", ""},
+		{"cluster status", "nodes"},
 	} {
 		out, errs, status := cluster.CLI(t, dev.env(), append(strings.Fields(c.args), "-o", "json")...)
 		var o map[string]any

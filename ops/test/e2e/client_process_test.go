@@ -9,7 +9,9 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"os/signal"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -34,11 +36,13 @@ type holderSpec struct {
 
 // holderEvent is one line of a holder's output.
 type holderEvent struct {
-	// Event is "holding" once all locks are held, and "woke" after each process pause of over 500 ms. With
-	// contenders it is "ready" once, and "stopped" after each period of load.
+	// Event is "holding" once all locks are held, and "woke" after each process pause of over 500 ms. It is
+	// "lease" after each SIGUSR1. With contenders it is "ready" once, and "stopped" after each period of load.
 	Event string
 	// Tokens has the fencing token of each lock in a "holding" event.
 	Tokens map[string]uint64
+	// Remaining is the time until the earliest deadline of the grants in a "lease" event.
+	Remaining time.Duration
 	// AfterMS is the length of the process pause.
 	AfterMS int64
 	// Immediately after the pause, Lost counts the grants with a non-nil Err, Ended those with a cancelled
@@ -93,12 +97,24 @@ func holdLocks(s holderSpec) error {
 		tokens[r.g.Name()] = uint64(r.g.Token())
 	}
 	out := json.NewEncoder(os.Stdout)
+	asked := make(chan os.Signal, 1)
+	signal.Notify(asked, syscall.SIGUSR1)
 	last := time.Now() // read first: the test may pause this process as soon as it sees the event
 	if err := out.Encode(holderEvent{Event: "holding", Tokens: tokens}); err != nil {
 		return err
 	}
 	for {
-		time.Sleep(time.Millisecond)
+		select {
+		case <-asked:
+			e := holderEvent{Event: "lease", Remaining: s.TTL}
+			for _, g := range grants {
+				e.Remaining = min(e.Remaining, time.Until(g.Deadline()))
+			}
+			if err := out.Encode(e); err != nil {
+				return err
+			}
+		case <-time.After(time.Millisecond):
+		}
 		now := time.Now()
 		if gap := now.Sub(last); gap > 500*time.Millisecond {
 			e := holderEvent{Event: "woke", AfterMS: gap.Milliseconds()}

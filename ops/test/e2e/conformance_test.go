@@ -334,10 +334,9 @@ func (b *fastBackend) testContention(t *testing.T) {
 }
 
 func (b *fastBackend) testRenewalAndExpiry(t *testing.T) {
-	const ttl = 2 * time.Second
 	first, second := b.open(t), b.open(t)
-	g := tryFast(t, first.Client, "renewed", mortise.WithLockTTL(ttl))
-	time.Sleep(ttl * 5 / 4)
+	g := tryFast(t, first.Client, "renewed", mortise.WithLockTTL(shortTTL))
+	time.Sleep(shortTTL * 5 / 4)
 	expectRefusal(t, second.Client, "renewed", mortise.ErrHeld)
 	if err := g.Err(); err != nil {
 		t.Fatal(err)

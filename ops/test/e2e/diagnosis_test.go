@@ -17,8 +17,8 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	"github.com/mortise-lock/mortise/placement/diagnosis/collect"
-	"github.com/mortise-lock/mortise/placement/policy"
+	"github.com/mortise-lock/mortise/placement/observe/diagnosis/collect"
+	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"google.golang.org/grpc/metadata"
@@ -118,7 +118,7 @@ func checkBundle(t *testing.T, c *tenantCluster, secrets ...string) {
 		}
 	}
 	for name, want := range map[string]string{
-		"findings.json": "findings", "cluster-status.json": "HEALTH_STATE_", "placement-status.json": "leader_node",
+		"findings.json": "findings", "cluster-status.json": "shards_lagging", "placement-status.json": "leader_node",
 		"deadlocks.json": "ledger/b", "n1/config.yaml": "cluster_key: (set, not shown)", "n1/log.txt": "denied/bundled",
 		"n2/metrics.txt": "mortise_node_holds", "n3/goroutines.txt": "node/host", "n3/heap.pprof": "inuse_space",
 	} {

@@ -135,14 +135,18 @@ func TestDiskStall(t *testing.T) {
 			}
 			return nil
 		})
-		if v := cluster.Metric(t, own, "mortise_node_disk_stalled_seconds"); v < 2 {
-			t.Errorf("reported stall is %v s, want at least 2 s", v)
-		}
-		for id, l := range c.Leaders() {
-			if l == s {
-				t.Errorf("shard %d is still led by the node whose disk is frozen", id)
+		// The test has forced no write in the meta shard, whose leader may thus move only after the report.
+		cluster.Eventually(t, 20*time.Second, "the metric and the handover", func() error {
+			if v := cluster.Metric(t, own, "mortise_node_disk_stalled_seconds"); v < 2 {
+				return fmt.Errorf("reported stall is %v s, want at least 2 s", v)
 			}
-		}
+			for id, l := range c.Leaders() {
+				if l == s {
+					return fmt.Errorf("shard %d is still led by the node whose disk is frozen", id)
+				}
+			}
+			return nil
+		})
 		return began
 	}
 	frozen()

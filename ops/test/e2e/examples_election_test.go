@@ -57,9 +57,9 @@ func TestControllerExample(t *testing.T) {
 		token, _ := strconv.ParseInt(match[1], 10, 64)
 		return token
 	}
-	a := startExample(t, nil, binary, "-ttl", "3s", "-address", "a:1")
+	a := startExample(t, nil, binary, "-ttl", shortTTL.String(), "-address", "a:1")
 	first := awaitToken(a, "")
-	b := startExample(t, nil, binary, "-ttl", "3s", "-address", "b:1")
+	b := startExample(t, nil, binary, "-ttl", shortTTL.String(), "-address", "b:1")
 	if log := b.WaitLog(t, "the leader is at a:1", time.Minute); strings.Contains(log, "reconciling") {
 		t.Errorf("the follower reconciles:\n%s", log)
 	}

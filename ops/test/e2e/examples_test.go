@@ -14,7 +14,7 @@ import (
 
 	_ "github.com/jackc/pgx/v5/stdlib"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	"github.com/mortise-lock/mortise/sdk/fence/sqltest"
+	"github.com/mortise-lock/mortise/ops/test/sqltest"
 )
 
 var (
@@ -51,10 +51,10 @@ func outputOf(t *testing.T, p *cluster.Process) string {
 	return cluster.Tail(p.Log, 1<<20)
 }
 
-// TestGoGuide runs the program of docs/go.md with a current and with a stale token, and then the guide's test.
+// TestGoGuide runs the program of docs/use/go.md with a current and with a stale token, and then the guide's test.
 func TestGoGuide(t *testing.T) {
 	parallelUnlessLong(t)
-	blocks := codeBlocks(t, "docs/go.md", "go")
+	blocks := codeBlocks(t, "docs/use/go.md", "go")
 	program := strings.ReplaceAll(blocks[0].text, "127.0.0.1:7420", shared.use(t).grpc)
 	if n := strings.Count(program, "\n"); n >= 30 {
 		t.Errorf("the program has %d lines, want fewer than 30", n)
@@ -65,11 +65,11 @@ func TestGoGuide(t *testing.T) {
 	}
 	binary := buildExample(t, source)
 	db, env := newSchema(t)
-	execSQL(t, db, codeBlocks(t, "docs/go.md", "sql")[0].text)
+	execSQL(t, db, codeBlocks(t, "docs/use/go.md", "sql")[0].text)
 	if out := outputOf(t, startExample(t, env, binary)); !strings.Contains(out, "committed: true") {
 		t.Errorf("first run: %s", out)
 	}
-	execSQL(t, db, codeBlocks(t, "docs/go.md", "sql")[1].text)
+	execSQL(t, db, codeBlocks(t, "docs/use/go.md", "sql")[1].text)
 	if out := outputOf(t, startExample(t, env, binary)); !strings.Contains(out, "stale token") {
 		t.Errorf("run with a stale token: %s", out)
 	}

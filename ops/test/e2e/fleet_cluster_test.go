@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
@@ -20,7 +20,7 @@ var (
 	fleetScaleFlag       = flag.Float64("scale", 1, "factor for the clients, locks and rate of the fleet scenarios")
 	fleetProfilesFlag    = flag.String("profiles", "", "directory for profiles and node logs of the fleet scenarios")
 	fleetLocksFlag       = flag.Int("locks", 0, "long-lived locks of the fleet scenarios; 0: their full number")
-	fleetTTLFlag         = flag.Duration("ttl", bench.FleetConfig().TTL, "session TTL of the fleet scenarios")
+	fleetTTLFlag         = flag.Duration("ttl", 0, "session TTL of the fleet scenarios; 0: their own")
 	fleetConnectionsFlag = flag.Int("connections", 1250, "clients of TestFleetManySessions; a divisor of 10,000")
 	fleetSustainableFlag = flag.Int("sustainable", 0, "pairs/s that TestFleetOverload triples; 0: search for the rate")
 )
@@ -29,13 +29,13 @@ func fleetDuration(full time.Duration) time.Duration { return cmp.Or(*fleetDurat
 
 func scaled(n int) int { return max(1, int(float64(n)**fleetScaleFlag)) }
 
-// fleetCluster is a cluster under the load of a bench.Fleet.
+// fleetCluster is a cluster under the load of a loadgen.Fleet.
 type fleetCluster struct {
 	*cluster.Cluster
 	nodes    []*cluster.Server // the servers other than standalone gateways
 	profiles string            // directory; empty if profiling is off
-	cfg      bench.Config
-	fleet    *bench.Fleet
+	cfg      loadgen.Config
+	fleet    *loadgen.Fleet
 	usage    *usageMonitor
 
 	initialElections int
@@ -74,12 +74,12 @@ func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluste
 }
 
 // fill starts the clients, scaled by -scale, and acquires their long-lived locks.
-func (f *fleetCluster) fill(t *testing.T, cfg bench.Config) {
+func (f *fleetCluster) fill(t *testing.T, cfg loadgen.Config) {
 	cfg.Clients, cfg.Locks = max(cfg.Processes, scaled(cfg.Clients)), scaled(cmp.Or(*fleetLocksFlag, cfg.Locks))
 	cfg.Endpoints, cfg.Progress, cfg.ProfileDir = f.Endpoints(), os.Stdout, f.profiles
-	cfg.TTL = *fleetTTLFlag
+	cfg.TTL = cmp.Or(*fleetTTLFlag, cfg.TTL)
 	var commands []*exec.Cmd
-	fleet, err := bench.Start(cfg, func() *exec.Cmd {
+	fleet, err := loadgen.Start(cfg, func() *exec.Cmd {
 		cmd := exec.Command(cluster.Binary, "bench", "load-process")
 		cmd.Stderr = os.Stderr
 		commands = append(commands, cmd)
@@ -100,12 +100,12 @@ func (f *fleetCluster) fill(t *testing.T, cfg bench.Config) {
 }
 
 // offer starts strict acquire+release pairs at the given rate per second, for the given duration.
-func (f *fleetCluster) offer(t *testing.T, name string, rate int, duration time.Duration) bench.Result {
+func (f *fleetCluster) offer(t *testing.T, name string, rate int, duration time.Duration) loadgen.Result {
 	t.Helper()
-	return f.run(t, name, bench.Load{Rate: rate, Duration: duration})
+	return f.run(t, name, loadgen.Load{Rate: rate, Duration: duration})
 }
 
-func (f *fleetCluster) run(t *testing.T, name string, load bench.Load) bench.Result {
+func (f *fleetCluster) run(t *testing.T, name string, load loadgen.Load) loadgen.Result {
 	t.Helper()
 	r, err := f.fleet.Run(t.Context(), name, load)
 	f.report(t, name, r, err)
@@ -117,12 +117,12 @@ func (f *fleetCluster) run(t *testing.T, name string, load bench.Load) bench.Res
 // to run out.
 func (f *fleetCluster) offerWithFault(
 	t *testing.T, name string, rate int, duration time.Duration, fault func(),
-) (r bench.Result) {
+) (r loadgen.Result) {
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() {
 		var err error
-		r, err = f.fleet.Run(ctx, name, bench.Load{Rate: rate, Duration: 1000 * time.Hour})
+		r, err = f.fleet.Run(ctx, name, loadgen.Load{Rate: rate, Duration: 1000 * time.Hour})
 		done <- err
 	}()
 	defer func() { // deferred, so that the load stops even if fault() calls t.Fatal
@@ -137,7 +137,7 @@ func (f *fleetCluster) offerWithFault(
 	return
 }
 
-func (f *fleetCluster) report(t *testing.T, name string, r bench.Result, err error) {
+func (f *fleetCluster) report(t *testing.T, name string, r loadgen.Result, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -152,7 +152,7 @@ func (f *fleetCluster) report(t *testing.T, name string, r bench.Result, err err
 }
 
 // checkNoLoss requires the clients and the servers to agree that exactly the long-lived locks are held.
-func (f *fleetCluster) checkNoLoss(t *testing.T, r bench.Result) {
+func (f *fleetCluster) checkNoLoss(t *testing.T, r loadgen.Result) {
 	t.Helper()
 	if r.Lost > 0 || r.Held != f.cfg.Locks {
 		t.Errorf("the clients lost %d locks and hold %d of %d", r.Lost, r.Held, f.cfg.Locks)

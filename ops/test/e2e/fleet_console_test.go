@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/console"
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/placement"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/mortise-lock/mortise/shard"
@@ -29,7 +29,7 @@ func TestFleetConsole(t *testing.T) {
 	f := startFleetCluster(t, 3, "--shards", fmt.Sprint(scaled(1000)))
 	// The balancer would merge the shards, which are small and idle.
 	admin{t, f.Endpoints()}.do("shard balance pause --reason test --yes", "")
-	cfg := bench.FleetConfig()
+	cfg := loadgen.FleetConfig()
 	locksToHold := scaled(cfg.Locks)
 	// Each client has a registration in every shard. The fleet's 1,200 clients would need 1.2 million.
 	cfg.Processes, cfg.Clients, cfg.Locks = 4, 100, 1000

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/mortise-lock/mortise/sdk/redislock"
@@ -21,9 +21,9 @@ import (
 // TestFleetMix adds the fast tier to the fleet workload, for 18,000 operations/s of which 70% are fast.
 func TestFleetMix(t *testing.T) {
 	f := startFleetCluster(t, 3)
-	f.fill(t, bench.FleetConfig())
-	rate := scaled(bench.FleetRate)
-	r := f.runMix(t, "mix", rate, bench.MixFastRate(rate), fleetDuration(2*time.Minute))
+	f.fill(t, loadgen.FleetConfig())
+	rate := scaled(loadgen.FleetRate)
+	r := f.runMix(t, "mix", rate, loadgen.MixFastRate(rate), fleetDuration(2*time.Minute))
 	figure(t, "%.0f operations/s; acquire p99 %.1f ms strict, %.1f ms fast",
 		2*(r.PerSecond+r.Fast.PerSecond), r.Acquire.P99, r.Fast.Acquire.P99)
 	f.checkNoLoss(t, r)
@@ -33,13 +33,13 @@ func TestFleetMix(t *testing.T) {
 // TestFleetFastFlood offers 16 times the fast rate of the mix while 60,000 strict locks are held.
 func TestFleetFastFlood(t *testing.T) {
 	f := startFleetCluster(t, 3)
-	cfg := bench.FleetConfig()
+	cfg := loadgen.FleetConfig()
 	// The holders must stay healthy. With the default MaxPending, their load processes would have so many runnable
 	// goroutines that they go unresponsive for longer than a TTL, whatever the servers do.
 	cfg.Locks, cfg.Timeout, cfg.MaxPending = 60_000, 2*time.Second, 8192
 	f.fill(t, cfg)
-	rate, flood, duration := scaled(bench.FleetRate), scaled(100_000), fleetDuration(time.Minute)
-	check := func(t *testing.T, r bench.Result) {
+	rate, flood, duration := scaled(loadgen.FleetRate), scaled(100_000), fleetDuration(time.Minute)
+	check := func(t *testing.T, r loadgen.Result) {
 		f.checkNoLoss(t, r)
 		f.checkStableLeaders(t)
 		r = f.runMix(t, "recovered", rate/2, rate/2, 5*time.Second)
@@ -51,17 +51,17 @@ func TestFleetFastFlood(t *testing.T) {
 	t.Run("OtherClients", func(t *testing.T) {
 		cfg := f.cfg
 		cfg.Clients, cfg.Locks, cfg.Progress, cfg.ProfileDir = 64, 0, nil, ""
-		cfg.MaxPending = bench.FleetConfig().MaxPending
-		flooders, err := bench.Start(cfg, func() *exec.Cmd {
+		cfg.MaxPending = loadgen.FleetConfig().MaxPending
+		flooders, err := loadgen.Start(cfg, func() *exec.Cmd {
 			return exec.Command(cluster.Binary, "bench", "load-process")
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		var flooded bench.Result
+		var flooded loadgen.Result
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			flooded, err = flooders.Run(t.Context(), "flood", bench.Load{FastRate: flood, Duration: duration})
+			flooded, err = flooders.Run(t.Context(), "flood", loadgen.Load{FastRate: flood, Duration: duration})
 			err = errors.Join(err, flooders.Close())
 		})
 		defer wg.Wait()
@@ -78,9 +78,9 @@ func TestFleetFastFlood(t *testing.T) {
 }
 
 // runMix offers pairs in both tiers, and requires some fast ones to complete.
-func (f *fleetCluster) runMix(t *testing.T, name string, rate, fastRate int, duration time.Duration) bench.Result {
+func (f *fleetCluster) runMix(t *testing.T, name string, rate, fastRate int, duration time.Duration) loadgen.Result {
 	t.Helper()
-	r := f.run(t, name, bench.Load{Rate: rate, FastRate: fastRate, Duration: duration})
+	r := f.run(t, name, loadgen.Load{Rate: rate, FastRate: fastRate, Duration: duration})
 	if r.Fast == nil || r.Fast.Completed == 0 {
 		t.Fatalf("%s: no fast pair completed: %+v", name, r.Fast)
 	}

@@ -12,17 +12,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// TestFleetThreeNodes runs the workload of bench.Fleet on default settings. The long-lived locks are acquired
+// TestFleetThreeNodes runs the workload of loadgen.Fleet on default settings. The long-lived locks are acquired
 // once for all subtests.
 func TestFleetThreeNodes(t *testing.T) {
 	f := startFleetCluster(t, 3)
-	f.fill(t, bench.FleetConfig())
-	rate := scaled(bench.FleetRate)
+	f.fill(t, loadgen.FleetConfig())
+	rate := scaled(loadgen.FleetRate)
 
 	t.Run("Idle", func(t *testing.T) {
 		f.checkNoLoss(t, f.offer(t, "idle", 0, min(fleetDuration(30*time.Second), 30*time.Second)))
@@ -105,8 +105,8 @@ func lockAll(
 // for all subtests.
 func TestFleetFiveNodes(t *testing.T) {
 	f := startFleetCluster(t, 5)
-	f.fill(t, bench.FleetConfig())
-	rate, duration := scaled(bench.FleetRate), fleetDuration(2*time.Minute)
+	f.fill(t, loadgen.FleetConfig())
+	rate, duration := scaled(loadgen.FleetRate), fleetDuration(2*time.Minute)
 
 	t.Run("NodeRestart", func(t *testing.T) {
 		f.checkNoLoss(t, f.offerWithFault(t, "node-restart", rate, duration, func() {
@@ -128,14 +128,14 @@ func TestFleetFiveNodes(t *testing.T) {
 // TestFleetOverload offers three times the sustainable rate while 60,000 locks are held.
 func TestFleetOverload(t *testing.T) {
 	f := startFleetCluster(t, 3)
-	cfg := bench.FleetConfig()
+	cfg := loadgen.FleetConfig()
 	// With a short timeout and a high MaxPending, the excess load reaches the cluster instead of being
 	// dropped by the load generator.
 	cfg.Locks, cfg.Timeout, cfg.MaxPending = 60_000, 2*time.Second, 1<<17
 	f.fill(t, cfg)
 	sustainable := *fleetSustainableFlag
 	if sustainable == 0 {
-		sustainable = bench.SustainableRate(1000, func(rate int) bool {
+		sustainable = loadgen.SustainableRate(1000, func(rate int) bool {
 			r := f.offer(t, fmt.Sprint("probe-", rate), rate, 8*time.Second)
 			f.checkNoLoss(t, r)
 			return r.Sustained()
@@ -170,11 +170,16 @@ func TestFleetOverload(t *testing.T) {
 func TestFleetManySessions(t *testing.T) {
 	f := startFleetCluster(t, 3, "--shards", fmt.Sprint(scaled(256)))
 	gateway := f.StartGateway("g1", cluster.FreeAddr(t))
-	cfg := bench.FleetConfig()
+	cfg := loadgen.FleetConfig()
 	cfg.Processes = 4 // their heaps are small, and fewer processes need fewer wakeups
 	cfg.Clients, cfg.Sessions, cfg.Locks = *fleetConnectionsFlag, 10_000 / *fleetConnectionsFlag, 100_000
 	f.fill(t, cfg)
-	f.checkNoLoss(t, f.offerWithFault(t, "gateway-restart", 0, fleetDuration(5*time.Minute), func() {
+	f.checkGatewayRestart(t, gateway, fleetDuration(5*time.Minute))
+}
+
+// checkGatewayRestart kills and restarts a standalone gateway, which must cost no lock.
+func (f *fleetCluster) checkGatewayRestart(t *testing.T, gateway *cluster.Server, duration time.Duration) {
+	f.checkNoLoss(t, f.offerWithFault(t, "gateway-restart", 0, duration, func() {
 		streams := cluster.Metric(t, gateway.HTTP, "mortise_gateway_streams")
 		if streams == 0 {
 			t.Error("no session uses the gateway")

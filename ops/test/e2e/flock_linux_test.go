@@ -231,15 +231,16 @@ func TestLockRunStopsAllWork(t *testing.T) {
 			"80 stopped"},
 		{"lost lock with a daemon", `$M --grace 0.1s -- sh -c '(setsid stubborn &); sleep 600'` + revoke + "; check",
 			"80 stopped"},
-		{"Ctrl-Z past the deadline", `$M --ttl 3s -- sh -c 'setsid stubborn; true'
+		{"Ctrl-Z past the deadline", `$M --ttl 6s -- sh -c 'setsid stubborn; true'
 			@ready
 			^Z
 			$L true; while kill -0 $(cat pid); do sleep 0.02; done; fg` + recordStatus, "80"},
 		{"Ctrl-C with a background worker", "+go\n$M --grace 0.1s -- sh -c 'worker & wait'\n@ready\n^C" + recordStatus,
 			"cleaned 130"},
-		{"Ctrl-C with a command in its own group", "$L timeout 600 job\n@ready\n^C" + recordStatus, "130"},
-		{"INT to mortise in the foreground", `(await ready; kill -INT $(cat pid)) &
-			sh -c 'echo $$ >pid; exec $L job'` + recordStatus, "130"},
+		{"Ctrl-C with a command in its own group", "$L timeout 600 stubborn\n@ready\n^C" + recordStatus, "130"},
+		// The job must not fork once it is ready: a new child would miss the INT, and its shell would wait for it.
+		{"INT to mortise in the foreground", `(await ready; kill -INT $(cat supervisor)) &
+			sh -c 'echo $$ >supervisor; exec $L sh -c "stubborn; true"'` + recordStatus, "130"},
 		{"closed stderr", `set -o pipefail; $M --max-hold 0.3s -- sleep 600 2>&1 | :` + recordStatus + recordLock,
 			"143 free"},
 		{"full stderr", `$M --max-hold 1s -- sh -c ': >ready; exec cat /dev/zero' 2>&1 | sleep 600 &

@@ -74,7 +74,7 @@ func TestValueAndBlockingDescribeHTTP(t *testing.T) {
 		{"Acquire", "value", object{"session_id": s, "name": "n", "value": value + "x"}},
 		{"Acquire", "value", object{"name": "n", "tier": "fast", "value": "v"}},
 		{"Acquire", "min_hold_ms", object{"name": "n", "tier": "fast", "min_hold_ms": 1}},
-		{"Acquire", "min_hold_ms", object{"session_id": s, "name": "n", "min_hold_ms": 3_600_001}},
+		{"Acquire", "min_hold_ms", object{"session_id": s, "name": "n", "min_hold_ms": 604_800_001}},
 		{"Acquire", "min_hold_ms", object{"session_id": s, "name": "n", "mode": "shared", "min_hold_ms": 1}},
 		{"Describe?name=n&wait_ms=1", "version", nil},
 		{blocking + "30001", "wait_ms", nil},

@@ -12,13 +12,13 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// TestHolderKilled kills a process that holds locks. Waiters must be granted them no earlier than the TTL
-// minus one renewal interval, and no later than the TTL plus 0.5 s. The process's other holds must be free by
-// then too.
+// TestHolderKilled kills a process that holds locks. Waiters must be granted them no earlier than the holder's
+// deadline. With -long that must be between the TTL minus one renewal interval and the TTL plus 0.5 s. The
+// process's other holds must be free by then too.
 func TestHolderKilled(t *testing.T) {
 	c := cluster.StartDev(t, 3)
 	names := c.NamePerShard("probe/")
-	for _, ttl := range []time.Duration{2 * time.Second, 10 * time.Second} {
+	for _, ttl := range []time.Duration{pick(shortTTL, 2*time.Second), 10 * time.Second} {
 		for round := range pick(1, 5) {
 			held := make([]string, 0, 2*len(names))
 			for _, n := range names {
@@ -45,6 +45,10 @@ func TestHolderKilled(t *testing.T) {
 			}
 			// Vary the time of the kill relative to the last renewal.
 			time.Sleep(time.Duration(round+1) * 130 * time.Millisecond)
+			// A stall delays the last renewal, so only the holder knows how much of its lease is left.
+			asked := time.Now()
+			h.Signal(syscall.SIGUSR1)
+			deadline := asked.Add(h.next(t, "lease", 30*time.Second).Remaining)
 			killed := time.Now()
 			h.Kill()
 			var times []time.Duration
@@ -55,7 +59,11 @@ func TestHolderKilled(t *testing.T) {
 				}
 				took := w.at.Sub(killed)
 				times = append(times, took)
-				if took < ttl-ttl/3 || *long && took > ttl+500*time.Millisecond {
+				if w.at.Before(deadline) {
+					t.Errorf("TTL %v: the waiter got %s %v before the holder's deadline",
+						ttl, w.g.Name(), deadline.Sub(w.at))
+				}
+				if *long && (took < ttl-ttl/3 || took > ttl+500*time.Millisecond) {
 					t.Errorf("TTL %v: the waiter got %s %v after the kill, want %v to %v",
 						ttl, w.g.Name(), took, ttl-ttl/3, ttl+500*time.Millisecond)
 				}
@@ -122,7 +130,7 @@ func TestFrozenHolder(t *testing.T) {
 // locks. No session may expire.
 func TestIdleSessionsSurviveLeaderKill(t *testing.T) {
 	c := cluster.StartDev(t, 3)
-	ttl := pick(4*time.Second, 10*time.Second)
+	ttl := pick(shortTTL, 10*time.Second)
 	shards := c.NamePerShard("probe/")
 	sessions := pick(200, 1200)
 	grants := make(chan *mortise.Grant, 2*sessions)
@@ -134,7 +142,7 @@ func TestIdleSessionsSurviveLeaderKill(t *testing.T) {
 			limit <- struct{}{}
 			defer func() { <-limit }()
 			for _, name := range []string{fmt.Sprintf("idle/%d/a", i), fmt.Sprintf("idle/%d/b", i)} {
-				ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+				ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute) // admission is gradual
 				g, err := client.Lock(ctx, name)
 				cancel()
 				if err != nil {

@@ -14,8 +14,9 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	"github.com/mortise-lock/mortise/placement/diagnosis"
+	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/pki"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"google.golang.org/grpc/codes"
@@ -143,6 +144,7 @@ func TestSlowIncidentFullDisk(t *testing.T) {
 		}
 		return nil
 	}
+	c.SpreadLeaders()
 	var fs syscall.Statfs_t
 	filler := must(os.Create(filepath.Join(volume, "filler")))(t)
 	err := syscall.Statfs(volume, &fs)
@@ -150,14 +152,18 @@ func TestSlowIncidentFullDisk(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	in := awaitIncident(c, diagnosis.DiskFull, s.Name,
-		"The disk of node "+s.Name+` is nearly full \(6\d MiB free\), so the shards`, "NODE", s.Name)
-	c.SpreadLeaders()
-	if err := tryAll(); status.Code(err) != codes.ResourceExhausted {
-		t.Fatalf("got %v, want a rejection by a shard on the full disk", err)
+	for end := time.Now().Add(5 * time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+		if err := tryAll(); err != nil {
+			t.Fatal("while the disk is nearly full:", err)
+		}
 	}
-	in.step()
-	cluster.Eventually(t, 10*time.Second, "all shards to grant locks while the disk is still full", tryAll)
+	in := awaitIncident(c, diagnosis.DiskFull, s.Name,
+		"The disk of node "+s.Name+` is nearly full \(6\d MiB free\), so it leads no shard`, "NODE", s.Name)
+	_, err = c.Placement().TransferLeader(t.Context(),
+		&placementv1.TransferLeaderRequest{Shard: 1, ToNode: c.NodeID(s)})
+	if status.Code(err) != codes.FailedPrecondition {
+		t.Errorf("a transfer to the full node: got %v, want a rejection", err)
+	}
 	if err := os.Remove(filler.Name()); err != nil {
 		t.Fatal(err)
 	}
@@ -208,7 +214,7 @@ func TestSlowIncidentDeadNode(t *testing.T) {
 	c := cluster.Start(t, 4)
 	held, dead := holdEveryShard(c), c.Servers[3]
 	c.Kill(dead)
-	in := awaitIncident(c, diagnosis.NodeDown, dead.Name, "Node "+dead.Name+" does not respond at "+dead.Listen,
+	in := awaitIncident(c, diagnosis.NodeDown, dead.Name, "Node "+dead.Name+" is not running: .*"+dead.Listen,
 		"NODE", dead.Name)
 	requireMatch(t, in.step(), `state +down \(.*connection refused`)
 	requireMatch(t, in.step(), `: healthy\n3 nodes`)

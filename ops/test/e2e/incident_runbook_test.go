@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	"github.com/mortise-lock/mortise/placement/diagnosis"
+	"github.com/mortise-lock/mortise/placement/observe/diagnosis"
 )
 
 // finding is the JSON output of `mortise cluster diagnose` for one problem.
@@ -111,7 +111,7 @@ func awaitIncident(c *cluster.Cluster, kind diagnosis.Kind, object, pattern stri
 	})
 
 	title := "\n## " + strings.ToUpper(string(kind[:1])) + strings.ReplaceAll(string(kind[1:]), "-", " ") + "\n"
-	_, entry, _ := strings.Cut(string(must(os.ReadFile(repository+"/docs/runbook.md"))(t)), title)
+	_, entry, _ := strings.Cut(string(must(os.ReadFile(repository+"/docs/operate/runbook.md"))(t)), title)
 	entry, _, _ = strings.Cut(strings.NewReplacer(placeholders...).Replace(entry), "\n## ")
 	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(entry, -1) {
 		in.steps = append(in.steps, block[1])

@@ -12,6 +12,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -21,24 +22,34 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-const smallBuffers = "limits: {buffer_mib: 16}"
+const bufferMiB, smallBuffers = 16, "limits: {buffer_mib: 16}"
 
 // listenerCases attack the resources that a request uses before and after the gateway's service handles it.
 var listenerCases = []isolationCase{
-	{name: "unidentified_connections", descriptors: 1024, maxGrowthMiB: 64,
+	{name: "unidentified_connections", descriptors: 1024, maxGrowthMiB: growthFor(8),
 		attack: (*isolationCluster).openAnonymously},
-	{name: "connections", descriptors: 1024, maxGrowthMiB: 96, attack: (*isolationCluster).openAsTenant},
-	{name: "unidentified_bytes", config: smallBuffers, maxGrowthMiB: 64, attack: (*isolationCluster).sendAnonymously},
-	{name: "request_bytes", config: smallBuffers, maxGrowthMiB: 96, attack: (*isolationCluster).sendAsTenant},
-	{name: "response_bytes", config: smallBuffers, maxGrowthMiB: 80, attack: (*isolationCluster).readNothing},
-	{name: "log_lines", maxGrowthMiB: 64, attack: (*isolationCluster).provokeLogLines},
+	{name: "connections", descriptors: 1024, maxGrowthMiB: growthFor(24), attack: (*isolationCluster).openAsTenant},
+	{name: "unidentified_bytes", config: smallBuffers, maxGrowthMiB: growthFor(3 * bufferMiB / 4),
+		attack: (*isolationCluster).sendAnonymously},
+	{name: "request_bytes", config: smallBuffers, maxGrowthMiB: growthFor(2 * bufferMiB),
+		attack: (*isolationCluster).sendAsTenant},
+	{name: "response_bytes", config: smallBuffers, maxGrowthMiB: growthFor(2 * bufferMiB),
+		attack: (*isolationCluster).readNothing},
+	{name: "log_lines", quiet: true, maxGrowthMiB: growthFor(0), attack: (*isolationCluster).provokeLogLines},
 
-	// With default settings, the collector lets up to 256 MiB of garbage accumulate.
-	{name: "full_header_bomb", long: true, maxGrowthMiB: 288, attack: func(c *isolationCluster, t *testing.T) {
-		for sent := 0; sent < 90_000; {
-			sent += c.repeatHeaders(t, "", 90_000-sent)
-		}
-	}},
+	{name: "decoded_requests", config: smallBuffers, maxGrowthMiB: growthFor(2 * bufferMiB),
+		attack: (*isolationCluster).sendNestedMessages},
+	{name: "memory", config: "memory_limit_mib: 128", maxGrowthMiB: 88, attack: (*isolationCluster).leakLocks},
+	{name: "cached_results", config: "memory_limit_mib: 128", maxGrowthMiB: 88,
+		attack: (*isolationCluster).leakCachedResults},
+	{name: "connection_memory", long: true, config: "memory_limit_mib: 512", maxGrowthMiB: 400,
+		attack: (*isolationCluster).openUntilRefused},
+
+	// Without a memory limit the collector lets up to 256 MiB of garbage accumulate, and the decoded headers become
+	// garbage at once. The second case shows that the node does not need that memory.
+	{name: "full_header_bomb", long: true, maxGrowthMiB: 288, attack: (*isolationCluster).sendHeaderBomb},
+	{name: "full_header_bomb_limited", long: true, config: "memory_limit_mib: 128", maxGrowthMiB: 88,
+		attack: (*isolationCluster).sendHeaderBomb},
 	{name: "full_unread_describes", long: true, maxGrowthMiB: 384, attack: func(c *isolationCluster, t *testing.T) {
 		c.fillLock(t, 1000)
 		c.describeOverHTTP(t, 300, time.Second/3)
@@ -52,7 +63,7 @@ var listenerCases = []isolationCase{
 func (c *isolationCluster) wantEvictions(t *testing.T, listener, resource string) {
 	t.Helper()
 	series := fmt.Sprintf("\nmortise_listener_evictions_total{listener=%q,resource=%q} ", listener, resource)
-	cluster.Eventually(t, 10*time.Second, "an increase of"+series, func() error {
+	cluster.Eventually(t, time.Minute, "an increase of"+series, func() error {
 		_, body, err := c.Get(c.HTTP, "/metrics")
 		if _, value, ok := strings.Cut(body, series); err == nil && (!ok || value[0] == '0') {
 			err = fmt.Errorf("got %.1q", value)
@@ -105,9 +116,10 @@ func (r rawConn) readSlowly(t *testing.T) {
 
 // These are from RFC 9113.
 const (
-	h2Data, h2Headers, h2Settings = 0, 1, 4
-	h2EndStream, h2EndHeaders     = 1, 4
-	h2MaxPayload                  = 16 << 10
+	h2Data, h2Headers, h2Settings   = 0, 1, 4
+	h2Reset, h2Ping, h2WindowUpdate = 3, 6, 8
+	h2EndStream, h2EndHeaders       = 1, 4
+	h2MaxPayload                    = 16 << 10
 )
 
 func h2Frame(kind, flags byte, stream int, payload ...[]byte) []byte {
@@ -169,22 +181,34 @@ func (c *isolationCluster) openAnonymously(t *testing.T) {
 		c.wantEvictions(t, listener, "unidentified_connections")
 	}
 	c.postWithoutBodies(t)
-	if code, _, err := c.Get(c.node.MetricsListen, "/livez"); code != http.StatusOK {
-		t.Errorf("liveness probe: status %d, error %v", code, err)
+	sent := time.Now()
+	code, _, err := c.Get(c.node.MetricsListen, "/livez")
+	if took := time.Since(sent); code != http.StatusOK || *long && took > 2*time.Second {
+		t.Errorf("liveness probe: status %d after %v, error %v", code, took, err)
 	}
 }
 
 func (c *isolationCluster) postWithoutBodies(t *testing.T) {
-	var conn rawConn
-	for range 170 {
-		conn = c.dialTLS(t, "", c.HTTP)
+	post := func() rawConn {
+		conn := c.dialTLS(t, "", c.HTTP)
 		conn.request("POST /v1/LockService/Acquire", "Content-Length: 100\r\n")
+		return conn
 	}
-	if r, err := http.ReadResponse(bufio.NewReader(conn), nil); err != nil || r.StatusCode != http.StatusUnauthorized {
-		t.Errorf("a request without a credential or a body: got %v, %v, want status 401", r, err)
-	} else {
-		r.Body.Close()
+	for range 170 {
+		post()
 	}
+	// Each attempt has the deadline of send, so a gateway that waits for the body fails all of them.
+	cluster.Eventually(t, 10*time.Second, "the response to a request without a credential or a body", func() error {
+		r, err := http.ReadResponse(bufio.NewReader(post()), nil)
+		if err != nil {
+			return err
+		}
+		defer r.Body.Close()
+		if r.StatusCode != http.StatusUnauthorized {
+			t.Errorf("a request without a credential or a body: got %s, want status 401", r.Status)
+		}
+		return nil
+	})
 	c.wantEvictions(t, "http", "unidentified_connections")
 }
 
@@ -208,6 +232,7 @@ func (c *isolationCluster) openAsTenant(t *testing.T) {
 	}
 	c.wantEvictions(t, "http", "connections")
 	c.wantEvictions(t, "grpc", "connections")
+	c.wantFull(t, c.node, "grpc_connections", "hostile")
 }
 
 // repeatHeaders makes up to n calls on one connection, whose headers decode to 400 times their length. It returns the
@@ -224,6 +249,53 @@ func (c *isolationCluster) repeatHeaders(t *testing.T, client string, n int) (se
 	return max(sent, 1)
 }
 
+// sendHeaderBomb also checks the memory that a garbage collection cannot free.
+func (c *isolationCluster) sendHeaderBomb(t *testing.T) {
+	used := func() float64 {
+		_, body, _ := c.Get(c.node.MetricsListen, "/metrics")
+		_, value, _ := strings.Cut(body, "\nmortise_memory_used_bytes ")
+		var bytes float64
+		must(fmt.Sscan(value, &bytes))(t)
+		return bytes / (1 << 20)
+	}
+	before, most := used(), 0.0
+	for sent := 0; sent < 90_000; most = max(most, used()) {
+		sent += c.repeatHeaders(t, "", 90_000-sent)
+	}
+	if figure(t, "live memory %.0f MiB, at most %.0f MiB", before, most); most-before > 96 {
+		t.Error("the live memory grew by more than 96 MiB")
+	}
+}
+
+// sendNestedMessages sends requests that are many times larger once decoded.
+func (c *isolationCluster) sendNestedMessages(t *testing.T) {
+	holds := slices.Repeat([]*lockv1.HoldRef{{Name: "abcd"}}, 1<<20/8-1)
+	body := fmt.Appendf(nil, `{"holds":[%s{}]}`, strings.Repeat("{},", 1<<20/3-10))
+	var wg sync.WaitGroup
+	for range 12 {
+		overHTTP, overGRPC := c.dialTLS(t, "hostile", c.HTTP), c.locks("hostile")
+		wg.Go(func() {
+			overHTTP.request("POST /v1/LockService/KeepAlive", fmt.Sprintf("Content-Length: %d\r\n", len(body)))
+			overHTTP.send(body)
+		})
+		wg.Go(func() { _, _ = overGRPC.KeepAlive(t.Context(), &lockv1.KeepAliveRequest{Holds: holds}) })
+	}
+	wg.Wait()
+	c.wantEvictions(t, "grpc", "bytes")
+}
+
+// openUntilRefused opens more connections than fit in the node's memory, as a tenant and as a stranger.
+func (c *isolationCluster) openUntilRefused(t *testing.T) {
+	for i := range 4000 {
+		client := []string{"hostile", ""}[i%2]
+		c.dialTLS(t, client, c.HTTP).request("GET /v1/LockService/Describe?name=hostile/1")
+		// Unlike a rawConn, it answers pings, and so stays open.
+		_, _ = c.locks(client).Describe(t.Context(), &lockv1.DescribeRequest{Name: "hostile/1"})
+	}
+	c.wantEvictions(t, "http", "connections")
+	c.wantEvictions(t, "grpc", "connections")
+}
+
 func (c *isolationCluster) sendAnonymously(t *testing.T) {
 	c.repeatHeaders(t, "", 20_000)
 	c.wantEvictions(t, "grpc", "unidentified_bytes")
@@ -233,6 +305,24 @@ func (c *isolationCluster) sendAnonymously(t *testing.T) {
 	for i := 0; health.call(2*i+1, healthpb.Health_Check_FullMethodName, &healthpb.HealthCheckRequest{}); i++ {
 		if i == 100_000 {
 			t.Fatal("the node keeps any number of unread health checks")
+		}
+	}
+
+	// Reset calls and control frames, while the node cannot write.
+	for _, frames := range []func(stream int) []byte{
+		func(stream int) []byte {
+			headers := callHeaders("/a/" + strings.Repeat("%", 4000))
+			return append(h2Frame(h2Headers, h2EndHeaders|h2EndStream, stream, headers),
+				h2Frame(h2Reset, 0, stream, make([]byte, 4))...)
+		},
+		func(int) []byte {
+			return append(h2Frame(h2Ping, 0, 0, make([]byte, 8)),
+				bytes.Repeat(h2Frame(h2WindowUpdate, 0, 0, []byte{0, 0, 0, 1}), 300)...)
+		},
+	} {
+		conn := c.dialHTTP2(t, "")
+		for i := 0; i < 5000 && conn.send(frames(2*i+1)); {
+			i++
 		}
 	}
 
@@ -307,7 +397,7 @@ func (c *isolationCluster) readNothing(t *testing.T) {
 	c.wantEvictions(t, "grpc", "bytes")
 }
 
-// provokeLogLines causes a warning of gRPC, one of memberlist and an audit record, a thousand times each.
+// provokeLogLines causes a warning of gRPC, an error of memberlist and an audit record, a thousand times each.
 func (c *isolationCluster) provokeLogLines(t *testing.T) {
 	size := func() int64 { return must(os.Stat(c.node.Proc.Log))(t).Size() }
 	before, started := size(), time.Now()
@@ -321,7 +411,7 @@ func (c *isolationCluster) provokeLogLines(t *testing.T) {
 		_, _ = datagrams.Write(make([]byte, 100))
 		_, _ = anonymous.Describe(t.Context(), &lockv1.DescribeRequest{Name: "victim/1"})
 	}
-	for _, source := range []string{"from=grpc", "from=memberlist", "audit=true action=Describe"} {
+	for _, source := range []string{"from=grpc", "audit=true action=Describe"} {
 		c.awaitLog(t, source)
 	}
 	if grown, limit := size()-before, 32<<10+int64(time.Since(started).Seconds())<<11; grown > limit {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -20,25 +21,35 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// isolationCase tests one row of the table of shared resources in docs/security.md.
+// isolationCase tests one row of the table of shared resources in docs/operate/security.md.
 type isolationCase struct {
 	name string
 	// long restricts the case to runs with -long.
 	long bool
 	// config is YAML for the node, usually limits that are scaled down.
 	config string
+	// limits, if set, is the node's MORTISE_TEST_LIMITS. The cluster then has one lock shard.
+	limits string
 	// descriptors, if set, is the node's `ulimit -n`.
 	descriptors int
+	// quiet is set if the attack needs little CPU time. Such cases run concurrently.
+	quiet bool
 	// maxGrowthMiB bounds the node's peak resident memory, over that before the attack.
 	maxGrowthMiB int
 	// attack fills the resource as the identity "hostile" or without a credential, and checks that it did. What it
-	// leaves running until t.Context() is done continues while the victim's locks are renewed for another TTL.
+	// leaves running until t.Context() is done continues while the victim's locks are renewed again.
 	attack func(*isolationCluster, *testing.T)
 }
 
+// growthFor returns the bound on a node's growth for an attack that reaches limits of so many MiB in total. Charges are
+// estimates, and the constant part covers the victim, the code that the attack pages in, and the log store.
+func growthFor(limitsMiB int) int { return 48 + 2*limitsMiB }
+
 const (
-	victimTTL   = 4 * time.Second
+	victimTTL   = 10 * time.Second // the default
 	victimHolds = 16
+	// victimPause is the time between two calls of one kind.
+	victimPause = 500 * time.Millisecond
 )
 
 // isolationCluster is a secure node with the identities of hostilePolicy, and no quotas.
@@ -48,24 +59,36 @@ type isolationCluster struct {
 }
 
 // TestIsolation lets one caller fill a shared resource while another identity holds locks and acquires new ones.
+// A case that uses all CPUs runs alone, because a node cannot divide time that it does not get.
 func TestIsolation(t *testing.T) {
-	for _, tc := range slices.Concat(listenerCases) {
-		if tc.long && !*long {
-			continue
+	const quietAtOnce = 4
+	var running sync.WaitGroup
+	slots := make(chan struct{}, quietAtOnce)
+	cases := slices.Concat(listenerCases, gatewayCases, nodeCases)
+	for _, tc := range cases {
+		if tc.quiet {
+			slots <- struct{}{}
+			running.Go(func() { t.Run(tc.name, tc.run); <-slots })
 		}
-		t.Run(tc.name, func(t *testing.T) {
-			parallelUnlessLong(t)
-			c := startIsolationCluster(t, tc)
-			finish := c.startVictim(t)
-			before := c.memoryMiB(t, "VmRSS")
-			tc.attack(c, t)
-			finish()
-			peak := c.memoryMiB(t, "VmHWM")
-			figure(t, "resident memory %d MiB, at the peak %d MiB", before, peak)
-			if peak-before > tc.maxGrowthMiB {
-				t.Errorf("the node grew by %d MiB, want at most %d", peak-before, tc.maxGrowthMiB)
-			}
-		})
+	}
+	running.Wait()
+	for _, tc := range cases {
+		if !tc.quiet && (!tc.long || *long) {
+			t.Run(tc.name, tc.run)
+		}
+	}
+}
+
+func (tc isolationCase) run(t *testing.T) {
+	c := startIsolationCluster(t, tc)
+	finish := c.startVictim(t)
+	before := c.memoryMiB(t, "VmRSS")
+	tc.attack(c, t)
+	finish()
+	growth := c.memoryMiB(t, "VmHWM") - before
+	figure(t, "resident memory grew from %d MiB by %d MiB, of %d allowed", before, growth, tc.maxGrowthMiB)
+	if growth > tc.maxGrowthMiB {
+		t.Errorf("the node grew by %d MiB, want at most %d", growth, tc.maxGrowthMiB)
 	}
 }
 
@@ -75,11 +98,17 @@ func startIsolationCluster(t *testing.T, tc isolationCase) *isolationCluster {
 	c.node = c.AddNodes(cluster.NodeSpec{Name: "n1", ExtraConfig: fmt.Sprintf(
 		"auth: {superusers: [%s]}\nmetrics_listen: %s\n%s\n", cluster.Admin, cluster.FreeAddr(t), tc.config)})[0]
 	c.node.Descriptors = tc.descriptors
-	if !tc.long {
-		c.node.Env = []string{"GOGC=100"} // by default the node keeps more garbage than a small limit allows live data
+	if !tc.long && !strings.Contains(tc.config, "memory_limit_mib") {
+		// The Go runtime's limit is soft. It keeps garbage from deciding the result, but not live memory. The rest
+		// of the bound is for the binary and the log store.
+		c.node.Env = []string{fmt.Sprintf("GOMEMLIMIT=%dMiB", 8+tc.maxGrowthMiB*5/8)}
+	}
+	var flags []string
+	if tc.limits != "" {
+		c.node.Env, flags = append(c.node.Env, "MORTISE_TEST_LIMITS="+tc.limits), []string{"--shards", "1"}
 	}
 	c.Launch(c.node)
-	c.Init()
+	c.Init(flags...)
 	c.WaitReady(c.node)
 	c.apply(t, cluster.Admin, hostilePolicy)
 	c.hostile, c.victim = c.locks("hostile"), c.locks("victim")
@@ -87,24 +116,32 @@ func startIsolationCluster(t *testing.T, tc isolationCase) *isolationCluster {
 }
 
 // memoryMiB returns a field of the node's /proc/PID/status.
-func (c *isolationCluster) memoryMiB(t *testing.T, field string) (kib int) {
-	status := must(os.ReadFile(fmt.Sprintf("/proc/%d/status", c.node.PID())))(t)
+func (c *isolationCluster) memoryMiB(t *testing.T, field string) int {
+	return residentMiB(t, c.node, field)
+}
+
+func residentMiB(t *testing.T, s *cluster.Server, field string) (kib int) {
+	status := must(os.ReadFile(fmt.Sprintf("/proc/%d/status", s.PID())))(t)
 	_, value, _ := strings.Cut(string(status), field+":")
 	must(fmt.Sscan(value, &kib))(t)
 	return kib >> 10
 }
 
 // startVictim takes locks with the Go SDK and over HTTP. It keeps renewing them, and acquires others on the same
-// connections and on new ones. A failed call is not retried. The returned function waits for one TTL and stops it.
+// connections and on new ones. A failed call is not retried. The returned function waits until a further
+// renewal has been acknowledged, and stops it.
 func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
 	sdk := c.sdk(t, "victim", nil, victimTTL)
-	var dials atomic.Int64
+	var closed atomic.Bool
 	holder, newcomer := c.HTTPClient("victim"), c.HTTPClient("victim")
 	transport := holder.Transport.(*http.Transport)
 	transport.DisableKeepAlives, transport.MaxConnsPerHost = false, 1
 	transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-		dials.Add(1)
-		return new(net.Dialer).DialContext(ctx, network, address)
+		conn, err := new(net.Dialer).DialContext(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return watchedConn{conn, &closed}, nil
 	}
 	t.Cleanup(transport.CloseIdleConnections)
 	session := must(c.post(holder, "OpenSession", object{"client": "victim", "ttl_ms": victimTTL.Milliseconds()}))(t)
@@ -133,7 +170,7 @@ func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
 				select {
 				case <-stopped:
 					last = true
-				case <-time.After(victimTTL / 8):
+				case <-time.After(victimPause):
 				}
 				if err := f(fmt.Sprintf("victim/%s/%d", desc, i)); err != nil {
 					t.Errorf("the victim's %s failed: %v", desc, err)
@@ -167,18 +204,40 @@ func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
 		return g.Release(ctx)
 	})
 	return func() {
-		time.Sleep(victimTTL)
+		// A lease ends at most a TTL after its renewal was sent.
+		leaseEnd := time.Now().Add(victimTTL)
+		time.Sleep(4 * victimPause)
+		for _, g := range grants {
+			for g.Err() == nil && g.Deadline().Before(leaseEnd) {
+				time.Sleep(50 * time.Millisecond)
+			}
+		}
 		stop()
 		for _, g := range grants {
 			if err := g.Err(); err != nil {
 				t.Errorf("the victim lost %s: %v", g.Name(), err)
 			}
 		}
-		if dials.Load() > 1 {
+		if closed.Load() {
 			t.Error("the node closed the connection of the victim's HTTP holder")
 		}
 		lock(t, c.sdk(t, "victim", nil, victimTTL), "victim/late", victimTTL)
 	}
+}
+
+// watchedConn records whether the peer closes a connection. Counting dials would not tell: on a busy machine, net/http
+// also discards a connection whose write it sees complete more than 50 ms after the response.
+type watchedConn struct {
+	net.Conn
+	closedByPeer *atomic.Bool
+}
+
+func (c watchedConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if err != nil && !errors.Is(err, net.ErrClosed) {
+		c.closedByPeer.Store(true)
+	}
+	return n, err
 }
 
 // post makes a LockService call over HTTP, and returns an error unless it succeeds within victimTTL.

@@ -56,7 +56,7 @@ func breakable(t *testing.T, addr string) (lockv1.LockServiceClient, func()) {
 }
 
 // TestBrokenClients aborts thousands of streams, calls and connections in different ways. Afterwards no waiter
-// or stream may remain, and each server's goroutine count must return to its baseline (T35 in docs/traps.md).
+// or stream may remain, and each server's goroutine count must return to its baseline.
 func TestBrokenClients(t *testing.T) {
 	c := cluster.Start(t, 3)
 	rounds := pick(12, 100)
@@ -242,7 +242,7 @@ func TestBrokenClients(t *testing.T) {
 }
 
 // TestWaitsOfOneConnection keeps thousands of unary acquires waiting on one connection. They must not block a
-// stream session or short calls on it, and cancelled waits must leave the queue (T16 in docs/traps.md).
+// stream session or short calls on it, and cancelled waits must leave the queue.
 func TestWaitsOfOneConnection(t *testing.T) {
 	dev := shared.use(t)
 	l := locks(t, dev.grpc)

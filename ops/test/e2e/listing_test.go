@@ -1,7 +1,10 @@
 package e2e
 
 import (
+	"cmp"
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -32,6 +35,28 @@ func TestListingsWithARegionDown(t *testing.T) {
 	cluster.Eventually(t, time.Minute, "a partial ListSessions over HTTP", func() error {
 		if _, o := call(t, c.HTTP, "ListSessions", object{}); fmt.Sprint(o["unreachable_shards"]) != "[3]" {
 			return fmt.Errorf("response %v", o)
+		}
+		return nil
+	})
+}
+
+// TestSessionShow lists a session's hold, a shared hold behind many others, and a wait.
+func TestSessionShow(t *testing.T) {
+	dev := shared.use(t)
+	own, other := dev.session(t, "shown"), dev.session(t, "blocker")
+	call(t, dev.http, "Acquire", object{"session_id": own, "name": "show/held"})
+	call(t, dev.http, "Acquire", object{"session_id": other, "name": "show/foreign"})
+	call(t, dev.http, "Acquire", object{"session_id": other, "name": "show/wanted"})
+	for _, session := range append(slices.Repeat([]string{""}, 17), own) {
+		session = cmp.Or(session, dev.session(t, "reader"))
+		call(t, dev.http, "Acquire", object{"session_id": session, "name": "show/read", "mode": "shared"})
+	}
+	go tryCall(dev.http, "Acquire", object{"session_id": own, "name": "show/wanted", "wait_ms": 20000})
+	want := regexp.MustCompile(`^session \w+ of client shown\n\nLOCK.*\nshow/wanted +waits .* blocker +1\n` +
+		`show/held +holds .*\nshow/read +holds .* shared .*\n$`)
+	cluster.Eventually(t, 10*time.Second, "the session's locks", func() error {
+		if out, errs, _ := cluster.CLI(t, dev.env(), "session", "show", own); !want.MatchString(out) {
+			return fmt.Errorf("got %s%s", out, errs)
 		}
 		return nil
 	})

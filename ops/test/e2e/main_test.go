@@ -5,11 +5,16 @@ import (
 	"fmt"
 	"os"
 	"testing"
+	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
 
 var long = flag.Bool("long", false, "run the long forms: more rounds, more sessions, longer load, latency limits")
+
+// shortTTL is for leases that a test waits out, but that must not expire earlier. Renewed every third of it, they
+// survive a stall of 4 s.
+const shortTTL = 6 * time.Second
 
 // repository is the root of the source tree, relative to this package.
 const repository = "../../.."

@@ -16,7 +16,7 @@ func TestMetaShardStopped(t *testing.T) {
 	parallelUnlessLong(t)
 	// The meta shard's replicas span both regions; lock shards stay in the first.
 	c := cluster.StartNodes(t, append(cluster.NodeSpecs(3), cluster.NodeSpec{Name: "n4", Region: "far"})...)
-	const ttl = 5 * time.Second
+	const ttl = shortTTL
 	var killed []*cluster.Server
 	st := c.Status()
 	for _, r := range st.Map.Shards[0].Replicas {

@@ -24,22 +24,22 @@ import (
 func TestMinorityRejects(t *testing.T) {
 	parallelUnlessLong(t)
 	c := cluster.Start(t, 3)
-	const ttl = 3 * time.Second
+	const ttl = shortTTL
 	client := open(t, "cut-off", ttl, c.GRPC)
 	names := c.NamePerShard("probe/")
 	var grants []*mortise.Grant
 	for _, name := range names {
 		grants = append(grants, lock(t, client, name, 10*time.Second))
 	}
-	_, o := call(t, c.HTTP, "OpenSession", object{"client": "curl", "ttl_ms": 3000})
+	_, o := call(t, c.HTTP, "OpenSession", object{"client": "curl", "ttl_ms": ttl.Milliseconds()})
 	session := o.text(t, "session_id")
 	if code, o := call(t, c.HTTP, "Acquire", object{"session_id": session,
 		"name": "minority/held"}); code != http.StatusOK || o["granted"] != true {
 		t.Fatalf("acquire: %d %v", code, o)
 	}
 
-	stopped := time.Now()
 	c.Signal(syscall.SIGSTOP, c.Servers[1], c.Servers[2])
+	stopped := time.Now() // renewals succeed until the signal is sent
 	for _, g := range grants {
 		select {
 		case <-g.Context().Done():

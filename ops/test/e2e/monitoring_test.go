@@ -36,9 +36,15 @@ func TestAlertRules(t *testing.T) {
 }
 
 // dashboardQueries returns the PromQL of the dashboard's panels and variables, with the variables expanded.
-func dashboardQueries(t *testing.T) (queries []string) {
+func dashboardQueries(t *testing.T, clusterID string) (queries []string) {
 	var dashboard struct {
-		Panels     []struct{ Targets []struct{ Expr string } }
+		Panels []struct {
+			Type, Title, Interval string
+			Targets               []struct {
+				Expr    string
+				Instant bool
+			}
+		}
 		Templating struct {
 			List []struct{ Type, Query string }
 		}
@@ -47,10 +53,19 @@ func dashboardQueries(t *testing.T) (queries []string) {
 	if err := json.Unmarshal(text, &dashboard); err != nil {
 		t.Fatal(err)
 	}
-	expand := strings.NewReplacer("$job", "mortise", "$instance", ".+", "$__rate_interval", "1m").Replace
+	expand := strings.NewReplacer("$namespace", ".*", "$job", ".*", "$cluster", clusterID,
+		"$instance", ".+", "$team", ".+", "$__rate_interval", "1m").Replace
 	for _, p := range dashboard.Panels {
 		for _, target := range p.Targets {
 			queries = append(queries, expand(target.Expr))
+			switch e := target.Expr; {
+			case strings.Count(e, "{") != strings.Count(e, `{mortise_cluster="$cluster"`):
+				t.Errorf("%s mixes the clusters of a job", p.Title)
+			case p.Type == "stat" && !target.Instant:
+				t.Errorf("%s keeps showing the last value of a cluster that has vanished", p.Title)
+			case strings.Contains(e, "$__rate_interval") && p.Interval != "1m":
+				t.Errorf("%s is empty if Prometheus scrapes less often than the data source assumes", p.Title)
+			}
 		}
 	}
 	labelValues := regexp.MustCompile(`^label_values\((.*), (\w+)\)$`)
@@ -59,13 +74,15 @@ func dashboardQueries(t *testing.T) (queries []string) {
 			queries = append(queries, expand(labelValues.ReplaceAllString(v.Query, "count by ($2) ($1)")))
 		}
 	}
-	if n := strings.Count(string(text), `"expr"`) + 2; len(queries) != n {
+	n := strings.Count(string(text), `"expr"`) + strings.Count(string(text), "label_values(")
+	if len(queries) != n {
 		t.Fatalf("found %d of the dashboard's %d queries", len(queries), n)
 	}
 	return queries
 }
 
-// TestDashboardHasData lets a real Prometheus scrape the demo, and runs every query of the Grafana dashboard.
+// TestDashboardHasData lets a real Prometheus scrape the demo, and runs every query of the Grafana dashboard, and
+// every selector of the alert rules that depends on label values.
 func TestDashboardHasData(t *testing.T) {
 	t.Parallel()
 	promtool(t, "", "--version")
@@ -74,11 +91,12 @@ func TestDashboardHasData(t *testing.T) {
 	cluster.StartProcess(t, "mortise dev", exec.Command(cluster.Binary, "dev", "--demo", "--data", t.TempDir(),
 		"--grpc", grpcAddr, "--http", targets[0])).WaitLog(t, `\bready\b`, time.Minute)
 	api := placementv1.NewPlacementServiceClient(cluster.Dial(t, grpcAddr))
-	for _, n := range must(api.GetMap(t.Context(), &placementv1.GetMapRequest{}))(t).Map.Nodes {
+	m := must(api.GetMap(t.Context(), &placementv1.GetMapRequest{}))(t).Map
+	for _, n := range m.Nodes {
 		targets = append(targets, n.HttpAddress)
 	}
 	config := fmt.Sprintf("global: {scrape_interval: 1s, evaluation_interval: 1s}\nrule_files: [%q]\n"+
-		"scrape_configs: [{job_name: mortise, static_configs: [{targets: %s}]}]\n",
+		"scrape_configs: [{job_name: pods, static_configs: [{targets: %s}]}]\n",
 		must(filepath.Abs(repository+"/ops/deploy/prometheus/alerts.yml"))(t), must(json.Marshal(targets))(t))
 	if err := os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600); err != nil {
 		t.Fatal(err)
@@ -97,7 +115,9 @@ func TestDashboardHasData(t *testing.T) {
 		})
 	}
 	number := regexp.MustCompile(`"value":\[[\d.]+,"\d`) // excludes NaN
-	queries := dashboardQueries(t)
+	rules := string(must(os.ReadFile(repository + "/ops/deploy/prometheus/alerts.yml"))(t))
+	selectors := regexp.MustCompile(`\b(mortise|process)_\w+\{[^}%]+\}`).FindAllString(rules, -1)
+	queries := append(dashboardQueries(t, m.ClusterId), selectors...)
 	for _, query := range queries {
 		poll("/api/v1/query?query="+url.QueryEscape(query), number.MatchString)
 	}

@@ -23,16 +23,18 @@ func addNode(c *cluster.Cluster, name, zone string) *cluster.Server {
 	return s
 }
 
-// nodeRow is a row of mortise shard balance status -o json.
+// nodeRow is a row of mortise cluster status -o json.
 type nodeRow struct {
 	Name, State string
 	Leaders     int
-	Listed      int `json:"replicas_listed"`
+	Placement   struct {
+		Listed int `json:"replicas_listed"`
+	}
 }
 
-// nodes returns the node rows of `mortise shard balance status`.
+// nodes returns the node rows of `mortise cluster status`.
 func (o admin) nodes() ([]nodeRow, error) {
-	out, err := o.try("shard balance status -o json")
+	out, err := o.try("cluster status -o json")
 	if err != nil {
 		return nil, err
 	}
@@ -144,7 +146,8 @@ func TestNodeLifecycle(t *testing.T) {
 	added := addNode(c, next(), n3.Zone)
 	c.WaitReady(added)
 	o = admin{t, []string{n1.GRPC, added.GRPC}} // the nodes that are never stopped
-	until("the added node to host replicas", added.Name, 5*time.Minute, func(n nodeRow) bool { return n.Listed > 0 })
+	until("the added node to host replicas", added.Name, 5*time.Minute,
+		func(n nodeRow) bool { return n.Placement.Listed > 0 })
 	if *long {
 		checkBalancerConverges(o, started)
 	}
@@ -156,7 +159,7 @@ func TestNodeLifecycle(t *testing.T) {
 		t.Errorf("n2 exited with status %d, want 0", status)
 	}
 	c.Restart(n2)
-	o.do("node undrain n2 --yes", "n2 is active")
+	o.do("node undrain n2 --yes", "n2 is back in service")
 
 	o.do("node decommission n3 --yes --wait 5m", "n3 was removed from the cluster")
 	c.Signal(syscall.SIGTERM, n3)
@@ -165,12 +168,12 @@ func TestNodeLifecycle(t *testing.T) {
 	replacement := addNode(c, next(), n2.Zone)
 	o.do("shard balance set --replace-after 10s --yes", "replace-after 10s")
 	until("the replacement node to join", replacement.Name, time.Minute, func(n nodeRow) bool {
-		return n.State == "active"
+		return n.State == "up"
 	})
 	c.Kill(n2)
 	killed := time.Now()
 	until("the dead node's replicas to be replaced", "n2", 5*time.Minute, func(n nodeRow) bool {
-		return n.Name != "" && n.Listed == 0
+		return n.Name != "" && n.Placement.Listed == 0
 	})
 	want := pick("[1 1 1]", "[2 2 1]")
 	cluster.Eventually(t, 2*time.Minute, "replicas in all zones", func() error {
@@ -219,7 +222,7 @@ func checkBalancerConverges(o admin, added time.Time) {
 	}
 	var has []string
 	for _, n := range nodes {
-		has = append(has, fmt.Sprintf("%d of %d", n.Leaders, n.Listed))
+		has = append(has, fmt.Sprintf("%d of %d", n.Leaders, n.Placement.Listed))
 	}
 	figure(o.t, "a node was added under load: %d changes, the last one after %v, then none in %v; nodes lead "+
 		"%s replicas", n,

@@ -144,8 +144,8 @@ func (c quotaCluster) bystanders(t *testing.T, client string) (stop func()) {
 
 // reportRow has the fields of the hot and usage reports that the tests check.
 type reportRow struct {
-	Name          string
-	RejectedPerS  float64 `json:"rejected_per_s"`
+	Name, Subject string
+	RejectedPerS  float64 `json:"rejected_rate"`
 	MeanWaitMS    float64 `json:"mean_wait_ms"`
 	BusiestClient string  `json:"busiest_client"`
 	Holds         int
@@ -157,7 +157,7 @@ func (c quotaCluster) awaitReport(t *testing.T, report, name string, started tim
 	cluster.Eventually(t, time.Minute, "hot "+report, func() error {
 		var r map[string][]reportRow
 		c.cli(t, &r, "hot", report)
-		if rows := r[report]; len(rows) == 0 || rows[0].Name != name || rows[0].RejectedPerS == 0 {
+		if rows := r[report]; len(rows) == 0 || rows[0].Name+rows[0].Subject != name || rows[0].RejectedPerS == 0 {
 			return fmt.Errorf("got %+v", rows)
 		}
 		row = r[report][0]
@@ -288,7 +288,7 @@ func (c quotaCluster) testContendedName(t *testing.T) {
 	}
 	c.cli(t, &r, "hot", "clients", "--limit", "1000")
 	for _, row := range r["clients"] {
-		if strings.HasPrefix(row.Name, "contender-") && row.RejectedPerS > 0 {
+		if strings.HasPrefix(row.Subject, "contender-") && row.RejectedPerS > 0 {
 			t.Errorf("a client exceeded its own quota: %+v", row)
 		}
 	}
@@ -333,10 +333,14 @@ func (c quotaCluster) testCounts(t *testing.T) {
 	other := c.client(t, "uncounted", 2)
 	awaitLimit(t, "client_holds", tryLock(b, "elsewhere"))
 	awaitLimit(t, "prefix_holds", tryLock(other, "counted/x"))
-	var r map[string][]reportRow
-	if c.cli(t, &r, "quota", "usage", "prefix", "counted/"); len(r["usage"]) != 1 || r["usage"][0].Holds != 3 {
-		t.Errorf("quota usage: %+v", r)
-	}
+	// The count is periodic, and can include a hold that tryLock took before the quota applied.
+	cluster.Eventually(t, time.Minute, "quota usage", func() error {
+		var r map[string][]reportRow
+		if c.cli(t, &r, "quota", "usage", "prefix", "counted/"); len(r["usage"]) != 1 || r["usage"][0].Holds != 3 {
+			return fmt.Errorf("got %+v", r)
+		}
+		return nil
+	})
 	for limit, ttl := range map[string]string{"client_sessions": "10s", "client_max_ttl": "31s"} {
 		cluster.Eventually(t, time.Minute, limit, func() error {
 			_, text, code := cluster.CLI(t, nil, "lock", "run", "--endpoints", c.Endpoints()[2], "--owner", "counted",

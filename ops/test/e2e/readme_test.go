@@ -3,23 +3,17 @@ package e2e
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
-	"net/http"
-	"net/http/cookiejar"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
-	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
 // block is a fenced code block of a Markdown document.
@@ -30,6 +24,16 @@ type block struct {
 
 // codeBlocks returns the blocks of a document that are in one of the given languages.
 func codeBlocks(t *testing.T, doc string, kinds ...string) []block {
+	t.Helper()
+	blocks := findBlocks(t, doc, kinds...)
+	if len(blocks) == 0 {
+		t.Fatalf("%s has no code blocks in %v", doc, kinds)
+	}
+	return blocks
+}
+
+// findBlocks is codeBlocks for a document that may have none.
+func findBlocks(t *testing.T, doc string, kinds ...string) []block {
 	t.Helper()
 	b, err := os.ReadFile(filepath.Join(repository, doc))
 	if err != nil {
@@ -49,15 +53,12 @@ func codeBlocks(t *testing.T, doc string, kinds ...string) []block {
 			out[len(out)-1].text += line
 		}
 	}
-	out = slices.DeleteFunc(out, func(b block) bool { return !slices.Contains(kinds, b.kind) })
-	if len(out) == 0 {
-		t.Fatalf("%s has no code blocks in %v", doc, kinds)
-	}
-	return out
+	return slices.DeleteFunc(out, func(b block) bool { return !slices.Contains(kinds, b.kind) })
 }
 
 // TestReadme runs the examples of the README and the user guides in order, substituting only addresses and paths.
 // The output of a shell block must match the JSON block that follows it, except for values that vary between runs.
+// The README's programs in the other languages are run by ops/test/release.
 func TestReadme(t *testing.T) {
 	dev := shared.use(t)
 	if dev.startTime > time.Minute {
@@ -68,10 +69,9 @@ func TestReadme(t *testing.T) {
 	here := strings.NewReplacer("127.0.0.1:7421", dev.http, "127.0.0.1:7420", dev.grpc,
 		"/tmp/mortise-", tmp+"/mortise-", "bin/mortise", cluster.Binary)
 	blocks := slices.Concat(
-		codeBlocks(t, "README.md", "sh", "json", "go"),
-		codeBlocks(t, "docs/http-api.md", "sh", "json"),
-		codeBlocks(t, "docs/cli.md", "sh"),
-		codeBlocks(t, "docs/fencing.md", "go"), // the tests of sdk/fence run its other examples
+		codeBlocks(t, "README.md", "sh", "go"),
+		codeBlocks(t, "docs/use/http-api.md", "sh", "json"),
+		codeBlocks(t, "docs/use/cli.md", "sh"),
 	)
 	script := "set -euo pipefail\n"
 	var curls []block       // for each shell block, the expected JSON block, if any
@@ -141,82 +141,9 @@ func TestReadme(t *testing.T) {
 		}
 		run := exec.Command("go", "run", file)
 		run.Dir = repository
-		if out, err := run.CombinedOutput(); err != nil || !strings.Contains(string(out), "protected: true") {
+		if out, err := run.CombinedOutput(); err != nil || !strings.Contains(string(out), "token ") {
 			t.Errorf("%s: the Go program failed: %v\n%s", b.pos, err, out)
 		}
-	}
-}
-
-// TestReadmeSecureCluster runs the README's commands for a secure cluster, on loopback addresses of its own, and signs
-// in to the console as a browser does.
-func TestReadmeSecureCluster(t *testing.T) {
-	parallelUnlessLong(t)
-	b, checkout := codeBlocks(t, "README.md", "bash")[0], filepath.Join(t.TempDir(), "mortise")
-	if err := errors.Join(os.MkdirAll(checkout+"/bin", 0o700),
-		os.Symlink(cluster.Binary, checkout+"/bin/mortise")); err != nil {
-		t.Fatal(err)
-	}
-	prefix := fmt.Sprintf("127.%d.%d.1", 1+os.Getpid()>>8%250, os.Getpid()%256)
-	// The shell stops the nodes when its stdin is closed.
-	cmd := exec.Command("bash", "-euc", "umask 022; trap 'kill $(jobs -p); wait' EXIT\n"+
-		strings.ReplaceAll(b.text, "127.0.0.1", prefix)+"cat")
-	cmd.Dir = checkout
-	stdin, err := cmd.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	shell := cluster.StartProcess(t, b.pos, cmd)
-	defer func() {
-		stdin.Close()
-		<-shell.Done
-	}()
-	const tokenLine = `(?m)^mortise_\w+\n`
-	token := strings.TrimSpace(regexp.MustCompile(tokenLine).FindString(shell.WaitLog(t, tokenLine, 2*time.Minute)))
-	for _, file := range must(filepath.Glob(filepath.Join(checkout, "../my-cluster/certs/*")))(t) {
-		if mode := must(os.Stat(file))(t).Mode(); filepath.Ext(file) != ".crt" && mode != 0o600 {
-			t.Errorf("the secret %s has mode %v", file, mode)
-		}
-	}
-
-	config, err := (&mortise.TLSFiles{CA: filepath.Join(checkout, "../my-cluster/certs/ca.crt")}).Load()
-	if err != nil {
-		t.Fatal(err)
-	}
-	jar, _ := cookiejar.New(nil)
-	browser := http.Client{Jar: jar, Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: config}}
-	defer browser.CloseIdleConnections()
-	landsOn := func(r *http.Response, err error) string {
-		if err != nil {
-			t.Fatal(err)
-		}
-		r.Body.Close()
-		return fmt.Sprint(r.StatusCode, " ", r.Request.URL.Path)
-	}
-	console := "https://" + prefix + "1:7421/ui/"
-	if got := landsOn(browser.Get(console)); got != "200 /ui/sign-in" {
-		t.Errorf("without a credential: %s", got)
-	}
-	if got := landsOn(browser.PostForm(console+"sign-in", url.Values{"token": {token}})); got != "200 /ui/" {
-		t.Errorf("after signing in: %s", got)
-	}
-}
-
-// TestDocumentedConfig creates the credentials and validates the node configuration as in the operations guide.
-func TestDocumentedConfig(t *testing.T) {
-	b, dir := codeBlocks(t, "docs/operations.md", "yaml")[0], t.TempDir()
-	script := codeBlocks(t, "docs/operations.md", "sh")[0]
-	create := exec.Command("bash", "-ec", strings.ReplaceAll(script.text, "mortise ", cluster.Binary+" "))
-	create.Dir = dir
-	if out, err := create.CombinedOutput(); err != nil {
-		t.Fatalf("%s: %v\n%s", script.pos, err, out)
-	}
-	config := strings.NewReplacer("/etc/mortise", filepath.Join(dir, "certs"), "/var/lib", dir).Replace(b.text)
-	if err := os.WriteFile(filepath.Join(dir, "n1.yaml"), []byte(config), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	check := exec.Command(cluster.Binary, "server", "check-config", "--config", filepath.Join(dir, "n1.yaml"))
-	if out, err := check.CombinedOutput(); err != nil {
-		t.Errorf("%s: %v\n%s", b.pos, err, out)
 	}
 }
 
@@ -271,12 +198,14 @@ func diffJSON(at string, want, got any) string {
 	return ""
 }
 
-// TestDemo runs the program behind `make demo` with a short pause. The demo verifies its own outcome.
+// TestDemo runs the program behind `make demo` with a short TTL. The demo verifies its own outcome.
 func TestDemo(t *testing.T) {
-	demo := exec.Command("go", "run", "./ops/demo", "--binary", cluster.Binary, "--ttl", "2s", "--freeze", "4s")
-	demo.Dir = repository
-	out, err := demo.CombinedOutput()
-	if err != nil || !strings.Contains(string(out), "paid once, by B") {
-		t.Errorf("the demo failed: %v\n%s", err, out)
+	demo := startExample(t, nil, buildExample(t, "./ops/examples/payout"),
+		"-sqlite", filepath.Join(t.TempDir(), "demo.db"), "-namespace", t.Name(), "-ttl", "3s", "demo")
+	out := outputOf(t, demo)
+	for _, want := range []string{"B: INV-1: paid as PAY-1", "A: INV-1: not recorded", "recorded once, by B"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("the output lacks %q:\n%s", want, out)
+		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/placement"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
@@ -42,6 +43,7 @@ func TestRecoverFromQuorumLoss(t *testing.T) {
 		waited <- err
 	}()
 	awaitWaiters(t, c.HTTP, first, 1)
+	c.WaitCaughtUp(30 * time.Second) // a grant keeps its token only if the survivor knows that it committed
 
 	if _, errs, status := recover("--unsafe", "--yes", "--cluster", id); status != 0 ||
 		!strings.Contains(errs, "nothing to recover") {
@@ -88,8 +90,8 @@ func TestRecoverFromQuorumLoss(t *testing.T) {
 	release(t, held[second])
 	other := open(t, "other", ttl, c.GRPC)
 	g := lock(t, other, second, 10*time.Second)
-	if g.Token() <= held[second].Token()+1<<30 {
-		t.Errorf("got token %d, want one far enough above %d to exceed any token in the lost log entries",
+	if g.Token() <= held[second].Token()+1<<22 || uint64(g.Token()) > placement.TokenClock(time.Now()) {
+		t.Errorf("got token %d, want one far enough above %d to exceed the lost ones, but not ahead of the clock",
 			g.Token(), held[second].Token())
 	}
 

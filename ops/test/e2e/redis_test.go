@@ -3,6 +3,7 @@ package e2e
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net/http"
@@ -55,9 +56,10 @@ func TestRedisSentinelErrors(t *testing.T) {
 	for want, change := range map[string]func(*redislock.Config){
 		"no Sentinel monitors": func(c *redislock.Config) { c.Primaries = []string{"unknown"} },
 		"WRONGPASS":            func(c *redislock.Config) { c.SentinelPassword = "wrong" },
-		"unknown authority":    func(c *redislock.Config) { c.TLS = new(tls.Config) },
+		"unknown authority":    func(c *redislock.Config) { c.TLS = &tls.Config{RootCAs: x509.NewCertPool()} },
 	} {
 		cfg := g.Config
+		cfg.Timeout = time.Minute // a timeout would replace the error
 		change(&cfg)
 		_, err := openRedis(t, cfg).Do(t.Context(), fast.Op{Verb: fast.Describe, Name: "x"})
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -100,13 +102,19 @@ func (r *redisCluster) expectNoKey(t *testing.T, name string) {
 
 // testFailsClosed gives neither a direct client nor a gateway a way to learn the patterns.
 func (r *redisCluster) testFailsClosed(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
 	c := openWith(t, mortise.Config{Endpoints: []string{cluster.FreeAddr(t)}, FastBackend: r.backend})
-	if _, err := c.TryLock(ctx, "unchecked", fastTier); !errors.Is(err, mortise.ErrUnavailable) ||
-		!strings.Contains(err.Error(), "strict-only patterns") {
-		t.Errorf("direct client: %v", err)
-	}
+	cluster.Eventually(t, 30*time.Second, "the direct client to name the cause", func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond) // can end before the first attempt
+		defer cancel()
+		_, err := c.TryLock(ctx, "unchecked", fastTier)
+		if err == nil {
+			t.Fatal("the direct client took the lock without the patterns")
+		}
+		if !errors.Is(err, mortise.ErrUnavailable) || !strings.Contains(err.Error(), "strict-only patterns") {
+			return err
+		}
+		return nil
+	})
 
 	uninitialised := cluster.New(t)
 	uninitialised.Launch(uninitialised.AddNodes(

@@ -18,7 +18,7 @@ func TestRegionsWithoutMeta(t *testing.T) {
 	parallelUnlessLong(t)
 	w := startRegions(t, 3)
 	w.pin("us/", "us")
-	ttl := pick(3*time.Second, 10*time.Second)
+	ttl := pick(shortTTL, 10*time.Second)
 	voters := map[string][]*cluster.Server{}
 	st := w.Status()
 	for _, r := range st.Map.Shards[0].Replicas {

@@ -21,8 +21,8 @@ func TestRegionsCutOff(t *testing.T) {
 	parallelUnlessLong(t)
 	w := startRegions(t, 3)
 	w.pin("us/", "us")
-	ttl, phase, outage := pick(3*time.Second, 10*time.Second), pick(1500*time.Millisecond, time.Minute),
-		pick(5*time.Second, time.Minute)
+	ttl, phase, outage := pick(shortTTL, 10*time.Second), pick(1500*time.Millisecond, time.Minute),
+		pick(shortTTL+time.Second, time.Minute)
 	const n = 20
 	loads := w.loads(pick(10, 40), ttl)
 	type guest struct { // a client that holds locks of the other region
@@ -58,6 +58,14 @@ func TestRegionsCutOff(t *testing.T) {
 
 	w.setLink(wan.Link{Cut: true})
 	cut := time.Now()
+	earliest := ttl - ttl/3 - roundTrip
+	if !*long { // a stall may have delayed the last renewal before the partition
+		for _, g := range guests {
+			for _, old := range g.held {
+				earliest = min(earliest, old.Deadline().Sub(cut))
+			}
+		}
+	}
 	// The gateways have not noticed the partition yet, so any wait for the other region would fail these calls.
 	later := startLocalHTTPSession(t, w.far, "us/http/later")
 	later.renew()
@@ -129,7 +137,7 @@ func TestRegionsCutOff(t *testing.T) {
 		s.stop()
 	}
 	first, last := quantile(free, 0), quantile(free, 1)
-	if first < ttl-ttl/3-roundTrip || *long && last > ttl+time.Second {
+	if first < earliest || *long && last > ttl+time.Second {
 		t.Errorf("remote clients' locks were freed %v to %v after the partition, want about the TTL of %v",
 			first, last, ttl)
 	}

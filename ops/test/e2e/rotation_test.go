@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/ops/internal/certauth"
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/pki"
@@ -19,7 +20,7 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-const rotationTTL = 5 * time.Second
+const rotationTTL = shortTTL
 
 // TestRotation replaces the leaf certificates, the CA and the cluster key under the load of a tenant. Afterwards
 // every session must resume at a restarted gateway, which proves that clients have the new credentials.
@@ -95,7 +96,7 @@ func testRotation(t *testing.T, nodeDown bool) {
 	r.checkNoSecrets()
 }
 
-// rotation follows the procedures of docs/security.md.
+// rotation follows the procedures of docs/operate/security.md.
 type rotation struct {
 	t       *testing.T
 	c       *cluster.Cluster
@@ -172,7 +173,7 @@ func (r *rotation) replaceLeaves() {
 }
 
 func (r *rotation) replaceCA() {
-	next, err := pki.NewCA("next", 10*cluster.CertValidity)
+	next, err := certauth.NewCA("next", 10*cluster.CertValidity)
 	if err != nil {
 		r.t.Fatal(err)
 	}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 )
@@ -28,7 +29,8 @@ func applyPolicy(t *testing.T, c *cluster.Cluster, text string) {
 }
 
 // TestFleetSecurityCost reports the throughput with TLS and a policy of 150 teams, relative to a plaintext cluster.
-// The runs alternate, so that noise on the machine affects both.
+// The runs alternate, so that noise on the machine affects both. It also reports the servers' CPU time, which depends
+// less on that noise.
 func TestFleetSecurityCost(t *testing.T) {
 	if *costFlags == "" {
 		t.Skip("a measurement; run it with make security-cost")
@@ -40,23 +42,40 @@ func TestFleetSecurityCost(t *testing.T) {
 		policy += fmt.Sprintf(team, fmt.Sprint("team-", i), "")
 	}
 	applyPolicy(t, secure, policy+fmt.Sprintf(team, "bench", ", {prefix: '', verbs: [read]}"))
-	rate := func(c *cluster.Cluster) float64 {
+	cpu := func(c *cluster.Cluster) (total time.Duration) {
+		for _, s := range c.Servers {
+			used, _ := processUsage(s.PID())
+			total += used
+		}
+		return total
+	}
+	measure := func(c *cluster.Cluster) (rate, cpuMicros float64) {
+		before := cpu(c)
 		args := append([]string{"bench", "pairs", "-o", "json"}, strings.Fields(*costFlags)...)
 		out, errs, status := cluster.CLI(t, c.ClientEnv("bench"), args...)
 		var report benchOutput
 		if err := json.Unmarshal([]byte(out), &report); status != 0 || err != nil {
 			t.Fatalf("bench: exit status %d, %v: %s%s", status, err, out, errs)
 		}
-		pairs := report.Phases[len(report.Phases)-1]
-		return float64(pairs.Completed) / pairs.Seconds
+		completed, pairs := 0.0, report.Phases[len(report.Phases)-1]
+		for _, phase := range report.Phases {
+			completed += float64(phase.Completed)
+		}
+		return float64(pairs.Completed) / pairs.Seconds, float64((cpu(c) - before).Microseconds()) / completed
 	}
-	var ratios []float64
+	var throughput, cpuTime []float64
 	for round := range 5 {
-		without, with := rate(plain), rate(secure)
-		ratios = append(ratios, with/without)
-		t.Logf("round %d: %.0f pairs/s in plaintext, %.0f with TLS and a policy", round+1, without, with)
+		without, cpuWithout := measure(plain)
+		with, cpuWith := measure(secure)
+		throughput, cpuTime = append(throughput, 100*(1-with/without)), append(cpuTime, 100*(cpuWith/cpuWithout-1))
+		t.Logf("round %d: %.0f pairs/s at %.0f µs of CPU time each in plaintext, %.0f at %.0f with TLS and a policy",
+			round+1, without, cpuWithout, with, cpuWith)
 	}
-	slices.Sort(ratios)
-	figure(t, "TLS and the policy cost %.1f%% of throughput (median; range %.1f%% to %.1f%%)",
-		100*(1-ratios[2]), 100*(1-ratios[4]), 100*(1-ratios[0]))
+	report := func(desc string, percent []float64) {
+		slices.Sort(percent)
+		figure(t, "TLS and the policy cost %.1f%% %s (median; range %.1f%% to %.1f%%)",
+			percent[2], desc, percent[0], percent[4])
+	}
+	report("of the throughput", throughput)
+	report("more CPU time per pair", cpuTime)
 }

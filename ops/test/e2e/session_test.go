@@ -62,7 +62,7 @@ func TestEndedSessions(t *testing.T) {
 	for _, how := range []string{"closed", "closed unused", "revoked", "expired"} {
 		t.Run(how, func(t *testing.T) {
 			client := "ended-" + strings.ReplaceAll(how, " ", "-")
-			s := openHTTP(t, c.Servers[0].HTTP, client, 2*time.Second)
+			s := openHTTP(t, c.Servers[0].HTTP, client, shortTTL)
 			held := map[string]uint64{}
 			if how != "closed unused" {
 				for _, id := range []uint32{1, 2} {
@@ -169,12 +169,11 @@ func TestEndedSessions(t *testing.T) {
 	}
 
 	t.Run("any gateway renews", func(t *testing.T) {
-		s, idle := openHTTP(t, c.Servers[0].HTTP, "roaming", 2*time.Second), openHTTP(t, c.Servers[0].HTTP,
-			"idle", 2*time.Second)
+		s, idle := openHTTP(t, c.Servers[0].HTTP, "roaming", shortTTL), openHTTP(t, c.Servers[0].HTTP, "idle", shortTTL)
 		for id := range uint32(3) {
 			grantHTTP(t, c.Servers[id].HTTP, object{"session_id": s, "name": "roaming/" + names[id+1]})
 		}
-		for i := range 12 {
+		for i := range 14 { // outlasts the TTL
 			for _, s := range []string{s, idle} {
 				code, o := call(t, c.Servers[i%3].HTTP, "KeepAlive", object{"session_id": s})
 				if code != http.StatusOK || o["renewed"] != true || len(o["lost"].([]any)) != 0 ||
@@ -329,17 +328,17 @@ func TestForceReleaseIsReported(t *testing.T) {
 func TestDescribeShowsAll(t *testing.T) {
 	dev := shared.use(t)
 	s, w := dev.session(t, "described"), dev.session(t, "queued")
-	grantHTTP(t, dev.http, object{
+	token := grantHTTP(t, dev.http, object{
 		"session_id": s, "name": "described/counted", "mode": "counted", "limit": 3, "permits": 2,
 	})
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		_, _, _ = tryCall(dev.http, "Acquire", object{
-			"session_id": w, "name": "described/counted", "mode": "counted", "limit": 3, "permits": 2, "wait_ms": 2000,
+			"session_id": w, "name": "described/counted", "mode": "counted", "limit": 3, "permits": 2, "wait_ms": 30000,
 		})
 	}()
-	cluster.Eventually(t, 5*time.Second, "the queue", func() error {
+	cluster.Eventually(t, 20*time.Second, "the queue", func() error {
 		o := describe(t, dev.http, "described/counted")
 		q, _ := o["queue"].([]any)
 		if len(q) != 1 || q[0].(map[string]any)["client"] != "queued" || o.number(t, "limit") != 3 {
@@ -347,8 +346,9 @@ func TestDescribeShowsAll(t *testing.T) {
 		}
 		return nil
 	})
+	call(t, dev.http, "Release", object{"session_id": s, "name": "described/counted", "token": token})
 	<-done
-	short := openHTTP(t, dev.http, "delayed", time.Second)
+	short := openHTTP(t, dev.http, "delayed", shortTTL)
 	grantHTTP(t, dev.http, object{"session_id": short, "name": "described/delayed", "lock_delay_ms": 60000})
 	cluster.Eventually(t, 20*time.Second, "the lock-delay", func() error {
 		o := describe(t, dev.http, "described/delayed")

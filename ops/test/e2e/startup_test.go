@@ -145,15 +145,11 @@ func TestWrongKey(t *testing.T) {
 	cluster.Eventually(t, 10*time.Second, "cluster status to name the node", func() error {
 		out, errs, status := cluster.CLI(t, nil, "cluster", "status", "--endpoints", n1.GRPC)
 		if status != 0 || !strings.Contains(out, "1 of 3 nodes are not ready: "+n3.Name) ||
-			!strings.Contains(out, "cluster_key_file") {
+			!strings.Contains(out, "cluster_key_file") || !strings.Contains(out, " unready ") {
 			return fmt.Errorf("exit status %d: %s%s", status, out, errs)
 		}
 		return nil
 	})
-	if out, errs, status := cluster.CLI(t, nil, "node", "ls", "--endpoints", n1.GRPC); status != 0 ||
-		!strings.Contains(out, "unready") {
-		t.Errorf("node ls: exit status %d: %s%s", status, out, errs)
-	}
 	right, err := os.ReadFile(c.KeyFile())
 	if err == nil {
 		err = os.WriteFile(n3.ClusterKeyFile, right, 0o600)

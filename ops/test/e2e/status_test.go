@@ -56,7 +56,7 @@ func TestStatusIsTruthful(t *testing.T) {
 	c.Kill(c.Servers[2])
 	await(cli("cluster status"), "serving; 1 of 3 nodes.*shards are under-replicated")
 	await(cli("shard show 1"), c.Servers[2].Name+" .* down")
-	await(cli("shard balance status"), c.Servers[2].Name+" +down ")
+	await(cli("cluster status"), c.Servers[2].Name+" +down ")
 	await(metrics, "(?s)\nmortise_cluster_balancer_paused 1\n.*\nmortise_cluster_state 2\n")
 
 	c.Kill(c.Servers[1])
@@ -70,4 +70,5 @@ func TestStatusIsTruthful(t *testing.T) {
 		}
 	}
 	await(metrics, fmt.Sprintf("\nmortise_cluster_shards_unavailable %d\n", isolated+1))
+	await(metrics, "\nmortise_cluster_unavailable_seconds_total [1-9]")
 }

@@ -25,8 +25,8 @@ var nextBuildPatch = []struct{ file, old, new string }{
 	{"shard/codec.go", "case KindForceRelease:", "case KindForceRelease, KindSkipTokens:"},
 	{"shard/machine.go", "case KindForceRelease:",
 		"case KindSkipTokens:\nm.nextToken += 1 << 30\nfallthrough\ncase KindForceRelease:"},
-	{"node/worker/proposer.go", "r, limits := p.r, &p.w.cfg.Limits\n", "r, limits := p.r, &p.w.cfg.Limits\n" +
-		`if c.Comment == "` + gatedReason + `" { c.Kind = shard.KindSkipTokens }` + "\n"},
+	{"node/worker/proposer.go", "admissionDelay Time) bool {", "admissionDelay Time) bool {" +
+		`if c.Comment == "` + gatedReason + `" { c.Kind = shard.KindSkipTokens }`},
 	{"node/worker/responder.go", "case shard.KindForceRelease:", "case shard.KindForceRelease, shard.KindSkipTokens:"},
 }
 

@@ -36,8 +36,8 @@ func (c *upgradingCluster) stop(s *cluster.Server) {
 	}
 }
 
-// roll restarts the servers one at a time with the given binary, as docs/upgrades.md describes. After each restart it
-// requests the gated command, which would stop any replica of the old build.
+// roll restarts the servers one at a time with the given binary, as docs/operate/upgrades.md describes. After each
+// restart it requests the gated command, which would stop any replica of the old build.
 func (c *upgradingCluster) roll(binary string, servers ...*cluster.Server) {
 	c.T.Helper()
 	for _, s := range servers {

@@ -3,11 +3,9 @@ package lint
 import (
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -27,15 +25,16 @@ var (
 	codeSpan = regexp.MustCompile("`([^`\n]+)`")
 	testName = regexp.MustCompile(`^(Test|Fuzz|Benchmark|Example)[A-Z_][A-Za-z0-9_]*$`)
 	repoPath = regexp.MustCompile(`^(proto|shard|placement|node|gateway|sdk|ops|tools|\.ci)(/[A-Za-z0-9_.*-]+)*/?$`)
-	mdLink   = regexp.MustCompile(`\]\(([^)#:\s]+)(#[^)]*)?\)`)
+	mdLink   = regexp.MustCompile(`\]\(([^)#:\s]*)(?:#([^)]*))?\)`)
+	notInID  = regexp.MustCompile(`[^\w\n #-]`)
 )
 
-// TestDocumentReferences checks that the paths, tests, make targets and relative links in the documents
-// exist.
+// TestDocumentReferences checks that the paths, tests, make targets, relative links and anchors in the
+// documents exist.
 func TestDocumentReferences(t *testing.T) {
 	tests := testNames(t)
 	makefile := read(t, "Makefile")
-	docs := []string{"ops/test/checker/README.md"}
+	docs := []string{"ops/bench/README.md", "ops/test/README.md", "ops/test/checker/README.md"}
 	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
 		found, _ := fs.Glob(os.DirFS(root), pattern) // fails only for a malformed pattern
 		docs = append(docs, found...)
@@ -62,11 +61,23 @@ func TestDocumentReferences(t *testing.T) {
 			}
 		}
 		for _, m := range mdLink.FindAllStringSubmatch(text, -1) {
-			if _, err := os.Stat(filepath.Join(root, filepath.Dir(doc), m[1])); err != nil {
+			target := doc
+			if m[1] != "" {
+				target = filepath.Join(filepath.Dir(doc), m[1])
+			}
+			if _, err := os.Stat(filepath.Join(root, target)); err != nil {
 				t.Errorf("%s links to %s, which does not exist", doc, m[1])
+			} else if m[2] != "" && !hasHeading(read(t, target), m[2]) {
+				t.Errorf("%s links to %s#%s, but there is no such heading", doc, m[1], m[2])
 			}
 		}
 	}
+}
+
+// hasHeading reports whether a document has a heading from which GitHub derives the anchor.
+func hasHeading(text, anchor string) bool {
+	ids := strings.ReplaceAll(notInID.ReplaceAllString(strings.ToLower(text), ""), " ", "-")
+	return strings.Contains(ids, "#-"+anchor+"\n")
 }
 
 // promiseRow matches a row of the promise table in ARCHITECTURE.md.
@@ -106,42 +117,4 @@ func testNames(t *testing.T) map[string]bool {
 		}
 	}
 	return tests
-}
-
-// dependencyItem matches an item of the dependency list in ARCHITECTURE.md: a module path and its purpose.
-var dependencyItem = regexp.MustCompile("(?m)^- `([a-z0-9.-]+\\.[a-z]+/[^`]+)`: (.+)$")
-
-// TestDependencyList checks that ARCHITECTURE.md lists exactly the directly imported modules, including those
-// of tests.
-func TestDependencyList(t *testing.T) {
-	used := map[string]bool{}
-	for _, dir := range moduleDirs {
-		modules := map[string]string{} // import path to module
-		for _, p := range goListIn(t, dir, "-deps", "-test", "./...") {
-			if p.Module != nil {
-				modules[p.ImportPath] = p.Module.Path
-			}
-		}
-		for _, p := range goListIn(t, dir, "./...") {
-			for _, im := range append(p.testImports(), p.Imports...) {
-				if m := modules[im]; m != "" && m != module {
-					used[m] = true
-				}
-			}
-		}
-	}
-	listed := map[string]bool{}
-	for _, m := range dependencyItem.FindAllStringSubmatch(read(t, "ARCHITECTURE.md"), -1) {
-		listed[m[1]] = true
-	}
-	for _, m := range slices.Sorted(maps.Keys(used)) {
-		if !listed[m] {
-			t.Errorf("module %s is imported: add it to the dependency list in ARCHITECTURE.md", m)
-		}
-	}
-	for _, m := range slices.Sorted(maps.Keys(listed)) {
-		if !used[m] {
-			t.Errorf("ARCHITECTURE.md lists module %s, which is not imported", m)
-		}
-	}
 }

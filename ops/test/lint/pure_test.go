@@ -16,13 +16,14 @@ var pure = []string{
 	"placement",
 	"placement/locality",
 	"placement/controller",
-	"placement/diagnosis",
+	"placement/observe/diagnosis",
 	"placement/executor",
-	"placement/history",
+	"placement/observe/health",
+	"placement/observe/history",
 	"placement/load",
 	"placement/planner",
-	"placement/policy",
-	"placement/quota",
+	"placement/tenancy/policy",
+	"placement/tenancy/quota",
 	"ops/test/placementsim",
 	"placement/sketch",
 	"node/worker",
@@ -37,14 +38,15 @@ var pure = []string{
 	"gateway/core/internal/route",
 	"gateway/core/internal/timer",
 	"sdk/core",
-	"proto/relay/paths",
-	"proto/share",
+	"placement/relay/paths",
+	"placement/tenancy/share",
 }
 
 // contracts lists packages of types, interfaces and pure functions. Pure packages may import these, proto and
 // each other.
 var contracts = []string{
 	"node/logstore",
+	"sdk/internal/compat",
 	"gateway/sessiontoken",
 	"shard/internal/indexhash", // randomly keyed like a Go map, and with equally unobservable results
 }

@@ -2,17 +2,13 @@ package lint
 
 import (
 	"bytes"
-	"encoding/json"
-	"errors"
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"io"
 	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -24,23 +20,7 @@ const module = "github.com/mortise-lock/mortise"
 const root = "../../.."
 
 // moduleDirs are the directories of the modules that contain code. Those in ops/tools only pin versions.
-var moduleDirs = []string{".", "ops/bench"}
-
-// goPackage is one record of `go list -json`.
-type goPackage struct {
-	ImportPath   string
-	Standard     bool
-	Module       *struct{ Path string }
-	GoFiles      []string
-	Imports      []string
-	TestImports  []string
-	XTestImports []string
-}
-
-// testImports returns the imports of the package's internal and external tests.
-func (p goPackage) testImports() []string {
-	return append(slices.Clone(p.TestImports), p.XTestImports...)
-}
+var moduleDirs = []string{".", "proto", "sdk", "sdk/redislock", "ops/bench"}
 
 // topDir returns the top-level directory of an import path, or "" if the path is outside this module.
 func topDir(importPath string) string {
@@ -50,27 +30,6 @@ func topDir(importPath string) string {
 	}
 	first, _, _ := strings.Cut(rest, "/")
 	return first
-}
-
-func goList(t *testing.T, args ...string) []goPackage {
-	t.Helper()
-	return goListIn(t, ".", args...)
-}
-
-func goListIn(t *testing.T, dir string, args ...string) []goPackage {
-	t.Helper()
-	out := run(t, "go", append([]string{"-C", dir, "list", "-e",
-		"-json=ImportPath,Standard,Module,GoFiles,Imports,TestImports,XTestImports"}, args...)...)
-	var all []goPackage
-	for d := json.NewDecoder(strings.NewReader(out)); ; {
-		var p goPackage
-		if err := d.Decode(&p); errors.Is(err, io.EOF) {
-			return all
-		} else if err != nil {
-			t.Fatal(err)
-		}
-		all = append(all, p)
-	}
 }
 
 // run runs a command in the repository root and returns its stdout. If the command fails, so does the test.

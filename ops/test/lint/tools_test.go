@@ -10,7 +10,9 @@ import (
 	"testing"
 )
 
-func TestGolangciLint(t *testing.T) {
+// `make test` skips the tests whose names begin with TestTool, which need a pinned tool or the module proxy.
+
+func TestToolGolangciLint(t *testing.T) {
 	t.Parallel()
 	config, err := filepath.Abs(filepath.Join(root, "ops/tools/lint/golangci.yaml"))
 	if err != nil {
@@ -25,13 +27,13 @@ func TestGolangciLint(t *testing.T) {
 	}
 }
 
-func TestBufLint(t *testing.T) {
+func TestToolBufLint(t *testing.T) {
 	if out, err := try(tool(t, "buf"), "lint", "proto"); err != nil {
 		t.Errorf("buf lint: %v\n%s", err, out)
 	}
 }
 
-func TestModuleIsTidy(t *testing.T) {
+func TestToolModuleIsTidy(t *testing.T) {
 	t.Parallel()
 	for _, dir := range moduleDirs {
 		if out, err := try("go", "-C", dir, "mod", "tidy", "-diff"); err != nil {
@@ -40,15 +42,15 @@ func TestModuleIsTidy(t *testing.T) {
 	}
 }
 
-// TestBenchModule runs the tests of ops/bench, which the pattern ./... does not match. They start no server.
-func TestBenchModule(t *testing.T) {
+// TestToolBenchModule runs the tests of ops/bench, which the pattern ./... does not match. They start no server.
+func TestToolBenchModule(t *testing.T) {
 	t.Parallel()
 	run(t, "go", "-C", "ops/bench", "test", "./...")
 }
 
-// TestBufBreaking compares the wire contracts with those of the latest release tag that HEAD contains.
+// TestToolBufBreaking compares the wire contracts with those of the latest release tag that HEAD contains.
 // Before the first release any change is allowed.
-func TestBufBreaking(t *testing.T) {
+func TestToolBufBreaking(t *testing.T) {
 	tags := strings.Fields(run(t, "git", "tag", "--merged", "HEAD", "--sort=-version:refname", "--list", "v[0-9]*"))
 	if len(tags) == 0 {
 		return
@@ -71,7 +73,7 @@ func TestBufBreaking(t *testing.T) {
 	}
 }
 
-func TestGeneratedCodeIsFresh(t *testing.T) {
+func TestToolGeneratedCodeIsFresh(t *testing.T) {
 	out := t.TempDir()
 	cmd := exec.Command(tool(t, "buf"), "generate", "-o", filepath.Join(out, "proto"))
 	cmd.Dir = filepath.Join(root, "proto")

@@ -1,6 +1,6 @@
-/* A unary session, as in gateway/core. Its home is a third shard, of which only the links are modelled. */
+/* A unary session, as in gateway/core. Its root is a third shard, of which only the links are modelled. */
 
-bit linked[2];  /* the home's active links */
+bit linked[2];  /* the root's active links */
 
 /* The sweep in progress. */
 bit sweeping;

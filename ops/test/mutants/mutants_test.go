@@ -7,13 +7,17 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 )
 
-const root = "../../.."
+const (
+	root   = "../../.."
+	module = "github.com/mortise-lock/mortise"
+)
 
 var seedsFlag = flag.Int("seeds", 0, "number of seeds within which each mutant must be detected; 0 only compiles them")
 
@@ -94,7 +98,7 @@ func build(t *testing.T, pkg string, sources map[string]string) string {
 	check(t, err)
 	overlay, binary := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "mutants.test")
 	check(t, os.WriteFile(overlay, text, 0o644))
-	cmd := exec.Command("go", "test", "-vet=off", "-overlay", overlay, "-c", "-o", binary, pkg)
+	cmd := exec.Command("go", "test", "-vet=off", "-overlay", overlay, "-c", "-o", binary, path.Join(module, pkg))
 	cmd.Dir = root
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("compiling the mutants: %v\n%s", err, out)

@@ -3,6 +3,7 @@ package placementsim
 import (
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -89,7 +90,7 @@ type event struct {
 // New makes a cluster that has just been bootstrapped, each shard led by its
 // preferred leader.
 func New(cfg Config) (*Cluster, error) {
-	var infos []placement.NodeInfo
+	var infos []*placementv1.Node
 	for _, region := range slices.Sorted(maps.Keys(cfg.Nodes)) {
 		for i := range cfg.Nodes[region] {
 			infos = append(infos, info(region, len(infos)+1, string(rune('a'+i%3))))
@@ -125,9 +126,9 @@ func New(cfg Config) (*Cluster, error) {
 	return c, nil
 }
 
-func info(region string, id int, zone string) placement.NodeInfo {
-	return placement.NodeInfo{
-		ID: uint64(id), Name: fmt.Sprintf("n%d", id), Address: fmt.Sprintf("n%d:7422", id), Region: region, Zone: zone,
+func info(region string, id int, zone string) *placementv1.Node {
+	return &placementv1.Node{
+		Id: uint64(id), Name: fmt.Sprintf("n%d", id), Address: fmt.Sprintf("n%d:7422", id), Region: region, Zone: zone,
 	}
 }
 
@@ -163,18 +164,31 @@ func (c *Cluster) syncWithMap() {
 
 // Apply applies a command to the map and returns its rejection, if any.
 func (c *Cluster) Apply(cmd placement.Command) error {
-	res, err := c.machine.Apply(c.machine.Applied()+1, 1, placement.EncodeCommand(cmd))
+	data, err := placement.EncodeCommand(cmd)
 	if err != nil {
 		return err
+	}
+	res, err := c.machine.Apply(c.machine.Applied()+1, 1, data)
+	if err != nil {
+		return err
+	}
+	if move, ok := cmd.(*placementv1.BeginMoveCommand); ok && move.Degraded && res.Rejected == nil {
+		c.Result.excess[move.Shard] = math.MaxInt
 	}
 	c.syncWithMap()
 	return res.Rejected
 }
 
+// EditBalance returns the command that changes the balancer's current settings.
+func (c *Cluster) EditBalance(edit func(*placementv1.Balance)) placement.Command {
+	return &placementv1.UpdateSettingsRequest{Settings: placement.EditBalance(c.Map().Settings, edit)}
+}
+
 // Join adds a node.
 func (c *Cluster) Join(region, zone string) error {
 	n := info(region, int(c.Map().NextNodeId), zone)
-	return c.Apply(placement.AddNode{Nonce: n.ID, Name: n.Name, Address: n.Address, Region: region, Zone: zone})
+	n.JoinNonce = n.Id
+	return c.Apply(&placementv1.AddNodeCommand{Node: n})
 }
 
 // Kill stops nodes immediately. They keep their state, and [Cluster.Start] restarts them.

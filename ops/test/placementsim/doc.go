@@ -8,8 +8,8 @@
 // Violations of these invariants are recorded in Result.Violations:
 //
 //   - S1. The map lists every member of every group on the right node.
-//   - S2. No shard's zone spread is worse than at the start. Periods with an even number of voters are exempt
-//     and counted separately.
+//   - S2. No shard's zone spread is worse than at the start, or than after its last move while nodes were dead.
+//     Periods with an even number of voters are exempt and counted separately.
 //   - S3. A migration's destination owns all names that the map assigns to it.
 //   - S4. A shard receives names only if it has at least three voters, as many as the source, or its region's
 //     target count.

@@ -8,6 +8,8 @@ import (
 	"github.com/mortise-lock/mortise/placement/executor"
 	"github.com/mortise-lock/mortise/placement/load"
 	"github.com/mortise-lock/mortise/placement/planner"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // driver models the placement driver for one term of the meta shard.
@@ -41,7 +43,7 @@ func (c *Cluster) drive(second bool) {
 	out := d.executor.Step(executor.Input{Now: c.now, Map: c.Map(), Loads: d.loads, Responses: d.responses, Plan: plan})
 	d.responses, d.next = nil, out.Next
 	for _, e := range out.Events {
-		c.Events = append(c.Events, fmt.Sprintf("%v shard %d: %s", c.now, e.Shard, e.Text))
+		c.Events = append(c.Events, fmt.Sprintf("%v shard %d: %s", c.now, e.GetShard(), e.Text))
 	}
 	for _, e := range out.Effects {
 		c.later(networkDelay, func() { c.execute(d, e) })
@@ -60,30 +62,27 @@ func (c *Cluster) execute(d *driver, e executor.Effect) {
 		if err := c.Apply(e.Propose); err != nil {
 			a.Err = err.Error()
 			c.Result.Rejected = append(c.Result.Rejected, a.Err)
-		} else if _, ok := e.Propose.(placement.BeginMove); ok {
+		} else if _, ok := e.Propose.(*placementv1.BeginMoveCommand); ok {
 			c.Result.Moves++
-			c.Result.LastChange = c.now
-		} else if _, ok := e.Propose.(placement.BeginMigration); ok {
+		} else if _, ok := e.Propose.(*placementv1.BeginMigrationCommand); ok {
 			c.Result.Migrations++
-			c.Result.LastChange = c.now
 		}
 	case e.SetMembers != nil:
-		if !c.up(e.SetMembers.Node) {
+		if !c.up(e.Node) {
 			return
 		}
-		a = c.setMembers(e.SetMembers)
+		a = c.setMembers(e.Node, e.SetMembers)
 	case e.DriveMigration != nil:
-		if !c.up(e.DriveMigration.Node) {
+		if !c.up(e.Node) {
 			return
 		}
-		a = c.driveMigration(e.DriveMigration)
+		a = c.driveMigration(e.Node, e.DriveMigration)
 	case e.Transfer != nil:
-		if !c.up(e.Transfer.Node) {
+		if !c.up(e.Node) {
 			return
 		}
-		if a.Err = c.transfer(e.Transfer); a.Err == "" {
+		if a.Err = c.transfer(e.Node, e.Transfer); a.Err == "" {
 			c.Result.Transfers++
-			c.Result.LastChange = c.now
 		}
 	}
 	a.ID = e.ID
@@ -94,28 +93,29 @@ func (c *Cluster) execute(d *driver, e executor.Effect) {
 
 // report delivers a load report from every node that is up and not muted.
 func (c *Cluster) report(t *load.Tracker) {
-	leads := make(map[uint64][]load.ShardReport, len(c.nodes))
+	leads := make(map[uint64][]*nodev1.ShardLoadReport, len(c.nodes))
 	for _, g := range c.groups {
 		if g.leader == 0 {
 			continue
 		}
-		r := load.ShardReport{Shard: g.id, Term: g.term}
-		g.fillReport(&r, c.now)
+		r := &nodev1.ShardLoadReport{Shard: g.id, Term: g.term}
+		g.fillReport(r, c.now)
 		listed := placement.ShardByID(c.Map(), g.id).Replicas
-		r.PendingConfChange = g.changing || len(g.members) != len(listed)
+		r.ConfChangePending = g.changing || len(g.members) != len(listed)
 		for _, m := range g.members {
 			if m.voter && (!c.up(m.node) || m.caughtUpAt > c.now) && !g.hideIneligible {
-				r.Ineligible = append(r.Ineligible, m.node)
+				r.IneligibleNodes = append(r.IneligibleNodes, m.node)
 			}
-			r.PendingConfChange = r.PendingConfChange || !m.voter
+			r.ConfChangePending = r.ConfChangePending || !m.voter
 		}
 		leads[g.leader] = append(leads[g.leader], r)
 	}
 	for _, n := range c.Map().Nodes {
 		if m := c.nodes[n.Id]; m.up && !m.mute {
-			t.Add(c.now, load.Report{
-				Node: n.Id, Process: m.process, Clock: c.now - m.since + 1, MapGeneration: c.Map().Generation,
-				Leads: leads[n.Id],
+			t.Add(c.now, &nodev1.LoadResponse{
+				Node: n.Id, Process: m.process, ClockUs: uint64((c.now - m.since).Microseconds()),
+				MapGeneration: c.Map().Generation,
+				LedShards:     leads[n.Id],
 			})
 		}
 	}

@@ -7,6 +7,8 @@ import (
 
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/executor"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // group is one shard's Raft group.
@@ -101,20 +103,20 @@ func (c *Cluster) lead(g *group, node uint64) {
 }
 
 // setMembers validates a request like a real leader and applies the conf change one tick later.
-func (c *Cluster) setMembers(q *executor.SetMembers) executor.Response {
+func (c *Cluster) setMembers(node uint64, q *nodev1.SetMembersRequest) executor.Response {
 	g := c.groups[q.Shard]
-	if g.leader != q.Node {
+	if g.leader != node {
 		return executor.Response{Err: "not the leader", Leader: g.leader}
 	}
-	a := &executor.Group{Leader: g.leader}
+	a := &nodev1.SetMembersResponse{LeaderNode: g.leader}
 	for _, m := range g.members {
 		lag := uint64(0)
 		if m.caughtUpAt > c.now {
 			lag = uint64(min(m.caughtUpAt-c.now, time.Hour) / time.Millisecond)
 		}
-		a.Members = append(a.Members, executor.Member{
+		a.Members = append(a.Members, &nodev1.MemberStatus{
 			Replica: m.replica, Node: m.node, Voter: m.voter, Replicating: lag == 0 && c.up(m.node),
-			Active: c.up(m.node), Match: 1<<30 - lag, Lag: lag,
+			Active: c.up(m.node), Match: 1<<30 - lag, LagEntries: lag,
 		})
 	}
 	if g.changing {
@@ -128,9 +130,9 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Response {
 		listed := placement.ReplicaByID(placement.ShardByID(c.Map(), g.id), r.Id)
 		switch {
 		case listed == nil || listed.Node != r.Node:
-			a.Rejected = fmt.Sprintf("the map does not list replica %d on that node", r.Id)
+			a.RejectReason = fmt.Sprintf("the map does not list replica %d on that node", r.Id)
 		case i < 0 && m.voter:
-			a.Rejected = fmt.Sprintf("replica %d must be a learner first", r.Id)
+			a.RejectReason = fmt.Sprintf("replica %d must be a learner first", r.Id)
 		case i < 0:
 			m.caughtUpAt = c.now + catchUpDelay
 			if !c.up(m.node) || c.nodes[m.node].slow {
@@ -141,7 +143,7 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Response {
 			if m.voter && !g.members[i].voter {
 				promoted++
 				if m.caughtUpAt > c.now || !c.up(m.node) {
-					a.Rejected = fmt.Sprintf("replica %d has not caught up", r.Id)
+					a.RejectReason = fmt.Sprintf("replica %d has not caught up", r.Id)
 				}
 			} else if m.voter {
 				stayed++
@@ -158,13 +160,13 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Response {
 		leads = leads || slices.ContainsFunc(desired, func(o *member) bool { return o.node == g.leader && o.voter })
 	}
 	switch {
-	case a.Rejected != "":
+	case a.RejectReason != "":
 	case !leads:
-		a.Rejected = "the leader must stay a voter"
+		a.RejectReason = "the leader must stay a voter"
 	case promoted+demoted > 2:
-		a.Rejected = "at most two voters may change at a time"
+		a.RejectReason = "at most two voters may change at a time"
 	case !c.hasQuorum(desired):
-		a.Rejected = "too few voters would be up"
+		a.RejectReason = "too few voters would be up"
 	}
 	same := len(desired) == len(g.members)
 	for _, m := range desired {
@@ -173,12 +175,12 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Response {
 		})
 	}
 	if same {
-		a.Rejected, a.Settled = "", true
-	} else if a.Rejected == "" {
+		a.RejectReason, a.Converged = "", true
+	} else if a.RejectReason == "" {
 		g.changing = true
 		c.later(Tick, func() {
 			// The conf change is lost if the quorum is lost or the leader changes.
-			if g.changing = false; g.leader == q.Node && c.hasQuorum(g.members) {
+			if g.changing = false; g.leader == node && c.hasQuorum(g.members) {
 				g.members, c.checkElections = desired, true
 			}
 		})
@@ -186,15 +188,17 @@ func (c *Cluster) setMembers(q *executor.SetMembers) executor.Response {
 	return executor.Response{Group: a}
 }
 
-func (c *Cluster) transfer(q *executor.Transfer) string {
+func (c *Cluster) transfer(node uint64, q *placementv1.TransferLeaderRequest) string {
 	g := c.groups[q.Shard]
-	if g.leader != q.Node {
+	if g.leader != node {
 		return "not the leader"
 	}
-	i := slices.IndexFunc(g.members, func(m *member) bool { return m.node == q.To && m.voter && m.caughtUpAt <= c.now })
-	if i < 0 || !c.up(q.To) {
+	i := slices.IndexFunc(g.members, func(m *member) bool {
+		return m.node == q.ToNode && m.voter && m.caughtUpAt <= c.now
+	})
+	if i < 0 || !c.up(q.ToNode) {
 		return "the transferee is not eligible"
 	}
-	c.lead(g, q.To)
+	c.lead(g, q.ToNode)
 	return ""
 }

@@ -6,7 +6,7 @@ import (
 )
 
 // TestQuietShardsStay checks that alternating hot shards do not make nodes trade their quiet shards back and
-// forth (T17 in docs/traps.md).
+// forth.
 func TestQuietShardsStay(t *testing.T) {
 	c := start(t, Config{Nodes: map[string]int{"eu": 10}, Shards: 50,
 		Load: func(s uint32, now time.Duration, _ uint64, _ time.Duration) float64 {

@@ -1,11 +1,12 @@
 package placementsim
 
 import (
-	"math"
 	"time"
 
+	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/load"
 	"github.com/mortise-lock/mortise/placement/sketch"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -53,11 +54,8 @@ func (g *group) countAcquires(n float64, now time.Duration) {
 
 // addHotLockLoad adds one second of the lock's load if g owns it.
 func (g *group) addHotLockLoad(f HotLock, now time.Duration) {
-	first, last, owned := uint64(math.MaxUint64), uint64(0), false
-	for _, s := range g.owns {
-		first, last, owned = min(first, s.HashFirst), max(last, s.HashLast), owned || s.Contains(f.Name)
-	}
-	if !owned {
+	first, last := load.HashRange(g.owns)
+	if _, owned := placement.SelectName(g.owns, f.Name); !owned {
 		return
 	}
 	if g.hotLocks == nil {
@@ -70,9 +68,11 @@ func (g *group) addHotLockLoad(f HotLock, now time.Duration) {
 }
 
 // fillReport copies the group's counters into r.
-func (g *group) fillReport(r *load.ShardReport, now time.Duration) {
+func (g *group) fillReport(r *nodev1.ShardLoadReport, now time.Duration) {
 	r.CompletedBelow = g.completedBelow
-	r.Counters = load.Counters{Commands: uint64(g.commands), Acquires: uint64(g.acquires), Waits: uint64(g.waits)}
+	r.Counters = &nodev1.LoadCounters{
+		Commands: uint64(g.commands), Acquires: uint64(g.acquires), Waits: uint64(g.waits),
+	}
 	if g.acquires == 0 {
 		return
 	}
@@ -81,9 +81,9 @@ func (g *group) fillReport(r *load.ShardReport, now time.Duration) {
 		r.Histogram[i] = uint64(n)
 	}
 	if g.hotLocks != nil {
-		r.Busiest, r.Window = g.hotLocks.Recent(now).Top(8), time.Minute
+		r.HotNames, r.WindowMs = load.HotNames(g.hotLocks.Recent(now).Top(8)), 60_000
 		for _, n := range g.minute {
-			r.Counted += uint64(n)
+			r.WindowAcquires += uint64(n)
 		}
 	}
 }

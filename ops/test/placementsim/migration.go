@@ -8,6 +8,7 @@ import (
 
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/executor"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -51,10 +52,10 @@ func (c *Cluster) assign() {
 }
 
 // driveMigration handles a DriveMigration request like the source's leader.
-func (c *Cluster) driveMigration(q *executor.DriveMigration) executor.Response {
+func (c *Cluster) driveMigration(node uint64, q *nodev1.DriveMigrationRequest) executor.Response {
 	h := q.Migration
 	g := c.groups[h.FromShard]
-	if g.leader != q.Node {
+	if g.leader != node {
 		return executor.Response{Err: "not the leader", Leader: g.leader}
 	}
 	all := placement.DecodeSelectors(h.Names)
@@ -77,9 +78,9 @@ func (c *Cluster) driveMigration(q *executor.DriveMigration) executor.Response {
 		gone = shard.Without(gone, s)
 	}
 	return executor.Response{
-		Migration: &executor.MigrationStatus{
-			Leader: g.leader, Moved: placement.EncodeSelectors(gone), Completed: h.Id <= g.lastCompleted,
-			NamesMoved: g.moved, NamesTotal: g.moved + uint64(len(g.pendingSpans)),
+		Migration: &nodev1.DriveMigrationResponse{
+			LeaderNode: g.leader, Moved: placement.EncodeSelectors(gone), Completed: h.Id <= g.lastCompleted,
+			NamesMoved: g.moved, Names: g.moved + uint64(len(g.pendingSpans)),
 		},
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/planner"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // large returns the largest supported cluster: 498 nodes and 10,000 shards.
@@ -38,14 +38,14 @@ func BenchmarkPass(b *testing.B) {
 	c.Run(2 * time.Minute)
 	pass("steady")
 	for i := range 100 { // each pin matches names in every shard of one region
-		if err := c.Apply(placement.SetPin{Prefix: fmt.Sprintf("team-%d/", i),
+		if err := c.Apply(&placementv1.SetPinRequest{Prefix: fmt.Sprintf("team-%d/", i),
 			Region: []string{"eu", "us"}[i%2]}); err != nil {
 			b.Fatal(err)
 		}
 	}
 	pass("pins")
 	for i := range 100 {
-		if err := c.Apply(placement.RemovePin{Prefix: fmt.Sprintf("team-%d/", i)}); err != nil {
+		if err := c.Apply(&placementv1.RemovePinRequest{Prefix: fmt.Sprintf("team-%d/", i)}); err != nil {
 			b.Fatal(err)
 		}
 	}

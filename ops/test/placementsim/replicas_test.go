@@ -4,13 +4,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 func TestReplicaSettingResizesLockShards(t *testing.T) {
 	c := start(t, Config{Nodes: map[string]int{"eu": 5}, Shards: 10})
 	for _, step := range []struct{ setting, want uint64 }{{3, 3}, {0, 5}} {
-		if err := c.Apply(placement.UpdateBalance{Replicas: &step.setting}); err != nil {
+		if err := c.Apply(c.EditBalance(func(b *placementv1.Balance) {
+			b.Replicas = uint32(step.setting)
+		})); err != nil {
 			t.Fatal(err)
 		}
 		c.Run(10 * time.Minute)

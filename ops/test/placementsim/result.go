@@ -2,6 +2,7 @@ package placementsim
 
 import (
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/mortise-lock/mortise/placement"
@@ -21,8 +22,6 @@ type Result struct {
 	// Transfers counts completed leadership transfers. Moves and Migrations count started replica moves and
 	// migrations.
 	Transfers, Moves, Migrations int
-	// LastChange is the time of the latest transfer, move or migration.
-	LastChange time.Duration
 	// Worst is the peak ratio of the busiest node's load to its region's mean.
 	Worst   float64
 	sum     float64 // of that ratio, sampled once per second
@@ -114,9 +113,13 @@ func (c *Cluster) measure() {
 		}
 	}
 	c.checkNames()
-	for id, e := range c.excess() {
-		if e > r.excess[id] {
-			c.violation("S2: shard %d has %d voters too many in one zone", id, e)
+	excess := c.excess()
+	for _, s := range c.Map().Shards {
+		switch e := excess[s.Id]; {
+		case e > r.excess[s.Id]:
+			c.violation("S2: shard %d has %d voters too many in one zone", s.Id, e)
+		case r.excess[s.Id] == math.MaxInt && placement.OperatorOf(c.Map(), s.Id) == nil && len(s.Replicas)%2 == 1:
+			r.excess[s.Id] = e
 		}
 	}
 }

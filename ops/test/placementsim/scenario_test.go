@@ -52,7 +52,9 @@ func (s *scenario) load(shard uint32, _ time.Duration, _ uint64, _ time.Duration
 
 func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 	state := func(to placementv1.NodeState) string {
-		return s.each(d, func(id uint64) error { return s.c.Apply(placement.SetNodeState{Node: id, State: to}) })
+		return s.each(d, func(id uint64) error {
+			return s.c.Apply(&placementv1.SetNodeStateRequest{Node: id, State: to})
+		})
 	}
 	switch d.Cmd {
 	case "cluster": // region=nodes ... shards=n
@@ -103,24 +105,24 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 		}
 	case "pin": // prefix=region ...; the input is the reason
 		for _, a := range d.CmdArgs {
-			if err := s.c.Apply(placement.SetPin{Prefix: a.Key, Region: a.Vals[0], Actor: "ann",
+			if err := s.c.Apply(&placementv1.SetPinRequest{Prefix: a.Key, Region: a.Vals[0], Actor: "ann",
 				Reason: strings.TrimSpace(d.Input)}); err != nil {
 				return err.Error() + "\n"
 			}
 		}
 	case "promote": // prefix=region, from all leaderless shards in other regions; "all" is the empty prefix
-		c := placement.PromotePin{
+		c := &placementv1.PromotePinCommand{Request: &placementv1.PromotePinRequest{
 			Prefix: strings.TrimPrefix(d.CmdArgs[0].Key, "all"), Region: d.CmdArgs[0].Vals[0], Actor: "ann",
-		}
+		}}
 		for _, g := range s.c.groups[1:] {
-			if x := placement.ShardByID(s.c.Map(), g.id); x != nil && g.leader == 0 && x.Region != c.Region &&
+			if x := placement.ShardByID(s.c.Map(), g.id); x != nil && g.leader == 0 && x.Region != c.Request.Region &&
 				len(x.Owns) > 0 {
-				c.From = append(c.From, g.id)
+				c.FromShards = append(c.FromShards, g.id)
 			}
 		}
 		return result(s.c.Apply(c))
 	case "unpin": // prefix
-		return result(s.c.Apply(placement.RemovePin{Prefix: d.CmdArgs[0].Key}))
+		return result(s.c.Apply(&placementv1.RemovePinRequest{Prefix: d.CmdArgs[0].Key}))
 	case "misplaced":
 		out := ""
 		for _, x := range placement.MisplacedNames(s.c.Map()) {
@@ -163,28 +165,28 @@ func (s *scenario) command(t *testing.T, d *datadriven.TestData) string {
 	case "decommission":
 		return state(placementv1.NodeState_NODE_STATE_DECOMMISSIONING)
 	case "remove":
-		return s.each(d, func(id uint64) error { return s.c.Apply(placement.RemoveNode{Node: id}) })
+		return s.each(d, func(id uint64) error { return s.c.Apply(&placementv1.RemoveNodeCommand{Node: id}) })
 	case "cancel":
 		return s.each(d, func(id uint64) error {
-			return s.c.Apply(placement.CancelOperator{Operator: id, Reason: "by hand"})
+			return s.c.Apply(&placementv1.CancelOperatorRequest{Operator: id, Reason: "by hand"})
 		})
 	case "pause":
-		return result(s.c.Apply(placement.UpdateBalance{
-			PausedBy: new("ann"), PauseReason: new(strings.TrimSpace(d.Input)),
-		}))
+		return result(s.c.Apply(s.c.EditBalance(func(b *placementv1.Balance) {
+			b.PausedBy, b.PauseReason = "ann", strings.TrimSpace(d.Input)
+		})))
 	case "resume":
-		return result(s.c.Apply(placement.UpdateBalance{PausedBy: new("")}))
+		return result(s.c.Apply(s.c.EditBalance(func(b *placementv1.Balance) { b.PausedBy = "" })))
 	case "move": // shard replica node, as an admin request
 		a := [3]uint64{}
 		for i := range a {
 			a[i], _ = strconv.ParseUint(d.CmdArgs[i].Key, 10, 64)
 		}
-		return result(s.c.Apply(placement.BeginMove{
+		return result(s.c.Apply(&placementv1.BeginMoveCommand{
 			Shard: uint32(a[0]), Leave: a[1:2], Join: a[2:3], Actor: "ann", Reason: "by hand",
 		}))
 	case "plan": // a dry run
-		if out := planner.Make(s.c.driver.executor.ClusterState(s.c.now, s.c.Map(), s.c.driver.loads)).Describe(
-			s.c.Map()); out != "" {
+		plan := planner.Make(s.c.driver.executor.ClusterState(s.c.now, s.c.Map(), s.c.driver.loads))
+		if out := describePlan(plan, s.c.Map()); out != "" {
 			return out
 		}
 		return "no changes planned\n"
@@ -254,7 +256,10 @@ func (c *Cluster) draw() string {
 	}
 	var b strings.Builder
 	for _, n := range c.Map().Nodes {
-		state := placement.StateName(n)
+		state := "active"
+		if !placement.Active(n) {
+			state = placement.StateName(n)
+		}
 		if !c.up(n.Id) {
 			state += ", down"
 		}
@@ -263,6 +268,49 @@ func (c *Cluster) draw() string {
 	}
 	if n := len(c.Map().Operators) + len(c.Map().Migrations); n > 0 {
 		fmt.Fprintf(&b, "%d operators in progress\n", n)
+	}
+	return b.String()
+}
+
+// describePlan formats a plan with one line per change or note.
+func describePlan(p planner.Plan, m *placementv1.Map) string {
+	var b strings.Builder
+	name := func(id uint64) string { return placement.NodeName(m, id) }
+	for _, c := range p.Cancels {
+		fmt.Fprintf(&b, "cancel operator %d: %s\n", c.Operator, c.Reason)
+	}
+	for _, t := range p.Transfers {
+		fmt.Fprintf(&b, "shard %d: transfer leadership from %s to %s (%s)\n",
+			t.Shard, name(t.From), name(t.To), t.Explanation)
+	}
+	for _, mv := range p.Moves {
+		s := placement.ShardByID(m, mv.Shard)
+		var steps []string
+		for _, id := range mv.Join {
+			steps = append(steps, "add a replica on "+name(id))
+		}
+		for _, id := range mv.Leave {
+			steps = append(steps, "remove the replica on "+name(placement.ReplicaByID(s, id).GetNode()))
+		}
+		fmt.Fprintf(&b, "shard %d: %s (%s)\n", mv.Shard, strings.Join(steps, ", "), mv.Explanation)
+	}
+	for _, mig := range p.Migrations {
+		subject, to := "half of its load", "a new shard"
+		switch mig.Kind {
+		case placementv1.MigrationKind_MIGRATION_KIND_MERGE:
+			subject = "all its names"
+		case placementv1.MigrationKind_MIGRATION_KIND_ISOLATE:
+			subject = "one name"
+		case placementv1.MigrationKind_MIGRATION_KIND_HOME:
+			subject = "misplaced names"
+		}
+		if mig.ToShard != 0 {
+			to = fmt.Sprintf("shard %d", mig.ToShard)
+		}
+		fmt.Fprintf(&b, "shard %d: migrate %s to %s (%s)\n", mig.FromShard, subject, to, mig.Explanation)
+	}
+	for _, n := range p.Notes {
+		fmt.Fprintf(&b, "note: %s\n", n)
 	}
 	return b.String()
 }

@@ -85,25 +85,26 @@ func soak(t *testing.T, seed uint64) {
 			}
 		case 6:
 			state := placementv1.NodeState(1 + rng.rand(3))
-			record("%v %d: %v", state, n, c.Apply(placement.SetNodeState{Node: n, State: state}))
+			record("%v %d: %v", state, n, c.Apply(&placementv1.SetNodeStateRequest{Node: n, State: state}))
 		case 7:
 			actor := []string{"", "ann"}[rng.rand(2)]
-			record("paused by %q: %v", actor, c.Apply(placement.UpdateBalance{PausedBy: &actor}))
+			record("paused by %q: %v", actor,
+				c.Apply(c.EditBalance(func(b *placementv1.Balance) { b.PausedBy = actor })))
 		case 8:
 			if ops := c.Map().Operators; len(ops) > 0 {
 				o := ops[rng.rand(len(ops))]
-				record("cancel %v: %v", o, c.Apply(placement.CancelOperator{Operator: o.Id, Reason: "fault"}))
+				record("cancel %v: %v", o, c.Apply(&placementv1.CancelOperatorRequest{Operator: o.Id, Reason: "fault"}))
 			}
 			for _, h := range c.Map().Migrations {
-				record("cancel %v: %v", h, c.Apply(placement.CancelOperator{Operator: h.Id, Reason: "fault"}))
+				record("cancel %v: %v", h, c.Apply(&placementv1.CancelOperatorRequest{Operator: h.Id, Reason: "fault"}))
 				break
 			}
 		case 9, 10:
 			prefix, region := []string{"", "a/", "a/b", "b/"}[rng.rand(4)], []string{"eu", "us"}[rng.rand(2)]
 			if rng.rand(3) == 0 {
-				record("unpin %q: %v", prefix, c.Apply(placement.RemovePin{Prefix: prefix}))
+				record("unpin %q: %v", prefix, c.Apply(&placementv1.RemovePinRequest{Prefix: prefix}))
 			} else {
-				record("pin %q to %s: %v", prefix, region, c.Apply(placement.SetPin{
+				record("pin %q to %s: %v", prefix, region, c.Apply(&placementv1.SetPinRequest{
 					Prefix: prefix, Region: region, Actor: "ann",
 				}))
 			}
@@ -115,11 +116,11 @@ func soak(t *testing.T, seed uint64) {
 	record("faults end")
 	hotLocks = nil
 	noActor := ""
-	_ = c.Apply(placement.UpdateBalance{PausedBy: &noActor})
+	_ = c.Apply(c.EditBalance(func(b *placementv1.Balance) { b.PausedBy = noActor }))
 	for _, n := range slices.Clone(c.Map().Nodes) {
 		c.Start(n.Id)
 		if n.State == placementv1.NodeState_NODE_STATE_DRAINING {
-			_ = c.Apply(placement.SetNodeState{Node: n.Id, State: placementv1.NodeState_NODE_STATE_ACTIVE})
+			_ = c.Apply(&placementv1.SetNodeStateRequest{Node: n.Id, State: placementv1.NodeState_NODE_STATE_ACTIVE})
 		}
 	}
 	c.Run(time.Hour)

@@ -1,6 +1,6 @@
-// Report summarizes the output of one or more `go test -json` runs: failures, measurements, the slowest
-// packages and tests, skipped tests with their reasons, and finally "N passed, N failed". It exits with
-// status 1 if anything failed or no package ran. With CI=true, skipped tests count as failures.
+// Report summarizes the output of one or more `go test -json` runs: the logs of failures, measurements, the slowest
+// packages and tests, skipped tests with their reasons, an excerpt of each failure, and finally "N passed, N failed".
+// It exits with status 1 if anything failed or no package ran. With CI=true, skipped tests count as failures.
 //
 // A measurement is a line of a test's log that begins with "figure: ".
 package main
@@ -11,8 +11,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 )
@@ -34,7 +34,7 @@ type timed struct {
 	seconds float64
 }
 
-// maxLogBytes limits the output retained per test. The oldest output is dropped.
+// maxLogBytes limits the output retained per test. The middle is dropped.
 const maxLogBytes = 256 << 10
 
 type report struct {
@@ -43,7 +43,7 @@ type report struct {
 	logs           map[string]string // per package and test, until it ends
 	passed, failed int
 	skipped        []string
-	failures       []string
+	failures       []failure
 	packages       []timed
 	tests          []timed
 	figures        []string
@@ -92,7 +92,10 @@ func (r *report) handle(e event) {
 			r.figures = append(r.figures, strings.TrimSpace(e.Output[i+len("figure: "):]))
 		}
 		log := r.logs[key] + e.Output
-		r.logs[key] = log[max(0, len(log)-maxLogBytes):]
+		if len(log) > maxLogBytes {
+			log = log[:maxLogBytes/4] + "\n[…]\n" + log[len(log)-maxLogBytes/2:]
+		}
+		r.logs[key] = log
 	case "pass", "fail", "skip":
 		if e.Test == "" {
 			r.endPackage(e)
@@ -102,9 +105,7 @@ func (r *report) handle(e event) {
 		case "pass":
 			r.passed++
 		case "fail":
-			r.failed++
-			r.failures = append(r.failures, key)
-			fmt.Fprintf(r.out, "--- FAIL: %s\n%s", key, r.logs[key])
+			r.fail(key, r.logs[key], excerpt(r.logs[key]))
 		case "skip":
 			r.skipped = append(r.skipped, key+": "+reason(r.logs[key]))
 		}
@@ -113,58 +114,61 @@ func (r *report) handle(e event) {
 	}
 }
 
-// endPackage counts a package that failed without a failed test (a build
-// failure, a timeout, a panic outside of tests) as one failure.
+func (r *report) fail(name, log string, cause []string) {
+	r.failed++
+	r.failures = append(r.failures, failure{name, cause})
+	fmt.Fprintf(r.out, "--- FAIL: %s\n%s", name, log)
+}
+
+// endPackage counts a package that crashed, timed out, or failed without a failed test as one failure.
 func (r *report) endPackage(e event) {
 	if e.Action == "skip" {
 		return // no test files
 	}
+	inPackage := func(key string) bool { return strings.HasPrefix(key, e.Package+" ") }
+	name, log := e.Package, r.logs["build "+e.FailedBuild]
+	for _, key := range slices.Sorted(maps.Keys(r.logs)) {
+		if inPackage(key) { // the package's own output, or that of a test that has not ended
+			if crash.MatchString(r.logs[key]) {
+				name = strings.TrimSpace(key)
+			}
+			log += r.logs[key]
+			delete(r.logs, key)
+		}
+	}
 	word := "ok  "
 	if e.Action == "fail" {
 		word = "FAIL"
-		if !slices.ContainsFunc(r.failures, func(f string) bool { return strings.HasPrefix(f, e.Package+" ") }) {
-			r.failed++
-			r.failures = append(r.failures, e.Package)
-			fmt.Fprint(r.out, r.logs["build "+e.FailedBuild])
-			for key, log := range r.logs {
-				if strings.HasPrefix(key, e.Package+" ") {
-					fmt.Fprint(r.out, log)
-				}
-			}
+		if crash.MatchString(log) {
+			r.fail(name, log, excerpt(log))
+		} else if !slices.ContainsFunc(r.failures, func(f failure) bool { return inPackage(f.name) }) {
+			r.fail(name, log, firstLines(log))
 		}
 	}
 	fmt.Fprintf(r.out, "%s\t%s\t%.1fs\n", word, e.Package, e.Elapsed)
 	r.packages = append(r.packages, timed{e.Package, e.Elapsed})
-	for key := range r.logs {
-		if strings.HasPrefix(key, e.Package+" ") {
-			delete(r.logs, key)
-		}
-	}
 }
-
-// logEntry matches the first line of a message logged through testing.T.
-var logEntry = regexp.MustCompile(`(?m)^\s*\S+\.go:\d+: .*`)
 
 // reason returns the message of t.Skip, which is the last entry in the log of a skipped test.
 func reason(log string) string {
-	entries := logEntry.FindAllString(log, -1)
+	entries := logEntry.FindAllStringSubmatch(log, -1)
 	if len(entries) == 0 {
 		return "no reason given"
 	}
-	return strings.TrimSpace(entries[len(entries)-1])
+	return entries[len(entries)-1][1]
 }
 
 // finish prints the summary and reports whether the run passed.
 func (r *report) finish() bool {
 	if r.forbidSkips && len(r.skipped) > 0 {
 		r.failed += len(r.skipped)
-		r.failures = append(r.failures, "every skipped test, because CI=true forbids skips")
+		r.failures = append(r.failures, failure{name: "every skipped test, because CI=true forbids skips"})
 	}
 	section(r.out, "figures", r.figures)
 	section(r.out, "slowest packages", slowest(r.packages, 8))
 	section(r.out, "slowest tests", slowest(r.tests, 8))
 	section(r.out, "skipped", r.skipped)
-	section(r.out, "failed", r.failures)
+	section(r.out, "failed", summarize(r.failures))
 	fmt.Fprintf(r.out, "%d passed, %d failed\n", r.passed, r.failed)
 	if len(r.packages) == 0 {
 		fmt.Fprintln(os.Stderr, "report: no package was tested")

@@ -59,6 +59,37 @@ func TestSummaryOfFailures(t *testing.T) {
 	}
 }
 
+func TestSummaryEndsWithTheCauses(t *testing.T) {
+	var out strings.Builder
+	r := &report{out: &out, logs: map[string]string{}}
+	write := func(test, text string) {
+		for line := range strings.Lines(text) {
+			r.handle(event{Action: "output", Package: "p", Test: test, Output: line})
+		}
+	}
+	write("TestA", "=== RUN   TestA\n    a_test.go:9: got:\n        one\n    a_test.go:10: figure: 3 ms\n"+
+		"    cluster.go:1: tail of n1/log:\n        panic: of a child\n"+
+		strings.Repeat("        "+strings.Repeat("x", 999)+"\n", 2*maxLogBytes/1000))
+	r.handle(event{Action: "fail", Package: "p", Test: "TestA"})
+	write("TestB", "    b_test.go:1: started\nSIGSEGV: segmentation violation\n\nPC=0x1\n")
+	r.handle(event{Action: "fail", Package: "p"})
+	r.finish()
+	const want = `
+failed:
+  p TestA
+      a_test.go:9: got:
+      one
+  p TestB
+      SIGSEGV: segmentation violation
+      PC=0x1
+
+0 passed, 2 failed
+`
+	if got := out.String(); !strings.HasSuffix(got, want) {
+		t.Errorf("ends with %s\nwant %s", got[len(got)-len(want):], want)
+	}
+}
+
 func TestNothingRunIsAFailure(t *testing.T) {
 	if _, ok := summary(t, "go: no such module\n"); ok {
 		t.Error("ok")

@@ -42,14 +42,15 @@ type environment struct {
 	// reach has, by process, the running servers to which it has a working link in both directions. It is empty for a
 	// process that is down or paused.
 	reach []servers
-	// uncut is like reach, but includes links that are only slow.
-	uncut []servers
 	// running has the clients that are neither down nor paused, by process.
 	running []bool
 	// voting has the nodes whose disks and workers work.
 	voting servers
 	// full has the nodes that are low on disk space.
 	full servers
+	// unrecovered has the recovered shards whose survivors have not received the map with the recovery, and the
+	// shards that lack a leader after the meta shard was recovered from a map that may omit their voters.
+	unrecovered []shard.ID
 	// generations has the generation of each gateway's map.
 	generations []uint64
 	placement   *placementv1.Map
@@ -92,9 +93,9 @@ func (a *availability) sample() {
 		e.running = slices.Clone(a.running)
 	}
 	if changed || a.networkChanges != w.net.changes || len(a.lateUntil) > 0 {
-		e.reach, e.uncut = a.currentLinks()
+		e.reach = a.currentLinks()
 		a.networkChanges = w.net.changes
-		changed = changed || !slices.Equal(e.reach, last.reach) || !slices.Equal(e.uncut, last.uncut)
+		changed = changed || !slices.Equal(e.reach, last.reach)
 	}
 	if a.ownershipChanges != w.ownership.changes || e.owners == nil {
 		e.owners, a.ownershipChanges, changed = nil, w.ownership.changes, true
@@ -111,6 +112,15 @@ func (a *availability) sample() {
 			e.full |= n.p.server
 		}
 	}
+	e.unrecovered = nil
+	for _, s := range e.placement.GetShards() {
+		r, d := s.Replicas[0], w.faults.disaster
+		if d != nil && d.lostMaps && w.leader(shard.ID(s.Id)) == nil || r.RecoveredFrom != 0 &&
+			placement.ReplicaByID(placement.ShardByID(w.byID[worker.NodeID(r.Node)].currentMap, s.Id), r.Id) == nil {
+			e.unrecovered = append(e.unrecovered, shard.ID(s.Id))
+		}
+	}
+	changed = changed || !slices.Equal(e.unrecovered, last.unrecovered)
 	if !slices.EqualFunc(w.gws, last.generations, func(g *gateway, n uint64) bool { return g.generation == n }) {
 		e.generations, changed = nil, true
 		for _, g := range w.gws {
@@ -122,17 +132,15 @@ func (a *availability) sample() {
 	}
 }
 
-// currentLinks returns the values of environment.reach and environment.uncut.
-func (a *availability) currentLinks() (reach, uncut []servers) {
+// currentLinks returns the value of environment.reach.
+func (a *availability) currentLinks() []servers {
 	w := a.w
-	reach, uncut = make([]servers, len(w.procs)), make([]servers, len(w.procs))
+	reach := make([]servers, len(w.procs))
 	for _, p := range w.procs {
 		for _, s := range a.servers {
-			if a.running[p.id] && a.running[s.id] && !w.net.isCut(p.id, s.id) && !w.net.isCut(s.id, p.id) {
-				uncut[p.id] |= s.server
-				if w.net.addedLatency(p, s)+w.net.addedLatency(s, p) <= maxDelay {
-					reach[p.id] |= s.server
-				}
+			if a.running[p.id] && a.running[s.id] && !w.net.isCut(p.id, s.id) && !w.net.isCut(s.id, p.id) &&
+				w.net.addedLatency(p, s)+w.net.addedLatency(s, p) <= maxDelay {
+				reach[p.id] |= s.server
 			}
 		}
 	}
@@ -144,7 +152,7 @@ func (a *availability) currentLinks() (reach, uncut []servers) {
 		reach[k[0]] &^= w.procs[k[1]].server
 		reach[k[1]] &^= w.procs[k[0]].server
 	}
-	return reach, uncut
+	return reach
 }
 
 // describe lists the servers that do not work, and the failed links among the others and to a client.
@@ -212,7 +220,8 @@ func (a *availability) replicas(e *environment, id shard.ID) servers {
 
 // reachesQuorum reports whether p reaches a majority of a shard's voters that have working disks and reach each other.
 func (a *availability) reachesQuorum(e *environment, p *proc, id shard.ID) bool {
-	if m := placement.MigrationOf(e.placement, uint32(id)); m != nil && m.RecoveringShard == uint32(id) {
+	if m := placement.MigrationOf(e.placement, uint32(id)); m != nil && m.RecoveringShard == uint32(id) ||
+		slices.Contains(e.unrecovered, id) {
 		return false // the map lists only the survivor, which has not restarted yet
 	}
 	before, after := a.voters(e, id)
@@ -225,17 +234,11 @@ func (a *availability) reachesQuorum(e *environment, p *proc, id shard.ID) bool 
 	return false
 }
 
-// hasSlowMajority reports whether a voter of a shard reaches a majority, but only with the help of slow links. Raft
-// lets such a voter lead and campaign.
-func (a *availability) hasSlowMajority(e *environment, id shard.ID) bool {
-	all := a.replicas(e, id)
-	before, after := a.voters(e, id)
-	majority := func(s servers) bool {
-		s &= e.voting
-		return 2*(s&before).len() > before.len() && 2*(s&after).len() > after.len()
-	}
-	return slices.ContainsFunc(a.servers, func(p *proc) bool {
-		return all&p.server != 0 && p.id < len(e.reach) && majority(e.uncut[p.id]) && !majority(e.reach[p.id])
+// lacksSpace reports whether a shard may be left with a leader whose disk is nearly full: a replica has such a disk,
+// and an admin has drained another, which therefore does not take over.
+func (a *availability) lacksSpace(e *environment, id shard.ID) bool {
+	return a.replicas(e, id)&e.full != 0 && slices.ContainsFunc(e.placement.Nodes, func(n *placementv1.Node) bool {
+		return !placement.Active(n) && a.replicas(e, id)&a.w.byID[worker.NodeID(n.Id)].p.server&^e.full != 0
 	})
 }
 

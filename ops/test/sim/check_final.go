@@ -123,7 +123,7 @@ func (fc *finalChecker) checkShutdown() {
 			w.note(nil, "remaining state: "+fc.leakedState())
 		}
 	})
-	if !w.Until(longest+15*second, fc.atBaseline) {
+	if !w.Until(max(longest, maxScriptedTTL)+15*second, fc.atBaseline) {
 		w.violateIfFirst("P6", "after all sessions closed: "+fc.leakedState())
 		return
 	}
@@ -207,7 +207,7 @@ func (fc *finalChecker) leakedState() string {
 		if s := g.core.Stats(); s.Streams+s.Calls+s.Outstanding+s.Locates+s.Unrouted+s.FastOps > 0 {
 			streams := ""
 			for _, st := range g.order {
-				streams += fmt.Sprintf("(stream from %v, open at the client: %v) ", st.c.a, st.c.aOpen)
+				streams += fmt.Sprintf("(stream from %v, open at the client: %v) ", st.c.a, st.c.dialer.open)
 			}
 			return streams + fmt.Sprintf("gateway %d has %d streams, %d calls, %d requests outstanding, %d locates, "+
 				"%d without a route, %d fast operations",

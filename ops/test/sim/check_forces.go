@@ -19,8 +19,9 @@ type forceTracker struct {
 	w *World
 	// open has the Invoke events of the calls without a definite outcome, by the reason that they state.
 	open map[string]history.Event
-	// seen has the entries of open calls that any replica has appended, and pending those that none has applied.
-	seen    map[forceEntry]bool
+	// seen has the entries of open calls that any replica has appended, each with the names for which it has been
+	// marked. pending has those that may yet end a hold.
+	seen    map[forceEntry][]string
 	pending []forceEntry
 	// marked has, for each scope of a Forced event, the last call ID that had been assigned at that time.
 	marked map[forceScope]uint64
@@ -53,7 +54,7 @@ func forceReason(call uint64) string { return fmt.Sprint(forceReasonPrefix, call
 func newForceTracker(w *World) *forceTracker {
 	return &forceTracker{
 		w: w, open: map[string]history.Event{}, marked: map[forceScope]uint64{}, names: map[string][]string{},
-		revoked: map[string]bool{}, seen: map[forceEntry]bool{},
+		revoked: map[string]bool{}, seen: map[forceEntry][]string{},
 	}
 }
 
@@ -92,8 +93,8 @@ func (ft *forceTracker) appended(appends []logstore.Append) {
 			batch, _ := shard.DecodeBatch(e.GetData())
 			for k := range batch.Commands {
 				x := forceEntry{appends[i].Shard, e.GetIndex(), e.GetTerm(), batch.Commands[k].Comment}
-				if _, open := ft.open[x.reason]; open && !ft.seen[x] {
-					ft.seen[x], ft.pending = true, append(ft.pending, x)
+				if _, open := ft.open[x.reason]; open && ft.seen[x] == nil {
+					ft.seen[x], ft.pending = []string{}, append(ft.pending, x)
 				}
 			}
 		}
@@ -101,7 +102,7 @@ func (ft *forceTracker) appended(appends []logstore.Append) {
 }
 
 // applied marks the effects of the entries that m has applied. It must run before ownershipChecker.observe, so that it
-// also sees the names that the shard has lost since.
+// also sees the names that the shard has lost since. A revocation also ends the holds that migrate to the shard later.
 func (ft *forceTracker) applied(m *shard.Machine) {
 	ft.pending = slices.DeleteFunc(ft.pending, func(x forceEntry) bool {
 		call, open := ft.open[x.reason]
@@ -114,13 +115,17 @@ func (ft *forceTracker) applied(m *shard.Machine) {
 		}
 		for _, name := range names {
 			owned := func(s shard.Selector) bool { return s.Contains(name) }
+			if slices.Contains(ft.seen[x], name) {
+				continue
+			}
 			if m.Owns(name) || slices.ContainsFunc(ft.w.ownership.get(x.shard).owns, owned) {
+				ft.seen[x] = append(ft.seen[x], name)
 				ft.w.record(history.Event{
 					Kind: history.Forced, Client: -1, Node: -1, Name: name, Session: call.Session, Token: call.Token,
 				})
 			}
 		}
-		return true
+		return call.Op != history.Revoke
 	})
 }
 
@@ -132,6 +137,12 @@ func (ft *forceTracker) watchRevocation(g *gateway, id string, unreachable []uin
 	w.cover(pathPartialRevocation)
 	for _, s := range unreachable {
 		var missed shard.Registration // a later one needs only the eviction of the revocation's tombstone
+		for _, n := range w.nodes {   // the shard may have no leader
+			if n.running() && n.loopOf(shard.ID(s)).w.Machine(shard.ID(s)) != nil {
+				v, _ := n.loopOf(shard.ID(s)).w.Machine(shard.ID(s)).Lookup(shard.SessionID(session))
+				missed = max(missed, v.Registration)
+			}
+		}
 		var poll func()
 		poll = func() {
 			done := g.p.inc != inc || w.now >= giveUp

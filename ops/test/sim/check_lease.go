@@ -75,7 +75,7 @@ func (u *unarySession) checkRenewed(r *lockv1.KeepAliveResponse, holds []*unaryH
 	}
 }
 
-// checkLink verifies that a unary session's home shard has an active link to the shard of this hold. It skips
+// checkLink verifies that a unary session's root shard has an active link to the shard of this hold. It skips
 // holds that may have migrated. Renewals also reach the shards of inactive links, so without this check a
 // missing activation would be caught only if a partition followed.
 func (h *unaryHold) checkLink() {
@@ -84,14 +84,14 @@ func (h *unaryHold) checkLink() {
 	if err != nil || h.migrations != w.ownership.changes {
 		return
 	}
-	home := w.currentState(id.Home.Shard)
-	if home == nil || home.HasEnded(shard.Registration(id.Home.Registration)) {
+	root := w.currentState(id.Root.Shard)
+	if root == nil || root.HasEnded(shard.Registration(id.Root.Registration)) {
 		return
 	}
 	for _, s := range w.lockShards() {
 		active := func(l shard.Link) bool { return l.Shard == s && l.Active }
 		if m := w.currentState(s); m != nil && m.CheckToken(h.req.Name, shard.Token(h.token)) &&
-			!slices.ContainsFunc(home.Links(id.Session), active) {
+			!slices.ContainsFunc(root.Links(id.Session), active) {
 			w.violate("P7", fmt.Sprintf("%s holds %s in shard %d without an active link", h.u.Name, h.req.Name, s))
 		}
 	}

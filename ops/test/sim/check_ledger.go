@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
@@ -23,6 +24,8 @@ type ledgerEntry struct {
 	// forgottenAt, if set, is when the shard may drop the result of a unary acquire of which a copy is in flight. That
 	// copy is then granted, and the client cancels it after its next KeepAlive.
 	forgottenAt Time
+	// leftBehind is set if the client left a gateway that had one of the acquires.
+	leftBehind bool
 }
 
 // trackAcquire adds an acquire to the ledger. id must be unique within the session.
@@ -136,12 +139,22 @@ func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder)
 	for _, h := range holders {
 		entry := w.ledger[ledgerKey{h.Client, name}]
 		if entry != nil && len(entry.open) == 0 && entry.last < sentAt &&
-			(entry.forgottenAt == 0 || w.now < entry.forgottenAt) && !w.restored(name, h.Client) {
+			(entry.forgottenAt == 0 || w.now < entry.forgottenAt) && !w.restored(name, h.Client) &&
+			(!entry.leftBehind || !w.migratedSince(name, entry.last)) {
 			w.violate("P6", fmt.Sprintf("Describe of %s sent at %v shows holder %s with token %d, but all its "+
 				"acquires had completed by %v",
 				name, sentAt, h.Client, h.Token, entry.last))
 		}
 	}
+}
+
+// migratedSince reports whether a name has changed shards since t. The new shard does not know which streams of a
+// session are outdated, so a gateway that was cut off can repeat an acquire there. Package checker bounds that orphan.
+func (w *World) migratedSince(name string, t Time) bool {
+	return slices.ContainsFunc(w.availability.since(t), func(e *environment) bool {
+		owner, _ := e.owner(name)
+		return owner != w.shardOf(name)
+	})
 }
 
 // checkAbandonedWaits reports a wait that is still queued although the SDK considers it completed. A later inventory

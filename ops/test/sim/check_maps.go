@@ -46,7 +46,7 @@ func (w *World) observeMap(m *placementv1.Map) {
 }
 
 // observeMapProposal records the result of a map proposal.
-func (w *World) observeMapProposal(p *worker.MapProposed) {
+func (w *World) observeMapProposal(p *worker.CallResult) {
 	if p.Err != nil {
 		return // rejected or ambiguous
 	}

@@ -97,7 +97,9 @@ func (oc *ownershipChecker) observe(id shard.ID, m *shard.Machine) {
 	}
 	disaster := oc.w.faults.disaster != nil
 	for _, p := range oc.all {
-		if p == o || disaster && oc.w.leader(p.id) == nil { // a shard without a quorum serves nothing
+		// A shard without a quorum serves nothing. One that has just restarted is compared when it applies an entry.
+		if p == o || disaster && (oc.w.leader(p.id) == nil ||
+			oc.w.leader(p.id).loopOf(p.id).w.Machine(p.id).Generation() > p.generation+shard.RecoveryJump/2) {
 			continue
 		}
 		for _, a := range o.serves {

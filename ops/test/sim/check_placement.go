@@ -2,8 +2,11 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 
+	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -56,7 +59,7 @@ func (fc *finalChecker) pendingPlacement() string {
 		}
 		for _, lp := range n.loops {
 			for _, s := range lp.w.Loads() {
-				if s.PendingConfChange && !w.hasDeadReplica(placement.ShardByID(m, s.Shard)) {
+				if s.ConfChangePending && !w.hasDeadReplica(placement.ShardByID(m, s.Shard)) {
 					return fmt.Sprintf("the Raft configuration of shard %d differs from the map", s.Shard)
 				}
 			}
@@ -69,16 +72,34 @@ func (fc *finalChecker) pendingPlacement() string {
 		return "the placement driver is not running"
 	}
 	for _, o := range m.Operators {
-		return fmt.Sprintf("operator %d of shard %d: %s", o.Id, o.Shard, l.driver.ctl.Executor.Progress(m, o).Step)
+		return fmt.Sprintf("operator %d of shard %d: %s", o.Id, o.Shard,
+			l.driver.ctl.Executor.OperatorStatus(l.p.mono(), m, o).Step)
 	}
 	if s := w.ownership.mismatch(m); s != "" {
 		return s
 	}
 	for _, x := range placement.MisplacedNames(m) {
-		return fmt.Sprintf("names of %q are in shard %d and belong in %s", x.Pin.Prefix, x.Shard, x.Region)
+		if !w.tooSmallForShard(m, x.Region) {
+			return fmt.Sprintf("names of %q are in shard %d and belong in %s", x.Pin.Prefix, x.Shard, x.Region)
+		}
 	}
 	if ago := w.now - l.driver.lastActive; ago < 5*second {
 		return fmt.Sprintf("the placement driver was active %v ago", ago)
 	}
 	return ""
+}
+
+// tooSmallForShard reports whether a region has lost so many nodes that the driver can give it no shard with three
+// replicas, and lacks one for some names.
+func (w *World) tooSmallForShard(m *placementv1.Map, region string) bool {
+	nodes := 0
+	for _, n := range m.Nodes {
+		if n.Region == region && !w.byID[worker.NodeID(n.Id)].lost() {
+			nodes++
+		}
+	}
+	dests := placement.Destinations(m, region)
+	return nodes < 3 && (len(dests) == 0 || slices.ContainsFunc(dests, func(d placement.Destination) bool {
+		return len(placement.ShardByID(m, d.Shard).Replicas) < 3
+	}))
 }

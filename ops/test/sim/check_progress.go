@@ -10,7 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// This file checks P12 as docs/design/availability.md states it.
+// This file checks P12 as docs/internals/availability.md states it.
 
 const (
 	// electionTime bounds the replacement of a leader, without network latency.
@@ -29,7 +29,6 @@ const (
 	EndedByAdmin Exception = iota
 	PausedClient
 	NoQuorum
-	SlowMajority
 	ShortTTL
 	RepeatedFailures
 	numExceptions
@@ -37,7 +36,7 @@ const (
 
 func (e Exception) String() string {
 	return [...]string{
-		"ended by an admin", "paused client", "no reachable quorum", "slow majority", "short TTL", "repeated failures",
+		"ended by an admin", "paused client", "no reachable quorum", "short TTL", "repeated failures",
 	}[e]
 }
 
@@ -52,10 +51,13 @@ type progressChecker struct {
 type subject struct {
 	c       *Client
 	session string
+	stream  *Session // nil for a unary session
 	ttl     Time
 	name    string   // "" for a call that concerns every shard
-	home    shard.ID // of a unary session; 0 otherwise
+	root    shard.ID // of a unary session; 0 otherwise
 	isCall  bool
+	// roams is set for a unary session that does not stay at the endpoint that works, as behind a load balancer.
+	roams bool
 	// needsSpace is set for an acquire, which a leader rejects while its disk is nearly full.
 	needsSpace bool
 }
@@ -63,10 +65,11 @@ type subject struct {
 // interruptions describes a period as one subject experienced it.
 type interruptions struct {
 	// outage is the time without a reachable quorum. total adds the recovery times.
-	outage, total        Time
-	paused, slowMajority bool
+	outage, total Time
+	paused        bool
 	// degraded is set if any process, link or disk concerned did not work at some time.
 	degraded bool
+	unusable int // the most endpoints that were unusable while another one worked
 	shards   []shard.ID
 	events   []string
 }
@@ -119,7 +122,7 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 		if e.at < from-s.ttl/3 {
 			r.shards = r.shards[:0] // a renewal has since reported any migration
 		}
-		concerned := []shard.ID{owner, s.home}
+		concerned := []shard.ID{owner, s.root}
 		var peer shard.ID
 		if m := placement.MigrationOf(e.placement, uint32(owner)); s.isCall && frozen && m != nil {
 			peer = shard.ID(m.FromShard+m.ToShard) - owner
@@ -137,11 +140,11 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 		}
 		unusable := pc.unusableEndpoints(e, s, r.shards)
 		recovery := pc.recoveryTime(s.ttl, unusable%len(s.c.gws))
+		r.unusable = max(r.unusable, unusable%len(s.c.gws))
 		stopped := s.c.p.id < len(e.running) && !e.running[s.c.p.id]
 		switch {
 		case unusable == len(s.c.gws) || peer != 0 && !pc.shardsConnected(e, owner, peer) ||
-			s.needsSpace && slices.ContainsFunc(r.shards,
-				func(id shard.ID) bool { return a.replicas(e, id)&e.full != 0 }):
+			s.needsSpace && slices.ContainsFunc(r.shards, func(id shard.ID) bool { return a.lacksSpace(e, id) }):
 			if i+1 < len(log) {
 				recovery = pc.recoveryTime(s.ttl, pc.unusableEndpoints(log[i+1], s, r.shards)%len(s.c.gws))
 			}
@@ -151,10 +154,6 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 				r.paused = r.paused || stopped
 				r.events = append(r.events, fmt.Sprintf("no quorum from %v to %v", e.at, until))
 			}
-		case slices.ContainsFunc(r.shards, func(id shard.ID) bool { return a.hasSlowMajority(e, id) }):
-			cover(e.at-sampleInterval, until+recovery)
-			r.slowMajority = r.slowMajority || until+recovery > from
-			r.events = append(r.events, fmt.Sprintf("slow majority from %v to %v", e.at, until))
 		case i > 0 && pc.failed(log[i-1], e, s.c, r.shards):
 			cover(e.at-sampleInterval, e.at+recovery)
 			r.events = append(r.events, fmt.Sprintf("failed at %v: %s", e.at, a.describe(e, s.c)))
@@ -180,12 +179,15 @@ func (pc *progressChecker) unusableEndpoints(e *environment, s *subject, shards 
 // backingOff reports whether a stream session's gateway was cut off from one of the shards at or after the given time,
 // after a period in which all endpoints were. The SDK then tries only one endpoint per searchPause.
 func (pc *progressChecker) backingOff(s *subject, shards []shard.ID, since Time) bool {
-	a, now, session := pc.w.availability, pc.w.now, s.c.Session
-	if session == nil || session.Name != s.session || session.cur == nil {
+	a, now, session := pc.w.availability, pc.w.now, s.stream
+	if session == nil || session.cur == nil {
 		return false
 	}
 	cutOff := func(e *environment) bool {
-		return slices.ContainsFunc(shards, func(id shard.ID) bool { return !a.reachesQuorum(e, session.cur.c.b, id) })
+		return slices.ContainsFunc(shards, func(id shard.ID) bool {
+			return !a.reachesQuorum(e, session.cur.c.b, id) ||
+				session.leftAt > since && !a.reachesQuorum(e, session.left, id)
+		})
 	}
 	return slices.ContainsFunc(a.since(since), cutOff) &&
 		pc.measure(s, now-Time(len(s.c.gws))*searchPause, now).outage > 0
@@ -235,6 +237,9 @@ func (pc *progressChecker) judgeLoss(s subject, heldFor Time) {
 		return
 	}
 	r := pc.measure(&s, w.now-s.ttl, w.now)
+	if s.roams {
+		r.total += Time(r.unusable) * s.ttl / 9
+	}
 	_, revoked := pc.adminCalls[s.session]
 	forcedAt, forced := pc.adminCalls[s.name]
 	var why Exception
@@ -246,8 +251,6 @@ func (pc *progressChecker) judgeLoss(s subject, heldFor Time) {
 		why = PausedClient
 	case exhausted && r.outage > 0 || pc.backingOff(&s, r.shards, w.now):
 		why = NoQuorum
-	case exhausted && r.slowMajority:
-		why = SlowMajority
 	case pc.tooShort(s.ttl) || (r.degraded || r.total > 0) && pc.recoveryTime(s.ttl, 1) >= pc.slack(s.ttl):
 		why = ShortTTL
 	case exhausted:
@@ -287,7 +290,7 @@ func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending 
 			w.stats.SlowCalls++
 		}
 		r := pc.measure(&s, w.now-limit, w.now)
-		if r.total > 0 || pc.tooShort(s.ttl) || pc.backingOff(&s, r.shards, w.now-electionTime) {
+		if r.total > 0 || pc.tooShort(s.ttl) || pc.backingOff(&s, r.shards, w.now-wait-electionTime) {
 			w.after(second, check)
 			return
 		}
@@ -336,18 +339,18 @@ func (pc *progressChecker) explain(s *subject, r *interruptions) string {
 	for _, id := range r.shards {
 		parts = append(parts, fmt.Sprintf("shard %d is led by node%d", id, w.Leader(id)))
 	}
-	if session := s.c.Session; session != nil && session.Name == s.session && session.cur != nil {
-		parts = append(parts, "the stream ends at "+session.cur.c.b.name)
+	if s.stream != nil && s.stream.cur != nil {
+		parts = append(parts, "the stream ends at "+s.stream.cur.c.b.name)
 	}
 	log := w.availability.log
 	return strings.Join(append(parts, "failed now: "+w.availability.describe(log[len(log)-1], s.c)), ", ")
 }
 
 func (s *Session) subject(name string) subject {
-	return subject{c: s.c, session: s.Name, ttl: s.core.TTL(), name: name}
+	return subject{c: s.c, session: s.Name, stream: s, ttl: s.core.TTL(), name: name}
 }
 
 func (u *unarySession) subject(name string) subject {
 	id, _ := u.w.codec.Verify(u.id)
-	return subject{c: u.c, session: u.Name, ttl: u.ttl, name: name, home: id.Home.Shard}
+	return subject{c: u.c, session: u.Name, ttl: u.ttl, name: name, root: id.Root.Shard, roams: u.roams}
 }

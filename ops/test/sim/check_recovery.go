@@ -8,7 +8,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// This file relaxes the checks by what docs/recovery.md gives up, and only for the locks that lost a change:
+// This file relaxes the checks by what docs/operate/recovery.md gives up, and only for the locks that lost a change:
 //
 //   - A missed grant: the lock can have two holders until one TTL after the failure.
 //   - A missed release: a hold or wait can reappear, and lasts until its session ends.

@@ -49,13 +49,14 @@ func (fc *finalChecker) probe(s *Session, id shard.ID, onServed func()) bool {
 		if i < 0 {
 			return false
 		}
-		responded := false
+		responded, attempts := false, 0
 		var poll func()
 		poll = func() {
 			if responded {
 				return
 			}
-			s.c.describe(fc.w.names[i].name, func([]*lockv1.Holder) {
+			attempts++
+			s.c.describeAt(s.c.gws[attempts%len(s.c.gws)], fc.w.names[i].name, func([]*lockv1.Holder) {
 				if !responded {
 					responded = true
 					onServed()

@@ -40,6 +40,8 @@ type Session struct {
 	out     core.Output
 	streams map[core.StreamID]*clientStream
 	cur     *clientStream
+	left    *proc // the gateway of the previous stream
+	leftAt  Time
 	grants  map[core.ID]*Grant
 	list    []*Grant // unfinished acquires, in request order
 	leases  map[core.Registration]*renewedLease
@@ -164,7 +166,10 @@ func (s *Session) leaseOf(r core.Registration) *renewedLease {
 func (s *Session) forget(st *clientStream) {
 	delete(s.streams, st.id)
 	if s.cur == st {
-		s.cur = nil
+		s.cur, s.left, s.leftAt = nil, st.c.b, s.w.now
+		for _, entry := range s.openAcquires {
+			entry.leftBehind = true
+		}
 	}
 }
 

@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/mortise-lock/mortise/ops/test/history"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -35,6 +36,7 @@ type Grant struct {
 	relCall      uint64
 	seq          uint64
 	requeuedBit  uint64
+	invokedAt    Time // in world time
 	grantedAt    Time // in world time
 	grantedUntil Time
 	maxHoldAt    Time
@@ -43,6 +45,8 @@ type Grant struct {
 	actsAsHolder bool
 	// overLimit is set once a limit of the shard has rejected the acquire, which the SDK then retries.
 	overLimit bool
+	// restarts counts the rejections by an overloaded shard that made the SDK queue the acquire again.
+	restarts int
 	// onGranted, if set, is called when the application receives the grant.
 	onGranted func(*Grant)
 	// onEnded, if set, is called when the state becomes Done.
@@ -57,7 +61,7 @@ func (s *Session) Acquire(req core.Request) *Grant {
 		req.Mode = lockv1.Mode_MODE_EXCLUSIVE
 	}
 	w := s.w
-	g := &Grant{s: s, Req: req, call: w.newCall()}
+	g := &Grant{s: s, Req: req, call: w.newCall(), invokedAt: w.now}
 	e := history.Event{
 		Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Acquire,
 		Call: g.call, Session: s.Name, Name: req.Name, Mode: modeOf(req.Mode),
@@ -73,12 +77,20 @@ func (s *Session) Acquire(req core.Request) *Grant {
 		g.id = s.core.Acquire(now, req, &s.out)
 		s.grants[g.id] = g
 	})
-	pending := func() bool { return g.State == Pending && !s.closed && !g.overLimit }
-	w.progress.watchCall(s.subject(req.Name), "acquire", 0, func() bool { return pending() && !g.Queued })
-	if req.Wait > 0 && req.Wait < Wait {
-		w.progress.watchCall(s.subject(req.Name), "wait", req.Wait, pending)
-	}
+	w.progress.watchCall(s.subject(req.Name), "acquire", 0, func() bool { return g.pending() && !g.Queued })
+	g.watchTimeout()
 	return g
+}
+
+func (g *Grant) pending() bool { return g.State == Pending && !g.s.closed && !g.overLimit }
+
+// watchTimeout requires a bounded wait to end, unless a rejection makes the SDK start it again.
+func (g *Grant) watchTimeout() {
+	if n := g.restarts; g.Req.Wait > 0 && g.Req.Wait < Wait {
+		g.s.w.progress.watchCall(g.s.subject(g.Req.Name), "wait", g.Req.Wait, func() bool {
+			return g.pending() && g.restarts == n
+		})
+	}
 }
 
 // handleResult applies a result from the SDK core to its Grant and records it in the history.
@@ -95,6 +107,9 @@ func (s *Session) handleResult(r *core.Result) {
 			return
 		}
 		g.seq, g.grantedAt = r.Seq, s.w.now
+		if g.grantedAt-g.invokedAt-g.Req.Wait > s.w.cfg.ShardLimits.Retention.WithDefaults().Results*99/100 {
+			g.requeuedBit = requeuedSeqBit // the shard may have forgotten the wait's timeout before a resend
+		}
 		g.State, g.Token, g.grantedUntil, g.maxHoldAt = Held, r.Token, r.Deadline, r.MaxHoldAt
 		g.lease = s.leaseOf(r.Registration)
 		s.received[heldToken{g.Req.Name, r.Token}] = true
@@ -120,17 +135,20 @@ func (s *Session) handleResult(r *core.Result) {
 		g.finish(o)
 		g.markDone()
 	case core.ResultRetrying:
-		g.overLimit = g.overLimit || reason.Of(r.Failure) == reason.LimitReached
+		if g.overLimit = g.overLimit || isShardLimit(r.Failure); g.Queued && isShardLimit(r.Failure) {
+			g.recordWaiting(0) // the wait has ended, and the limit prevents another
+		}
+		if g.Queued && r.Failure.GetDetail().GetReason() == reason.ShardOverloaded {
+			g.restarts++
+			g.watchTimeout()
+		}
 	case core.ResultQueued:
 		if !g.Queued {
 			g.watchWait()
 		}
 		g.Queued = true
 		s.w.stats.Queued++
-		s.w.record(history.Event{
-			Kind: history.Waiting, Client: s.c.Index, Node: -1, Call: g.call, Session: s.Name, Name: g.Req.Name,
-			Seq: r.Seq,
-		})
+		g.recordWaiting(r.Seq)
 	case core.ResultLost:
 		g.Lost = r.Lost
 		s.w.stats.LostBy[r.Lost]++
@@ -153,6 +171,14 @@ func (s *Session) handleResult(r *core.Result) {
 		g.released(o)
 		g.markDone()
 	}
+}
+
+// recordWaiting records that the acquire is queued under seq, or for 0 that it may not be queued.
+func (g *Grant) recordWaiting(seq uint64) {
+	g.s.w.record(history.Event{
+		Kind: history.Waiting, Client: g.s.c.Index, Node: -1, Call: g.call, Session: g.s.Name, Name: g.Req.Name,
+		Seq: seq,
+	})
 }
 
 func (g *Grant) finish(o history.Outcome) {
@@ -305,4 +331,9 @@ func (g *Grant) Cancel() {
 	id := g.id
 	g.markDone()
 	s.do(func(now core.Time) { s.core.Cancel(now, id, &s.out) })
+}
+
+// isShardLimit reports whether f is a rejection by a limit on a shard's state, or by a client's share of one.
+func isShardLimit(f *lockv1.Failure) bool {
+	return reason.Of(f) == reason.LimitReached || strings.HasPrefix(f.GetDetail().GetLimitName(), "share_")
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// This file follows H5 and H8 of docs/client-protocol.md, like the Python and TypeScript SDKs.
+// This file follows H5 and H8 of docs/reference/client-protocol.md, like the Python and TypeScript SDKs.
 
 // unaryRenewal is the state of a unary session's renewals.
 type unaryRenewal struct {
@@ -25,6 +25,19 @@ func (u *unarySession) tick() {
 		return
 	}
 	u.c.p.later(u.ttl/9, u.tick)
+	u.renewIfDue()
+}
+
+// renewEarly schedules a renewal for the time at which a new grant would have 60% of the TTL left.
+func (u *unarySession) renewEarly(h *unaryHold) {
+	u.c.p.later(max(h.until-u.ttl*6/10-u.c.p.local(), 0)+ms, func() {
+		if u.live() && !u.renewal.pending {
+			u.renewIfDue()
+		}
+	})
+}
+
+func (u *unarySession) renewIfDue() {
 	r, now := &u.renewal, u.c.p.local()
 	short := func(h *unaryHold) bool { return h.actsAsHolder && h.until-now < u.ttl*6/10 }
 	if !r.pending && now-r.attempted < u.ttl*3/10 && !slices.ContainsFunc(u.holds, short) {
@@ -70,7 +83,7 @@ func (u *unarySession) keepAlive(g *gateway, byName bool, done func()) {
 		}
 		until, matches := sent+Time(r.LeaseForMs)*ms-u.margin(), r.Checksum == sum.Checksum
 		u.checkRenewed(r, holds, sent, until)
-		reached := (r.Renewed || len(r.Lost) > 0 || r.LostUnnamed > 0) && !r.HomeUnavailable
+		reached := (r.Renewed || len(r.Lost) > 0 || r.LostUnnamed > 0) && !r.RootUnavailable
 		for i, h := range holds {
 			switch {
 			case matches || byName && r.Holds[i].State == lockv1.HoldState_HOLD_STATE_HELD:
@@ -81,7 +94,7 @@ func (u *unarySession) keepAlive(g *gateway, byName bool, done func()) {
 				reached = false
 			}
 		}
-		u.cancelOrphans(r.Orphans)
+		u.cancelOrphans(g, r.Orphans)
 		if reached && (matches || byName) {
 			done()
 		} else if reached {
@@ -110,7 +123,7 @@ func (h *unaryHold) lose(reported []*lockv1.LostHold) {
 }
 
 // cancelOrphans makes one attempt to cancel each hold that belongs to none of the client's acquires.
-func (u *unarySession) cancelOrphans(orphans []*lockv1.Orphan) {
+func (u *unarySession) cancelOrphans(g *gateway, orphans []*lockv1.Orphan) {
 	for _, o := range orphans {
 		known := func(h *unaryHold) bool {
 			return h.req.RequestId == o.RequestId ||
@@ -118,7 +131,7 @@ func (u *unarySession) cancelOrphans(orphans []*lockv1.Orphan) {
 		}
 		if !slices.ContainsFunc(u.holds, known) && !slices.ContainsFunc(u.releasing, known) {
 			q := &lockv1.CancelRequest{SessionId: u.id, Name: o.Name, RequestId: o.RequestId}
-			u.c.unary(u.c.gws[u.renewal.gateway%len(u.c.gws)], q, 3*second, func(any, *lockv1.Failure) {})
+			u.c.unary(g, q, 3*second, func(any, *lockv1.Failure) {})
 		}
 	}
 }

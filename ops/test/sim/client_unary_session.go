@@ -199,6 +199,7 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 				Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token,
 			})
 			u.w.q.push(u.c.p.at(h.until), unaryDeadline{h}, u.inc)
+			u.renewEarly(h)
 		}
 		h.checkLink()
 		if h.onGranted(h); !h.actsAsHolder {
@@ -244,7 +245,7 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 }
 
 // reacquire acquires a new lock in the shard of the lock released last. This races with the concurrent
-// KeepAlive, which may find no hold in that shard and deactivate the home shard's link to it.
+// KeepAlive, which may find no hold in that shard and deactivate the root shard's link to it.
 func (u *unarySession) reacquire() {
 	if u.live() && u.lastReleased != "" && !u.w.workloadStopped {
 		h := u.acquire(exclusive(u.w.neighbour(u.lastReleased), 0), true)
@@ -336,7 +337,7 @@ func (h *unaryHold) cancel(tries int) {
 	}
 	req := &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId}
 	u.c.unary(h.cleanupGateway(tries), req, 3*second, func(resp any, f *lockv1.Failure) {
-		h.cleaningUp, h.overLimit = f != nil && tries <= 50, h.overLimit || reason.Of(f) == reason.LimitReached
+		h.cleaningUp, h.overLimit = f != nil && tries <= 50, h.overLimit || isShardLimit(f)
 		if f == nil && !u.c.dead {
 			e.Kind, e.Call, e.Outcome = history.Return, h.cancelCall, history.OK
 			u.w.record(e)
@@ -446,7 +447,7 @@ func (h *unaryHold) sendRelease(call uint64, tries int) {
 			Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Release, Call: call, Session: u.Name,
 			Name: h.req.Name, Token: h.token,
 		}
-		h.cleaningUp, h.overLimit = false, h.overLimit || reason.Of(f) == reason.LimitReached
+		h.cleaningUp, h.overLimit = false, h.overLimit || isShardLimit(f)
 		switch cause := f.GetDetail().GetReason(); {
 		case f == nil:
 			ret.Outcome = history.OK

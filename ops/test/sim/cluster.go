@@ -42,9 +42,7 @@ func (w *World) isDeadNode(p *proc) bool {
 }
 
 func (w *World) transfer(from *node, id shard.ID, to worker.NodeID) {
-	l := from.loopOf(id)
-	l.in.Transfers = append(l.in.Transfers, worker.Transfer{ID: w.newCall(), Shard: id, To: to})
-	l.wake()
+	from.call(worker.Call{Shard: id, TransferTo: to}, nil)
 }
 
 // allShardsHaveLeaders reports whether every shard has a leader that is ready to serve.
@@ -92,7 +90,7 @@ func (w *World) shardOf(name string) shard.ID {
 
 // propose proposes a map change at the meta shard's leader, and returns false if there is no leader. The
 // callback may be nil, and is not called if the leader crashes.
-func (w *World) propose(c placement.Command, done func(worker.MapProposed)) bool {
+func (w *World) propose(c placement.Command, done func(worker.CallResult)) bool {
 	l := w.leader(0)
 	if l == nil {
 		return false
@@ -101,14 +99,8 @@ func (w *World) propose(c placement.Command, done func(worker.MapProposed)) bool
 	return true
 }
 
-func (n *node) propose(c placement.Command, done func(worker.MapProposed)) {
-	id := n.registerCall(func(a any) {
-		if done != nil {
-			done(a.(worker.MapProposed))
-		}
-	})
-	in := n.inbox(0)
-	in.MapProposals = append(in.MapProposals, worker.MapProposal{ID: id, Data: placement.EncodeCommand(c)})
+func (n *node) propose(c placement.Command, done func(worker.CallResult)) {
+	n.call(worker.Call{Propose: c}, done)
 }
 
 // hasDeadReplica reports whether the shard has a replica on a permanently lost node. The map lists such a

@@ -78,12 +78,12 @@ func (w *World) coverDiscards(m *shard.Machine) {
 }
 
 // coverImport counts the result of a migration step at its destination.
-func (w *World) coverImport(s *worker.MigrationStep, d *worker.MigrationStepDone) {
+func (w *World) coverImport(s *worker.Call, d *worker.CallResult) {
 	switch {
-	case s.Kind != shard.KindImport || d.Err != nil:
-	case d.Result.Status == shard.StatusLimitExceeded:
+	case s.Step.Kind != shard.KindImport || d.Err != nil:
+	case d.Step.Status == shard.StatusLimitExceeded:
 		w.cover(pathImportOverLimit)
-	case d.Result.Status == shard.StatusOK && s.Migration.Chunk > 1:
+	case d.Step.Status == shard.StatusOK && s.Step.Migration.Chunk > 1:
 		w.cover(pathMultiChunkImport)
 	}
 }

@@ -120,8 +120,7 @@ func findExpiry(msgs []worker.RaftMessage) (shard.ID, bool) {
 }
 
 // expireMigratedWaiter migrates a lock for which a client waits, drops the destination's responses to the
-// source, and blocks renewals at the source. The client's registration expires at the source, but its wait
-// must survive at the destination.
+// source, and pauses the client. Its registration expires at the source, but its wait survives at the destination.
 func (in *injector) expireMigratedWaiter(faultArgs) bool {
 	w := in.w
 	cs, m := in.pickActors(2), w.maps.newest
@@ -150,29 +149,20 @@ func (in *injector) expireMigratedWaiter(faultArgs) bool {
 		in.acquireAs(c, destName, 4*ttl+10*second, nil)
 		in.acquireAs(c, name, second, nil)
 		w.after(300*ms+w.upTo(300*ms), func() {
-			l := w.leader(shard.ID(from.Id))
-			isolate := placement.BeginMigration{
-				From: from.Id, To: to.Id, Names: selectName(name),
+			isolate := &placementv1.BeginMigrationCommand{
+				FromShard: from.Id, ToShard: to.Id, Names: placement.EncodeSelectors(selectName(name)),
 				Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "injected by simulator",
-				Actor: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS()),
+				Actor: "simadmin", StartedUnixMs: uint64(w.procs[0].wallMS()),
 			}
-			if in.phase == nil || l == nil || l == w.leader(shard.ID(to.Id)) || !w.propose(isolate, nil) {
+			if in.phase == nil || c.p.paused || !c.p.up || !w.propose(isolate, nil) {
 				return
 			}
-			cutFromGateways := func(delta int16) {
-				for _, g := range w.gws {
-					if g.p != l.p {
-						w.net.cutOneWay(g.p.id, l.p.id, delta)
-					}
-				}
-			}
+			stall := ttl + second + w.upTo(ttl)
 			in.dropStepResults[shard.ID(from.Id)] = true
-			cutFromGateways(1)
+			in.undoAfter(stall, func() { delete(in.dropStepResults, shard.ID(from.Id)) })
+			c.p.pause(false)
+			in.undoAfter(stall+w.upTo(ttl), c.p.resume)
 			w.after(ttl/2, func() { w.watchFrozenQueue(shard.ID(from.Id), name) })
-			in.undoAfter(ttl+second+w.upTo(ttl), func() {
-				delete(in.dropStepResults, shard.ID(from.Id))
-				cutFromGateways(-1)
-			})
 		})
 	})
 	return true

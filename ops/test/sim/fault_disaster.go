@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/worker"
@@ -12,8 +13,8 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Disasters destroy a quorum or a region. An admin then follows docs/recovery.md or docs/regions.md, while the other
-// faults continue.
+// Disasters destroy a quorum or a region. An admin then follows docs/operate/recovery.md, while the other faults
+// continue.
 
 const (
 	// maxDisasters bounds the disasters of a run, because each adds nodes.
@@ -49,6 +50,8 @@ func (in *injector) loseQuorum(faultArgs) bool {
 		survivor := in.randomReplicaNode(id)
 		var heals []func()
 		if w.rng.IntN(4) > 0 {
+			survivor.unrelayed = true
+			heals = append(heals, in.undoAfter(hour, func() { survivor.unrelayed = false }).run)
 			for _, n := range w.replicaNodes(id) {
 				if n != survivor {
 					heals = append(heals, in.undoAfter(hour, w.CutLink(n.p.id, survivor.p.id)).run)
@@ -108,6 +111,10 @@ func (in *injector) afterMigrationStep(prepare func(*placementv1.Migration) (str
 		in.startMigration(faultArgs{kind: pick(w, []Fault{FaultSplit, FaultMerge, FaultMerge, FaultIsolate})})
 	}
 	w.after(w.upTo(300*ms), func() {
+		if in.phase == nil { // nothing would undo the faults of prepare
+			in.disasterDue, w.maps.fetchesStopped = false, false
+			return
+		}
 		var mig *placementv1.Migration
 		if all := w.maps.newest.Migrations; len(all) > 0 {
 			mig = all[len(all)-1]
@@ -235,11 +242,29 @@ func (d *disaster) pending() string {
 		switch {
 		case mig.GetRecoveringShard() != 0 || s.Assignment != nil:
 			return fmt.Sprintf("the ownership of shard %d is not settled", s.Id)
-		case w.leader(shard.ID(s.Id)) == nil && (mig == nil || !unused(w.maps.newest, s)):
+		case mig != nil && unused(w.maps.newest, s):
+		case w.leader(shard.ID(s.Id)) == nil:
 			return fmt.Sprintf("shard %d has no leader", s.Id)
+		case d.destroyedQuorum(s): // a leader that has just resumed from a pause has not noticed yet
+			return fmt.Sprintf("shard %d has no quorum", s.Id)
 		}
 	}
 	return ""
+}
+
+// destroyedQuorum reports whether at least half of a shard's voters are on dead nodes.
+func (d *disaster) destroyedQuorum(s *placementv1.Shard) bool {
+	margin := 0
+	for _, r := range s.Replicas {
+		switch {
+		case r.Learner:
+		case d.w.byID[worker.NodeID(r.Node)].dead:
+			margin--
+		default:
+			margin++
+		}
+	}
+	return margin <= 0
 }
 
 // awaitDisaster runs the healed cluster until the admin has finished. The liveness bounds count from then.
@@ -277,6 +302,9 @@ func (w *World) survivor(m *placementv1.Map, s *placementv1.Shard) (*placementv1
 			continue
 		}
 		if x, _ := n.loopOf(id).w.Status(id); x.Replica == r.Id {
+			if x.Role == "LEADER" {
+				return nil, nil // elected since its last tick, which LeaderlessMS does not show yet
+			}
 			statuses[i] = &placementv1.ReplicaStatus{
 				Replica: x.Replica, Role: x.Role, LastTerm: x.LastTerm, LastIndex: x.LastIndex,
 				LeaderlessMs: uint64(x.LeaderlessMS),
@@ -294,7 +322,7 @@ func (w *World) survivor(m *placementv1.Map, s *placementv1.Shard) (*placementv1
 // replay returns the state that a replica's whole log yields.
 func (n *node) replay(id shard.ID, replica uint64) (*shard.Machine, *placement.Machine) {
 	state, _ := n.loopOf(id).w.Survivor(id, replica, false)
-	locks, meta, err := n.replicaManager().Replay(state)
+	locks, meta, err := n.replicaManager().Replay(state, n.currentMap.TokenMark)
 	if err != nil {
 		panic(err)
 	}
@@ -320,7 +348,7 @@ func (d *disaster) recoverMeta() {
 	if _, meta := n.replay(0, r.Id); meta.Map().Generation > newest.Generation {
 		newest = meta.Map()
 	}
-	next, err := placement.RecoverMeta(newest, r.Id)
+	next, err := placement.RecoverMeta(newest, r.Id, time.UnixMilli(n.p.wallMS()))
 	if err != nil {
 		panic(err)
 	}
@@ -353,7 +381,7 @@ func (d *disaster) recoverShard(m *placementv1.Map, s *placementv1.Shard) {
 	}
 	survivor, _ := n.replay(id, r.Id)
 	w.ownership.get(id).rollback = &rollback{failedAt: d.at, survivor: survivor}
-	w.propose(placement.RecoverShard{Shard: s.Id, Replica: r.Id}, nil)
+	w.propose(&placementv1.RecoverShardCommand{Shard: s.Id, Replica: r.Id, UnixUs: n.p.wallMS() * 1000}, nil)
 }
 
 // promote promotes the pins of the lost region. Then it removes the region and rebuilds it, or restarts its nodes.
@@ -361,23 +389,39 @@ func (d *disaster) promote(m *placementv1.Map) {
 	w := d.w
 	lost := func(s *placementv1.Shard) bool { return s.Id != 0 && s.Region == d.region }
 	if pins := placement.PinsIn(m, d.region); len(pins) > 0 {
-		c := placement.PromotePin{Prefix: pick(w, pins), Region: pick(w, m.Shards[1:]).Region, Actor: "simadmin"}
-		names, _ := placement.PinnedNames(m, c.Prefix)
+		to := pick(w, m.Nodes)
+		c := &placementv1.PromotePinCommand{
+			Request: &placementv1.PromotePinRequest{Prefix: pick(w, pins), Region: to.Region, Actor: "simadmin"},
+		}
+		names, _ := placement.PinnedNames(m, c.Request.Prefix)
 		for _, s := range m.Shards {
 			if lost(s) && placement.OwnsOrMigrates(m, s, names) {
-				c.From = append(c.From, s.Id)
+				c.FromShards = append(c.FromShards, s.Id)
 			}
 		}
-		if c.Region == d.region {
+		if c.Request.Region == d.region || w.byID[worker.NodeID(to.Id)].lost() {
 			return
 		}
-		migrating := slices.ContainsFunc(c.From, func(id uint32) bool { return placement.MigrationOf(m, id) != nil })
+		if !placement.ReadyForPromotion(m, c.Request.Region) {
+			w.propose(&placementv1.AddFirstShardCommand{Node: to.Id}, nil)
+			return
+		}
+		migrating := slices.ContainsFunc(c.FromShards, func(id uint32) bool {
+			return placement.MigrationOf(m, id) != nil
+		})
 		w.discardRegion(d)
-		w.propose(c, func(p worker.MapProposed) {
+		c.UnixUs = w.nodes[len(pins)%len(w.nodes)].p.wallMS() * 1000
+		w.propose(c, func(p worker.CallResult) {
 			if p.Err == nil {
 				w.note(nil, fmt.Sprintf("promoted %+v", c))
 				if w.cover(pathPromotion); migrating {
 					w.cover(pathPromotionInMigration)
+				}
+				return
+			}
+			for _, mig := range m.Migrations { // a blocked migration may occupy all shards of the region
+				if placement.ShardByID(m, mig.FromShard).Region == c.Request.Region {
+					w.propose(&placementv1.CancelOperatorRequest{Operator: mig.Id, Reason: "canceled by simadmin"}, nil)
 				}
 			}
 		})
@@ -400,7 +444,7 @@ func (d *disaster) promote(m *placementv1.Map) {
 		d.region = ""
 	case d.returns:
 	case slices.ContainsFunc(m.Shards, lost):
-		w.propose(placement.RemoveRegion{Region: d.region}, nil)
+		w.propose(&placementv1.RemoveRegionRequest{Region: d.region}, nil)
 	default:
 		w.cover(pathRegionRemoval)
 		for _, n := range d.victims {

@@ -34,7 +34,7 @@ func (in *injector) repeatProposals() {
 
 func (in *injector) retryProposal(key worker.NodeID, gen int, c placement.Command) {
 	resolved := false
-	in.w.propose(c, func(p worker.MapProposed) {
+	in.w.propose(c, func(p worker.CallResult) {
 		var rule *placement.RuleError
 		resolved = p.Err == nil || errors.As(p.Err, &rule)
 	})
@@ -69,14 +69,14 @@ func (in *injector) tryMoveReplica() bool {
 			return false
 		}
 	}
-	return in.w.propose(placement.BeginMove{
+	return in.w.propose(&placementv1.BeginMoveCommand{
 		Shard: s.Id, Leave: []uint64{r.Id}, Join: []uint64{to.Id}, Actor: "simadmin", Reason: "injected by simulator",
 	}, nil)
 }
 
 func (in *injector) setNodeState(n *node, s placementv1.NodeState) {
 	n.leaving = n.leaving || s == placementv1.NodeState_NODE_STATE_DECOMMISSIONING
-	in.proposeWithRetry(n.id, placement.SetNodeState{Node: uint64(n.id), State: s})
+	in.proposeWithRetry(n.id, &placementv1.SetNodeStateRequest{Node: uint64(n.id), State: s})
 }
 
 // transferLeadership starts a transfer of a random shard's leadership to a random replica.
@@ -143,18 +143,23 @@ func (in *injector) replaceNode(f faultArgs) bool {
 
 // pauseBalancer pauses automatic balancing and resumes it later.
 func (in *injector) pauseBalancer(f faultArgs) bool {
-	in.proposeWithRetry(0, placement.UpdateBalance{
-		PausedBy: new("simadmin"), PauseReason: new("injected by simulator"),
-	})
-	in.undoAfter(f.duration, func() { in.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("")}) })
+	in.setPausedBy("simadmin")
+	in.undoAfter(f.duration, func() { in.setPausedBy("") })
 	return true
+}
+
+// setPausedBy pauses the balancer in the name of an admin, or resumes it.
+func (in *injector) setPausedBy(admin string) {
+	in.proposeWithRetry(0, &placementv1.UpdateSettingsRequest{
+		Settings: placement.EditBalance(in.w.maps.newest.Settings, func(b *placementv1.Balance) { b.PausedBy = admin }),
+	})
 }
 
 // changeMap proposes a harmless map change, a new HTTP address for a random node, and checks the resulting
 // map.
 func (in *injector) changeMap(faultArgs) bool {
 	of, address := uint64(pick(in.w, in.w.nodes).id), fmt.Sprintf("gateway%d:7421", in.w.newCall())
-	return in.w.propose(placement.UpdateNode{Node: of, HTTPAddress: &address}, func(p worker.MapProposed) {
+	return in.w.propose(&placementv1.UpdateNodeCommand{Node: of, HttpAddress: &address}, func(p worker.CallResult) {
 		if p.Err == nil && placement.NodeByID(p.Map, of).HttpAddress != address {
 			in.w.violate("P9", fmt.Sprintf("map generation %d lacks the change that it acknowledged", p.Map.Generation))
 		}

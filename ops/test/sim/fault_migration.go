@@ -28,8 +28,9 @@ func (in *injector) startMigration(f faultArgs) bool {
 		return false
 	}
 	from := pick(w, candidates)
-	c := placement.BeginMigration{
-		From: from.Id, Reason: "injected by simulator", Actor: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS()),
+	c := &placementv1.BeginMigrationCommand{
+		FromShard: from.Id, Reason: "injected by simulator", Actor: "simadmin",
+		StartedUnixMs: uint64(w.procs[0].wallMS()),
 	}
 	if f.kind == FaultIsolate {
 		name := w.randomName().name
@@ -38,7 +39,8 @@ func (in *injector) startMigration(f faultArgs) bool {
 			return false
 		}
 		from = candidates[i]
-		c.From, c.Kind, c.Names = from.Id, placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, selectName(name)
+		c.FromShard, c.Kind, c.Names = from.Id, placementv1.MigrationKind_MIGRATION_KIND_ISOLATE,
+			placement.EncodeSelectors(selectName(name))
 	}
 	others := slices.DeleteFunc(candidates, func(s *placementv1.Shard) bool {
 		return s == from || s.Region != from.Region
@@ -46,18 +48,19 @@ func (in *injector) startMigration(f faultArgs) bool {
 	atLimit := len(w.lockShards()) >= w.cfg.Shards*w.cfg.Regions+maxExtraShards
 	switch f.kind {
 	case FaultSplit:
-		c.Kind, c.Names = placementv1.MigrationKind_MIGRATION_KIND_SPLIT, in.randomSplit(placement.Selectors(from))
+		c.Kind = placementv1.MigrationKind_MIGRATION_KIND_SPLIT
+		c.Names = placement.EncodeSelectors(in.randomSplit(placement.Selectors(from)))
 	case FaultMerge:
 		if len(others) == 0 {
 			return false
 		}
-		c.Kind, c.Names = placementv1.MigrationKind_MIGRATION_KIND_MERGE, placement.Selectors(from)
-		c.To = pick(w, others).Id
+		c.Kind, c.Names = placementv1.MigrationKind_MIGRATION_KIND_MERGE, from.Owns
+		c.ToShard = pick(w, others).Id
 		return w.propose(c, nil)
 	}
-	switch l := w.leader(shard.ID(c.From)); {
+	switch l := w.leader(shard.ID(c.FromShard)); {
 	case len(others) > 0 && (w.rng.IntN(2) == 0 || atLimit):
-		c.To = pick(w, others).Id // a shard that already owns names
+		c.ToShard = pick(w, others).Id // a shard that already owns names
 	case l == nil || atLimit:
 		return false
 	default:
@@ -69,7 +72,7 @@ func (in *injector) startMigration(f faultArgs) bool {
 // cancelMigration cancels a random migration in progress.
 func (in *injector) cancelMigration(faultArgs) bool {
 	m := in.w.maps.newest
-	return len(m.Migrations) > 0 && in.w.propose(placement.CancelOperator{
+	return len(m.Migrations) > 0 && in.w.propose(&placementv1.CancelOperatorRequest{
 		Operator: pick(in.w, m.Migrations).Id, Reason: "injected by simulator",
 	}, nil)
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // changePin sets or removes a random pin. The prefix matches all lock names, those that composite faults
@@ -14,9 +15,9 @@ func (in *injector) changePin(faultArgs) bool {
 	w := in.w
 	m := w.maps.newest
 	if len(m.Pins) > 1 && w.rng.IntN(4) == 0 {
-		return w.propose(placement.RemovePin{Prefix: pick(w, m.Pins[1:]).Prefix}, nil)
+		return w.propose(&placementv1.RemovePinRequest{Prefix: pick(w, m.Pins[1:]).Prefix}, nil)
 	}
-	c := placement.SetPin{Region: pick(w, m.Nodes).Region, Actor: "simadmin", Reason: "injected by simulator"}
+	c := &placementv1.SetPinRequest{Region: pick(w, m.Nodes).Region, Actor: "simadmin", Reason: "injected by simulator"}
 	switch name := w.randomName().name; w.rng.IntN(8) {
 	case 0:
 	case 1:

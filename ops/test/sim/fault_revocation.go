@@ -57,10 +57,10 @@ func (in *injector) revokeExceptIn(g *Grant, from, to shard.ID) {
 		}
 		in.undoAfter(outage, w.Cut(via.p.id))
 		if w.rng.IntN(2) == 0 {
-			w.propose(placement.BeginMigration{
-				From: uint32(from), To: uint32(to), Names: selectName(g.Req.Name),
+			w.propose(&placementv1.BeginMigrationCommand{
+				FromShard: uint32(from), ToShard: uint32(to), Names: placement.EncodeSelectors(selectName(g.Req.Name)),
 				Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "injected by simulator",
-				Actor: "simadmin", StartedUnixMS: uint64(w.procs[0].wallMS()),
+				Actor: "simadmin", StartedUnixMs: uint64(w.procs[0].wallMS()),
 			}, nil)
 		}
 	})

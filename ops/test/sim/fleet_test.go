@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"github.com/mortise-lock/mortise/ops/test/history"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/codes"
@@ -14,7 +14,7 @@ import (
 // pairTimeout is the time after which an open-loop client cancels its acquire.
 const pairTimeout = 2 * second
 
-// fleet is the simulated counterpart of bench.Fleet: sessions that hold long-lived locks and offer open-loop load.
+// fleet is the simulated counterpart of loadgen.Fleet: sessions that hold long-lived locks and offer open-loop load.
 type fleet struct {
 	t        *testing.T
 	w        *World
@@ -56,7 +56,7 @@ func (f *fleet) acquire(wait Time) *Grant {
 
 // offer starts acquire+release pairs as a Poisson process, and then waits for the last deadline. Goodput is the
 // number of pairs per second that completed while the load lasted.
-func (f *fleet) offer(rate int, duration Time) (counts bench.Counts, goodput int) {
+func (f *fleet) offer(rate int, duration Time) (counts loadgen.Counts, goodput int) {
 	f.t.Helper()
 	w := f.w
 	w.onFrame = func(frame any) {

@@ -7,7 +7,7 @@ import (
 	gwcore "github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/quota"
+	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/grpc/codes"
@@ -331,13 +331,13 @@ func (g *gateway) respond(a *gwcore.CallResult) {
 }
 
 // mapSources returns the nodes in the gateway's map, those in its own region first. If none of them is
-// running, it returns all nodes, as a real gateway falls back to its configured seed addresses.
+// reachable, it returns all nodes, as a real gateway falls back to its configured seed addresses.
 func (g *gateway) mapSources() []*node {
 	m := g.w.maps.byGeneration[g.generation]
 	all := slices.DeleteFunc(slices.Clone(g.w.nodes), func(n *node) bool {
 		return placement.NodeByID(m, uint64(n.id)) == nil
 	})
-	if !slices.ContainsFunc(all, (*node).running) {
+	if !slices.ContainsFunc(all, g.reaches) {
 		all = slices.Clone(g.w.nodes)
 	}
 	far := func(n *node) int {
@@ -359,12 +359,16 @@ func (g *gateway) watchMap() {
 	if o := w.byID[g.mapAt]; o != nil {
 		n, g.mapAt = o, 0
 	}
-	if !n.running() || n.p.paused || w.net.isCut(g.p.id, n.p.id) || w.net.isCut(n.p.id, g.p.id) {
+	if !g.reaches(n) {
 		g.mapSource++
 	} else if m := n.currentMap; m.Generation > g.generation {
 		g.p.later(w.net.delay(g.p, n.p)+w.net.delay(n.p, g.p), func() { g.setMap(m) })
 	}
 	g.p.later(w.between(100*ms, 500*ms), g.watchMap)
+}
+
+func (g *gateway) reaches(n *node) bool {
+	return n.running() && !n.p.paused && !g.w.net.isCut(g.p.id, n.p.id) && !g.w.net.isCut(n.p.id, g.p.id)
 }
 
 func (g *gateway) setMap(m *placementv1.Map) {

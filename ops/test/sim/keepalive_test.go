@@ -14,7 +14,7 @@ func TestNotRenewedAfterLoss(t *testing.T) {
 	for _, forced := range []bool{true, false} {
 		w := scenario(t, Config{Seed: 1, Shards: 2, Gateways: 2})
 		s := openScript(t, w.AddClient(), 10*second)
-		lost, kept := s.lock(w.NameIn(3-s.Home.Shard, 0)), s.lock(w.NameIn(s.Home.Shard, 0))
+		lost, kept := s.lock(w.NameIn(3-s.Root.Shard, 0)), s.lock(w.NameIn(s.Root.Shard, 0))
 		if forced {
 			invoke[lockv1.ForceReleaseResponse](s, &lockv1.ForceReleaseRequest{Name: lost.Name, Reason: "test"})
 		} else {
@@ -57,8 +57,8 @@ func TestLateUnaryAcquireIsCancelled(t *testing.T) {
 		u := w.AddClient().openUnary(10 * second)
 		holdAll(t, u)
 		id, _ := w.codec.Verify(u.id)
-		name := w.NameIn(3-id.Home.Shard, 0)
-		holds := holdAll(t, u, name, w.NameIn(id.Home.Shard, 0))
+		name := w.NameIn(3-id.Root.Shard, 0)
+		holds := holdAll(t, u, name, w.NameIn(id.Root.Shard, 0))
 		holds[0].release()
 		w.Run(w.cfg.ShardLimits.Retention.WithDefaults().Results + 20*second)
 
@@ -184,7 +184,7 @@ func TestUnaryRenewalsIndependentOfHolds(t *testing.T) {
 	}
 }
 
-// Each shard in turn, including the session's home, has no quorum for three TTLs.
+// Each shard in turn, including the session's root, has no quorum for three TTLs.
 func TestUnaryHoldsSurviveShardWithoutQuorum(t *testing.T) {
 	for _, down := range []shard.ID{1, 2} {
 		w := scenario(t, Config{Seed: 1, Nodes: 6, Replicas: 3, Shards: 2})

@@ -178,24 +178,33 @@ func TestPausedNodeIsNotRelayed(t *testing.T) {
 	}
 }
 
-// TestMigrationOverFailedLink cuts the source's leader off from the destination's leader and the placement driver.
+// TestMigrationOverFailedLink cuts the source's leader off from the destination's leader and the placement driver, or
+// slows that link. The delays surround the one at which a relay takes over.
 func TestMigrationOverFailedLink(t *testing.T) {
-	w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true})
-	w.Run(second)
-	if !w.Transfer(0, 2) || !w.Transfer(1, 1) || !w.Transfer(2, 2) {
-		t.Fatal("a transfer failed")
+	faults := slices.Clone(linkFaults)
+	for _, d := range []Time{250 * ms, 499 * ms, 500 * ms, 750 * ms, second} {
+		faults = append(faults, linkFault{d.String(), func(w *World, a, b int) func() { return w.Slow(a, b, d) }})
 	}
-	g := w.Lock(w.AddClient().Open(10*second), exclusive(w.NameIn(1, 0), 0), 5*second)
-	heal := w.CutLink(w.Node(1), w.Node(2))
-	w.merge(1, 2)
-	if !w.Until(20*second, func() bool { return w.shardOf(g.Req.Name) == 2 }) {
-		t.Fatalf("the migration did not complete; %v", w.problems)
+	for _, f := range faults {
+		t.Run(f.name, func(t *testing.T) {
+			w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true})
+			w.Run(second)
+			if !w.Transfer(0, 2) || !w.Transfer(1, 1) || !w.Transfer(2, 2) {
+				t.Fatal("a transfer failed")
+			}
+			g := w.Lock(w.AddClient().Open(10*second), exclusive(w.NameIn(1, 0), 0), 5*second)
+			heal := f.inject(w, w.Node(1), w.Node(2))
+			w.merge(1, 2)
+			if !w.Until(20*second, func() bool { return w.shardOf(g.Req.Name) == 2 }) {
+				t.Fatalf("the migration did not complete; %v", w.problems)
+			}
+			if w.Run(20 * second); !g.Protected() {
+				t.Error("the hold was lost")
+			}
+			heal()
+			end(t, w)
+		})
 	}
-	if w.Run(20 * second); !g.Protected() {
-		t.Error("the hold was lost")
-	}
-	heal()
-	end(t, w)
 }
 
 // TestPlacementIgnoresFailedLink cuts the placement driver off from one live node for longer than ReplaceAfter.
@@ -224,7 +233,7 @@ func TestPlacementIgnoresFailedLink(t *testing.T) {
 // TestFailoverToGatewayWithQuorum separates two regions, except that one gateway reaches both. No relay helps the
 // others, although each of them gets acks from its own region.
 func TestFailoverToGatewayWithQuorum(t *testing.T) {
-	for _, work := range []string{"hold", "acquire", "release"} {
+	for _, work := range []string{"hold", "acquire", "release", "close"} {
 		for seed := range uint64(3) {
 			t.Run(fmt.Sprint(work, "/", seed), func(t *testing.T) {
 				w := scenario(t, Config{Seed: seed, Regions: 2, Gateways: 5, Driver: true})
@@ -261,6 +270,11 @@ func TestFailoverToGatewayWithQuorum(t *testing.T) {
 				case "release":
 					remote.Release()
 					want = Done
+				case "close":
+					if s.Close(); !w.Until(10*second, func() bool { return s.closed }) {
+						t.Error("the session was not closed")
+					}
+					return
 				}
 				w.Run(10 * second)
 				if remote.State != want {

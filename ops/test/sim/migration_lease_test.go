@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -22,7 +22,7 @@ func untilSpan(t *testing.T, w *World, state shard.SpanState) {
 func (w *World) rehomeUntil(t *testing.T, name string, state shard.SpanState) {
 	t.Helper()
 	source := w.shardOf(name)
-	w.faults.proposeWithRetry(0, placement.SetPin{Prefix: "us/", Region: regionNames[1], Actor: "test"})
+	w.faults.proposeWithRetry(0, &placementv1.SetPinRequest{Prefix: "us/", Region: regionNames[1], Actor: "test"})
 	if !w.Until(60*second, func() bool {
 		place, _ := w.currentState(source).Locate(name)
 		return place == shard.LocationFrozen
@@ -56,7 +56,9 @@ func TestWANCutDuringRehoming(t *testing.T) {
 				token := invoke[lockv1.AcquireResponse](s,
 					&lockv1.AcquireRequest{SessionId: s.token, Name: req.Name, Mode: req.Mode}).GetToken()
 				source := w.shardOf(req.Name)
-				w.faults.proposeWithRetry(0, placement.SetPin{Prefix: "us/", Region: regionNames[1], Actor: "test"})
+				w.faults.proposeWithRetry(0, &placementv1.SetPinRequest{
+					Prefix: "us/", Region: regionNames[1], Actor: "test",
+				})
 				for frozen := false; !frozen; {
 					s.keepAlive()
 					w.Until(2*second, func() bool {
@@ -117,7 +119,7 @@ func TestIdleDropBeforeImport(t *testing.T) {
 		w := scenario(t, Config{Seed: seed, Shards: 3, Driver: true})
 		const ttl = 10 * second
 		s := openScript(t, w.AddClient(), ttl)
-		from, to := s.Home.Shard%3+1, (s.Home.Shard+1)%3+1
+		from, to := s.Root.Shard%3+1, (s.Root.Shard+1)%3+1
 		w.Transfer(from, 1)
 		w.Transfer(to, 2)
 		s.keepAlive()

@@ -31,8 +31,9 @@ func TestMigrationListsOnlyMovedHolds(t *testing.T) {
 		}
 	}
 	from := w.shardOf("job/0")
-	w.propose(placement.BeginMigration{From: uint32(from), To: uint32(3 - from), Names: selectName("job/0"),
-		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", Actor: "test", StartedUnixMS: 1}, nil)
+	w.propose(&placementv1.BeginMigrationCommand{FromShard: uint32(from), ToShard: uint32(3 - from),
+		Names: placement.EncodeSelectors(selectName("job/0")),
+		Kind:  placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", Actor: "test", StartedUnixMs: 1}, nil)
 	w.Run(20 * second)
 	s.cur.c.abort()
 	w.Run(70 * second)
@@ -59,8 +60,9 @@ func TestWaitMigratesToRemovedRegistration(t *testing.T) {
 	w.Run(30 * second)
 	w.Transfer(2, w.Leader(2)%3+1)
 	w.Run(w.cfg.ShardLimits.Retention.Idle)
-	w.propose(placement.BeginMigration{From: 1, To: 2, Names: selectName(name),
-		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", Actor: "test", StartedUnixMS: 1}, nil)
+	w.propose(&placementv1.BeginMigrationCommand{FromShard: 1, ToShard: 2,
+		Names: placement.EncodeSelectors(selectName(name)),
+		Kind:  placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", Actor: "test", StartedUnixMs: 1}, nil)
 	w.Run(10 * second)
 	held.Release()
 	if !w.Until(15*second, func() bool { return first.State == Held }) || w.shardOf(name) != 2 {
@@ -82,24 +84,23 @@ func TestMigrationsPreserveHoldsAndWaits(t *testing.T) {
 	}
 	name := held[0].Req.Name
 	h := shard.HashName(name)
-	all := func(id uint32) []shard.Selector { return placement.Selectors(placement.ShardByID(w.maps.newest, id)) }
-	for i, c := range []placement.BeginMigration{
-		{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: 1, To: 2},
-		{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: 2, To: 3},
-		{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: 3, To: 1},
+	for i, c := range []*placementv1.BeginMigrationCommand{
+		{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, FromShard: 1, ToShard: 2},
+		{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, FromShard: 2, ToShard: 3},
+		{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, FromShard: 3, ToShard: 1},
 		{
-			Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, From: 1,
-			Names: []shard.Selector{{Prefix: name, HashFirst: h, HashLast: h}},
+			Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, FromShard: 1,
+			Names: []*placementv1.Selector{{Prefix: name, HashFirst: h, HashLast: h}},
 		},
 		{
-			Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, From: 1,
-			Names: []shard.Selector{{HashFirst: 1 << 63, HashLast: 1<<64 - 1, Excluded: []string{name}}},
+			Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, FromShard: 1,
+			Names: []*placementv1.Selector{{HashFirst: 1 << 63, HashLast: 1<<64 - 1, Excluded: []string{name}}},
 		},
 	} {
 		if c.Names == nil {
-			c.Names = all(c.From)
+			c.Names = placement.ShardByID(w.maps.newest, c.FromShard).Owns
 		}
-		c.Actor, c.BootstrapNode = "simadmin", uint64(w.leader(shard.ID(c.From)).id)
+		c.Actor, c.BootstrapNode = "simadmin", uint64(w.leader(shard.ID(c.FromShard)).id)
 		begun := w.maps.newest.NextOperatorId
 		w.faults.proposeWithRetry(0, c)
 		if !w.Until(60*second, func() bool {

@@ -20,8 +20,9 @@ func withMinHold(name string, wait, minHold Time) core.Request {
 // migrate moves one lock to the other of two shards.
 func migrate(w *World, name string) {
 	from := w.shardOf(name)
-	w.propose(placement.BeginMigration{From: uint32(from), To: uint32(3 - from), Names: selectName(name),
-		Kind: placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", Actor: "test", StartedUnixMS: 1}, nil)
+	w.propose(&placementv1.BeginMigrationCommand{FromShard: uint32(from), ToShard: uint32(3 - from),
+		Names: placement.EncodeSelectors(selectName(name)),
+		Kind:  placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", Actor: "test", StartedUnixMs: 1}, nil)
 }
 
 // crashLeader kills the leader of a lock's shard, and restarts it 5 s later.
@@ -163,9 +164,9 @@ func TestUnseenGrantLeavesNoMinHold(t *testing.T) {
 	endAndCheck(t, w)
 }
 
-// TestMinHoldsAreBounded checks the limit on locks that are recorded only for their minimum hold.
+// TestMinHoldsAreBounded checks one client's share of the locks that are recorded only for their minimum hold.
 func TestMinHoldsAreBounded(t *testing.T) {
-	w := scenario(t, Config{Seed: 27, Shards: 1, Limits: worker.Limits{MinHolds: 2}})
+	w := scenario(t, Config{Seed: 27, Shards: 1, Limits: worker.Limits{MinHolds: 3}})
 	s := w.AddClient().Open(10 * second)
 	for _, name := range []string{"a", "b"} {
 		w.Lock(s, withMinHold(name, 0, 20*second), 5*second).Release()

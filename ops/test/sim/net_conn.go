@@ -38,124 +38,117 @@ type (
 // conn models a stream over TCP between two processes. It delivers frames in order, and loses frames only by
 // breaking.
 type conn struct {
-	w          *World
-	kind       connKind
-	a, b       *proc // a is the dialer, b the listener
-	incA, incB uint64
-	endA, endB endpoint
-	aOpen      bool
-	bOpen      bool
-	up, down   pipe
+	w                *World
+	kind             connKind
+	a, b             *proc // a is the dialer, b the listener
+	dialer, listener connEnd
+}
+
+// connEnd is one end of a conn.
+type connEnd struct {
+	c       *conn
+	p       *proc
+	inc     uint64
+	handler endpoint // nil until the listener has accepted the stream
+	open    bool
+	out     pipe // to the other end
 }
 
 var resetFailure = &lockv1.Failure{Code: 14, Message: "connection reset"}
 
 // dial opens a stream from a to b, with s as the dialer's endpoint.
 func (w *World) dial(kind connKind, a, b *proc, s endpoint) *conn {
-	c := &conn{w: w, kind: kind, a: a, b: b, incA: a.inc, endA: s, aOpen: true}
-	c.up = pipe{w: w, from: a, to: b, sink: c.arriveAtB, timeout: 20 * second}
-	c.down = pipe{w: w, from: b, to: a, sink: c.arriveAtA, timeout: 20 * second}
-	c.up.broken, c.down.broken = c.abort, c.abort
-	a.conns = append(a.conns, c)
-	c.up.send(syn{})
+	c := &conn{w: w, kind: kind, a: a, b: b}
+	c.dialer, c.listener = connEnd{c: c, p: a, handler: s}, connEnd{c: c, p: b}
+	c.dialer.out = pipe{w: w, from: a, to: b, sink: c.listener.arrive, broken: c.abort, timeout: 20 * second}
+	c.listener.out = pipe{w: w, from: b, to: a, sink: c.dialer.arrive, broken: c.abort, timeout: 20 * second}
+	c.dialer.attach()
+	c.dialer.out.send(syn{})
 	return c
 }
 
+func (c *conn) ends() [2]*connEnd { return [2]*connEnd{&c.dialer, &c.listener} }
+
 // abort breaks the stream, as a TCP timeout does: it drops the frames in flight and notifies both ends.
 func (c *conn) abort() {
-	c.up.purge()
-	c.down.purge()
-	if c.aOpen {
-		c.closeA()
-		c.a.whenAwake(false, func() { c.endA.ended(c, resetFailure) })
-	}
-	if c.bOpen {
-		c.closeB()
-		c.b.whenAwake(false, func() { c.endB.ended(c, resetFailure) })
+	c.dialer.out.purge()
+	c.listener.out.purge()
+	for _, e := range c.ends() {
+		if e.open {
+			e.detach()
+			e.p.whenAwake(false, func() { e.handler.ended(c, resetFailure) })
+		}
 	}
 }
 
-func (c *conn) closeA() {
-	c.aOpen = false
-	if i := slices.Index(c.a.conns, c); i >= 0 {
-		c.a.conns = slices.Delete(c.a.conns, i, i+1)
+func (e *connEnd) attach() { e.inc, e.open, e.p.conns = e.p.inc, true, append(e.p.conns, e.c) }
+
+func (e *connEnd) detach() {
+	e.open = false
+	if i := slices.Index(e.p.conns, e.c); i >= 0 {
+		e.p.conns = slices.Delete(e.p.conns, i, i+1)
 	}
 }
 
-func (c *conn) closeB() {
-	c.bOpen = false
-	if i := slices.Index(c.b.conns, c); i >= 0 {
-		c.b.conns = slices.Delete(c.b.conns, i, i+1)
+// close detaches e. The peer is notified after the frames already sent.
+func (e *connEnd) close(f *lockv1.Failure) {
+	e.detach()
+	e.out.send(fin{f: f})
+}
+
+// arrive handles a frame that reaches e.
+func (e *connEnd) arrive(body any) {
+	switch {
+	case body == syn{}:
+		e.accept()
+	case !e.open || e.p.inc != e.inc:
+	case e.p.paused:
+		e.p.whenAwake(false, func() { e.handle(body) })
+	default:
+		e.handle(body)
 	}
 }
 
-// arriveAtB handles a frame that reaches the listener.
-func (c *conn) arriveAtB(body any) {
-	if _, ok := body.(syn); ok {
-		if !c.b.up || c.b.accept[c.kind] == nil {
-			c.down.send(fin{f: resetFailure})
+func (e *connEnd) accept() {
+	if !e.p.up || e.p.accept[e.c.kind] == nil {
+		e.out.send(fin{f: resetFailure})
+		return
+	}
+	e.attach()
+	e.p.whenAwake(false, func() {
+		s, no := e.p.accept[e.c.kind](e.c)
+		if no != nil {
+			e.close(no.f)
 			return
 		}
-		c.incB, c.bOpen = c.b.inc, true
-		c.b.conns = append(c.b.conns, c)
-		c.b.whenAwake(false, func() {
-			s, no := c.b.accept[c.kind](c)
-			if no != nil {
-				c.closeB()
-				c.down.send(fin{f: no.f})
-				return
-			}
-			c.endB = s
-			c.down.send(ack{})
-		})
-		return
-	}
-	if !c.bOpen || c.b.inc != c.incB {
-		return
-	}
-	if !c.b.paused {
-		c.handleB(body)
-		return
-	}
-	c.b.whenAwake(false, func() { c.handleB(body) })
+		e.handler = s
+		e.out.send(ack{})
+	})
 }
 
-func (c *conn) handleB(body any) {
-	if !c.bOpen || c.endB == nil {
-		return
-	}
-	if f, ok := body.(fin); ok {
-		c.closeB()
-		c.endB.ended(c, f.f)
-		return
-	}
-	c.endB.received(c, body)
-}
-
-func (c *conn) arriveAtA(body any) {
-	if !c.aOpen || c.a.inc != c.incA {
-		return
-	}
-	if !c.a.paused {
-		c.handleA(body)
-		return
-	}
-	c.a.whenAwake(false, func() { c.handleA(body) })
-}
-
-func (c *conn) handleA(body any) {
-	if !c.aOpen {
+func (e *connEnd) handle(body any) {
+	if !e.open || e.handler == nil {
 		return
 	}
 	switch f := body.(type) {
 	case ack:
-		c.endA.connected(c)
+		e.handler.connected(e.c)
 	case fin:
-		c.closeA()
-		c.endA.ended(c, f.f)
+		e.detach()
+		e.handler.ended(e.c, f.f)
 	default:
-		c.endA.received(c, body)
+		e.handler.received(e.c, body)
 	}
+}
+
+// openEnd returns the end of an endpoint, or nil if that end is closed.
+func (c *conn) openEnd(of endpoint) *connEnd {
+	for _, e := range c.ends() {
+		if e.handler == of && e.open {
+			return e
+		}
+	}
+	return nil
 }
 
 // send sends a frame from the given end, or drops it if that end is closed.
@@ -163,34 +156,23 @@ func (c *conn) send(from endpoint, body any) {
 	if c.w.onFrame != nil {
 		c.w.onFrame(body)
 	}
-	switch {
-	case from == c.endA && c.aOpen:
-		c.up.send(body)
-	case from == c.endB && c.bOpen:
-		c.down.send(body)
+	if e := c.openEnd(from); e != nil {
+		e.out.send(body)
 	}
 }
 
-// close closes one end. The peer is notified after the frames already sent.
+// close closes the given end, if it is open.
 func (c *conn) close(from endpoint, f *lockv1.Failure) {
-	switch {
-	case from == c.endA && c.aOpen:
-		c.closeA()
-		c.up.send(fin{f: f})
-	case from == c.endB && c.bOpen:
-		c.closeB()
-		c.down.send(fin{f: f})
+	if e := c.openEnd(from); e != nil {
+		e.close(f)
 	}
 }
 
 // reset closes the ends that belonged to the exited process p and sends a reset to the peer.
 func (c *conn) reset(p *proc) {
-	if c.a == p && c.aOpen && c.incA != p.inc {
-		c.closeA()
-		c.up.send(fin{f: resetFailure})
-	}
-	if c.b == p && c.bOpen && c.incB != p.inc {
-		c.closeB()
-		c.down.send(fin{f: resetFailure})
+	for _, e := range c.ends() {
+		if e.p == p && e.open && e.inc != p.inc {
+			e.close(resetFailure)
+		}
 	}
 }

@@ -23,8 +23,11 @@ type raftLink struct {
 	redial       Time
 	reportedDown bool // PeersDown was reported since the stream broke
 	inc          uint64
-	pipe         pipe
 	dialling     bool
+	// pipe leads to the peer, or to the relay via if that is not nil. onward then leads from the relay to the peer.
+	pipe, onward pipe
+	via          *node
+	viaInc       uint64
 }
 
 // raftBatch is a frame between nodes.
@@ -36,15 +39,41 @@ type raftBatch struct {
 func newRaftLink(n, to *node, class int) *raftLink {
 	l := &raftLink{n: n, to: to, class: class}
 	l.pipe = pipe{w: n.w, from: n.p, to: to.p, timeout: 13 * second}
-	l.pipe.sink = func(body any) { l.arrive(body.(*raftBatch)) }
-	l.pipe.broken = l.broken
+	l.onward = l.pipe
+	l.onward.sink = func(body any) { l.arrive(body.(*raftBatch)) }
+	l.pipe.sink = func(body any) {
+		if l.via == nil {
+			l.onward.sink(body)
+		} else {
+			l.forward(body)
+		}
+	}
+	l.pipe.broken, l.onward.broken = l.broken, l.broken
 	return l
+}
+
+// forward passes a frame on at the relay.
+func (l *raftLink) forward(body any) {
+	stream := l.pipe.gen
+	switch p := l.via.p; {
+	case !p.up || p.inc != l.viaInc:
+		l.broken()
+	case p.paused:
+		p.whenAwake(false, func() {
+			if l.pipe.gen == stream {
+				l.onward.send(body)
+			}
+		})
+	default:
+		l.onward.send(body)
+	}
 }
 
 // open resets the link and schedules its first dial.
 func (l *raftLink) open() {
 	l.up, l.reportedDown, l.redial = false, true, 50*ms
 	l.pipe.purge()
+	l.onward.purge()
 	l.dialSoon(l.n.w.upTo(20 * ms))
 }
 
@@ -64,12 +93,24 @@ func (l *raftLink) dialSoon(d Time) {
 
 func (l *raftLink) dial() {
 	w := l.n.w
+	if l.up || !l.n.p.up || l.to.dead {
+		return
+	}
+	via, first := l.n.router.relayTo(l.to), l.to
+	if l.n.unrelayed || l.to.unrelayed {
+		via = nil
+	} else if via != nil {
+		first = via
+	}
+	blocked := func(a, b *node) bool {
+		return w.net.isCut(a.p.id, b.p.id) || w.net.isCut(b.p.id, a.p.id) || b.p.paused
+	}
 	switch {
-	case l.up || !l.n.p.up || l.to.dead:
-	case w.net.isCut(l.n.p.id, l.to.p.id) || w.net.isCut(l.to.p.id, l.n.p.id) || l.to.p.paused:
+	case blocked(l.n, first) || blocked(first, l.to):
 		l.dialSoon(second) // the dial timed out
-	case l.to.p.up && l.to.running():
+	case first.running() && l.to.running():
 		l.up, l.inc, l.redial = true, l.to.p.inc, 50*ms
+		l.via, l.viaInc, l.pipe.to, l.onward.from = via, first.p.inc, first.p, first.p
 	default:
 		if !l.reportedDown {
 			l.reportedDown = true
@@ -86,6 +127,7 @@ func (l *raftLink) dial() {
 // broken handles a reset or timeout of the stream: it reports the peer as unreachable and redials.
 func (l *raftLink) broken() {
 	l.pipe.purge()
+	l.onward.purge()
 	if !l.up || !l.n.p.up {
 		return
 	}
@@ -98,7 +140,7 @@ func (l *raftLink) broken() {
 
 func (l *raftLink) send(msgs []worker.RaftMessage) {
 	w := l.n.w
-	if l.up && l.pipe.last-w.now > l.pipe.timeout {
+	if l.up && max(l.pipe.last, l.onward.last)-w.now > l.pipe.timeout {
 		l.broken() // the transport's keepalive would time out
 	}
 	if !l.up || w.cfg.RaftDrop > 0 && w.chance(w.cfg.RaftDrop) {
@@ -156,7 +198,7 @@ func (l *raftLink) arrive(b *raftBatch) {
 	if !t.p.up || t.p.inc != b.inc || !t.running() {
 		// The process that accepted the stream has exited, so its host responds with a reset.
 		l.n.w.after(l.n.w.net.delay(t.p, l.n.p), func() {
-			if l.up && l.inc == b.inc && !l.n.w.net.isCut(t.p.id, l.n.p.id) {
+			if l.up && l.inc == b.inc && (l.via != nil || !l.n.w.net.isCut(t.p.id, l.n.p.id)) {
 				l.broken()
 			}
 		})

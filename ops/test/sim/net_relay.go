@@ -2,9 +2,9 @@ package sim
 
 import (
 	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement/relay/paths"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/relay/paths"
 )
 
 // router is the simulated counterpart of relay.Pool. It probes the nodes for one gateway or node.
@@ -96,7 +96,7 @@ type relayedStream struct{ in, out *conn }
 
 func (n *node) acceptRelay(c *conn) (endpoint, *rejection) {
 	s := &relayedStream{in: c}
-	s.out = n.w.dial(exchangeConn, n.p, c.endA.(*nodeConn).n.p, s)
+	s.out = n.w.dial(exchangeConn, n.p, c.dialer.handler.(*nodeConn).n.p, s)
 	return s, nil
 }
 

@@ -12,7 +12,6 @@ import (
 	"github.com/mortise-lock/mortise/node/peerrpc"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/ops/test/history"
-	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
@@ -33,7 +32,7 @@ type node struct {
 	storedMap  *placementv1.Map // the placement map on disk
 	persisting bool             // a write of currentMap to disk is scheduled
 	// pending has the callbacks of the calls in flight to the workers, by call ID.
-	pending map[uint64]func(result any)
+	pending map[uint64]func(worker.CallResult)
 	steps   *peerrpc.StepRouter
 	router  *router
 
@@ -44,8 +43,8 @@ type node struct {
 	pauses   eventloop.PauseDetector
 	links    [][classes]*raftLink // by node index; nil for the node itself
 	leaders  exchange.Leaders
-	info     placement.NodeInfo // its name, address and zone
-	nonce    uint64             // join nonce; 0 for the initial nodes
+	info     *placementv1.Node // its name, address and zone
+	nonce    uint64            // join nonce; 0 for the initial nodes
 	draining bool
 	drainEnd Time
 	received int // snapshots received, for unique file names
@@ -59,6 +58,9 @@ type node struct {
 	crashAfterVotes int
 	// onExpire, if set, is called after a proposal to expire a registration has been sent.
 	onExpire func(shard.ID) (died bool)
+
+	// unrelayed keeps the node's Raft streams on direct links, so that a cut link makes its replicas lag.
+	unrelayed bool
 }
 
 // loop runs one worker.
@@ -129,15 +131,15 @@ func (e tickEvent) fire(inc uint64) {
 
 func (n *node) tick() {
 	at := n.p.local()
-	n.pauses.Observe(worker.Time(at))
-	ticks := n.ticker.Advance(worker.Time(at))
+	n.pauses.Observe(at)
+	ticks := n.ticker.Advance(at)
 	for _, l := range n.loops {
 		l.in.Ticks += ticks
 		l.wake()
 		l.repeatHeartbeats(at)
 	}
 	n.w.q.push(n.p.at(at+eventloop.TickInterval), tickEvent{n}, n.p.inc)
-	n.sendHeartbeats()
+	n.sendIdleFrames()
 	switch {
 	case n.disk.pendingFor() > diskFatalTimeout:
 		n.fatal(errors.New("the disk has been stalled for a minute"))
@@ -148,7 +150,7 @@ func (n *node) tick() {
 
 // repeatHeartbeats resends the heartbeats of a worker that has missed its ticks.
 func (l *loop) repeatHeartbeats(now Time) {
-	if due := l.repeater.Due(worker.Time(now)); len(due) > 0 {
+	if due := l.repeater.Due(now); len(due) > 0 {
 		l.n.w.stats.RepeatedHeartbeats += uint64(len(due))
 		l.n.sendAll(due)
 	}
@@ -170,7 +172,7 @@ func (l *loop) step() {
 	n := l.n
 	in := l.in
 	l.in, l.spare = l.spare, in
-	in.Now, in.WallMS = worker.Time(n.p.local()), n.p.wallMS()
+	in.Now, in.WallMS = n.p.local(), n.p.wallMS()
 	if total := n.pauses.Observe(in.Now); total > l.paused {
 		in.ProcessPause, l.paused = int64(total-l.paused), total
 		n.w.stats.ProcessPauses++
@@ -178,6 +180,11 @@ func (l *loop) step() {
 	in.Ticks = min(in.Ticks, eventloop.MaxTicksPerStep)
 	in.Draining = n.draining
 	in.DiskStalled = n.disk.pendingFor() > diskStallThreshold
+	in.Impairment, _ = lifecycle.Resources{SyncLatency: n.disk.extra, LowOnSpace: n.disk.low}.Impairment()
+	in.LowOnSpace = n.disk.low
+	for _, id := range n.router.table.Slow() {
+		in.SlowPeers = append(in.SlowPeers, worker.NodeID(id))
+	}
 	out := &l.out
 	before := l.w.Counters()
 	n.w.fast.beforeStep(l, in)
@@ -209,7 +216,7 @@ func (l *loop) finishStep() {
 	if n.p.inc != inc {
 		return // crashed during the dispatch
 	}
-	l.repeater.Record(worker.Time(n.p.local()), in.Ticks, out.Messages)
+	l.repeater.Record(n.p.local(), in.Ticks, out.Messages)
 	eventloop.ResetInput(in)
 	if out.Next != 0 {
 		l.setTimer(n.p.at(Time(out.Next)))
@@ -283,9 +290,6 @@ func (l *loop) dispatch(out *worker.Output, crashAfter int) {
 	for _, s := range out.MigrationSteps {
 		l.relayStep(s)
 	}
-	for _, d := range out.MigrationStepsDone {
-		n.completeCall(d.ID, d)
-	}
 	if die(stageReplied) {
 		return
 	}
@@ -302,21 +306,8 @@ func (l *loop) dispatch(out *worker.Output, crashAfter int) {
 	if out.Map != nil {
 		n.setMap(out.Map)
 	}
-	for _, p := range out.MapProposed {
-		n.w.observeMapProposal(&p)
-		n.completeCall(p.ID, p)
-	}
-	for _, t := range out.Transfers {
-		if t.Err == nil {
-			n.w.stats.Transfers++
-		}
-		n.completeCall(t.ID, t)
-	}
-	for _, m := range out.MembersSet {
-		n.completeCall(m.ID, m)
-	}
-	for _, m := range out.MigrationProgress {
-		n.completeCall(m.ID, m)
+	for _, r := range out.Results {
+		n.completeCall(r)
 	}
 	l.drained = out.Drained
 	if out.Fatal != nil {
@@ -430,17 +421,28 @@ func (n *node) deliver(b *raftBatch) {
 	n.w.freeBatch(b)
 }
 
-// registerCall returns a new call ID. completeCall passes the worker's result for that ID to f.
-func (n *node) registerCall(f func(result any)) uint64 {
-	id := n.w.newCall()
-	n.pending[id] = f
-	return id
+// call passes c to the worker of its shard. done is not called if the node crashes first.
+func (n *node) call(c worker.Call, done func(worker.CallResult)) {
+	c.ID = n.w.newCall()
+	n.pending[c.ID] = func(r worker.CallResult) {
+		switch {
+		case c.Propose != nil:
+			n.w.observeMapProposal(&r)
+		case c.TransferTo != 0 && r.Err == nil:
+			n.w.stats.Transfers++
+		}
+		if done != nil {
+			done(r)
+		}
+	}
+	in := n.inbox(c.Shard)
+	in.Calls = append(in.Calls, c)
 }
 
-func (n *node) completeCall(id uint64, result any) {
-	if f := n.pending[id]; f != nil {
-		delete(n.pending, id)
-		f(result)
+func (n *node) completeCall(r worker.CallResult) {
+	if f := n.pending[r.ID]; f != nil {
+		delete(n.pending, r.ID)
+		f(r)
 	}
 }
 

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -196,7 +197,7 @@ func (n *node) putSnapshot(s *worker.WriteSnapshot) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	if _, err := s.Snapshot.WriteSnapshot(f); err != nil {
+	if _, err := s.Snapshot.WriteTo(f); err != nil {
 		f.Abort()
 		return 0, err
 	}
@@ -205,6 +206,7 @@ func (n *node) putSnapshot(s *worker.WriteSnapshot) (int64, error) {
 
 // snapTransfer is a snapshot in flight to a peer.
 type snapTransfer struct {
+	via      *node // the relay, or the sender itself
 	from, to *node
 	inc      uint64 // the sender's incarnation
 	toInc    uint64
@@ -245,7 +247,7 @@ func (n *node) sendSnapshot(m worker.RaftMessage) {
 		w.violate("W10", fmt.Sprintf("node %d shard %d: cannot read outgoing snapshot: %v", n.id, m.Shard, err))
 		return
 	}
-	t.toInc = to.p.inc
+	t.toInc, t.via = to.p.inc, cmp.Or(n.router.relayTo(to), n)
 	w.after(w.net.delay(n.p, to.p)+ms+w.upTo(w.cfg.SnapshotTime), func() { t.arrive(w.now + 13*second) })
 }
 
@@ -254,9 +256,9 @@ func (t *snapTransfer) arrive(deadline Time) {
 	w := t.from.w
 	switch {
 	case t.from.p.inc != t.inc:
-	case w.net.isCut(t.from.p.id, t.to.p.id) && w.now < deadline:
+	case (w.net.isCut(t.from.p.id, t.via.p.id) || w.net.isCut(t.via.p.id, t.to.p.id)) && w.now < deadline:
 		w.after(100*ms+w.upTo(100*ms), func() { t.arrive(deadline) })
-	case w.now >= deadline || !t.to.running() || t.to.p.inc != t.toInc:
+	case w.now >= deadline || !t.via.running() || !t.to.running() || t.to.p.inc != t.toInc:
 		t.done(errors.New("peer unreachable"))
 	default:
 		t.to.p.whenAwake(false, t.receive)

@@ -11,7 +11,6 @@ import (
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/controller"
 	"github.com/mortise-lock/mortise/placement/executor"
-	"github.com/mortise-lock/mortise/placement/load"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -79,7 +78,7 @@ func (d *driver) step(round bool) {
 	}
 	if n.w.tracing() {
 		for _, e := range out.Events {
-			n.w.note(n.p, fmt.Sprintf("placement: shard %d operator %d: %s", e.Shard, e.Operator, e.Text))
+			n.w.note(n.p, fmt.Sprintf("placement: shard %d operator %d: %s", e.GetShard(), e.Operator, e.Text))
 		}
 	}
 	for _, e := range out.Effects {
@@ -137,39 +136,34 @@ func (d *driver) execute(e executor.Effect) {
 		d.lastActive = d.n.w.now
 	}
 	done := func(response any, err error) {
-		d.ctl.EffectDone(peerrpc.EffectResult(e.ID, response, err))
+		r, _ := response.(worker.CallResult)
+		d.ctl.EffectDone(peerrpc.EffectResult(executor.Response{
+			ID: e.ID, Group: r.Members, Migration: r.Migration,
+		}, err))
 		d.wake()
 	}
+	var c worker.Call
 	switch {
 	case e.Propose != nil:
-		d.n.propose(e.Propose, func(p worker.MapProposed) { done(nil, p.Err) })
+		d.n.propose(e.Propose, func(r worker.CallResult) { done(nil, r.Err) })
+		return
 	case e.SetMembers != nil:
-		q := &nodev1.SetMembersRequest{
-			Shard: e.SetMembers.Shard, Members: e.SetMembers.Members, Configuration: e.SetMembers.Configuration,
-		}
-		d.call(e.SetMembers.Node, done, func(to *node, respond responder) {
-			id := to.registerCall(func(v any) { respond(peerrpc.SetMembersResponse(q, v.(worker.MembersSet))) })
-			in := to.inbox(shard.ID(q.Shard))
-			in.SetMembers = append(in.SetMembers, peerrpc.SetMembersInput(id, q))
-		})
+		c = worker.Call{Shard: shard.ID(e.SetMembers.Shard), SetMembers: e.SetMembers}
 	case e.Transfer != nil:
-		d.call(e.Transfer.Node, done, func(to *node, respond responder) {
-			t := worker.Transfer{Shard: shard.ID(e.Transfer.Shard), To: worker.NodeID(e.Transfer.To)}
-			t.ID = to.registerCall(func(v any) { respond(nil, v.(worker.TransferDone).Err) })
-			in := to.inbox(t.Shard)
-			in.Transfers = append(in.Transfers, t)
-		})
+		c = worker.Call{Shard: shard.ID(e.Transfer.Shard), TransferTo: worker.NodeID(e.Transfer.ToNode)}
 	case e.DriveMigration != nil:
-		m := e.DriveMigration.Migration
-		d.call(e.DriveMigration.Node, done, func(to *node, respond responder) {
-			id := to.registerCall(func(v any) {
-				respond(peerrpc.DriveMigrationResponse(m, v.(worker.MigrationProgress)))
-			})
-			q := peerrpc.DriveMigrationInput(id, m)
-			in := to.inbox(q.Shard)
-			in.DriveMigration = append(in.DriveMigration, q)
-		})
+		leading, _ := placement.LeadingShard(e.DriveMigration.Migration)
+		c = worker.Call{Shard: shard.ID(leading), DriveMigration: e.DriveMigration.Migration}
 	}
+	d.call(e.Node, done, func(to *node, respond responder) {
+		to.call(c, func(r worker.CallResult) {
+			if e.Transfer != nil {
+				respond(nil, r.Err) // without a leader hint, as in node/host
+			} else {
+				respond(r, peerrpc.Error(c.Shard, r))
+			}
+		})
+	})
 }
 
 // poll requests a node's load report.
@@ -180,37 +174,26 @@ func (d *driver) poll(id uint64) {
 			return
 		}
 		finished = true
-		if r, ok := response.(*loadReport); ok {
-			d.ctl.PollDone(d.n.p.mono(), id, r.Report, r.replicas)
-		} else {
-			d.ctl.PollFailed(id)
-		}
+		r, _ := response.(*nodev1.LoadResponse)
+		d.ctl.PollDone(d.n.p.mono(), id, r)
 	}
 	d.call(id, finish, func(to *node, respond responder) { respond(to.loadReport(), nil) })
 	d.n.p.later(controller.PollTimeout, func() { finish(nil, context.DeadlineExceeded) })
 }
 
-type loadReport struct {
-	load.Report
-	replicas uint32
-}
-
-func (n *node) loadReport() *loadReport {
+func (n *node) loadReport() *nodev1.LoadResponse {
 	condition := lifecycle.Condition{
 		Draining: n.draining, Removed: placement.NodeByID(n.currentMap, uint64(n.id)) == nil,
 	}
 	if n.disk.pendingFor() > diskStallThreshold {
 		condition.DiskStall = "sync"
 	}
-	r := &loadReport{
-		Report: load.Report{
-			Node: uint64(n.id), Process: n.p.inc, Clock: n.p.local() - n.started + 1,
-			MapGeneration: n.currentMap.Generation, NotReady: condition.Ineligible(),
-		},
+	r := &nodev1.LoadResponse{
+		Node: uint64(n.id), Process: n.p.inc, ClockUs: uint64((n.p.local() - n.started).Microseconds()),
+		MapGeneration: n.currentMap.Generation, NotReady: condition.Ineligible(),
 	}
 	for _, l := range n.loops {
-		r.replicas += uint32(len(l.w.Shards()))
-		l.w.AddLoad(&r.Report)
+		l.w.AddLoad(r)
 	}
 	return r
 }

@@ -18,7 +18,7 @@ type nodeStream struct {
 	id          worker.StreamID
 	openedMS    uint64 // the node's uptime when the stream was opened
 	outbox      *exchange.Outbox
-	heartbeatAt Time // on the local clock
+	idleFrameAt Time // on the local clock
 }
 
 func (n *node) uptimeMS() uint64 { return uint64((n.p.local()-n.started)/ms) + 1 }
@@ -29,7 +29,7 @@ func (n *node) acceptExchange(c *conn) (endpoint, *rejection) {
 	}
 	n.lastStream++
 	s := &nodeStream{
-		n: n, c: c, id: n.lastStream, openedMS: n.uptimeMS(), heartbeatAt: n.p.local() + exchange.HeartbeatInterval,
+		n: n, c: c, id: n.lastStream, openedMS: n.uptimeMS(), idleFrameAt: n.p.local() + exchange.IdleFrameInterval,
 		outbox: exchange.NewOutbox(func() uint64 { return n.currentMap.Generation }),
 	}
 	n.streams = append(n.streams, s)
@@ -62,26 +62,29 @@ func (s *nodeStream) fail(err error) {
 }
 
 // flush sends the contents of the outbox.
-func (s *nodeStream) flush(heartbeat bool) {
-	batch := s.outbox.Take(heartbeat)
+func (s *nodeStream) flush(force bool) {
+	batch := s.outbox.Take(force)
 	for f := batch.NextFrame(); f != nil; f = batch.NextFrame() {
 		f.NodeTimeMs = s.n.uptimeMS()
 		if s.n.w.cfg.Encode {
 			f = clone(f)
 		}
-		if s.c.endB == nil {
-			s.c.down.send(f) // the stream is still being accepted
+		if s.c.listener.handler == nil {
+			s.c.listener.out.send(f) // the stream is still being accepted
 		} else {
 			s.c.send(s, f)
 		}
 	}
+	if batch.More {
+		s.flush(false)
+	}
 }
 
-func (n *node) sendHeartbeats() {
+func (n *node) sendIdleFrames() {
 	at := n.p.local()
 	for _, s := range n.streams {
-		if at >= s.heartbeatAt {
-			s.heartbeatAt = at + exchange.HeartbeatInterval
+		if at >= s.idleFrameAt {
+			s.idleFrameAt = at + exchange.IdleFrameInterval
 			s.flush(true)
 		}
 	}
@@ -106,16 +109,13 @@ func (s *nodeStream) received(_ *conn, body any) {
 			l.wake()
 		}
 	}
-	routed := exchange.Route(s.id, f.Requests, len(n.loops), n.disk.low)
+	routed := exchange.Route(s.id, f.Requests, len(n.loops))
 	s.outbox.ExpectLocates(routed.Locates, len(n.loops))
 	for i, l := range n.loops {
 		if requests := routed.ByWorker[i]; len(requests) > 0 {
 			l.in.Requests = append(l.in.Requests, requests...)
 			l.wake()
 		}
-	}
-	if len(routed.Rejected) > 0 {
-		n.reply(routed.Rejected)
 	}
 }
 

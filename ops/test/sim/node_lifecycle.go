@@ -11,13 +11,13 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/planner"
+	"github.com/mortise-lock/mortise/placement/relay/paths"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/relay/paths"
 	"github.com/mortise-lock/mortise/shard"
 )
 
-func (w *World) nodeInfo(idx, region int) placement.NodeInfo {
-	i := placement.NodeInfo{
+func (w *World) nodeInfo(idx, region int) *placementv1.Node {
+	i := &placementv1.Node{
 		Name: fmt.Sprintf("n%d", idx+1), Address: fmt.Sprintf("127.0.0.1:%d", 7000+idx), Region: regionNames[region],
 	}
 	if w.cfg.Zones > 0 {
@@ -44,6 +44,16 @@ func (w *World) newNode(region int) *node {
 	w.nodes = append(w.nodes, n)
 	w.outbox = append(w.outbox, [classes][]worker.RaftMessage{})
 	return n
+}
+
+// pathChanged moves the Raft streams to a node onto its new path.
+func (n *node) pathChanged(id uint64, from, to paths.Path) {
+	if o := n.w.byID[worker.NodeID(id)]; o != nil && from.Via != to.Via {
+		for _, l := range n.links[o.idx] {
+			l.broken()
+			l.dial()
+		}
+	}
 }
 
 func (n *node) openLinks(to int) {
@@ -80,15 +90,16 @@ func (n *node) start() error {
 		return err
 	}
 	n.loops, n.draining, n.currentMap, n.persisting = nil, false, nil, false
-	n.pending, n.steps, n.leaders = map[uint64]func(any){}, peerrpc.NewStepRouter(n.id), exchange.NewLeaders(replicas)
-	n.router = newRouter(n.p, func(uint64, paths.Path, paths.Path) {})
+	n.pending, n.steps, n.leaders = map[uint64]func(worker.CallResult){}, peerrpc.NewStepRouter(n.id),
+		exchange.NewLeaders(replicas)
+	n.router = newRouter(n.p, n.pathChanged)
 	n.setMap(lifecycle.StartupMap(n.storedMap, replicas))
 	for _, wk := range workers {
 		n.loops = append(n.loops, &loop{
 			n: n, w: wk, in: new(worker.Input), spare: new(worker.Input), inc: n.p.inc, seen: map[shard.ID]uint64{},
 		})
 	}
-	n.started, n.ticker.Last, n.pauses = n.p.local(), worker.Time(n.p.local()), eventloop.PauseDetector{}
+	n.started, n.ticker.Last, n.pauses = n.p.local(), n.p.local(), eventloop.PauseDetector{}
 	n.pauses.Observe(n.ticker.Last)
 	n.streams, n.crashIn, n.crashAfterVotes, n.onExpire = nil, 0, 0, nil
 	n.p.accept[exchangeConn], n.p.accept[relayConn] = n.acceptExchange, n.acceptRelay
@@ -126,7 +137,7 @@ func (n *node) teardown() {
 			continue
 		}
 		for _, l := range o.links[n.idx] {
-			if l.up && !w.net.isCut(n.p.id, o.p.id) {
+			if l.up && (l.via != nil || !w.net.isCut(n.p.id, o.p.id)) {
 				w.after(w.net.delay(n.p, o.p), func() {
 					if l.up && l.inc != l.to.p.inc {
 						l.broken()
@@ -246,18 +257,22 @@ func (n *node) serveJoin(from *node) {
 		return
 	}
 	i, ctl := from.info, n.driver.ctl
-	add := placement.AddNode{Nonce: from.nonce, Name: i.Name, Address: i.Address, Region: i.Region, Zone: i.Zone}
+	add := &placementv1.AddNodeCommand{
+		Node: &placementv1.Node{
+			JoinNonce: from.nonce, Name: i.Name, Address: i.Address, Region: i.Region, Zone: i.Zone,
+		},
+	}
 	for _, o := range n.currentMap.Nodes {
-		if o.Address == add.Address && o.JoinNonce != add.Nonce {
-			n.propose(placement.UpdateNode{Node: o.Id, Address: new(placement.PlaceholderAddress(o.Id))}, nil)
+		if o.Address == add.Node.Address && o.JoinNonce != add.Node.JoinNonce {
+			n.propose(&placementv1.UpdateNodeCommand{Node: o.Id, Address: new(placement.PlaceholderAddress(o.Id))}, nil)
 		}
 	}
 	state := ctl.Executor.ClusterState(n.p.mono(), ctl.Map, ctl.Loads)
 	var err error
-	if add.Replaces, err = planner.CheckRejoin(state, add); err != nil {
+	if add.Replaces, err = planner.CheckRejoin(state, add.Node); err != nil {
 		return
 	}
-	n.propose(add, func(p worker.MapProposed) {
+	n.propose(add, func(p worker.CallResult) {
 		if p.Err != nil {
 			return
 		}

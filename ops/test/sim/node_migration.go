@@ -7,20 +7,20 @@ import (
 )
 
 // relayStep delivers a migration step to the leader of its destination shard and returns the result to the worker.
-func (l *loop) relayStep(s worker.MigrationStep) {
+func (l *loop) relayStep(s worker.Call) {
 	l.attemptStep(s, l.n.steps.Start(l.n.p.local(), l.n.currentMap, s, l.n.leaders[s.Shard].Leader))
 }
 
-func (l *loop) attemptStep(s worker.MigrationStep, d *peerrpc.Delivery) {
+func (l *loop) attemptStep(s worker.Call, d *peerrpc.Delivery) {
 	n := l.n
 	to, timeout := d.Next(n.p.local(), n.currentMap)
 	if to == 0 {
-		l.in.MigrationStepsDone = append(l.in.MigrationStepsDone, d.Result)
+		l.in.StepResults = append(l.in.StepResults, d.Result)
 		l.wake()
 		return
 	}
 	finished := false
-	finish := func(result worker.MigrationStepDone) {
+	finish := func(result worker.CallResult) {
 		if !finished && n.p.inc == l.inc {
 			finished = true
 			n.w.coverImport(&s, &result)
@@ -29,12 +29,12 @@ func (l *loop) attemptStep(s worker.MigrationStep, d *peerrpc.Delivery) {
 		}
 	}
 	n.sendStep(n.w.byID[to], s, finish)
-	n.p.later(timeout, func() { finish(worker.MigrationStepDone{Err: worker.ErrOutcomeUnknown}) })
+	n.p.later(timeout, func() { finish(worker.CallResult{Err: worker.ErrOutcomeUnknown}) })
 }
 
 // sendStep models the MigrationStep call. With probability StepLoss, the request is delayed or duplicated, or the
 // response is lost.
-func (n *node) sendStep(to *node, s worker.MigrationStep, done func(worker.MigrationStepDone)) {
+func (n *node) sendStep(to *node, s worker.Call, done func(worker.CallResult)) {
 	w := n.w
 	times, late, lost := 1, Time(0), false
 	if w.cfg.StepLoss > 0 && w.chance(w.cfg.StepLoss) {
@@ -49,29 +49,26 @@ func (n *node) sendStep(to *node, s worker.MigrationStep, done func(worker.Migra
 		}
 	}
 	via := n.router.relayTo(to)
-	respond := func(d worker.MigrationStepDone) {
-		if !lost && !(w.faults.dropStepResults[s.Migration.Peer] && s.Kind != shard.KindBeginMigration) {
+	respond := func(d worker.CallResult) {
+		if !lost && !(w.faults.dropStepResults[s.Step.Migration.Peer] && s.Step.Kind != shard.KindBeginMigration) {
 			w.transmitVia(to.p, via, n.p, 0, func() { done(d) })
 		}
 	}
 	for i := range times {
 		w.transmitVia(n.p, via, to.p, late+Time(i)*w.upTo(5*second), func() {
 			if !to.running() {
-				respond(worker.MigrationStepDone{Err: worker.ErrOutcomeUnknown})
+				respond(worker.CallResult{Err: worker.ErrOutcomeUnknown})
 				return
 			}
-			q := w.recodeStep(s)
-			q.ID = to.registerCall(func(v any) {
-				respond(peerrpc.DecodeStepResult(peerrpc.EncodeStepResult(q.Shard, v.(worker.MigrationStepDone))))
+			to.call(w.recodeStep(s), func(r worker.CallResult) {
+				respond(peerrpc.DecodeStepResult(peerrpc.EncodeStepResult(s.Shard, r)))
 			})
-			in := to.inbox(q.Shard)
-			in.MigrationSteps = append(in.MigrationSteps, q)
 		})
 	}
 }
 
 // recodeStep passes a step through its wire encoding if Config.Encode is set.
-func (w *World) recodeStep(s worker.MigrationStep) worker.MigrationStep {
+func (w *World) recodeStep(s worker.Call) worker.Call {
 	if !w.cfg.Encode {
 		return s
 	}

@@ -3,7 +3,6 @@ package sim
 import (
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore"
@@ -22,7 +21,6 @@ type lifecycleEnv struct{ n *node }
 func (n *node) replicaManager() *lifecycle.Manager {
 	return &lifecycle.Manager{
 		Node: uint64(n.id), Storage: lifecycleEnv{n}, Logger: lifecycleEnv{n}, Limits: n.w.cfg.ShardLimits,
-		WallClock: func() time.Time { return time.UnixMilli(n.p.wallMS()) },
 	}
 }
 
@@ -107,7 +105,12 @@ func (n *node) persistMap() {
 	}
 	n.persisting, n.storedMap = false, n.currentMap
 	byLoop, err := n.replicaManager().Place(n.storedMap, lifecycleEnv{n})
-	if err != nil {
+	if err != nil && n.w.faults.disaster != nil {
+		// A survivor that was elected just before its recovery first has to step down. A real node retries too.
+		n.persisting = true
+		n.p.later(second, n.persistMap)
+		return
+	} else if err != nil {
 		n.w.violate("placement", err.Error())
 		return
 	}

@@ -5,7 +5,10 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -39,8 +42,9 @@ func newRecoveryScenario(t *testing.T) recoveryScenario {
 
 // startMerge starts to migrate the given names.
 func (w recoveryScenario) startMerge(from, to shard.ID, names []shard.Selector) {
-	w.propose(placement.BeginMigration{
-		Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, From: uint32(from), To: uint32(to), Names: names,
+	w.propose(&placementv1.BeginMigrationCommand{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE, FromShard: uint32(from), ToShard: uint32(to),
+		Names: placement.EncodeSelectors(names),
 		Actor: "test",
 	}, nil)
 }
@@ -55,6 +59,7 @@ func (w recoveryScenario) doom(id shard.ID, lag bool) []*node {
 		for _, b := range survivors {
 			if lag {
 				w.CutLink(a.p.id, b.p.id)
+				b.unrelayed = true
 			}
 		}
 	}
@@ -162,6 +167,60 @@ func TestRecoveryAfterMissedMigrations(t *testing.T) {
 		}
 	}
 	w.checkRegrant(held)
+}
+
+// TestRecoveryFromDeposedLeader recovers a shard from a leader whose last entries never committed. They and the first
+// entries of its successor issue the same registration number, and the same token for one lock, to different sessions.
+func TestRecoveryFromDeposedLeader(t *testing.T) {
+	w := newRecoveryScenario(t)
+	survivor := w.leader(w.a)
+	victims := slices.DeleteFunc(w.replicaNodes(w.a), func(n *node) bool { return n == survivor })
+	send := func(r *nodev1.Request) {
+		r.Shard = uint32(w.a)
+		in := survivor.inbox(w.a)
+		in.Requests = append(in.Requests, worker.Request{Req: r})
+	}
+	register := func(id shard.SessionID) {
+		send(&nodev1.Request{Op: &nodev1.Request_Register{
+			Register: &nodev1.Register{SessionId: id[:], Client: "other", TtlMs: 600_000, StreamGen: 1},
+		}})
+	}
+	early, other := shard.NewSessionID(0, 1, 1), shard.NewSessionID(0, 1, 2)
+	register(early)
+	w.Run(second)
+	reg, _ := w.currentState(w.a).Lookup(early)
+	survivor.unrelayed = true
+	for _, n := range victims {
+		w.CutLink(n.p.id, survivor.p.id)
+	}
+	register(other)
+	send(&nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
+		Header: &nodev1.SessionHeader{Registration: uint64(reg.Registration), StreamGen: 1},
+		Id:     &nodev1.AcquireId{Seq: 1}, Name: w.NameIn(w.a, 0), Mode: lockv1.Mode_MODE_EXCLUSIVE,
+	}}})
+	w.Run(5 * second)
+
+	s := w.AddClient().Open(120 * second)
+	first := w.Lock(s, exclusive(w.NameIn(w.a, 0), 0), 10*second)
+	if first.State != Held {
+		t.Fatal("the new leader granted no lock", w.problems)
+	}
+	first.Release()
+	w.Run(second)
+	w.recover(victims)
+	if _, ok := w.currentState(w.a).Lookup(other); !ok {
+		t.Fatal("the survivor's last entries were not applied")
+	}
+	h := w.currentState(w.a).Describe(w.NameIn(w.a, 0)).Holders
+	if len(h) != 1 || uint64(h[0].Token) <= first.Token {
+		t.Errorf("the lost replicas issued token %d, and the holders are %+v", first.Token, h)
+	}
+
+	name := w.NameIn(w.a, 1)
+	g := w.Lock(s, exclusive(name, Wait), 10*second)
+	if h := w.currentState(w.a).Describe(name).Holders; g.State != Held || len(h) != 1 || h[0].Client != s.Name {
+		t.Errorf("the acquire of %s is in state %d, and the holders are %+v; %v", s.Name, g.State, h, w.problems)
+	}
 }
 
 // TestMetaRecoveryForgetsNoMigration starts a migration that only the doomed replicas of the meta shard have in their

@@ -5,12 +5,15 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 // pin pins a prefix to a region and waits until the map has the pin.
 func (w *World) pin(t *testing.T, prefix string, region int) {
 	t.Helper()
-	w.faults.proposeWithRetry(0, placement.SetPin{Prefix: prefix, Region: regionNames[region], Actor: "simadmin"})
+	w.faults.proposeWithRetry(0, &placementv1.SetPinRequest{
+		Prefix: prefix, Region: regionNames[region], Actor: "simadmin",
+	})
 	if !w.Until(20*second, func() bool { return placement.HomeOf(w.maps.newest, prefix) == regionNames[region] }) {
 		t.Fatalf("%q is not pinned: %s", prefix, w.clusterStatus())
 	}
@@ -79,7 +82,7 @@ func TestRehomingPreservesHoldsAndWaits(t *testing.T) {
 	}{
 		{"no fault", func(*World) {}},
 		{"balancer paused", func(w *World) {
-			w.faults.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("simadmin")})
+			w.faults.setPausedBy("simadmin")
 		}},
 		{"driver crashes", func(w *World) {
 			for i := range 4 {
@@ -126,7 +129,7 @@ func TestRehomingPreservesHoldsAndWaits(t *testing.T) {
 				}
 			}
 		}
-		w.faults.proposeWithRetry(0, placement.UpdateBalance{PausedBy: new("")})
+		w.faults.setPausedBy("")
 		end(t, w)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/ops/internal/bench"
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protopath"
@@ -43,7 +43,7 @@ func TestScaleOverload(t *testing.T) {
 	f := newFleet(t, w, 1200, 50)
 	sustainable, peak := *sustainableFlag, *sustainableFlag
 	if sustainable == 0 {
-		sustainable = bench.SustainableRate(2000, func(rate int) bool {
+		sustainable = loadgen.SustainableRate(2000, func(rate int) bool {
 			counts, goodput := f.offer(rate, 5*second)
 			f.checkDrained()
 			peak = max(peak, goodput)
@@ -127,7 +127,7 @@ func nestedMessages(frame proto.Message) (n int) {
 	return n
 }
 
-// TestScaleNodes applies the same load to clusters of 3 to 15 nodes. docs/scale.md has the results.
+// TestScaleNodes applies the same load to clusters of 3 to 15 nodes. docs/operate/sizing.md has the result.
 func TestScaleNodes(t *testing.T) {
 	var curve []nodeLoad
 	for nodes := 3; nodes <= 15; nodes += 3 {
@@ -172,7 +172,7 @@ func busiestNodeLoad(t *testing.T, nodes int) (busiest nodeLoad) {
 		addCounters(1)
 		w.onRaftMessage = nil
 	})
-	if counts, _ := f.offer(bench.FleetRate, seconds*second); !counts.Sustained() || len(w.lockShards()) != shards {
+	if counts, _ := f.offer(loadgen.FleetRate, seconds*second); !counts.Sustained() || len(w.lockShards()) != shards {
 		t.Fatalf("%d nodes: the load is not comparable: %d shards, %+v", nodes, len(w.lockShards()), counts)
 	}
 	f.checkDrained()

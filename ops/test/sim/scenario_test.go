@@ -29,8 +29,7 @@ func end(t *testing.T, w *World) {
 	}
 }
 
-// TestDeadWaiter checks that a lock skips a waiter whose session has expired and passes to the next one (T1 in
-// docs/traps.md).
+// TestDeadWaiter checks that a lock skips a waiter whose session has expired and passes to the next one.
 func TestDeadWaiter(t *testing.T) {
 	for _, mode := range []lockv1.Mode{lockv1.Mode_MODE_EXCLUSIVE, lockv1.Mode_MODE_SHARED, lockv1.Mode_MODE_COUNTED} {
 		w := scenario(t, Config{Seed: 1})
@@ -59,7 +58,7 @@ func TestDeadWaiter(t *testing.T) {
 }
 
 // TestDeposedLeaderCannotExpire stalls a leader's disk for three TTLs. When it recovers, it must not expire the
-// sessions that renewed with its successor (T4 in docs/traps.md).
+// sessions that renewed with its successor.
 func TestDeposedLeaderCannotExpire(t *testing.T) {
 	w := scenario(t, Config{Seed: 2, Shards: 2})
 	var held []*Grant
@@ -87,7 +86,7 @@ func TestDeposedLeaderCannotExpire(t *testing.T) {
 }
 
 // TestDeposedLeaderCannotRenew partitions the leader together with a gateway and a holder. The holder must
-// detect the loss before the majority grants the lock again (T5 in docs/traps.md).
+// detect the loss before the majority grants the lock again.
 func TestDeposedLeaderCannotRenew(t *testing.T) {
 	w := scenario(t, Config{Seed: 3})
 	a, b := w.AddClient(), w.AddClient()
@@ -110,7 +109,7 @@ func TestDeposedLeaderCannotRenew(t *testing.T) {
 }
 
 // TestTransfersDoNotExtendLeases checks that a killed holder expires after about one TTL despite repeated
-// leadership transfers (T10 in docs/traps.md).
+// leadership transfers.
 func TestTransfersDoNotExtendLeases(t *testing.T) {
 	w := scenario(t, Config{Seed: 4})
 	a, b := w.AddClient(), w.AddClient()
@@ -132,8 +131,7 @@ func TestTransfersDoNotExtendLeases(t *testing.T) {
 	end(t, w)
 }
 
-// TestCancelRacesWithGrant cancels acquires at varying times around their grant. No hold or wait may remain (T6
-// in docs/traps.md).
+// TestCancelRacesWithGrant cancels acquires at varying times around their grant. No hold or wait may remain.
 func TestCancelRacesWithGrant(t *testing.T) {
 	w := scenario(t, Config{Seed: 5, Latency: ms, Jitter: 4 * ms})
 	a, b, c := w.AddClient(), w.AddClient(), w.AddClient()
@@ -160,7 +158,7 @@ func TestCancelRacesWithGrant(t *testing.T) {
 }
 
 // TestPartitionedHolderDetectsLoss silently blocks all of a holder's traffic. It must detect the loss by its own
-// clock before the next grant (T3 in docs/traps.md).
+// clock before the next grant.
 func TestPartitionedHolderDetectsLoss(t *testing.T) {
 	for ppm := range int64(3) {
 		w := scenario(t, Config{Seed: 6 + uint64(ppm), ClockPPM: ppm * 5000})
@@ -186,7 +184,7 @@ func TestPartitionedHolderDetectsLoss(t *testing.T) {
 }
 
 // TestWaiterSurvivesGateway kills a gateway just as a lock is released. The grant must reach the waiter through
-// the other gateway (T31 in docs/traps.md).
+// the other gateway.
 func TestWaiterSurvivesGateway(t *testing.T) {
 	for seed := range uint64(6) {
 		w := scenario(t, Config{Seed: 20 + seed, Gateways: 2})

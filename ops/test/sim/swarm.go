@@ -122,8 +122,7 @@ func Swarm(seed uint64) Config {
 		swarmRegions(far, &c)
 	}
 	if more := rand.New(rand.NewPCG(seed, 0x6f75746c69766564)); c.Driver && c.Shards > 1 && more.IntN(8) == 0 {
-		// Focus on waits that migrate while their registration expires. Only about one such fault in fifty
-		// exposes a bug in that path.
+		// Focus on waits that migrate while their registration expires.
 		clear(c.Faults.Weights[:])
 		c.Faults.Interval = 500*ms + Time(more.Int64N(int64(2*second)))
 		c.Faults.Weights[FaultMigratedWaiterExpiry] = 1

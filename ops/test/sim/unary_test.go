@@ -106,9 +106,10 @@ func (s *script) expectHeld(name string, want bool) {
 
 // merge starts migrating all names of one shard to another.
 func (w *World) merge(from, to shard.ID) {
-	w.faults.proposeWithRetry(0, placement.BeginMigration{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE,
-		From: uint32(from),
-		To:   uint32(to), Actor: "test", Names: placement.Selectors(placement.ShardByID(w.maps.newest, uint32(from)))})
+	w.faults.proposeWithRetry(0,
+		&placementv1.BeginMigrationCommand{Kind: placementv1.MigrationKind_MIGRATION_KIND_MERGE,
+			FromShard: uint32(from),
+			ToShard:   uint32(to), Actor: "test", Names: placement.ShardByID(w.maps.newest, uint32(from)).Owns})
 }
 
 func (w *World) expectMerged(t *testing.T, id shard.ID) {
@@ -202,29 +203,29 @@ func TestUnaryNamedHoldsAndRetriedClose(t *testing.T) {
 	s.expectHeld(far.Name, false)
 }
 
-// A session's home registration must survive a merge of its shard, and an idle period after which other empty
+// A session's root registration must survive a merge of its shard, and an idle period after which other empty
 // registrations are dropped.
-func TestUnarySessionSurvivesMergeOfItsHome(t *testing.T) {
+func TestUnarySessionSurvivesMergeOfItsRoot(t *testing.T) {
 	w := scenario(t, Config{Seed: 310, Shards: 3, Gateways: 2, Driver: true})
 	s := openScript(t, w.AddClient(), 10*second)
-	h := s.lock(w.NameIn(s.Home.Shard, 0))
-	w.merge(s.Home.Shard, s.Home.Shard%3+1)
+	h := s.lock(w.NameIn(s.Root.Shard, 0))
+	w.merge(s.Root.Shard, s.Root.Shard%3+1)
 	s.via = w.gws[1]
 	s.renewFor(30 * second)
-	w.expectMerged(t, s.Home.Shard)
+	w.expectMerged(t, s.Root.Shard)
 	s.renewFor(w.cfg.ShardLimits.Retention.Idle + 60*second)
 	s.expectHeld(h.Name, true)
 	s.close()
 	s.expectHeld(h.Name, false)
 }
 
-func TestUnaryNoGrantAfterHomeExpired(t *testing.T) {
+func TestUnaryNoGrantAfterRootExpired(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Shards: 2, Gateways: 2})
 	s := openScript(t, w.AddClient(), 10*second)
-	name := w.NameIn(3-s.Home.Shard, 0)
+	name := w.NameIn(3-s.Root.Shard, 0)
 	s.via = s.c.gws[1] // switch gateways, so that the one in use is not notified of the expiry
 	w.Run(4 * second)
-	s.release(s.lock(name)) // this shard's registration expires 4 s after the home shard's
+	s.release(s.lock(name)) // this shard's registration expires 4 s after the root shard's
 	w.Run(7 * second)
 	if r := s.acquire(name, 0); s.failure.GetDetail().GetReason() != reason.SessionEnded {
 		t.Fatalf("Acquire: %v, %v", r, s.failure)

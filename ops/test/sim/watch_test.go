@@ -93,7 +93,7 @@ func TestWatch(t *testing.T) {
 // TestWatchersAreBounded checks that calls beyond the limit fail instead of blocking, that their clients still learn of
 // a change, and that finished calls free their slots.
 func TestWatchersAreBounded(t *testing.T) {
-	w := scenario(t, Config{Seed: 29, Shards: 1, Limits: worker.Limits{BlockedDescribes: 2}})
+	w := scenario(t, Config{Seed: 29, Shards: 1, Limits: worker.Limits{WatchBytes: 1000}})
 	first, other := observe(w, "x"), observe(w, "y")
 	w.Run(second)
 	third := observe(w, "x")

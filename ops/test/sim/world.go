@@ -10,7 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/ops/test/history"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/proto/clusterkey"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 	"go.etcd.io/raft/v3/raftpb"
@@ -103,7 +103,7 @@ func New(cfg Config) *World {
 	w.trace = cfg.Trace
 	w.online, w.fast = newOnlineChecker(w), newFastChecker(w)
 	w.forces = newForceTracker(w)
-	var infos []placement.NodeInfo
+	var infos []*placementv1.Node
 	for i := range cfg.Nodes {
 		infos = append(infos, w.nodeInfo(i, w.regionOf(i)))
 	}
@@ -112,7 +112,11 @@ func New(cfg Config) *World {
 		panic(err)
 	}
 	if cfg.ReplaceAfter > 0 {
-		m.Balance = &placementv1.Balance{ReplaceAfterMs: uint64(cfg.ReplaceAfter / ms), Replicas: uint32(cfg.Replicas)}
+		m.Settings = &placementv1.Settings{
+			Balance: &placementv1.Balance{
+				ReplaceAfterMs: uint64(cfg.ReplaceAfter / ms), Replicas: uint32(cfg.Replicas),
+			},
+		}
 	}
 	w.initialMap = m
 	w.observeMap(m)

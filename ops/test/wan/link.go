@@ -17,6 +17,8 @@ type Link struct {
 	Loss float64
 	// Cut drops all new packets. Packets in flight are still delivered.
 	Cut bool
+	// CutPort, if not 0, drops the new TCP and UDP packets with that destination port.
+	CutPort uint16
 	// Queue limits the packets in flight; the excess is dropped. Zero means DefaultQueue.
 	Queue int
 }

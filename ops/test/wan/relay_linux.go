@@ -2,7 +2,7 @@ package wan
 
 import (
 	"bytes"
-	"container/heap"
+	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mortise-lock/mortise/proto/indexheap"
 )
 
 // mtu is the MTU of the TUN devices, in bytes.
@@ -18,6 +20,7 @@ const mtu = 1500
 
 // packet is an IP packet in flight.
 type packet struct {
+	indexheap.Slot
 	due      int64  // on the monotonic clock, in ns
 	seq      uint64 // send order; breaks ties
 	from, to int
@@ -25,22 +28,8 @@ type packet struct {
 	data     [mtu]byte
 }
 
-// packetHeap is a min-heap of packets by delivery time.
-type packetHeap []*packet
-
-func (s packetHeap) Len() int { return len(s) }
-func (s packetHeap) Less(i, j int) bool {
-	return s[i].due < s[j].due || s[i].due == s[j].due && s[i].seq < s[j].seq
-}
-func (s packetHeap) Swap(i, j int) { s[i], s[j] = s[j], s[i] }
-func (s *packetHeap) Push(p any)   { *s = append(*s, p.(*packet)) }
-func (s *packetHeap) Pop() any {
-	last := len(*s) - 1
-	p := (*s)[last]
-	(*s)[last] = nil
-	*s = (*s)[:last]
-	return p
-}
+// Before orders the packets in flight.
+func (p *packet) Before(q *packet) bool { return p.due < q.due || p.due == q.due && p.seq < q.seq }
 
 // trigger holds the arguments of Network.OnMarker.
 type trigger struct {
@@ -62,7 +51,7 @@ type relay struct {
 	mu       sync.Mutex
 	closed   bool
 	links    [][]linkState // indexed by source, then destination
-	inFlight packetHeap
+	inFlight indexheap.Heap[*packet]
 	sent     uint64
 }
 
@@ -117,6 +106,15 @@ func (r *relay) read(from int) {
 	}
 }
 
+// port returns the destination port of an IPv4 packet, or 0 if it is neither TCP nor UDP.
+func (p *packet) port() uint16 {
+	header, protocol := int(p.data[0]&0xf)*4, p.data[9]
+	if protocol != unix.IPPROTO_TCP && protocol != unix.IPPROTO_UDP || p.size < header+4 {
+		return 0
+	}
+	return binary.BigEndian.Uint16(p.data[header+2:])
+}
+
 // accept schedules a packet for delivery. It returns false if the packet is dropped or unroutable.
 func (r *relay) accept(p *packet, at int64) bool {
 	if p.size < 20 || p.data[0]>>4 != 4 {
@@ -135,13 +133,17 @@ func (r *relay) accept(p *packet, at int64) bool {
 	if r.closed {
 		return false
 	}
+	if l := &r.links[p.from][p.to]; l.CutPort != 0 && l.CutPort == p.port() {
+		l.stats.Lost++
+		return false
+	}
 	var ok bool
 	if p.due, ok = r.links[p.from][p.to].send(at, rand.Float64(), rand.Float64()); !ok {
 		return false
 	}
 	r.sent++
 	p.seq = r.sent
-	heap.Push(&r.inFlight, p)
+	r.inFlight.Set(p)
 	if r.inFlight[0] == p {
 		r.wake(p.due)
 	}
@@ -182,7 +184,8 @@ func (r *relay) next() *packet {
 		r.wake(r.inFlight[0].due)
 		return nil
 	}
-	p := heap.Pop(&r.inFlight).(*packet)
+	p := r.inFlight[0]
+	r.inFlight.Remove(p)
 	r.links[p.from][p.to].arrive(time.Duration(late))
 	return p
 }

@@ -20,7 +20,13 @@ import (
 
 var long = flag.Bool("long", false, "also assert the precision of delays; needs an idle machine")
 
-const oneWay = 40 * time.Millisecond
+const (
+	oneWay = 40 * time.Millisecond
+	// stepTimeout bounds each wait for a packet that must arrive.
+	stepTimeout = 30 * time.Second
+	// readBuffer holds all datagrams of a ping, which arrive at once after a stall.
+	readBuffer = 1 << 20
+)
 
 // network creates regions whose links are all configured as l.
 func network(t *testing.T, l Link, hosts ...int) *Network {
@@ -59,6 +65,7 @@ func echo(t *testing.T, r *Region) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
+	_ = c.(*net.UDPConn).SetReadBuffer(readBuffer)
 	go func() {
 		for b := make([]byte, 100); ; {
 			n, from, err := c.ReadFrom(b)
@@ -93,9 +100,10 @@ func dial(t *testing.T, from *Region, protocol, addr string) net.Conn {
 }
 
 // ping sends n datagrams, one per interval, and returns the RTTs and sequence numbers of the replies in
-// arrival order.
-func ping(t *testing.T, c net.Conn, n int, interval, timeout time.Duration) (rtts []time.Duration, order []uint64) {
+// arrival order. It waits long enough for the expected replies to survive a stall, and one second for any other.
+func ping(t *testing.T, c net.Conn, n, expected int, interval time.Duration) (rtts []time.Duration, order []uint64) {
 	t.Helper()
+	_ = c.(*net.UDPConn).SetReadBuffer(readBuffer)
 	sent := make([]time.Time, n)
 	start := time.Now()
 	go func() {
@@ -105,8 +113,12 @@ func ping(t *testing.T, c net.Conn, n int, interval, timeout time.Duration) (rtt
 			_, _ = c.Write(binary.BigEndian.AppendUint64(nil, uint64(i)))
 		}
 	}()
-	_ = c.SetReadDeadline(start.Add(time.Duration(n)*interval + timeout))
 	for b := make([]byte, 8); len(rtts) < n; {
+		timeout := time.Second
+		if len(rtts) < expected {
+			timeout = stepTimeout
+		}
+		_ = c.SetReadDeadline(time.Now().Add(timeout))
 		if _, err := c.Read(b); err != nil {
 			break
 		}
@@ -122,7 +134,7 @@ func TestRoundTrip(t *testing.T) {
 	n := network(t, Link{Delay: oneWay}, 1, 3)
 	at := echo(t, n.Regions[1])
 	before := cpuTime(t)
-	rtts, _ := ping(t, dial(t, n.Regions[0], "udp", at), 400, 3*time.Millisecond, 5*time.Second)
+	rtts, _ := ping(t, dial(t, n.Regions[0], "udp", at), 400, 400, 3*time.Millisecond)
 	used := cpuTime(t) - before
 	if len(rtts) != 400 {
 		t.Fatalf("got %d replies, want 400", len(rtts))
@@ -136,7 +148,7 @@ func TestRoundTrip(t *testing.T) {
 		t.Errorf("the minimum RTT is off by %v", off)
 	}
 	for _, near := range []*Region{nil, n.Regions[1]} {
-		if rtts, _ := ping(t, dial(t, near, "udp", at), 20, time.Millisecond, time.Second); len(rtts) != 20 ||
+		if rtts, _ := ping(t, dial(t, near, "udp", at), 20, 20, time.Millisecond); len(rtts) != 20 ||
 			slices.Min(rtts) > oneWay {
 			t.Errorf("local RTTs are %v, want 20 without the link's delay", rtts)
 		}
@@ -156,11 +168,11 @@ func cpuTime(t *testing.T) time.Duration {
 func TestJitterKeepsOrder(t *testing.T) {
 	n := network(t, Link{Delay: time.Millisecond, Jitter: 20 * time.Millisecond}, 1, 1)
 	c := dial(t, n.Regions[0], "udp", echo(t, n.Regions[1]))
-	if _, order := ping(t, c, 200, time.Millisecond, time.Second); len(order) != 200 || !slices.IsSorted(order) {
+	if _, order := ping(t, c, 200, 200, time.Millisecond); len(order) != 200 || !slices.IsSorted(order) {
 		t.Errorf("got %v, want 200 replies in order", order)
 	}
 	setAllLinks(n, Link{Delay: time.Millisecond, Jitter: 20 * time.Millisecond, Reorder: true})
-	if _, order := ping(t, c, 200, time.Millisecond, time.Second); len(order) != 200 || slices.IsSorted(order) {
+	if _, order := ping(t, c, 200, 200, time.Millisecond); len(order) != 200 || slices.IsSorted(order) {
 		t.Errorf("got %v, want 200 replies out of order", order)
 	}
 }
@@ -207,16 +219,21 @@ func TestCut(t *testing.T) {
 	a, b := n.Regions[0], n.Regions[1]
 	at := echo(t, b)
 	c := dial(t, a, "udp", at)
-	replies := func(c net.Conn) int {
-		rtts, _ := ping(t, c, 10, time.Millisecond, time.Second)
+	replies := func(c net.Conn, expected int) int {
+		rtts, _ := ping(t, c, 10, expected, time.Millisecond)
 		return len(rtts)
 	}
-	initial := replies(c)
+	initial := replies(c, 10)
 	n.Set(b, a, Link{Delay: time.Millisecond, Cut: true})
 	before := n.Stats(a, b).Relayed
-	cut, local, relayed := replies(c), replies(dial(t, nil, "udp", at)), n.Stats(a, b).Relayed-before
+	cut := replies(c, 0)
+	// After a stall, some requests or their replies have not reached the relay yet.
+	for end := time.Now().Add(stepTimeout); n.Stats(b, a).Lost < 10 && time.Now().Before(end); {
+		<-time.After(10 * time.Millisecond)
+	}
+	local, relayed := replies(dial(t, nil, "udp", at), 10), n.Stats(a, b).Relayed-before
 	n.Set(b, a, Link{Delay: time.Millisecond})
-	if back := replies(c); initial != 10 || cut != 0 || relayed != 10 || local != 10 || back != 10 {
+	if back := replies(c, 10); initial != 10 || cut != 0 || relayed != 10 || local != 10 || back != 10 {
 		t.Errorf("of 10 pings: %d replies before the cut; during it %d replies (want 0), %d requests relayed, %d "+
 			"local replies; %d replies after it", initial, cut, relayed, local, back)
 	}
@@ -229,7 +246,7 @@ func TestOnMarker(t *testing.T) {
 	c := dial(t, a, "udp", echo(t, b))
 	const marked = 5
 	n.OnMarker(a, b, string(binary.BigEndian.AppendUint64(nil, marked)), func() { n.Set(a, b, Link{Cut: true}) })
-	if _, order := ping(t, c, 10, time.Millisecond, time.Second); len(order) != marked {
+	if _, order := ping(t, c, 10, marked, time.Millisecond); len(order) != marked {
 		t.Errorf("got the replies %v, want those before %d", order, marked)
 	}
 }

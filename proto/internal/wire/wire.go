@@ -150,7 +150,8 @@ func Varint[T integer](c *Coder, number protowire.Number, p *T) {
 func Optional[T integer](c *Coder, number protowire.Number, p **T) {
 	if c.decoding {
 		if v, ok := c.readField(number, protowire.VarintType); ok {
-			*p = new(T(v))
+			*p = new(T)
+			**p = T(v)
 		}
 	} else if *p != nil {
 		c.writeField(number, protowire.VarintType, uint64(**p))

@@ -109,7 +109,7 @@ func typicalFrames(n int) []wire.Message {
 	)
 	for range n {
 		a.Ops = append(a.Ops, &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{
-			Acquire: &lockv1.AcquireOp{Seq: 1000, Name: name, Mode: 1, WaitMs: new(uint64(10_000))}}})
+			Acquire: &lockv1.AcquireOp{Seq: 1000, Name: name, Mode: 1, WaitMs: proto.Uint64(10_000)}}})
 		b.Events = append(b.Events, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: granted}})
 		c.Requests = append(c.Requests, &nodev1.Request{Id: 1000, Shard: 3, Op: &nodev1.Request_Acquire{
 			Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: 7}, Id: &nodev1.AcquireId{Seq: 1000},

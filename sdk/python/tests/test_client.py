@@ -1,186 +1,269 @@
-"""Tests against a secure cluster. `make conformance` starts one and sets the environment."""
-
+import asyncio
+import enum
+import logging
 import os
 import queue
-import signal
-import subprocess
-import sys
+import shutil
 import threading
 import time
-import unittest
+import uuid
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from unittest import mock
 
+import pytest
+from conftest import NO_CERT, TOKEN, eventually, force_release
+
 import mortise
-from mortise import _clock
-
-TOKEN = os.environ["TEST_TOKEN"]
-NO_CERT = {"cert_file": None, "key_file": None}
+from mortise import _clock, _network
 
 
-def cli(*args):
-    subprocess.run([os.environ["MORTISE_BIN"], *args], check=True, stdout=subprocess.DEVNULL)
+def test_exclusive(a, b, name, caplog):
+    caplog.set_level(logging.DEBUG, "mortise")
+    with a.lock(name) as first:
+        assert first.fenced
+        assert 0 < first.remaining <= 582
+        for timeout in (0, 0.05):
+            with pytest.raises(mortise.HeldError) as caught:
+                b.lock(name, timeout=timeout)
+            assert caught.value.holder == "a"
+    assert not first.valid
+    assert not first.release()
+    with ExitStack() as stack:
+        assert stack.enter_context(b.lock(name, timeout=20)).token > first.token
+    assert not a.describe(name).holders
+    eventually(lambda: f"granted with token {first.token}" in caplog.text)
 
 
-class ClientTest(unittest.TestCase):
-    def setUp(self):
-        self.name = "python/" + self._testMethodName
-        self.a, self.b = self.client(name="a"), self.client(name="b")
+def test_shared_and_counted(a, b, name):
+    for client in (a, b):
+        client.lock(name, mode="shared", timeout=0)
+    pytest.raises(mortise.HeldError, a.lock, name, timeout=0)
+    pool = name + "/pool"
+    a.lock(pool, mode="counted", permits=2, limit=3)
+    pytest.raises(mortise.HeldError, b.lock, pool, mode="counted", permits=2, limit=3, timeout=0)
+    b.lock(pool, mode="counted", limit=3)
+    assert [(h.client, h.permits) for h in a.describe(pool).holders] == [("a", 2), ("b", 1)]
+    assert [(k.name, k.mode) for k in a.list(name)] == [(name, "shared"), (pool, "counted")]
 
-    def client(self, **options):
-        client = mortise.Client.from_env(**options)
-        self.addCleanup(client.close)
-        return client
 
-    def eventually(self, condition):
-        until = time.monotonic() + 20
-        while not condition():
-            self.assertLess(time.monotonic(), until)
-            time.sleep(0.02)
+def test_renewal_of_both_tiers_with_a_refreshed_token(connect, b, name):
+    token = TOKEN
+    client = connect(ttl=18, token=lambda: token, **NO_CERT)
+    # The KeepAlive that names these exceeds the size limit of other calls.
+    with ThreadPoolExecutor(8) as pool:
+        grants = list(pool.map(client.lock, [f"{name}/{i}/" + '"' * 430 for i in range(80)]))
+    grants.append(client.lock(name, tier="fast", ttl=18))
+    assert not grants[-1].fenced
+    token = "expired"
+    eventually(lambda: grants[0]._hold.lease.failure)
+    token, deadlines = TOKEN, {g._hold: g._hold.deadline for g in grants}
+    eventually(lambda: all(hold.deadline > old for hold, old in deadlines.items()))
+    assert all(g.valid for g in grants)
+    pytest.raises(mortise.HeldError, b.lock, name, tier="fast", timeout=0.05)
+    client.close()
+    assert not any(g.valid for g in grants)
+    b.lock(grants[0].name, timeout=0)
+    b.lock(name, tier="fast", timeout=0)
 
-    def is_unused(self):
-        info = self.b.describe(self.name)
-        return not info.holders and not info.waiters
 
-    def test_exclusive(self):
-        with self.a.lock(self.name) as first:
-            self.assertTrue(first.fenced and first.valid)
-            self.assertLessEqual(first.remaining, 9.7)
-            for timeout in (0, 0.05):
-                with self.assertRaises(mortise.HeldError) as caught:
-                    self.b.lock(self.name, timeout=timeout)
-                self.assertEqual(caught.exception.holder, "a")
-        self.assertFalse(first.valid or first.release())
-        self.assertGreater(self.b.lock(self.name, timeout=5).token, first.token)
-
-    def test_shared_and_counted(self):
-        for client in (self.a, self.b):
-            client.lock(self.name, mode="shared", timeout=0)
-        self.assertRaises(mortise.HeldError, self.a.lock, self.name, timeout=0)
-        pool = self.name + "/pool"
-        self.a.lock(pool, mode="counted", permits=2, limit=3)
-        self.assertRaises(mortise.HeldError, self.b.lock, pool, mode="counted", permits=2, limit=3, timeout=0)
-        self.b.lock(pool, mode="counted", limit=3)
-        self.assertEqual([(h.client, h.permits) for h in self.a.describe(pool).holders], [("a", 2), ("b", 1)])
-
-    def test_renewal_of_both_tiers_with_a_refreshed_token(self):
+def test_loss_is_signalled_when_credentials_expire(connect, name, caplog):
+    token, losses = TOKEN, queue.Queue()
+    client = connect(ttl=3, token=lambda: token, **NO_CERT)
+    for _ in range(5):  # a stall can end the lease before a renewal is denied
         token = TOKEN
-        client = self.client(ttl=3, token=lambda: token, **NO_CERT)
-        # The KeepAlive that names these exceeds the size limit of other calls.
-        with ThreadPoolExecutor(8) as pool:
-            grants = list(pool.map(client.lock, [f"{self.name}/{i}/" + '"' * 430 for i in range(80)]))
-        grants.append(client.lock(self.name, tier="fast", ttl=3))
-        self.assertFalse(grants[-1].fenced)
+        client.lock(name, on_lost=losses.put)
         token = "expired"
-        self.eventually(lambda: grants[0]._lease.failure)
-        token = TOKEN
-        self.assertFalse(grants[-1].wait(3))
-        self.assertTrue(all(g.valid for g in grants))
-        self.assertRaises(mortise.HeldError, self.b.lock, self.name, tier="fast", timeout=0)
-        client.close()
-        self.assertFalse(any(g.valid for g in grants))
-        self.b.lock(grants[0].name, timeout=0)
-        self.b.lock(self.name, tier="fast", timeout=0)
+        if (error := losses.get(timeout=20)).reason == "denied":
+            break
+    assert error.reason == "denied"
+    assert "last renewal" in str(error)
+    eventually(lambda: str(error) in caplog.text)
 
-    def test_loss_is_signalled_when_credentials_expire(self):
-        token, losses = TOKEN, queue.Queue()
-        self.client(ttl=1, token=lambda: token, **NO_CERT).lock(self.name, on_lost=losses.put)
-        token = "expired"
-        error = losses.get(timeout=20)
-        self.assertEqual(error.reason, "denied")
-        self.assertIn("last renewal", str(error))
 
-    def test_suspend_is_final_and_frees_the_lock_after_its_delay(self):
-        client = self.client(ttl=600)  # the service does not expire the hold
-        grant, now, suspended = client.lock(self.name, lock_delay=0.3), _clock.now, time.monotonic()
-        with client._scheduler.lock, mock.patch.object(_clock, "now", lambda: now() + 600):
-            self.assertFalse(grant.valid)
-        grant._extend(now() + 6000)
-        self.assertRaises(mortise.LostError, grant.check)
-        self.b.lock(self.name, timeout=20)
-        self.assertGreater(time.monotonic() - suspended, 0.3)
+def test_suspend_is_final_and_frees_the_lock_after_its_delay(a, b, name):
+    grant, now, suspended = a.lock(name, lock_delay=0.3), _clock.now, time.monotonic()
+    with mock.patch.object(_clock, "now", lambda: now() + 600):
+        assert not grant.valid
+        eventually(lambda: grant._hold.reason)
+    pytest.raises(mortise.LostError, grant.check)
+    with mock.patch.object(_clock, "now", lambda: now() + 600):
+        b.lock(name, timeout=20)
+        b.close()
+    assert time.monotonic() - suspended > 0.3
 
-    def test_thread_limit_only_delays_callbacks_and_cleanup(self):
-        client, losses = self.client(ttl=3), queue.Queue()
-        grant = client.lock(self.name, on_lost=losses.put)
+
+def test_thread_limit_only_delays_callbacks_and_cleanup(connect, name):
+    client, losses = connect(ttl=3), queue.Queue()
+
+    def lose():
+        grant = client.lock(name, on_lost=losses.put)
         with mock.patch.object(threading.Thread, "start", side_effect=RuntimeError("can't start new thread")):
-            self.assertTrue(grant._ended.wait(20))  # wait() would also detect the loss without the scheduler
-        self.assertIn("new thread", str(losses.get(timeout=20)))
-        self.eventually(lambda: not client._scheduler.leases)
-        self.assertFalse(client.lock(self.name).wait(3))
+            assert grant.wait(20)
+        return str(losses.get(timeout=20))
 
-    def test_ttl_below_the_latency_fails(self):
-        client = self.client(request_timeout=2, token=lambda: time.sleep(0.05) or TOKEN, **NO_CERT)
-        self.assertRaisesRegex(mortise.UnavailableError, "raise the ttl", client.lock, self.name, tier="fast", ttl=0.1)
+    eventually(lambda: "new thread" in lose())  # a stall can end the lease before a renewal fails
+    eventually(lambda: not client._driver.engine.scheduler.tasks)  # an idle client has no session and no thread
+    assert client.lock(name).valid
 
-    def test_forced_release(self):
-        with self.assertRaises(mortise.LostError), self.client(ttl=600).lock(self.name):
-            cli("lock", "release", self.name, "--force", "--reason", "test", "--yes")
-        grant = self.client(ttl=3).lock(self.name)
-        cli("lock", "release", self.name, "--force", "--reason", "test", "--yes")
-        self.assertTrue(grant.wait(20))
-        with self.assertRaises(mortise.LostError) as caught:
-            grant.release()
-        self.assertEqual(caught.exception.reason, "forced")
 
-    def test_interrupt_cancels_the_wait(self):
-        def interrupt():
-            self.eventually(lambda: self.a.describe(self.name).waiters)
-            signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+def test_ttl_below_the_latency_fails(connect, name):
+    client = connect(request_timeout=2, token=lambda: time.sleep(0.05) or TOKEN, **NO_CERT)
+    with pytest.raises(mortise.UnavailableError, match=r"raise the ttl|timed out"):
+        client.lock(name, tier="fast", ttl=0.1)
 
-        signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job inherits SIG_IGN
-        with self.a.lock(self.name):
-            threading.Thread(target=interrupt).start()
-            self.assertRaises(KeyboardInterrupt, self.client(ttl=600).lock, self.name)
-            self.eventually(lambda: not self.a.describe(self.name).waiters)
-        self.assertTrue(self.is_unused())
 
-    def test_close_ends_waits(self):
-        self.a.lock(self.name)
-        with ThreadPoolExecutor() as pool:
-            waiter = pool.submit(self.b.lock, self.name)
-            self.eventually(lambda: self.a.describe(self.name).waiters)
-            self.b.close()
-            self.assertIn("closed", str(waiter.exception(20)))
+def test_forced_release(a, connect, name):
+    with pytest.raises(mortise.LostError), a.lock(name):
+        force_release(name)
+    grant = connect(ttl=18).lock(name)
+    force_release(name)
+    assert grant.wait(20)
+    assert pytest.raises(mortise.LostError, grant.release).value.reason == "forced"
 
-    def test_idle_client_has_no_session(self):
-        client = self.client(ttl=1)
-        client.lock(self.name).release()
-        self.eventually(lambda: not client._scheduler.leases)
-        client.lock(self.name)
 
-    def test_value_minimum_hold_and_watch(self):
-        states = self.b.watch(self.name)
-        self.assertEqual(next(states).holders, ())
-        with self.a.lock(self.name, value="10.0.0.7:80", min_hold=60):
-            self.assertEqual(next(states).holders[0].value, "10.0.0.7:80")
-            with self.assertRaises(mortise.HeldError) as caught:
-                self.b.lock(self.name, timeout=0)
-            self.assertEqual(caught.exception.value, "10.0.0.7:80")
-        self.assertGreater(next(states).delayed, 0)
-        self.assertRaises(mortise.HeldError, self.b.lock, self.name, timeout=0)
+def test_close_ends_waits(a, b, name):
+    a.lock(name)
+    with ThreadPoolExecutor() as pool:
+        waiter = pool.submit(b.lock, name)
+        eventually(lambda: a.describe(name).waiters)
+        b.close()
+        assert "closed" in str(waiter.exception(20))
+    pytest.raises(mortise.MortiseError, b.describe, name).match("closed")
 
-    def test_errors(self):
-        self.assertRaises(mortise.DeniedError, self.client(**NO_CERT).lock, self.name)
-        self.assertRaises(mortise.DeniedError, self.client(token=TOKEN, **NO_CERT).lock, "other/lock")
-        self.assertRaises(mortise.InvalidError, self.a.lock, "")
-        self.assertRaises(mortise.InvalidError, self.a.lock, self.name, tier="fast", mode="shared")
-        self.assertRaises(mortise.InvalidError, mortise.Client, ["127.0.0.1:7421"])
-        self.assertRaises(mortise.InvalidError, mortise.Client, ["http://10.0.0.1:7421"], token=TOKEN)
-        with self.assertRaisesRegex(mortise.UnavailableError, "CERTIFICATE_VERIFY_FAILED|timed out"):
-            self.client(ca_file=None, request_timeout=0.5).lock(self.name)
-        with self.assertRaises(mortise.UnavailableError):
-            self.client(cluster_id="1" * 32, request_timeout=0.3).lock(self.name)
 
-    @unittest.skipUnless(sys.platform == "linux", "needs fork")
-    def test_forked_child_cannot_use_a_grant(self):
-        grant = self.a.lock(self.name)
-        if (pid := os.fork()) == 0:
-            try:
-                for use in (grant.check, lambda: grant.valid, grant.release):
-                    self.assertRaises(mortise.InvalidError, use)
-                os._exit(0)
-            finally:
-                os._exit(1)
-        self.assertEqual(os.waitpid(pid, 0)[1], 0)
-        self.assertFalse(self.is_unused())
+def test_value_minimum_hold_and_watch(a, b, name):
+    states = b.watch(name)
+    assert next(states).holders == ()
+    with a.lock(name, value="10.0.0.7:80", min_hold=60):
+        assert next(states).holders[0].value == "10.0.0.7:80"
+        assert pytest.raises(mortise.HeldError, b.lock, name, timeout=0).value.value == "10.0.0.7:80"
+    assert next(states).delayed > 0
+    pytest.raises(mortise.HeldError, b.lock, name, timeout=0)
+
+
+def test_campaign(a, b, name):
+    tokens = []
+
+    def lead(grant):
+        tokens.append(grant.token)
+        if len(tokens) == 1:
+            grant.release()  # resigns
+        elif len(tokens) == 2:
+            grant.wait()
+            assert pytest.raises(mortise.LostError, grant.check).value.reason == "max_hold"
+            grant.check()
+        else:
+            return next(b.observe(name))
+
+    leader = a.campaign(name, lead, value="10.0.0.7:80", max_hold=2)
+    assert (leader.client, leader.value, leader.token) == ("a", "10.0.0.7:80", tokens[-1])
+    assert tokens == sorted(set(tokens))
+    assert next(b.observe(name)) is None
+    pytest.raises(ZeroDivisionError, a.campaign, name, lambda _: 1 / 0)
+    pytest.raises(mortise.InvalidError, a.campaign, name, lead, mode="shared")
+    pytest.raises(mortise.MortiseError, a.campaign, name, lambda _: a.close()).match("closed")
+
+
+def test_errors(a, connect, name):
+    pytest.raises(mortise.DeniedError, connect(**NO_CERT).lock, name)
+    pytest.raises(mortise.DeniedError, connect(token=TOKEN, **NO_CERT).lock, "other/lock")
+    pytest.raises(mortise.InvalidError, a.lock, "")
+    pytest.raises(mortise.InvalidError, a.lock, name + "\ud800")
+    pytest.raises(mortise.InvalidError, a.lock, name, tier="fast", mode="shared")
+    pytest.raises(mortise.InvalidError, mortise.Client, ["127.0.0.1:7421"])
+    pytest.raises(mortise.InvalidError, mortise.Client, ["http://10.0.0.1:7421"], token=TOKEN)
+    with pytest.raises(mortise.UnavailableError, match=r"CERTIFICATE_VERIFY_FAILED|timed out"):
+        connect(ca_file=None, request_timeout=0.5).lock(name)
+    with pytest.raises(mortise.UnavailableError):
+        connect(cluster_id="1" * 32, request_timeout=0.3).lock(name)
+
+
+def test_new_connections_use_the_current_tls_files(connect, name, tmp_path):
+    ca_file = shutil.copy(os.environ["MORTISE_CERT_FILE"], tmp_path / "ca.crt")  # not the CA
+    client = connect(ca_file=ca_file)
+    shutil.copy(os.environ["MORTISE_CA_FILE"], ca_file)
+    assert client.lock(name).valid
+
+
+@pytest.mark.parametrize("kind", [mortise.Client, mortise.AsyncClient])
+def test_wrong_types_name_the_argument(kind, name):
+    wrong, client = uuid.uuid4(), kind.from_env()
+    for argument in ["name", "misspelt", *mortise.LockOptions.__annotations__]:
+        with pytest.raises(TypeError, match=argument):
+            client.lock(**{"name": name, argument: wrong})
+    for argument in ["endpoints", *mortise.ClientOptions.__annotations__]:
+        with pytest.raises(TypeError, match=argument):
+            kind.from_env(**{argument: wrong})
+
+
+def test_name_may_be_an_enum(a, name):
+    assert a.lock(enum.Enum("Locks", {"JOB": name}, type=str).JOB).name == name
+
+
+def test_asyncio_syntax_holds_nothing(a, b, name):
+    def lock():
+        return a.lock(name)
+
+    async def enter():
+        async with lock():
+            pass
+
+    async def wait():
+        await lock()
+
+    for misuse in (enter, wait):
+        pytest.raises(TypeError, asyncio.run, misuse()).match("AsyncClient")
+        assert not b.describe(name).holders
+
+
+def test_callbacks_may_raise_block_and_close_the_client(a, b, name):
+    gate, failures = threading.Event(), queue.Queue()
+    with mock.patch.object(threading, "excepthook", failures.put):
+        kept = a.lock(name)
+        a.lock(name + "/blocks", max_hold=0.01, on_lost=lambda _: gate.wait())
+        a.lock(name + "/raises", max_hold=0.01, on_lost=lambda _: 1 / 0)
+        assert failures.get(timeout=20).exc_type is ZeroDivisionError
+    assert kept.valid
+    a.lock(name + "/closes", on_lost=lambda _: (a.close(), gate.set()))
+    a.close()
+    assert gate.wait(20)
+    assert not list(b.list(name))
+
+
+def test_fork(a, connect, name):
+    grant, unused = a.lock(name), connect()
+    if (pid := os.fork()) == 0:
+        try:
+            for use in (grant.check, lambda: grant.valid, grant.release):
+                pytest.raises(mortise.InvalidError, use)
+            with unused, unused.lock(name + "/child"):
+                assert unused.describe(name + "/child").holders[0].client.endswith(f"/{os.getpid()}")
+            with a, a.lock(name + "/child"):
+                pass
+            os._exit(0)
+        finally:
+            os._exit(1)
+    assert os.waitpid(pid, 0)[1] == 0
+    assert grant.release()
+
+
+def test_idempotency_key():
+    assert mortise.idempotency_key("payout", "INV-7") == "0a8db23c-c495-8c20-b410-0383668c7dee"
+    assert mortise.idempotency_key("payé", "🔒", "") == "590b99c5-701e-8ff6-a398-592a31614138"
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        b"Content-Length: 7\r\n\r\n{  \r\n }",
+        b"Transfer-Encoding: chunked\r\n\r\n1;x\r\n{\r\n1\r\n}\r\n0\r\nA: b\r\n\r\n",
+        b"Connection: close\r\n\r\n{}",
+    ],
+)
+def test_responses_of_proxies_in_any_fragments(rest):
+    data, decoder = b"HTTP/1.1 200 OK\r\ncontent-type: application/json\r\n" + rest, _network.Decoder()
+    *incomplete, last = [decoder.feed(bytes([byte])) for byte in data]
+    assert not any(incomplete)
+    assert (last or decoder.feed(b"")).body == {}
+    assert decoder.reusable == (b"close" not in rest)

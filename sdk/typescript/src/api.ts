@@ -1,4 +1,4 @@
-// The parts of docs/openapi.yaml that the client uses.
+// The parts of docs/reference/openapi.yaml that the client uses.
 
 export type Mode = "exclusive" | "shared" | "counted";
 export type Tier = "strict" | "fast";
@@ -14,7 +14,6 @@ export interface AcquireRef {
 export interface AcquireRequest extends AcquireRef, Fields {
   tier: Tier;
   poll: boolean;
-  lock_delay_ms?: number;
 }
 
 export interface ErrorBody {
@@ -31,7 +30,7 @@ export interface Responses {
     lost_unnamed: number;
     checksum: number;
     orphans?: AcquireRef[];
-    home_unavailable?: boolean;
+    root_unavailable?: boolean;
     holds?: { state: "held" | "lost" | "unknown" }[];
     session_id?: string;
   };
@@ -48,5 +47,10 @@ export interface Responses {
     limit: number;
     delayed_ms: number;
     version: string;
+  };
+  List: {
+    locks: { name: string; mode: Mode | ""; holder: string; token: number; held_for_ms: number; waiters: number }[];
+    next_page_token: string;
+    unreachable_shards: number[];
   };
 }

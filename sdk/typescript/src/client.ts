@@ -1,47 +1,14 @@
 import { randomBytes } from "node:crypto";
+import { setMaxListeners } from "node:events";
 import { readFile } from "node:fs/promises";
 import { hostname } from "node:os";
 import type { AcquireRequest, Fields, Mode, Responses, Tier } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
-import { HeldError, InvalidError, MortiseError, UnavailableError } from "./errors.js";
+import { HeldError, InvalidError, LostError, MortiseError, UnavailableError } from "./errors.js";
 import { Grant } from "./grant.js";
-import { type Context, FastLease, type Lease, Session } from "./lease.js";
-import { hasReason, sleep, Transport, type TransportOptions } from "./transport.js";
-
-export type { Mode, Tier };
-
-export interface ClientOptions extends TransportOptions {
-  /** Shown to admins and waiters. Default: "hostname/pid". */
-  name?: string;
-  /** The lease of strict locks, 1,000 to 600,000. A crashed client's locks stay held for about this long. */
-  ttlMs?: number;
-}
-
-export interface LockOptions {
-  /**
-   * How long to wait for a busy lock. 0 does not queue. The default waits without limit, also through an outage. If no
-   * gateway responds, the call lasts at least requestTimeoutMs.
-   */
-  timeoutMs?: number;
-  /** Cancels the acquire, which then rejects with the signal's reason. It has no effect on a returned grant. */
-  signal?: AbortSignal;
-  /** Default: "exclusive". */
-  mode?: Mode;
-  /** For mode "counted": the permits to take. Default: 1. */
-  permits?: number;
-  /** For mode "counted": the semaphore's capacity. */
-  limit?: number;
-  /** A "fast" lock is exclusive and not fenced, and can have two holders after a failover. Default: "strict". */
-  tier?: Tier;
-  /** The lease of a fast lock, 100 to 600,000. Default: 8,000. */
-  ttlMs?: number;
-  /** How long the lock stays unavailable if its lease is lost, at most 60,000. */
-  lockDelayMs?: number;
-  /** How long after the grant the lock stays unavailable, even if it is released. At most 3,600,000. */
-  minHoldMs?: number;
-  /** Up to 1,024 bytes that `describe` and HeldError show to other clients. */
-  value?: string;
-}
+import { type Context, FastLease, type Lease, Session, sessionOver } from "./lease.js";
+import { check, type ClientOptions, checkClientOptions, checkLockOptions, type LockOptions, logTo } from "./options.js";
+import { hasReason, onAbort, sleep, Transport } from "./transport.js";
 
 /** One hold of a lock. `token` is 0 in the fast tier. */
 export interface Holder {
@@ -61,6 +28,21 @@ export interface LockInfo {
   delayedMs: number;
 }
 
+/** A lock in use. `client`, `token` and `heldForMs` describe its first hold; `mode` is undefined if it has none. */
+export interface ListedLock {
+  name: string;
+  mode?: Mode;
+  client: string;
+  token: number;
+  heldForMs: number;
+  waiters: number;
+}
+
+/** The options of a read. */
+export interface ReadOptions {
+  signal?: AbortSignal;
+}
+
 function lockInfo(r: Responses["Describe"]): LockInfo {
   const holders = r.holders.map(({ holder, token, mode, permits, held_for_ms, value = "" }) => {
     return { client: holder, token, mode, permits, heldForMs: held_for_ms, value };
@@ -72,11 +54,11 @@ function lockInfo(r: Responses["Describe"]): LockInfo {
 interface Bounds {
   waitUntil: number;
   until: number;
-  signal?: AbortSignal;
+  signals: (AbortSignal | undefined)[];
 }
 
-/** An acquire must start again in another session (H10). */
-class Stalled extends Error {}
+/** An acquire must start again with a new request ID. */
+class Restart extends Error {}
 
 /** A client of one cluster. It connects on first use. */
 export class Client implements AsyncDisposable {
@@ -85,16 +67,16 @@ export class Client implements AsyncDisposable {
   readonly #ttlMs: number;
   #opening?: Promise<void>; // lets concurrent acquires share a new session
   #closing?: Promise<void>;
-  #closed = false;
+  readonly #closed = new AbortController();
 
   constructor(options: ClientOptions) {
+    checkClientOptions(options);
     const { name, ttlMs = 10_000 } = options;
-    if (!(Number.isInteger(ttlMs) && ttlMs >= 1000 && ttlMs <= 600_000)) {
-      throw new InvalidError(`ttlMs must be a whole number, 1000 to 600000 (is ${ttlMs})`);
-    }
+    const log = logTo(options.logger);
     this.#name = name ?? `${hostname()}/${process.pid}`;
     this.#ttlMs = ttlMs;
-    this.#context = { transport: new Transport(options, ttlMs), leases: new Set() };
+    this.#context = { transport: new Transport(options, ttlMs, log), leases: new Set(), releases: new Set(), log };
+    setMaxListeners(0, this.#closed.signal);
   }
 
   /**
@@ -125,86 +107,96 @@ export class Client implements AsyncDisposable {
    * Rejects with HeldError if the lock was busy until the timeout. After any other failure the acquire is cancelled.
    */
   async lock(name: string, options: LockOptions = {}): Promise<Grant> {
+    checkLockOptions(name, options);
     const { timeoutMs = Infinity, signal, mode, permits, limit, tier = "strict", ttlMs, value } = options;
-    if (!(timeoutMs >= 0)) throw new InvalidError(`timeoutMs must be at least 0 (is ${timeoutMs})`);
     const fields = {
       ...{ name, mode, permits, limit, tier, value, poll: tier === "strict" && timeoutMs > 0 },
       ...{ ttl_ms: ttlMs, lock_delay_ms: options.lockDelayMs, min_hold_ms: options.minHoldMs },
     };
-    const waitUntil = now() + timeoutMs;
-    const bounds = { waitUntil, until: Math.max(waitUntil + 1000, this.#context.transport.soon()), signal };
+    const [started, signals] = [now(), [signal, this.#closed.signal]];
+    const waitUntil = started + timeoutMs;
+    const bounds = { waitUntil, until: Math.max(waitUntil + 1000, this.#context.transport.soon()), signals };
     for (;;) {
-      signal?.throwIfAborted();
+      for (const signal of signals) signal?.throwIfAborted();
       const request = { ...fields, request_id: randomBytes(16).toString("hex") }; // H7
       const lease =
         tier === "fast" ? new FastLease(this.#context, ttlMs ?? 8000) : await this.#sessionFor(request, bounds);
       try {
-        return await this.#acquire(lease, request, bounds);
+        return await this.#acquire(lease, request, options, bounds);
       } catch (e) {
-        if (e instanceof Stalled) continue;
-        if (lease instanceof Session && hasReason(e, "SESSION_ENDED")) lease.retired = true; // H10
+        if (e instanceof Restart) continue;
+        // A new session cannot help if the one that this call opened is already rejected.
+        const reasons = lease instanceof Session && lease.opened < started ? sessionOver : ["SESSION_ENDED"];
+        if (lease instanceof Session && hasReason(e, ...reasons)) lease.retired = true; // H10
         else if (e instanceof HeldError ? now() >= waitUntil : !hasReason(e, "HOLD_ENDED")) throw e;
       }
     }
   }
 
   /** Returns a session that has admitted the request. */
-  async #sessionFor(request: AcquireRequest, { until, signal }: Bounds): Promise<Session> {
+  async #sessionFor(request: AcquireRequest, { until, signals }: Bounds): Promise<Session> {
     const { transport, leases } = this.#context;
-    let error = new UnavailableError("OpenSession timed out");
+    let error: MortiseError | undefined;
+    let retryAt = 0;
     for (;;) {
-      signal?.throwIfAborted();
-      this.#checkOpen();
+      for (const signal of signals) signal?.throwIfAborted();
       for (const lease of leases) if (lease instanceof Session && lease.admit(request)) return lease;
-      if (now() >= until) throw error;
+      if (now() >= until) throw error ?? new UnavailableError("OpenSession timed out");
+      if (now() < retryAt) {
+        await sleep(100, signals[0]);
+        continue;
+      }
       this.#opening ??= this.#openSession().finally(() => (this.#opening = undefined));
       try {
-        await Promise.race([this.#opening, sleep(100, signal)]);
+        await Promise.race([this.#opening, sleep(100, signals[0])]);
       } catch (e) {
-        if (!(e instanceof UnavailableError && transport.connected)) throw e;
-        error = e;
+        if (!(e instanceof MortiseError && transport.connected)) throw e;
+        if (!(e instanceof UnavailableError || e.reason === "OVERLOADED")) throw e;
+        [error, retryAt] = [e, now() + e.retryAfterMs];
       }
     }
   }
 
   async #openSession(): Promise<void> {
-    const body = () => this.#whileOpen({ client: this.#name, ttl_ms: this.#ttlMs });
-    const [response, sent] = await this.#context.transport.call("OpenSession", body);
-    this.#checkOpen();
+    const [response, sent] = await this.#call("OpenSession", { client: this.#name, ttl_ms: this.#ttlMs });
+    this.#closed.signal.throwIfAborted();
     new Session(this.#context, this.#ttlMs, response.session_id, sent).tick();
   }
 
   /** Runs one request ID to its grant or its end. */
-  async #acquire(lease: Lease, request: AcquireRequest, bounds: Bounds): Promise<Grant> {
-    let queued = false; // the acquire has a position to lose
+  async #acquire(lease: Lease, request: AcquireRequest, options: LockOptions, bounds: Bounds): Promise<Grant> {
+    let busy = false; // the lock was busy; in the strict tier, the acquire has a position to lose
+    let block = false; // the next attempt waits at the gateway; any other shows at once whether the gateway works (H7)
     const body = () => {
-      if (lease instanceof Session && lease.stalled && !queued) throw new Stalled();
-      const wait = Math.min(bounds.waitUntil - now(), this.#ttlMs / 2, 10_000);
-      return this.#whileOpen(lease.sign({ ...request, wait_ms: Math.max(Math.ceil(wait), Number(request.poll)) }));
+      if (lease instanceof Session && lease.stalled && !busy) throw new Restart(); // H10
+      const wait = block ? Math.min(bounds.waitUntil - now(), this.#ttlMs / 3, 10_000) : 0;
+      block = false;
+      return lease.sign({ ...request, wait_ms: Math.max(Math.ceil(wait), Number(request.poll)) });
     };
     let pending = true; // the service may have a hold or wait that no Grant represents
     let staleUntil = Infinity;
     try {
       for (;;) {
         const [response, sent] = await this.#context.transport.call("Acquire", body, bounds);
-        bounds.signal?.throwIfAborted();
-        this.#checkOpen();
-        queued = !response.granted && !!response.queued;
+        for (const signal of bounds.signals) signal?.throwIfAborted();
+        busy = block = !response.granted && (!!response.queued || request.tier === "fast");
         if (response.granted) {
-          if (lease.stopped.aborted) throw new MortiseError("the session has ended", "SESSION_ENDED");
+          if (lease.stopped.aborted) throw new Restart();
           const deadline = leaseEnd(sent, response.lease_for_ms);
           if (deadline - now() <= lease.ttlMs / 3) {
             staleUntil = this.#context.transport.soon(staleUntil);
             if (now() < staleUntil) continue; // H6
             throw new UnavailableError("every grant arrived with too little of its lease left; raise ttlMs");
           }
-          const grant = new Grant(lease, request, response.token, deadline);
+          const grant = new Grant(lease, request, options, response.token, deadline);
           pending = false;
           lease.add(grant);
+          // The token alone releases a fast lock.
+          lease.log("debug", `lock "${grant.name}" granted` + (grant.fenced ? ` with token ${grant.token}` : ""));
           return grant;
         }
-        if (queued && now() < bounds.waitUntil) continue;
-        pending = queued;
+        if (busy && now() < bounds.waitUntil) continue;
+        pending = !!response.queued;
         if (!pending) lease.forget(request);
         throw new HeldError(request.name, response.holder, response.value ?? "");
       }
@@ -213,37 +205,97 @@ export class Client implements AsyncDisposable {
     }
   }
 
+  /**
+   * Waits to become the leader of an election, and calls `lead`. That must settle soon after its signal aborts, which
+   * happens when the grant ends or `options.signal` aborts. Unless lost, the lock is held until then.
+   *
+   * If the lock is lost, or `lead` resigns by releasing it, the client campaigns again. Otherwise `campaign` releases
+   * the lock, and settles as `lead` did. It also rejects as `lock` does, which includes an abort and `close`.
+   */
+  async campaign<T>(
+    name: string,
+    lead: (grant: Grant, signal: AbortSignal) => T | Promise<T>,
+    options: LockOptions = {},
+  ): Promise<T> {
+    check("lead", lead, ["a function", (v) => typeof v === "function"]);
+    if (options.tier === "fast" || (options.mode ?? "exclusive") !== "exclusive") {
+      throw new InvalidError("an election requires an exclusive lock of the strict tier");
+    }
+    for (;;) {
+      const grant = await this.lock(name, options);
+      const term = new AbortController();
+      const unsubscribe = onAbort([options.signal, grant.signal], () => {
+        term.abort(options.signal?.reason ?? grant.signal.reason);
+      });
+      try {
+        options.signal?.throwIfAborted();
+        const result = await lead(grant, term.signal);
+        if (grant.valid && !term.signal.aborted) return result;
+      } catch (e) {
+        options.signal?.throwIfAborted();
+        if (grant.valid || !(e instanceof LostError || (e as Error)?.cause instanceof LostError)) throw e;
+      } finally {
+        await grant.release().catch(() => {});
+        unsubscribe();
+      }
+    }
+  }
+
+  /** Yields the leader of an election, or undefined, now and whenever it changes. */
+  async *observe(name: string, options: ReadOptions = {}): AsyncGenerator<Holder | undefined, void> {
+    for await (const { holders } of this.watch(name, options)) yield holders[0];
+  }
+
   /** Returns the state of a lock. In the strict tier the read is linearizable. */
-  async describe(name: string, options: { tier?: Tier; signal?: AbortSignal } = {}): Promise<LockInfo> {
-    const body = () => this.#whileOpen({ name, tier: options.tier ?? "strict" });
-    return lockInfo((await this.#context.transport.call("Describe", body, { signal: options.signal }))[0]);
+  async describe(name: string, options: ReadOptions & { tier?: Tier } = {}): Promise<LockInfo> {
+    checkLockOptions(name, options);
+    return lockInfo((await this.#call("Describe", { name, tier: options.tier ?? "strict" }, options.signal))[0]);
   }
 
   /** Yields the state of a strict lock now and whenever its holders change. Brief holds may be skipped. */
-  async *watch(name: string, { signal }: { signal?: AbortSignal } = {}): AsyncGenerator<LockInfo, never> {
+  async *watch(name: string, options: ReadOptions = {}): AsyncGenerator<LockInfo, never> {
+    checkLockOptions(name, options);
     let query: Fields = { name };
     for (;;) {
-      const body = () => this.#whileOpen(query);
-      const [response] = await this.#context.transport.call("Describe", body, { until: Infinity, signal });
+      const [response] = await this.#call("Describe", query, options.signal, Infinity);
       if (response.version !== query.version) yield lockInfo(response);
       query = { name, version: response.version, wait_ms: 10_000 };
     }
   }
 
-  #checkOpen(): void {
-    if (this.#closed) throw new MortiseError("the client is closed");
+  /**
+   * Yields the strict locks in use, in name order. The result is not a snapshot. If some shards are unreachable, it
+   * yields the locks of the others and then throws UnavailableError.
+   */
+  async *list(prefix = "", options: ReadOptions = {}): AsyncGenerator<ListedLock, void> {
+    check("prefix", prefix);
+    const unreachable = new Set<number>();
+    let pageToken = "";
+    do {
+      const [page] = await this.#call("List", { prefix, page_size: 1000, page_token: pageToken }, options.signal);
+      for (const { name, mode, holder, token, held_for_ms, waiters } of page.locks) {
+        yield { name, mode: mode || undefined, client: holder, token, heldForMs: held_for_ms, waiters };
+      }
+      for (const shard of page.unreachable_shards) unreachable.add(shard);
+      pageToken = page.next_page_token;
+    } while (pageToken);
+    if (unreachable.size) throw new UnavailableError(`the list lacks the locks of shards ${[...unreachable]}`);
   }
 
-  #whileOpen(fields: Fields): Fields {
-    this.#checkOpen();
-    return fields;
+  #call<M extends keyof Responses>(method: M, fields: Fields, signal?: AbortSignal, until?: number) {
+    return this.#context.transport.call(method, () => fields, { until, signals: [signal, this.#closed.signal] });
   }
 
   /** Ends all grants and waits. Locks that cannot be released within requestTimeoutMs expire instead. */
   close(): Promise<void> {
-    const { transport, leases } = this.#context;
-    this.#closed = true;
-    return (this.#closing ??= Promise.all([...leases].map((lease) => lease.close())).then(() => transport.close()));
+    if (this.#closing) return this.#closing;
+    const { transport, leases, releases } = this.#context;
+    let settle!: (cleanup: Promise<void>) => void;
+    this.#closing = new Promise((resolve) => (settle = resolve)); // before any listener can call close again
+    this.#closed.abort(new MortiseError("the client is closed"));
+    const closes = [...leases].map((lease) => lease.close());
+    settle(Promise.all([...closes, ...releases]).then(() => transport.gateways.close()));
+    return this.#closing;
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -25,6 +25,9 @@ export class QuotaError extends MortiseError {}
 /** No gateway could serve the request in time. */
 export class UnavailableError extends MortiseError {}
 
+/** The database has accepted a higher fencing token, so the lock has had a newer holder. */
+export class StaleTokenError extends MortiseError {}
+
 /** The lock was busy until the timeout. `holder` is "" during a lock-delay or minimum hold. */
 export class HeldError extends MortiseError {
   constructor(
@@ -40,8 +43,8 @@ export class HeldError extends MortiseError {
  * A grant has ended, and another client may hold the lock.
  *
  * `reason` is "deadline" if no renewal succeeded in time, "denied" if that was because the service denied them, as it
- * does for a revoked credential, "closed" after Client.close, "released" after Grant.release, or the service's cause:
- * "expired", "forced", "revoked" (the session) or "released_by_token".
+ * does for a revoked credential, "max_hold", "closed" after Client.close, "released" after Grant.release, or the
+ * service's cause: "expired", "forced", "revoked" (the session) or "released_by_token".
  */
 export class LostError extends MortiseError {
   constructor(lock: string, reason: string, renewalError?: unknown) {

@@ -1,7 +1,9 @@
-import type { AcquireRequest } from "./api.js";
+import { createHash } from "node:crypto";
+import type { AcquireRequest, Mode } from "./api.js";
 import { now } from "./clock.js";
 import { DeniedError, LostError } from "./errors.js";
 import type { Lease } from "./lease.js";
+import { type LockOptions, notify } from "./options.js";
 
 /**
  * One period of holding a lock. It is renewed until it is released or lost.
@@ -14,22 +16,32 @@ export class Grant implements AsyncDisposable {
   /** The fencing token. It exceeds all earlier tokens of the lock if `fenced` is true, and is random otherwise. */
   readonly token: number;
   readonly fenced: boolean;
+  readonly mode: Mode;
   /** Aborts with a LostError when the grant ends. Its `aborted` and `throwIfAborted` read the clock, like `valid`. */
   readonly signal: AbortSignal;
   /** @internal */
   readonly request: AcquireRequest;
   /** @internal */
   deadline: number;
+  /** @internal Its term of the checksum (H5). */
+  readonly digest: number;
+  readonly #limit: number; // the end of the maximum hold
+  readonly #options: LockOptions;
+  #suspect = false;
   readonly #lease: Lease;
   readonly #controller = new AbortController();
   #error?: LostError;
   #reported = false;
 
   /** @internal */
-  constructor(lease: Lease, request: AcquireRequest, token: number, deadline: number) {
+  constructor(lease: Lease, request: AcquireRequest, options: LockOptions, token: number, deadline: number) {
     this.name = request.name;
     this.token = token;
     this.fenced = request.tier === "strict";
+    this.mode = options.mode ?? "exclusive";
+    this.digest = createHash("sha256").update(`${token} ${this.name}`).digest().readUIntBE(0, 6);
+    this.#limit = now() + (options.maxHoldMs ?? Infinity);
+    this.#options = { ...options };
     this.request = request;
     this.deadline = deadline;
     this.#lease = lease;
@@ -42,9 +54,27 @@ export class Grant implements AsyncDisposable {
 
   /** The time for which the lock is held without another renewal; 0 once the grant has ended. */
   get remainingMs(): number {
-    const left = this.deadline - now(); // H3
-    if (left <= 0) this.lose("deadline");
+    return this.remainingAt(now());
+  }
+
+  /** @internal Reading the clock is a system call, so a lease reads it once for all its grants. */
+  remainingAt(time: number): number {
+    const left = Math.min(this.deadline, this.#limit) - time; // H3
+    if (left <= 0) this.lose(this.#limit <= this.deadline ? "max_hold" : "deadline");
     return this.#error ? 0 : left;
+  }
+
+  /** @internal The time of the next warning or loss, unless a renewal succeeds. */
+  get nextCheck(): number {
+    return Math.min(this.deadline - (this.#suspect ? 0 : this.#lease.ttlMs / 2), this.#limit);
+  }
+
+  /** @internal Warns if less than half a TTL remains, once until a renewal succeeds. Returns whether that is so. */
+  warn(time: number): boolean {
+    const warned = this.#suspect;
+    this.#suspect = this.deadline - this.#lease.ttlMs / 2 <= time;
+    if (this.#suspect && !warned) notify(() => this.#options.onSuspect?.(this));
+    return this.#suspect;
   }
 
   /** Whether the lock is still held. Once false, it stays false. */
@@ -67,6 +97,7 @@ export class Grant implements AsyncDisposable {
     if (this.#error?.reason === "released") return false;
     this.check();
     this.#end("released"); // H9
+    this.#lease.log("debug", `lock "${this.name}" released`);
     return this.#lease.release(this);
   }
 
@@ -75,21 +106,24 @@ export class Grant implements AsyncDisposable {
   }
 
   /** @internal */
-  extend(deadline: number): void {
-    if (this.valid) this.deadline = Math.max(this.deadline, deadline); // H4
+  extend(deadline: number, time: number): void {
+    if (this.remainingAt(time) > 0) this.deadline = Math.max(this.deadline, deadline); // H4
   }
 
   /** @internal */
   lose(reason: string): void {
     if (this.#error) return;
-    this.#end(reason);
-    if (reason !== "closed") void this.#lease.discard(this.request, this.token, this.request.lock_delay_ms);
+    const { message } = this.#end(reason);
+    if (reason === "closed") return;
+    this.#lease.log("warn", message);
+    void this.#lease.discard(this.request, this.token, this.#options.lockDelayMs);
   }
 
-  #end(reason: string): void {
+  #end(reason: string): LostError {
     const failure = reason === "deadline" ? this.#lease.failure : undefined;
     this.#error = new LostError(this.name, failure instanceof DeniedError ? "denied" : reason, failure);
     this.#lease.grants.delete(this);
     this.#controller.abort(this.#error);
+    return this.#error;
   }
 }

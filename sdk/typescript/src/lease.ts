@@ -1,11 +1,12 @@
 // Renewal of leases, and cleanup of the acquires that have ended.
 
-import { createHash } from "node:crypto";
 import { setMaxListeners } from "node:events";
 import type { AcquireRef, AcquireRequest, Fields } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
 import { DeniedError, InvalidError, LostError, UnavailableError } from "./errors.js";
+import type { Attempt } from "./gateways.js";
 import type { Grant } from "./grant.js";
+import type { Log } from "./options.js";
 import { hasReason, sleep, type Transport } from "./transport.js";
 
 /** The limit per session, so that one KeepAlive can name all its holds (H5). */
@@ -13,16 +14,17 @@ const maxNamedBytes = 1_000_000;
 /** Timers stop during suspend, so a lease reads the clock at least this often. */
 const maxSleepMs = 100;
 
-function checksum(grants: Grant[]): number {
-  const digest = (g: Grant) => createHash("sha256").update(`${g.token} ${g.name}`).digest().readUIntBE(0, 6);
-  return grants.reduce((sum, g) => (sum + digest(g)) % 2 ** 48, 0);
-}
+/** The reasons with which a gateway rejects a session for ever. */
+export const sessionOver = ["SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN"];
 
 /** The state that the leases of one client share. */
 export interface Context {
   transport: Transport;
   /** The leases that are being renewed. */
   leases: Set<Lease>;
+  /** The releases of fast locks in flight. Those of strict locks end with their session. */
+  releases: Set<Promise<boolean>>;
+  log: Log;
 }
 
 /** A set of grants that one call renews. */
@@ -30,23 +32,26 @@ export abstract class Lease {
   readonly grants = new Set<Grant>();
   /** Since the last renewal: the latest denial, or else the latest error. */
   failure?: unknown;
+  readonly log: Log;
   protected readonly transport: Transport;
   protected readonly intervalMs: number;
   private deadline = Infinity; // no grant has an earlier one
+  private nextCheck = Infinity; // nor an earlier warning or maximum hold
   protected attempted = now(); // start of the latest renewal
   private confirmed = true; // that renewal has succeeded for all grants
-  private gateway: number;
+  private warned = false; // the log has reported the current outage
+  private latest?: Attempt; // its first request
   private readonly controller = new AbortController();
   readonly stopped: AbortSignal = this.controller.signal;
   private timer?: NodeJS.Timeout;
 
   constructor(
-    private readonly context: Context,
+    protected readonly context: Context,
     readonly ttlMs: number,
   ) {
     this.transport = context.transport;
     this.intervalMs = Math.min(ttlMs / 3, 10_000);
-    this.gateway = context.transport.preferred;
+    this.log = context.log;
     setMaxListeners(0, this.stopped);
   }
 
@@ -54,35 +59,52 @@ export abstract class Lease {
   add(grant: Grant): void {
     this.grants.add(grant);
     this.deadline = Math.min(this.deadline, grant.deadline);
+    this.nextCheck = Math.min(this.nextCheck, grant.nextCheck);
     this.tick();
   }
 
+  /** Ends the grants whose time has run out, and warns about those with less than half a TTL. */
   private checkGrants(): void {
-    this.deadline = [...this.grants].reduce((first, g) => (g.valid ? Math.min(first, g.deadline) : first), Infinity);
+    const time = now();
+    let late = false;
+    this.deadline = this.nextCheck = Infinity;
+    for (const grant of this.grants) {
+      if (grant.remainingAt(time) === 0) continue;
+      if (grant.warn(time)) late = true;
+      this.deadline = Math.min(this.deadline, grant.deadline);
+      this.nextCheck = Math.min(this.nextCheck, grant.nextCheck);
+    }
+    if (late && !this.warned) this.log("warn", `renewals are late: ${this.failure ?? "no response"}`);
+    this.warned = late;
   }
 
   /** Ends expired grants, starts a renewal if one is due, and schedules the next such event (H3). */
   tick(): void {
-    if (this.deadline <= now()) this.checkGrants();
+    if (this.nextCheck <= now()) this.checkGrants();
     if (this.stopped.aborted) return;
     this.context.leases.add(this);
     const regular = Math.min(this.attempted + this.intervalMs, this.deadline - 0.6 * this.ttlMs);
     const due = Math.max(this.confirmed ? regular : 0, this.attempted + this.intervalMs / 3);
     clearTimeout(this.timer);
-    this.timer = setTimeout(() => this.tick(), Math.max(Math.min(Math.min(due, this.deadline) - now(), maxSleepMs), 1));
+    const time = now();
+    this.timer = setTimeout(() => this.tick(), Math.max(Math.min(due - time, this.nextCheck - time, maxSleepMs), 1));
     if (this.grants.size === 0) this.timer.unref(); // only a held lock keeps the process alive
-    if (due <= now()) void this.runRenewal();
+    if (due <= time) void this.runRenewal();
   }
 
   private async runRenewal(): Promise<void> {
-    const retry = !this.confirmed;
-    if (retry) this.gateway++; // H5: earlier renewals stay in flight
+    const retry = !this.confirmed; // H5: earlier renewals stay in flight
     const started = (this.attempted = now());
     this.confirmed = false;
     try {
-      await this.renew(this.gateway, Math.min(this.ttlMs, 30_000), retry);
+      const gateway = this.transport.gateways.choose(retry ? this.latest : undefined);
+      if (gateway instanceof UnavailableError) throw gateway;
+      await this.renew((this.latest = { gateway, sent: started }), Math.min(this.ttlMs, 30_000), retry);
       this.failure = undefined;
-      this.confirmed ||= started === this.attempted;
+      if (started === this.attempted) {
+        this.confirmed = true;
+        if (retry) this.transport.gateways.prefer(gateway);
+      }
     } catch (e) {
       if (e instanceof DeniedError || !(this.failure instanceof DeniedError)) this.failure = e; // H14
     }
@@ -106,7 +128,7 @@ export abstract class Lease {
   forget(_request: AcquireRequest): void {}
 
   /** Renews at one gateway, and rejects if another should be tried. `retry` is set if one has been. */
-  protected abstract renew(gateway: number, timeoutMs: number, retry: boolean): Promise<void>;
+  protected abstract renew(attempt: Attempt, timeoutMs: number, retry: boolean): Promise<void>;
 
   /** Implements Grant.release for a grant that has just ended. */
   abstract release(grant: Grant): Promise<boolean>;
@@ -126,21 +148,21 @@ export class Session extends Lease {
   private namedBytes = 0; // their sum
   private readonly discarded = new Set<string>(); // the requests of which only the cleanup remains
   private used = now();
-  private homeRenewed = now();
+  private rootRenewed = now();
 
   constructor(
     context: Context,
     ttlMs: number,
     private id: string,
-    opened: number,
+    readonly opened: number,
   ) {
     super(context, ttlMs);
     this.attempted = opened;
   }
 
-  /** Whether the home shard, which every acquire needs, has missed a renewal (H10). */
+  /** Whether the root shard, which every acquire needs, has missed a renewal (H10). */
   get stalled(): boolean {
-    return now() - this.homeRenewed > 2 * this.intervalMs;
+    return now() - this.rootRenewed > 2 * this.intervalMs;
   }
 
   /** Adds an acquire if the session can take it. */
@@ -164,34 +186,36 @@ export class Session extends Lease {
     this.discarded.delete(request_id);
   }
 
-  protected async renew(gateway: number, timeoutMs: number, retry: boolean): Promise<void> {
+  protected async renew(attempt: Attempt, timeoutMs: number, retry: boolean): Promise<void> {
     if (this.requests.size > this.discarded.size) this.used = now();
     else if (this.retired || now() - this.used > this.ttlMs) return this.close();
     try {
-      if (retry || !(await this.keepAlive(gateway, timeoutMs, false))) await this.keepAlive(gateway, timeoutMs, true);
+      if ((await this.keepAlive(attempt, timeoutMs, retry)) || retry) return;
+      await this.keepAlive({ ...attempt, sent: now() }, timeoutMs, true);
     } catch (e) {
-      if (!hasReason(e, "SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN")) throw e;
+      if (!hasReason(e, ...sessionOver)) throw e;
       this.stop("expired");
     }
   }
 
   /** Sends one KeepAlive (H5), and returns whether the session's holds are exactly the client's grants. */
-  private async keepAlive(gateway: number, timeoutMs: number, byName: boolean): Promise<boolean> {
+  private async keepAlive(attempt: Attempt, timeoutMs: number, byName: boolean): Promise<boolean> {
     const grants = [...this.grants];
     const body = byName ? { holds: grants.map(({ name, token }) => ({ name, token })), find_orphans: true } : {};
-    const [r, sent] = await this.transport.attempt(gateway, "KeepAlive", this.sign(body), timeoutMs, this.stopped);
+    const r = await this.transport.send(attempt, "KeepAlive", this.sign(body), timeoutMs, this.stopped);
     this.id = r.session_id ?? this.id;
-    const matches = r.checksum === checksum(grants);
+    const matches = r.checksum === grants.reduce((sum, { digest }) => (sum + digest) % 2 ** 48, 0);
     const states = matches ? grants.map(() => "held") : (r.holds ?? []).map(({ state }) => state);
     const reasons = new Map(r.lost.map(({ name, token, reason }) => [`${token} ${name}`, reason]));
+    const time = now();
     states.forEach((state, i) => {
       const grant = grants[i];
-      if (state === "held") grant.extend(leaseEnd(sent, r.lease_for_ms));
+      if (state === "held") grant.extend(leaseEnd(attempt.sent, r.lease_for_ms), time);
       if (state === "lost") grant.lose(reasons.get(`${grant.token} ${grant.name}`) ?? "expired");
     });
     for (const orphan of r.orphans ?? []) if (!this.requests.has(orphan.request_id)) void this.discard(orphan); // H8
-    if (r.home_unavailable) throw new UnavailableError("the gateway did not reach the session's home shard");
-    this.homeRenewed = now();
+    if (r.root_unavailable) throw new UnavailableError("the gateway did not reach the session's root shard");
+    this.rootRenewed = now();
     if (states.includes("unknown") || !(r.renewed || reasons.size || r.lost_unnamed || states.includes("lost"))) {
       throw new UnavailableError("the gateway did not reach all shards of the session");
     }
@@ -200,7 +224,7 @@ export class Session extends Lease {
 
   private async end({ name, request_id }: AcquireRef, token: number | undefined, until: number): Promise<void> {
     const body = () => this.sign({ name, request_id, token });
-    await this.transport.call(token ? "Release" : "Cancel", body, { until, signal: this.stopped });
+    await this.transport.call(token ? "Release" : "Cancel", body, { until, signals: [this.stopped] });
   }
 
   async release(grant: Grant): Promise<boolean> {
@@ -226,8 +250,8 @@ export class Session extends Lease {
         await this.end(request, token, now() + this.ttlMs);
         break;
       } catch (e) {
-        this.retired ||= hasReason(e, "SESSION_ENDED");
-        if (e instanceof InvalidError || hasReason(e, "SESSION_ENDED", "TOKEN_NOT_CURRENT", "ACCESS_DENIED")) break;
+        this.retired ||= hasReason(e, ...sessionOver);
+        if (e instanceof InvalidError || hasReason(e, ...sessionOver, "TOKEN_NOT_CURRENT", "ACCESS_DENIED")) break;
       }
       await sleep(this.ttlMs / 10, this.stopped);
     }
@@ -242,13 +266,13 @@ export class Session extends Lease {
 
 /** The lease of one acquire in the fast tier. Its cleanup is best effort, because nothing else renews the hold. */
 export class FastLease extends Lease {
-  protected async renew(gateway: number, timeoutMs: number): Promise<void> {
+  protected async renew(attempt: Attempt, timeoutMs: number): Promise<void> {
     const [grant] = this.grants;
     if (!grant) return;
     const body = { name: grant.name, token: grant.token, ttl_ms: this.ttlMs };
     try {
-      const [response, sent] = await this.transport.attempt(gateway, "Extend", body, timeoutMs, this.stopped);
-      grant.extend(leaseEnd(sent, response.lease_for_ms));
+      const response = await this.transport.send(attempt, "Extend", body, timeoutMs, this.stopped);
+      grant.extend(leaseEnd(attempt.sent, response.lease_for_ms), now());
     } catch (e) {
       if (!hasReason(e, "TOKEN_NOT_CURRENT", "STRICT_ONLY")) throw e;
       grant.lose("expired");
@@ -257,10 +281,12 @@ export class FastLease extends Lease {
 
   private end(name: string, token: number, until?: number): Promise<boolean> {
     this.stop("closed"); // H9
-    return this.transport.call("Release", () => ({ name, token, tier: "fast" }), { until }).then(
+    const release = this.transport.call("Release", () => ({ name, token, tier: "fast" }), { until }).then(
       () => true,
       () => false,
     );
+    this.context.releases.add(release);
+    return release.finally(() => this.context.releases.delete(release));
   }
 
   release(grant: Grant): Promise<boolean> {

@@ -1,37 +1,23 @@
 // HTTP calls with retries and failover between gateways (H11 to H14).
 
-import { readFileSync } from "node:fs";
-import http from "node:http";
-import https from "node:https";
+import type { OutgoingHttpHeaders } from "node:http";
 import { text } from "node:stream/consumers";
 import { setTimeout as delay } from "node:timers/promises";
-import tls from "node:tls";
 import type { ErrorBody, Fields, Responses } from "./api.js";
 import { now } from "./clock.js";
 import { DeniedError, InvalidError, MortiseError, QuotaError, UnavailableError } from "./errors.js";
+import { type Attempt, Gateways } from "./gateways.js";
+import type { ClientOptions, Log } from "./options.js";
 
-export interface TransportOptions {
-  /** URLs of the gateways' HTTP ports. */
-  endpoints: readonly string[];
-  /** A bearer token, or a function that is called for every request. */
-  token?: string | (() => string | Promise<string>);
-  /** The CAs to trust for https. Default: those of Node.js. */
-  caFile?: string;
-  /** A client certificate. The files are read again for every new connection. */
-  certFile?: string;
-  keyFile?: string;
-  /** The expected cluster. Default: the first one that responds. */
-  clusterId?: string;
-  /** How long a call that does not wait for a lock is retried. Default: 10,000. */
-  requestTimeoutMs?: number;
-}
-
-interface CallOptions {
+export interface CallOptions {
   /** The time up to which transient failures are retried. Default: requestTimeoutMs from now. */
   until?: number;
-  signal?: AbortSignal;
+  /** The call rejects with the reason of the first that aborts. */
+  signals?: (AbortSignal | undefined)[];
 }
 
+/** How long an attempt stays in flight after its wait_ms. */
+const attemptTimeoutMs = 10_000;
 const clusterHeader = "mortise-cluster-id";
 
 /** Resolves after ms, or as soon as the signal aborts. */
@@ -44,23 +30,14 @@ export function hasReason(e: unknown, ...reasons: string[]): boolean {
   return e instanceof MortiseError && reasons.includes(e.reason);
 }
 
-function parseEndpoint(endpoint: string, options: TransportOptions): URL {
-  const url = URL.canParse(endpoint) ? new URL(endpoint) : undefined;
-  if (!url || !/^https?:$/.test(url.protocol) || url.pathname !== "/") {
-    throw new InvalidError(`an endpoint must be a URL such as http://127.0.0.1:7421 (is "${endpoint}")`);
-  }
-  if (url.protocol === "http:" && (options.caFile || options.certFile)) {
-    throw new InvalidError(`caFile and certFile require https endpoints (got ${endpoint})`);
-  }
-  if (url.protocol === "http:" && options.token && !/^(localhost|127(\.\d+){3}|\[::1\])$/.test(url.hostname)) {
-    throw new InvalidError(`a bearer token requires https, unless the endpoint is on loopback (got ${endpoint})`);
-  }
-  return url;
+/** Calls `listener` when one of the signals aborts. Unlike AbortSignal.any, it can be undone, and retains nothing. */
+export function onAbort(signals: (AbortSignal | undefined)[], listener: () => void): () => void {
+  for (const signal of signals) signal?.addEventListener("abort", listener);
+  return () => signals.forEach((signal) => signal?.removeEventListener("abort", listener));
 }
 
-function readTLSFiles({ caFile, certFile, keyFile }: TransportOptions): tls.SecureContextOptions {
-  const [ca, cert, key] = [caFile, certFile, keyFile].map((file) => (file ? readFileSync(file) : undefined));
-  return { ca, cert, key };
+function isTransient(e: unknown): e is MortiseError {
+  return e instanceof UnavailableError || (e instanceof QuotaError && e.retryAfterMs > 0);
 }
 
 function rejection(status: number, { error }: ErrorBody): MortiseError {
@@ -76,39 +53,19 @@ function rejection(status: number, { error }: ErrorBody): MortiseError {
 /** Calls the gateways of one cluster. */
 export class Transport {
   readonly requestTimeoutMs: number;
+  readonly gateways: Gateways;
   /** A gateway has responded at least once. */
   connected = false;
-  /** The index of the gateway that responded last. */
-  preferred = 0;
-  private readonly gateways: { url: URL; agent: http.Agent }[] = [];
   private clusterId: string;
 
   constructor(
-    private readonly options: TransportOptions,
+    private readonly options: ClientOptions,
     private readonly ttlMs: number,
+    private readonly log: Log,
   ) {
     this.clusterId = options.clusterId ?? "";
     this.requestTimeoutMs = options.requestTimeoutMs ?? 10_000;
-    if (!(this.requestTimeoutMs > 0)) {
-      throw new InvalidError(`requestTimeoutMs must be positive (is ${this.requestTimeoutMs})`);
-    }
-    if (!Array.isArray(options.endpoints) || options.endpoints.length === 0) {
-      throw new InvalidError("endpoints must be an array of at least one URL");
-    }
-    try {
-      if (options.caFile || options.certFile) tls.createSecureContext(readTLSFiles(options));
-    } catch (e) {
-      throw new InvalidError(`cannot load caFile, certFile or keyFile: ${e}`);
-    }
-    for (const endpoint of options.endpoints) {
-      const url = parseEndpoint(endpoint, options);
-      const agent = new (url.protocol === "https:" ? https : http).Agent({ keepAlive: true, maxFreeSockets: 8 });
-      if (url.protocol === "https:") {
-        const createConnection = (o: tls.ConnectionOptions) => tls.connect({ ...o, ...readTLSFiles(options) });
-        Object.assign(agent, { createConnection });
-      }
-      this.gateways.splice(Math.floor(Math.random() * (this.gateways.length + 1)), 0, { url, agent });
-    }
+    this.gateways = new Gateways(options, log);
   }
 
   /** Returns the earlier of `until` and the end of a request timeout that starts now. */
@@ -116,64 +73,93 @@ export class Transport {
     return Math.min(until, now() + this.requestTimeoutMs);
   }
 
-  /** Returns the response, and the time before its request was sent. `body` runs for each attempt, and may throw. */
+  /**
+   * Returns the first definite response, and the time before its request was sent. `body` runs for each attempt, and
+   * may throw.
+   */
   async call<M extends keyof Responses>(
     method: M,
     body: () => Fields,
-    { until = this.soon(), signal }: CallOptions = {},
+    { until = this.soon(), signals = [] }: CallOptions = {},
   ): Promise<[Responses[M], number]> {
     // A client that has never reached a gateway is probably misconfigured, and must not retry silently.
-    if (!this.connected) until = this.soon(until);
-    const attemptTimeoutMs = Math.min(Math.max(this.ttlMs / 2, 1000), 5500); // H12
-    let error = new UnavailableError(`${method} timed out`);
-    for (let index = this.preferred, backoff = 20; now() < until; index = (index + 1) % this.gateways.length) {
-      signal?.throwIfAborted();
-      const fields = body();
-      try {
-        const timeout = Math.min((fields.wait_ms ?? 0) + attemptTimeoutMs, until - now());
-        const result = await this.attempt(index, method, fields, timeout, signal);
-        this.preferred = index;
-        return result;
-      } catch (e) {
-        signal?.throwIfAborted();
-        if (!(e instanceof UnavailableError || (e instanceof QuotaError && e.retryAfterMs > 0))) throw e;
-        error = e;
-      }
-      const pause = error.retryAfterMs + (backoff * (1 + Math.random())) / 2;
-      if (now() + pause >= until) break;
-      await sleep(pause, signal);
+    const giveUp = this.soon(until);
+    const inFlight = new Map<Attempt, AbortController | undefined>();
+    const finished: { attempt: Attempt; response?: Responses[M]; failure?: unknown }[] = [];
+    let [count, due, backoff] = [0, 0, 20];
+    let latest: Attempt | undefined, error: MortiseError | undefined, timer: NodeJS.Timeout | undefined;
+    let wake = () => {};
+    const retry = (after: number) => {
+      due = now() + after + (backoff * (1 + Math.random())) / 2;
       backoff = Math.min(2 * backoff, this.ttlMs / 10, 1000);
+    };
+    const unsubscribe = onAbort(signals, () => wake());
+    try {
+      for (;;) {
+        for (const signal of signals) signal?.throwIfAborted();
+        for (const { attempt, response, failure } of finished.splice(0)) {
+          inFlight.delete(attempt);
+          if (response) {
+            if (count > 1) this.gateways.prefer(attempt.gateway);
+            return [response, attempt.sent];
+          }
+          if (!isTransient(failure)) throw failure;
+          error = failure;
+          // An earlier attempt may have failed only because the latest one superseded it.
+          if (attempt === latest) retry(error.retryAfterMs);
+        }
+        const [time, end] = [now(), this.connected ? until : giveUp];
+        if (end <= Math.max(inFlight.size ? 0 : due, time)) throw error ?? new UnavailableError(`${method} timed out`);
+        if (due <= time) {
+          const fields = body();
+          const gateway = this.gateways.choose(latest);
+          if (gateway instanceof UnavailableError) {
+            error = gateway;
+            retry(0);
+            continue;
+          }
+          const attempt = (latest = { gateway, sent: time });
+          const wait = fields.wait_ms ?? 0;
+          // A connection is expensive to replace. A poll ends when it is cancelled, and other attempts end soon.
+          const controller = fields.version || fields.tier === "fast" ? new AbortController() : undefined;
+          inFlight.set(attempt, controller);
+          this.send(attempt, method, fields, wait + attemptTimeoutMs, controller?.signal)
+            .then(
+              (response) => finished.push({ attempt, response }),
+              (failure) => finished.push({ attempt, failure }),
+            )
+            .then(() => wake());
+          const rounds = Math.min(Math.floor(count++ / this.gateways.count), 8);
+          due = time + wait + Math.min(this.ttlMs / 9, 1000) * 2 ** rounds; // H12
+        }
+        await new Promise<void>((resolve) => (timer = setTimeout((wake = resolve), Math.min(due, end) - time)));
+        clearTimeout(timer);
+      }
+    } finally {
+      unsubscribe();
+      for (const controller of inFlight.values()) controller?.abort();
     }
-    throw error;
   }
 
-  /** Like `call`, but sends one request, to the gateway whose index is given modulo their number. */
-  async attempt<M extends keyof Responses>(
-    index: number,
+  /** Sends one request. */
+  async send<M extends keyof Responses>(
+    { gateway }: Attempt,
     method: M,
     fields: Fields,
     timeoutMs: number,
     signal?: AbortSignal,
-  ): Promise<[Responses[M], number]> {
-    const { url, agent } = this.gateways[index % this.gateways.length];
-    const sent = now();
-    // AbortSignal.any would retain every attempt for as long as the caller's signal lives.
-    const attempt = new AbortController();
-    const abort = () => attempt.abort();
-    const timer = setTimeout(abort, timeoutMs);
-    signal?.addEventListener("abort", abort);
+  ): Promise<Responses[M]> {
+    const controller = new AbortController();
+    const timer = setTimeout(() => controller.abort(), timeoutMs);
+    const unsubscribe = onAbort([signal], () => controller.abort());
     let error: MortiseError | undefined, clusterId: string, decoded: unknown;
     try {
-      const headers = { "content-type": "application/json", ...(await this.authorization(attempt.signal)) };
+      const headers = { "content-type": "application/json", ...(await this.authorization(controller.signal)) };
       if (this.clusterId) Object.assign(headers, { [clusterHeader]: this.clusterId });
-      const get = method === "Describe";
-      const query = get ? `?${new URLSearchParams(fields as Record<string, string>)}` : "";
-      const target = new URL(`/v1/LockService/${method}${query}`, url);
-      const options = { method: get ? "GET" : "POST", headers, agent, signal: attempt.signal };
-      const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
-        const request = (url.protocol === "https:" ? https : http).request(target, options, resolve);
-        request.on("error", reject).end(get ? undefined : JSON.stringify(fields));
-      });
+      const get = method === "Describe" || method === "List";
+      const path = `/v1/LockService/${method}` + (get ? `?${new URLSearchParams(fields as {})}` : "");
+      const options = { method: get ? "GET" : "POST", path, headers, signal: controller.signal };
+      const response = await gateway.request(options, get ? undefined : JSON.stringify(fields));
       const content = await text(response);
       if (response.headers["content-type"] !== "application/json") {
         throw new Error(`status ${response.statusCode} is not from a gateway's HTTP port: ${content.slice(0, 100)}`);
@@ -183,21 +169,21 @@ export class Transport {
       if (response.statusCode !== 200) error = rejection(response.statusCode ?? 0, decoded as ErrorBody);
     } catch (e) {
       if (e instanceof DeniedError) throw e;
-      // The idle connections have probably failed too.
-      if (!signal?.aborted) for (const socket of Object.values(agent.freeSockets).flat()) socket?.destroy();
-      throw new UnavailableError(`${method} at ${url.origin}: ${attempt.signal.aborted ? "timed out" : e}`);
+      error = new UnavailableError(`${method} at ${gateway}: ${controller.signal.aborted ? "timed out" : e}`);
+      if (!signal?.aborted) this.log("debug", error.message);
+      throw error;
     } finally {
       clearTimeout(timer);
-      signal?.removeEventListener("abort", abort);
+      unsubscribe();
     }
     this.clusterId ||= clusterId;
     if (clusterId && clusterId === this.clusterId) this.connected = true;
-    else error ??= new UnavailableError(`${url.origin} does not serve cluster ${this.clusterId}`, "WRONG_CLUSTER");
+    else error ??= new UnavailableError(`${gateway} does not serve cluster ${this.clusterId}`, "WRONG_CLUSTER"); // H13
     if (error) throw error;
-    return [decoded as Responses[M], sent];
+    return decoded as Responses[M];
   }
 
-  private async authorization(signal: AbortSignal): Promise<http.OutgoingHttpHeaders> {
+  private async authorization(signal: AbortSignal): Promise<OutgoingHttpHeaders> {
     const { token } = this.options;
     if (!token) return {};
     try {
@@ -207,9 +193,5 @@ export class Transport {
     } catch (e) {
       throw new DeniedError(`cannot get the bearer token: ${e}`);
     }
-  }
-
-  close(): void {
-    for (const { agent } of this.gateways) agent.destroy();
   }
 }

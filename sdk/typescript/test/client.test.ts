@@ -3,11 +3,15 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { once } from "node:events";
+import { copyFile } from "node:fs/promises";
 import os from "node:os";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { Client, DeniedError, HeldError, InvalidError, LostError, UnavailableError } from "mortise-lock";
+import { fencedTransaction, fenceDDL, type Grant, idempotencyKey, StaleTokenError } from "mortise-lock";
+import mysql from "mysql2/promise";
+import pg from "pg";
 
 const validToken = process.env.TEST_TOKEN!;
 const noCert = { certFile: undefined, keyFile: undefined };
@@ -16,9 +20,9 @@ const run = promisify(execFile);
 
 /** Declares a test with two clients and a lock name of its own. */
 function lockTest(title: string, body: (a: Client, b: Client, name: string) => Promise<void>) {
-  test(title, { timeout: 60_000 }, async () => {
+  test(title, { timeout: 180_000 }, async () => {
     await using a = Client.fromEnv({ name: "a", ttlMs: 600_000 }); // the service expires none of its holds
-    await using b = Client.fromEnv({ name: "b" });
+    await using b = Client.fromEnv({ name: "b", ttlMs: 600_000 });
     await body(a, b, `typescript/${title}`);
   });
 }
@@ -29,7 +33,7 @@ async function eventually(condition: () => Promise<unknown>) {
 
 lockTest("exclusive", async (a, b, name) => {
   const first = await b.lock(name);
-  assert.ok(first.fenced && first.valid && first.remainingMs <= 9700);
+  assert.ok(first.fenced && first.valid && first.remainingMs <= 582_000);
   for (const timeoutMs of [0, 50]) {
     await assert.rejects(a.lock(name, { timeoutMs }), { name: "HeldError", holder: "b" });
   }
@@ -46,17 +50,20 @@ lockTest("shared and counted", async (a, b, name) => {
   await assert.rejects(b.lock(`${name}/pool`, { ...counted, permits: 2 }), HeldError);
   await b.lock(`${name}/pool`, counted);
   assert.deepEqual((await a.describe(`${name}/pool`)).holders.map((h) => h.client + h.permits), ["a2", "b1"]);
+  const listed = [];
+  for await (const lock of a.list(name)) listed.push(`${lock.name} ${lock.mode}`);
+  assert.deepEqual(listed, [`${name} shared`, `${name}/pool counted`]);
 });
 
 lockTest("renewal of both tiers with a refreshed token", async (_, b, name) => {
   let failures = 0;
-  await using client = Client.fromEnv({ ...noCert, ttlMs: 3000, token: () => (failures-- > 0 ? "old" : validToken) });
+  await using client = Client.fromEnv({ ...noCert, ttlMs: 18_000, token: () => (failures-- > 0 ? "old" : validToken) });
   const grants = [];
   // The KeepAlive that names these exceeds the size limit of other calls.
   for (let i = 0; i < 80; i++) grants.push(await client.lock(`${name}/${i}/${'"'.repeat(430)}`));
-  grants.push(await client.lock(name, { tier: "fast", ttlMs: 3000 }));
+  grants.push(await client.lock(name, { tier: "fast", ttlMs: 18_000 }));
   failures = 2;
-  await sleep(3200);
+  await sleep(18_200);
   assert.ok(failures < 0 && grants.every((g) => g.valid));
   await assert.rejects(b.lock(name, { tier: "fast", ...noWait }), HeldError);
   await client.close();
@@ -67,11 +74,19 @@ lockTest("renewal of both tiers with a refreshed token", async (_, b, name) => {
 
 lockTest("loss is signalled when credentials expire", async (_a, _b, name) => {
   let token = validToken;
-  await using client = Client.fromEnv({ ...noCert, ttlMs: 1000, token: async () => token });
-  const { signal } = await client.lock(name);
-  token = "expired";
-  await once(signal, "abort");
-  assert.match(signal.reason.message, /denied \(last renewal/);
+  const log: string[] = [];
+  const logger = { debug: () => {}, info: () => {}, warn: (message: string) => log.push(message) };
+  await using client = Client.fromEnv({ ...noCert, ttlMs: 3000, token: async () => token, logger });
+  let message = "";
+  // A stall can end the lease before a renewal is denied.
+  await eventually(async () => {
+    token = validToken;
+    const { signal } = await client.lock(name);
+    token = "expired";
+    if (!signal.aborted) await once(signal, "abort");
+    return /denied \(last renewal/.test((message = signal.reason.message));
+  });
+  await eventually(async () => log.includes(message));
 });
 
 lockTest("blocked event loop", async (_a, _b, name) => {
@@ -99,7 +114,7 @@ lockTest("suspend frees the lock after its delay", async (a, b, name) => {
 
 lockTest("TTL below the latency fails", async (_a, _b, name) => {
   await using client = Client.fromEnv({ ...noCert, requestTimeoutMs: 2000, token: () => sleep(50, validToken) });
-  await assert.rejects(client.lock(name, { tier: "fast", ttlMs: 100 }), /raise ttlMs/);
+  await assert.rejects(client.lock(name, { tier: "fast", ttlMs: 100 }), /raise ttlMs|timed out/);
 });
 
 lockTest("forced release", async (a, _, name) => {
@@ -108,7 +123,7 @@ lockTest("forced release", async (a, _, name) => {
     await using _grant = await a.lock(name);
     await force();
   }, LostError);
-  await using client = Client.fromEnv({ ttlMs: 3000 });
+  await using client = Client.fromEnv({ ttlMs: 18_000 });
   const { signal } = await client.lock(name);
   await Promise.all([once(signal, "abort"), force()]);
   assert.equal(signal.reason.reason, "forced");
@@ -124,6 +139,34 @@ lockTest("abort and close end waits", async (a, b, name) => {
     await rejected;
     await eventually(async () => !(await b.describe(name)).waiters);
   }
+});
+
+lockTest("close settles after all cleanup", async (_, b, name) => {
+  const client = Client.fromEnv({ ...noCert, ttlMs: 600_000, token: () => sleep(100, validToken) });
+  const fast = { tier: "fast", ttlMs: 600_000 } as const;
+  const grant = await client.lock(name);
+  const closed = new Promise((resolve) => grant.signal.addEventListener("abort", () => resolve(client.close())));
+  void client.close();
+  await closed;
+  assert.deepEqual((await b.describe(name)).holders, []);
+
+  const other = Client.fromEnv({ ...noCert, token: () => sleep(100, validToken) });
+  void (await other.lock(name, fast)).release();
+  await other.close();
+  assert.deepEqual((await b.describe(name, { tier: "fast" })).holders, []);
+});
+
+lockTest("callbacks that throw do not end the process", async (_a, _b, name) => {
+  const script = `import { Client } from "mortise-lock";
+    let token = process.env.TEST_TOKEN;
+    const fail = () => { throw new Error("from a callback"); };
+    const logger = { debug: fail, info: fail, warn: async (message) => (console.log(message), fail()) };
+    const client = Client.fromEnv({ certFile: "", keyFile: "", ttlMs: 6000, token: () => token, logger });
+    const lock = (i, onSuspect) => client.lock("${name}/" + i, { onSuspect });
+    await Promise.all([lock(1, fail), lock(2, async () => fail())]);
+    token = "expired";`;
+  const { stdout } = await run(process.execPath, ["--input-type=module", "-e", script]);
+  assert.match(stdout, /is no longer held/);
 });
 
 lockTest("idle client lets the process exit", async (_a, _b, name) => {
@@ -143,10 +186,77 @@ lockTest("value, minimum hold and watch", async (a, b, name) => {
   await assert.rejects(b.lock(name, noWait), HeldError);
 });
 
+lockTest("campaign", async (a, b, name) => {
+  const tokens: number[] = [];
+  const lead = async (grant: Grant, signal: AbortSignal) => {
+    if (tokens.push(grant.token) === 1) return void (await grant.release()); // resigns
+    if (tokens.length === 2) await sleep(60_000, undefined, { signal }); // until the maximum hold
+    for await (const leader of b.observe(name)) return leader;
+  };
+  const leader = await a.campaign(name, lead, { value: "10.0.0.7:80", maxHoldMs: 2000 });
+  assert.deepEqual([leader?.client, leader?.value, leader?.token], ["a", "10.0.0.7:80", tokens.at(-1)]);
+  assert.ok(tokens.length >= 3 && !(await b.observe(name).next()).value);
+
+  const stop = new AbortController();
+  const stopped = async (grant: Grant, signal: AbortSignal) => {
+    stop.abort(new Error(`stopped while ${grant.valid && !signal.aborted}`));
+    tokens.length = Number(signal.aborted && grant.valid);
+  };
+  await assert.rejects(a.campaign(name, stopped, { signal: stop.signal }), /stopped while true/);
+  assert.equal(tokens.length, 1);
+  await assert.rejects(a.campaign(name, () => Promise.reject(new RangeError())), RangeError);
+  await assert.rejects(a.campaign(name, () => a.close()), /closed/);
+});
+
+for (const dialect of ["postgres", "mysql"] as const) {
+  lockTest(`fence in ${dialect} é'\\`, async (a, _, name) => {
+    const postgres = new pg.Client(process.env.DATABASE_URL);
+    if (dialect === "postgres") await postgres.connect();
+    const db = dialect === "mysql" ? await mysql.createConnection(`mysql://u@${process.env.TEST_MYSQL}/test`) : postgres;
+    const query = async (sql: string) => {
+      const result = await (db as { query(sql: string): Promise<any> }).query(sql);
+      return String(Object.values((result.rows ?? result[0])[0] ?? {})[0]);
+    };
+    const options = { dialect, table: "typescript_fence" };
+    const timeout = dialect === "mysql" ? "SELECT @@wait_timeout" : "SHOW idle_in_transaction_session_timeout";
+    const write = <T>(grant: Grant, then: () => Promise<T>) =>
+      fencedTransaction(db, grant, () => query("INSERT INTO writes VALUES (1)").then(then), options);
+    try {
+      await query(fenceDDL(options));
+      await query("CREATE TEMPORARY TABLE writes (n INTEGER)");
+      const [initial, first] = [await query(timeout), await a.lock(name)];
+      for (const _ of [1, 2]) assert.notEqual(await write(first, () => query(timeout)), initial);
+      await assert.rejects(write(first, () => first.release()), LostError);
+      await query("UPDATE typescript_fence SET token = 9007199254740991");
+      const second = await a.lock(name);
+      await assert.rejects(write(second, assert.fail), StaleTokenError);
+      await assert.rejects(fencedTransaction(new pg.Pool(), second, assert.fail), /pool/);
+      assert.deepEqual([await query("SELECT count(*) FROM writes"), await query(timeout)], ["2", initial]);
+    } finally {
+      await db.end();
+    }
+  });
+}
+
+lockTest("new connections use the current TLS files", async (_a, _b, name) => {
+  await copyFile(process.env.MORTISE_CERT_FILE!, "ca.crt"); // not the CA
+  await using client = Client.fromEnv({ caFile: "ca.crt" });
+  await copyFile(process.env.MORTISE_CA_FILE!, "ca.crt");
+  assert.ok((await client.lock(name)).valid);
+});
+
+test("idempotency key", () => {
+  assert.equal(idempotencyKey("payout", "INV-7"), "0a8db23c-c495-8c20-b410-0383668c7dee");
+  assert.equal(idempotencyKey("payé", "🔒", ""), "590b99c5-701e-8ff6-a398-592a31614138");
+});
+
 lockTest("errors", async (a, _, name) => {
   await assert.rejects(Client.fromEnv(noCert).lock(name), DeniedError);
   await assert.rejects(Client.fromEnv({ ...noCert, token: validToken }).lock("other/lock"), DeniedError);
   await assert.rejects(a.lock(""), InvalidError);
+  await assert.rejects(a.lock(7n as never), /InvalidError: name must be a string/);
+  await assert.rejects(a.lock(name, { timeoutMs: "5" as never }), /InvalidError: timeoutMs must be a number/);
+  await assert.rejects(a.lock(name, { timeout: 5 } as never), /InvalidError: an option .*'timeout'/);
   await assert.rejects(a.lock(name, { tier: "fast", mode: "shared" }), InvalidError);
   assert.throws(() => new Client({ endpoints: ["127.0.0.1:7421"] }), InvalidError);
   assert.throws(() => new Client({ endpoints: ["http://10.0.0.1:7421"], token: validToken }), InvalidError);

@@ -3,7 +3,7 @@
 import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, type Grant, LostError, type Mode } from "mortise-lock";
+import { Client, type Grant, HeldError, LostError, type Mode, UnavailableError } from "mortise-lock";
 
 interface Command {
   id: number;
@@ -12,6 +12,8 @@ interface Command {
   mode: Mode;
   limit?: number;
   timeout_ms: number;
+  try: boolean;
+  max_hold_ms?: number;
   signal: boolean;
 }
 
@@ -21,17 +23,25 @@ async function hold(client: Client, command: Command, stop: AbortSignal) {
   const emit = (event: string, fields = {}) => {
     console.log(JSON.stringify({ id: command.id, event, at_us: now(), ...fields }));
   };
-  const signal = AbortSignal.timeout(command.timeout_ms);
+  const acquiring = new AbortController();
+  const timer = setTimeout(() => acquiring.abort(), command.timeout_ms);
+  stop.addEventListener("abort", () => acquiring.abort());
   let grant: Grant;
   try {
-    grant = await client.lock(command.name, { mode: command.mode, limit: command.limit, signal });
+    grant = await client.lock(command.name, {
+      ...{ mode: command.mode, limit: command.limit, maxHoldMs: command.max_hold_ms, signal: acquiring.signal },
+      ...{ timeoutMs: command.try ? 0 : undefined, onSuspect: () => emit("suspect") },
+    });
   } catch (e) {
-    return emit("abandoned", { error: e === signal.reason ? "" : String(e) });
+    const expected = e === acquiring.signal.reason || e instanceof HeldError || e instanceof UnavailableError;
+    return emit("abandoned", { error: expected ? "" : String(e) });
+  } finally {
+    clearTimeout(timer);
   }
   let heldUntil = now();
   emit("granted", { at_us: heldUntil, token: grant.token });
   if (command.signal) {
-    await Promise.race([once(grant.signal, "abort"), once(stop, "abort")]);
+    if (!stop.aborted) await Promise.race([once(grant.signal, "abort"), once(stop, "abort")]);
     heldUntil = now();
   } else {
     for (let checked = now(); grant.valid; checked = now()) {
@@ -48,8 +58,9 @@ async function hold(client: Client, command: Command, stop: AbortSignal) {
   }
 }
 
-const [name, ttlMs, ...addresses] = process.argv.slice(2);
-await using client = new Client({ name, ttlMs: Number(ttlMs), endpoints: addresses.map((a) => `http://${a}`) });
+const [name, ttlMs] = process.argv.slice(2);
+await using client = Client.fromEnv({ name, ttlMs: Number(ttlMs) });
+console.log(JSON.stringify({ event: "started" }));
 const stops = new Map<number, AbortController>();
 for await (const line of createInterface({ input: process.stdin })) {
   const command: Command = JSON.parse(line);

@@ -32,6 +32,7 @@ type Slab[T any] struct {
 	version []uint64 // per page, the COW version at which it was allocated
 	next    uint32   // lowest handle never allocated
 	free    []uint32
+	zeros   []T // stands in for trimmed pages
 }
 
 // COW tracks which pages are shared with open snapshots.
@@ -92,6 +93,9 @@ func (s *Slab[T]) At(h uint32) *T {
 func (s *Slab[T]) Mut(c *COW, h uint32) *T {
 	k, i := locate(h)
 	if version := s.version[k]; version <= c.shared && c.isShared(version) {
+		if version == 0 {
+			s.records += pageSize // see Trim
+		}
 		s.pages[k], s.version[k] = slices.Clone(s.pages[k]), c.now
 	}
 	return &s.pages[k][i]

@@ -8,9 +8,9 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	"github.com/mortise-lock/mortise/placement"
+	"github.com/mortise-lock/mortise/placement/relay/paths"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/proto/relay/paths"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -69,11 +69,13 @@ type Dispatcher struct {
 	impaired   map[uint64]paths.Path // the nodes that are relayed or silent
 
 	inFlight map[uint64]*Request // by attempt ID
-	waiting  int                 // requests in inFlight that have Waiting set
 	lastID   uint64
 	lastSeq  uint64
 
-	fastInFlight int // fast operations in inFlight
+	busy           int  // requests in inFlight that are neither fast nor Waiting
+	load, fastLoad load // those requests and renewals; fast operations
+
+	renewalDelay recentMean // latency beyond network time
 
 	rerouteTimer timer.Timer
 	locates      []*Locate
@@ -83,7 +85,7 @@ type Dispatcher struct {
 func New(timers *timer.Queue, random func() uint64, region string) *Dispatcher {
 	d := &Dispatcher{timers: timers, random: random, region: region,
 		shards: map[shard.ID]*Shard{}, nodes: map[uint64]*Node{}, inFlight: map[uint64]*Request{},
-		impaired: map[uint64]paths.Path{}}
+		impaired: map[uint64]paths.Path{}, load: load{}, fastLoad: load{}}
 	d.rerouteTimer.Fire = d.reroute
 	return d
 }

@@ -17,7 +17,8 @@ const RetryAfterMS = 250
 // rejection of a retry says nothing about earlier attempts.
 func IsNotAdmitted(f *lockv1.Failure) bool {
 	r := reason.Of(f)
-	return r == reason.Overloaded || r == reason.ShardOverloaded || r == reason.DiskFull || r == reason.QuotaExceeded
+	return r == reason.Overloaded || r == reason.ShardOverloaded || r == reason.DiskFull || r == reason.MemoryLow ||
+		r == reason.QuotaExceeded
 }
 
 // NoMap returns the failure for a request that cannot be routed because the gateway has no placement map.

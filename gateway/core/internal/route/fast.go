@@ -19,22 +19,15 @@ const (
 	maxFastParked = 256
 )
 
-// fastLoad is the fast tier's traffic to one node. It is not an input of the congestion detector.
-type fastLoad struct {
+// fastTraffic is the fast tier's traffic to one node. It is not an input of the congestion detector.
+type fastTraffic struct {
 	inFlight int
 	latency  Time // of the latest response
 }
 
-// countFast adds delta to the counts of fast operations in flight, if r is one.
-func (n *Node) countFast(r *Request, delta int) {
-	if r.Msg.GetFast() != nil {
-		n.fast.inFlight += delta
-		n.d.fastInFlight += delta
-	}
-}
-
-// ShedFast returns the rejection of a new fast acquire, or nil. Any congestion of strict traffic suffices for it.
-func (d *Dispatcher) ShedFast(name string) *lockv1.Failure {
+// ShedFast returns the rejection of an account's new fast acquire, or nil. Any congestion of strict traffic suffices
+// for it, if the account has much in flight in either tier.
+func (d *Dispatcher) ShedFast(account, name string) *lockv1.Failure {
 	if !d.HasMap() {
 		return nil
 	}
@@ -47,7 +40,7 @@ func (d *Dispatcher) ShedFast(name string) *lockv1.Failure {
 	case n == nil && s.requests.len >= maxFastParked:
 		return s.failure(codes.Unavailable, reason.NoLeader, RetryAfterMS,
 			fmt.Sprintf("shard %d has no reachable leader; retry later", id))
-	case n == nil:
+	case n == nil, !d.fastLoad.heavy(account) && !d.load.heavy(account):
 	case s.Congested(), n.fast.inFlight >= maxFastInFlight,
 		n.fast.inFlight >= MinInFlight && n.fast.latency > fastTargetLatency+2*n.minRTT:
 		return s.failure(codes.ResourceExhausted, reason.Overloaded, RetryAfterMS,

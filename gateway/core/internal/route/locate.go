@@ -12,6 +12,7 @@ import (
 // the leader of every shard has responded: a missing response never counts as "not registered".
 type Locate struct {
 	d       *Dispatcher
+	account string
 	session shard.SessionID
 	onFound func(*nodev1.Located)
 	onDone  func()
@@ -33,8 +34,8 @@ type locateQuery struct {
 
 // Locate starts a search. It calls onFound at least once for each registration, and finally onDone. Neither
 // callback runs before Locate returns.
-func (d *Dispatcher) Locate(id shard.SessionID, onFound func(*nodev1.Located), onDone func()) *Locate {
-	l := &Locate{d: d, session: id, onFound: onFound, onDone: onDone}
+func (d *Dispatcher) Locate(account string, id shard.SessionID, onFound func(*nodev1.Located), onDone func()) *Locate {
+	l := &Locate{d: d, account: account, session: id, onFound: onFound, onDone: onDone}
 	l.timer.Fire = l.runRound
 	d.locates = append(d.locates, l)
 	d.timers.After(&l.timer, 0)
@@ -91,7 +92,7 @@ func (l *Locate) runRound() {
 		if n.up && l.shouldQuery(n.ID) && l.queryIndex(n) < 0 {
 			q := &locateQuery{locate: l, to: n}
 			q.Owner, q.Msg.Op = q, &nodev1.Request_Locate{Locate: &nodev1.Locate{SessionId: l.session[:]}}
-			l.queries = append(l.queries, q)
+			q.Msg.Account, l.queries = l.account, append(l.queries, q)
 			n.send(&q.Request)
 		}
 	}

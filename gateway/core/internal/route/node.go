@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	"github.com/mortise-lock/mortise/placement/relay/paths"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
-	"github.com/mortise-lock/mortise/proto/relay/paths"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -42,8 +42,11 @@ type Node struct {
 	healthTimer    timer.Timer
 	congestion     congestion
 	renewedThrough Time
-	recoversAt     Time // see ObserveLatency
-	fast           fastLoad
+	recoversAt     Time // see ObserveRenewal
+	fast           fastTraffic
+	windows        load                // the commands that count against Window
+	backlogs       map[string]*backlog // by account
+	abandoned      map[uint64]slot     // by attempt ID
 }
 
 // connectedNode returns the node if its stream is open, or nil.
@@ -59,7 +62,7 @@ func (d *Dispatcher) NodeUp(id uint64) {
 	d.NodeDown(id) // requests on a previous stream get no response
 	n, now := d.nodes[id], d.timers.Now
 	if n == nil {
-		n = &Node{ID: id, d: d}
+		n = &Node{ID: id, d: d, windows: load{}, backlogs: map[string]*backlog{}, abandoned: map[uint64]slot{}}
 		n.healthTimer.Fire = n.checkHealth
 		i, _ := slices.BinarySearchFunc(d.Nodes, id, func(n *Node, id uint64) int { return cmp.Compare(n.ID, id) })
 		d.nodes[id], d.Nodes = n, slices.Insert(d.Nodes, i, n)
@@ -97,6 +100,7 @@ func (d *Dispatcher) NodeDown(id uint64) {
 			}
 		}
 	}
+	n.expireAbandoned()
 	for _, l := range d.locates {
 		l.abandonQuery(n)
 	}
@@ -152,6 +156,7 @@ func (n *Node) checkHealth() {
 		d.NodeDown(n.ID)
 		return
 	}
+	n.expireAbandoned()
 	if now-n.lastPing >= PingInterval {
 		n.Frame()
 		n.lastPing = now
@@ -179,29 +184,28 @@ func (n *Node) send(r *Request) {
 		return
 	}
 	d.lastID++
-	r.id, r.node, r.sentAt, r.Waiting, r.delayed = d.lastID, n, d.timers.Now, false, false
-	d.inFlight[r.id] = r
-	if r.Msg.GetDescribe().GetWaitMs() > 0 {
-		r.Waiting = true
-		d.waiting++
+	r.id, r.node, r.sentAt, r.delayed = d.lastID, n, d.timers.Now, false
+	d.inFlight[r.id], r.Waiting = r, r.Msg.GetDescribe().GetWaitMs() > 0
+	n.count(r, 1)
+	msg := &nodev1.Request{
+		Id: r.id, MapGeneration: d.generation, Op: r.Msg.Op, OverQuota: r.Msg.OverQuota, Account: r.Msg.Account,
 	}
-	n.countFast(r, 1)
-	msg := &nodev1.Request{Id: r.id, MapGeneration: d.generation, Op: r.Msg.Op, OverQuota: r.Msg.OverQuota}
 	if s != nil {
 		msg.Shard, r.term = uint32(s.ID), s.Term
 		msg.Shedding, s.shedding = s.shedding, false
 	}
-	f := n.Frame()
-	f.Requests = append(f.Requests, msg)
+	n.transmit(r, msg)
 }
 
 // HandleResponse retries the request that resp belongs to, or passes resp to the request's owner.
 func (n *Node) HandleResponse(resp *nodev1.Response) {
 	d, r := n.d, n.d.inFlight[resp.Id]
 	if r == nil || r.node != n { // the request was resent or stopped
+		n.freeAbandoned(resp.Id)
 		d.ApplyHint(resp.Leader)
 		return
 	}
+	n.leaveWindow(r)
 	s, f := r.Shard, resp.Failure
 	if s == nil { // Locate queries address a node, and retry by themselves
 		r.Stop()
@@ -213,6 +217,8 @@ func (n *Node) HandleResponse(resp *nodev1.Response) {
 		n.observe(r, resp, d.timers.Now)
 	} else if r.Msg.GetFast() != nil {
 		n.fast.latency = d.timers.Now - r.sentAt
+	} else if r.Msg.GetProbe().GetRenew() {
+		n.ObserveRenewal(d.timers.Now-r.sentAt, d.Busy())
 	}
 	switch {
 	case f != nil && r.shouldRetry(f):
@@ -227,9 +233,7 @@ func (n *Node) HandleResponse(resp *nodev1.Response) {
 	}
 	s.backoff, s.hops, r.Frozen = 0, 0, false
 	if resp.GetAcquire().GetWaiting() != nil {
-		if !r.Waiting {
-			d.waiting++
-		}
+		n.count(r, -1)
 		r.Waiting = true
 	} else if !resp.GetInventory().GetMore() {
 		r.Stop()

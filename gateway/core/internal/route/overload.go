@@ -16,6 +16,9 @@ const (
 	// MinInFlight is the number of requests in flight below which a gateway sheds no acquires. With so few
 	// requests, the gateway's own traffic cannot be the cause of high latency.
 	MinInFlight = 256
+	// slowRenewal is the latency, beyond network time, above which a renewal indicates congestion. Unlike a command, a
+	// renewal also waits for the next ReadIndex round.
+	slowRenewal = 300*time.Millisecond + 2*TargetLatency
 	// maxRecovery bounds the time for which one slow renewal makes a node count as congested.
 	maxRecovery = 3 * time.Second
 )
@@ -50,13 +53,51 @@ func (n *Node) observe(r *Request, resp *nodev1.Response, now Time) {
 	}
 }
 
-// ObserveLatency records the latency of a renewal. If it exceeds the network time by more than target, the node counts
-// as congested for as long again, up to maxRecovery, whatever the latency of commands. That leaves it the capacity to
+// ObserveRenewal records the latency of a renewal. If it is slow and the gateway is loaded, the node counts as
+// congested for as long again, up to maxRecovery, whatever the latency of commands. That leaves it the capacity to
 // clear the backlog of a stall.
-func (n *Node) ObserveLatency(latency, target time.Duration) {
-	if latency > target+2*n.minRTT {
-		n.recoversAt = max(n.recoversAt, n.d.timers.Now+min(latency, maxRecovery))
+func (n *Node) ObserveRenewal(latency time.Duration, loaded bool) {
+	now := n.d.timers.Now
+	n.d.renewalDelay.add(now, latency-2*n.minRTT)
+	if loaded && latency > slowRenewal+2*n.minRTT {
+		n.recoversAt = max(n.recoversAt, now+min(latency, maxRecovery))
 	}
+}
+
+// minSamples keeps a few outliers from determining a recentMean. Missing samples count as zero.
+const minSamples = 64
+
+// recentMean is the mean of the samples of this and the previous period.
+type recentMean struct {
+	period Time // index of the latest, in units of maxRecovery
+	sums   [2]time.Duration
+	counts [2]int
+}
+
+func (m *recentMean) advance(now Time) {
+	for i := range min(now/maxRecovery-m.period, 2) {
+		slot := (m.period + 1 + i) % 2
+		m.sums[slot], m.counts[slot] = 0, 0
+	}
+	m.period = now / maxRecovery
+}
+
+func (m *recentMean) add(now Time, sample time.Duration) {
+	m.advance(now)
+	m.sums[m.period%2] += sample
+	m.counts[m.period%2]++
+}
+
+func (m *recentMean) get(now Time) time.Duration {
+	m.advance(now)
+	return (m.sums[0] + m.sums[1]) / time.Duration(max(m.counts[0]+m.counts[1], minSamples))
+}
+
+// RenewalsSlow reports whether the nodes lack the reserve for more sessions, judging by the mean latency of the last
+// few seconds' renewals. A busy gateway tolerates more, because shedding its acquires would free capacity.
+func (d *Dispatcher) RenewalsSlow() bool {
+	delay := d.renewalDelay.get(d.timers.Now)
+	return delay > slowRenewal || delay > 2*TargetLatency && !d.Busy()
 }
 
 // Congested reports whether there is a standing queue on the path to the shard's leader, or its renewals were slow.
@@ -66,12 +107,13 @@ func (s *Shard) Congested() bool {
 }
 
 // Busy reports whether this gateway has enough requests in flight to cause queueing.
-func (d *Dispatcher) Busy() bool { return len(d.inFlight)-d.waiting-d.fastInFlight >= MinInFlight }
+func (d *Dispatcher) Busy() bool { return d.busy >= MinInFlight }
 
-// Shed returns the rejection of a new acquire if the leader of the name's shard is overloaded, or nil. Call it only if
-// the gateway has enough requests or heartbeats in flight to cause queueing; see MinInFlight.
-func (d *Dispatcher) Shed(name string) *lockv1.Failure {
-	if !d.HasMap() {
+// Shed returns the rejection of a new acquire if the leader of the name's shard is overloaded and the account is among
+// the causes, or nil. Call it only if the gateway has enough requests or renewals in flight to cause queueing; see
+// MinInFlight.
+func (d *Dispatcher) Shed(account, name string) *lockv1.Failure {
+	if !d.HasMap() || !d.load.heavy(account) {
 		return nil
 	}
 	id, _ := d.router.Route(name)

@@ -1,6 +1,6 @@
 package route
 
-import "github.com/mortise-lock/mortise/proto/relay/paths"
+import "github.com/mortise-lock/mortise/placement/relay/paths"
 
 // SetPath records how a node is reached.
 func (d *Dispatcher) SetPath(node uint64, p paths.Path) {

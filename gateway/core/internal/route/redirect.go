@@ -84,6 +84,18 @@ func (d *Dispatcher) rerouteLater(r *Request) {
 	}
 }
 
+// onNotOwner reroutes r, to the destination of the shard's migration if it has one. A long migration evicts its first
+// redirects, and the map records its progress only while the meta shard is available.
+func (s *Shard) onNotOwner(r *Request) {
+	i := slices.IndexFunc(s.d.Shards, func(o *Shard) bool { return o.MigrationSource == s })
+	if owner, _ := s.d.Owner(r.Name); !r.byName || owner != s.ID || i < 0 {
+		s.d.rerouteLater(r)
+		return
+	}
+	s.d.Out.WantMap = true
+	s.onMoved(r, s.d.Shards[i].ID)
+}
+
 // onMoved redirects r to the shard to which its name has migrated.
 func (s *Shard) onMoved(r *Request, to shard.ID) {
 	r.Ambiguous = r.Ambiguous || r.Waiting // a queued acquire has migrated with its lock
@@ -152,7 +164,7 @@ func (s *Shard) retryDelayed() {
 			continue // stopped, or already resent to a new leader
 		}
 		r.delayed = false
-		if s.Ready() {
+		if s.readyFor(r) {
 			s.Leader().send(r)
 		}
 	}

@@ -38,7 +38,7 @@ type Command interface {
 // Request is a request to a shard. It is outstanding from Shard.Start until its final response or Stop, and may then
 // be started again.
 type Request struct {
-	// Msg holds the operation in Msg.Op and Msg.OverQuota. The other fields of the message are set per attempt.
+	// Msg holds the operation in Msg.Op, Msg.OverQuota and Msg.Account. Its other fields are set per attempt.
 	Msg   nodev1.Request
 	Owner Owner
 	// Group, if not nil, lists the request while it is outstanding.
@@ -63,12 +63,14 @@ type Request struct {
 	frozenDest shard.ID // destination of the migration, or 0 if the shard did not name it
 	delayed    bool     // in its shard's frozenQueue
 	byName     bool     // routed by Resolve, and therefore follows MOVED
+	backoff    Time     // upper bound of the next delay after a rejection for lack of room
 
 	// The latest attempt.
-	id     uint64
-	node   *Node  // nil unless in flight
-	term   uint64 // the shard's cached term at sentAt
-	sentAt Time
+	id       uint64
+	node     *Node  // nil unless in flight
+	term     uint64 // the shard's cached term at sentAt
+	sentAt   Time
+	inWindow bool // it counts against Window
 
 	prev, next *Request // in Shard.requests
 	groupIndex int
@@ -112,10 +114,8 @@ func (r *Request) park() {
 	if !r.InFlight() {
 		return
 	}
-	if r.Waiting {
-		r.node.d.waiting--
-	}
-	r.node.countFast(r, -1)
+	r.node.count(r, -1)
+	r.node.abandon(r)
 	delete(r.node.d.inFlight, r.id)
 	r.node = nil
 }
@@ -129,7 +129,7 @@ func (r *Request) Resend() {
 // RefreshWait resends a queued acquire so that the leader reports its state again. It does nothing while an attempt
 // awaits its first response, which bounds the traffic that a client's duplicates can cause.
 func (r *Request) RefreshWait() {
-	if r.InFlight() && r.Waiting && r.Shard.Ready() {
+	if r.InFlight() && r.Waiting && r.Shard.readyFor(r) {
 		r.Ambiguous = true
 		r.Shard.Leader().send(r)
 	}
@@ -159,8 +159,9 @@ func (d *Dispatcher) Requeue(msg *nodev1.Request) {
 	if q, ok := r.Owner.(*locateQuery); ok {
 		q.locate.abandonQuery(q.to)
 	} else {
+		r.node.leaveWindow(r)
 		r.park()
-		r.Shard.backOff(0)
+		r.Shard.backOffAccount(r, 0)
 	}
 }
 

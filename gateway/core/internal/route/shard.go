@@ -44,10 +44,12 @@ type Shard struct {
 	hops         int         // leader hints followed since the last success or backoff
 	nextVoter    int         // round-robin position of leader discovery
 	discovery    *Request    // last used for leader discovery; may have completed
+
+	suspended map[string]bool // the accounts that are backing off
 }
 
 func newShard(d *Dispatcher, id shard.ID) *Shard {
-	s := &Shard{ID: id, d: d, frozen: frozenQueue{blocked: map[orderKey]bool{}}}
+	s := &Shard{ID: id, d: d, frozen: frozenQueue{blocked: map[orderKey]bool{}}, suspended: map[string]bool{}}
 	s.frozen.timer.Fire = s.retryDelayed
 	s.backoffTimer.Fire = func() {
 		s.hops = 0
@@ -111,9 +113,9 @@ func (s *Shard) Start(r *Request) {
 	}
 	if s.frozen.blocks(r) {
 		s.delay(r)
-	} else if s.Ready() {
+	} else if s.readyFor(r) {
 		s.Leader().send(r)
-	} else {
+	} else if !s.Ready() {
 		s.dispatch()
 	}
 }
@@ -131,7 +133,9 @@ func (s *Shard) dispatch() {
 		return
 	}
 	for r, next := s.requests.first, (*Request)(nil); r != nil; r = next {
-		next = r.next
+		if next = r.next; s.suspended[r.Msg.Account] {
+			continue
+		}
 		// A node responds to requests in flight even across a term change (G13). Queued acquires are the exception: a
 		// re-elected leader no longer knows where to report their grants.
 		if r.node != n || r.Waiting && r.term != s.Term {
@@ -166,13 +170,16 @@ func (s *Shard) discoverLeader() {
 // backOff suspends sending for an exponentially growing, jittered delay, unless a backoff is already running. It honors
 // a node's retryAfter up to one second.
 func (s *Shard) backOff(retryAfter time.Duration) {
-	if s.backoffTimer.Active() {
-		return
+	if !s.backoffTimer.Active() {
+		s.d.timers.After(&s.backoffTimer, s.d.nextDelay(&s.backoff, retryAfter))
 	}
-	limit := max(s.backoff, minBackoff)
-	s.backoff = min(2*limit, MaxBackoff)
-	delay := limit/2 + Time(s.d.random()%uint64(limit/2+1))
-	s.d.timers.After(&s.backoffTimer, max(delay, min(retryAfter, time.Second)))
+}
+
+// nextDelay returns a delay of up to *backoff, which it doubles.
+func (d *Dispatcher) nextDelay(backoff *Time, retryAfter time.Duration) Time {
+	limit := max(*backoff, minBackoff)
+	*backoff = min(2*limit, MaxBackoff)
+	return max(limit/2+Time(d.random()%uint64(limit/2+1)), min(retryAfter, time.Second))
 }
 
 // ApplyHint updates the leader cache from a hint, which may be nil. A higher term always wins (G5). Within a term, a
@@ -200,9 +207,14 @@ func (d *Dispatcher) ApplyHint(h *nodev1.LeaderHint) {
 // retry handles a retryable failure of r at node n.
 func (s *Shard) retry(n *Node, r *Request, resp *nodev1.Response) {
 	r.park()
+	retryAfter := time.Duration(resp.Failure.GetDetail().GetRetryAfterMs()) * time.Millisecond
 	switch reason.Of(resp.Failure) {
+	case reason.ShardOverloaded:
+		s.backOffAccount(r, retryAfter)
+		s.d.ApplyHint(resp.Leader)
+		return
 	case reason.NotOwner:
-		s.d.rerouteLater(r)
+		s.onNotOwner(r)
 		return
 	case reason.Moved:
 		s.onMoved(r, shard.ID(resp.MovedTo))
@@ -214,7 +226,7 @@ func (s *Shard) retry(n *Node, r *Request, resp *nodev1.Response) {
 		if s.LeaderID == n.ID {
 			s.setLeader(0)
 		}
-	case reason.ShardOverloaded, reason.Transferring:
+	case reason.Transferring:
 		// The request was not proposed.
 	default:
 		r.Ambiguous = true
@@ -226,6 +238,6 @@ func (s *Shard) retry(n *Node, r *Request, resp *nodev1.Response) {
 	if s.LeaderID != n.ID && s.hops <= MaxHops && s.Ready() {
 		s.dispatch()
 	} else {
-		s.backOff(time.Duration(resp.Failure.GetDetail().GetRetryAfterMs()) * time.Millisecond)
+		s.backOff(retryAfter)
 	}
 }

@@ -2,9 +2,9 @@
 package timer
 
 import (
-	"container/heap"
-	"slices"
 	"time"
+
+	"github.com/mortise-lock/mortise/proto/indexheap"
 )
 
 // Timer is a reusable one-shot timer. The zero value is stopped. An active Timer must not be copied.
@@ -14,11 +14,14 @@ type Timer struct {
 
 	at  time.Duration
 	seq uint64
-	pos int // heap index plus 1, or 0 if stopped
+	indexheap.Slot
 }
 
 // Active reports whether the timer is set and has not fired yet.
-func (t *Timer) Active() bool { return t.pos != 0 }
+func (t *Timer) Active() bool { return t.InHeap() }
+
+// Before implements indexheap.Item.
+func (t *Timer) Before(u *Timer) bool { return t.at < u.at || t.at == u.at && t.seq < u.seq }
 
 // Queue holds the active timers. Timers with equal deadlines fire in the order in which they were set. The zero value
 // is ready to use. A Queue is not safe for concurrent use.
@@ -26,16 +29,15 @@ type Queue struct {
 	// Now is the current monotonic time. The event loop advances it.
 	Now time.Duration
 
-	heap    timerHeap
+	heap    indexheap.Heap[*Timer]
 	lastSeq uint64
 }
 
 // Set schedules t for the given time, replacing its previous deadline.
 func (q *Queue) Set(t *Timer, at time.Duration) {
-	q.Stop(t)
 	q.lastSeq++
 	t.at, t.seq = at, q.lastSeq
-	heap.Push(&q.heap, t)
+	q.heap.Set(t)
 }
 
 // After schedules t for Now+d, replacing its previous deadline.
@@ -49,16 +51,14 @@ func (q *Queue) Within(t *Timer, d time.Duration) {
 }
 
 // Stop cancels t if it is active.
-func (q *Queue) Stop(t *Timer) {
-	if t.Active() {
-		heap.Remove(&q.heap, t.pos-1)
-	}
-}
+func (q *Queue) Stop(t *Timer) { q.heap.Remove(t) }
 
 // FireDue fires all timers that are due, including those that the callbacks set.
 func (q *Queue) FireDue() {
 	for len(q.heap) > 0 && q.heap[0].at <= q.Now {
-		heap.Pop(&q.heap).(*Timer).Fire()
+		t := q.heap[0]
+		q.Stop(t)
+		t.Fire()
 	}
 }
 
@@ -72,29 +72,3 @@ func (q *Queue) Next() (time.Duration, bool) {
 
 // Len returns the number of active timers.
 func (q *Queue) Len() int { return len(q.heap) }
-
-// timerHeap implements heap.Interface.
-type timerHeap []*Timer
-
-func (h timerHeap) Len() int { return len(h) }
-
-func (h timerHeap) Less(i, j int) bool {
-	return h[i].at < h[j].at || h[i].at == h[j].at && h[i].seq < h[j].seq
-}
-
-func (h timerHeap) Swap(i, j int) {
-	h[i], h[j] = h[j], h[i]
-	h[i].pos, h[j].pos = i+1, j+1
-}
-
-func (h *timerHeap) Push(x any) {
-	*h = append(*h, x.(*Timer))
-	x.(*Timer).pos = len(*h)
-}
-
-func (h *timerHeap) Pop() any {
-	last := len(*h) - 1
-	t := (*h)[last]
-	*h, t.pos = slices.Delete(*h, last, last+1), 0
-	return t
-}

@@ -1,14 +1,35 @@
-# docs/deployment.md describes the installation, and how to create the three secrets.
+# docs/operate/kubernetes.md describes the installation, and how to create the three secrets.
 
-# No image is published yet. Build ops/deploy/docker/Dockerfile, and push it to your registry.
+# No image is published yet. Build it with `make release` or ops/deploy/docker/Dockerfile, and push it to your registry.
 image:
   repository: mortise
-  tag: latest
+  tag: "0.1.0"
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
 # The number of nodes: 1, or at least 3. Decommission a node before you lower it.
 replicas: 3
+
+# A cluster with several regions has one release for each. The region cannot change later, and becomes part of FULLNAME.
+region: ""
+# The gossip addresses of the other regions, such as [mortise-us-peers.locks.svc.cluster.local:7423].
+join: []
+
+# Standalone gateways. If there are any, the client service leads to them instead of the nodes, and the clients'
+# connections take none of the nodes' memory. Run at least two.
+gateways:
+  replicas: 0
+  resources:
+    requests: {cpu: "1", memory: 2Gi}
+    limits: {memory: 2Gi}
+  # Settings that override those of `config`.
+  config: {}
+
+# One pod that uses up the disruption budget while a shard cannot lose another voter.
+guard:
+  resources:
+    requests: {cpu: 50m, memory: 256Mi}
+    limits: {memory: 256Mi}
 
 # The secret with the cluster key, under the key cluster.key. Default: FULLNAME-key.
 clusterKeySecret: ""
@@ -27,10 +48,18 @@ init:
   # When the job `mortise server init` runs: install, always or never. It changes nothing if the cluster exists. With
   # `always`, an upgrade after the loss of all volumes can create a new cluster.
   when: install
+  # The number of nodes in all regions. 0 selects `replicas`.
+  nodes: 0
+  # The longest TTL plus lock-delay of your clients. A new cluster that replaces an earlier one of this release grants
+  # no lock until that much time has passed since the old one stopped.
+  longestTTLSeconds: 660
+  # Wait even if the chart finds no sign of an earlier installation. It cannot in a new namespace, or under
+  # `helm template`, which Argo CD uses.
+  reinstall: false
   # Further arguments, such as [--shards, "16"].
   args: []
 
-# Server settings, as in docs/config.md. They override those of the chart, and a change restarts the pods.
+# Server settings, as in docs/reference/config.md. They override those of the chart, and a change restarts the pods.
 config:
   auth:
     superusers: [admin]
@@ -51,7 +80,8 @@ persistence:
   # Every grant waits for an fsync, so choose a class with low write latency. Empty selects the default class.
   storageClass: ""
 
-# There is no CPU limit, because throttling delays lease renewals.
+# There is no CPU limit, because throttling delays lease renewals. Nodes reject new locks near the memory limit;
+# docs/operate/sizing.md has a sizing table.
 resources:
   requests: {cpu: "1", memory: 2Gi}
   limits: {memory: 2Gi}
@@ -63,6 +93,8 @@ service:
 # Admit only the chart's pods to the internal ports. The client and metrics ports stay open.
 networkPolicy:
   enabled: true
+  # The servers of the other regions, as NetworkPolicyPeers, such as [{ipBlock: {cidr: 10.2.0.0/16}}].
+  peers: []
 
 # A PodMonitor for the Prometheus operator.
 podMonitor:

@@ -1,4 +1,4 @@
-// Command reference generates docs/config.md from the comments of config.Config.
+// Command reference generates docs/reference/config.md from the comments of config.Config.
 package main
 
 import (

@@ -1051,7 +1051,7 @@ func (x *ResumeOp) GetStreamGen() uint64 {
 	return 0
 }
 
-// RenewOp is a heartbeat. Once it is acknowledged, the client measures the lease from the time it sent the
+// RenewOp is a renewal. Once it is acknowledged, the client measures the lease from the time it sent the
 // op.
 type RenewOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1207,8 +1207,8 @@ type AcquireOp struct {
 	// Data that other clients see in Holder.value, such as a leader's address. At most 1,024 bytes.
 	Value string `protobuf:"bytes,12,opt,name=value,proto3" json:"value,omitempty"`
 	// For MODE_EXCLUSIVE only: the lock is not granted again until this long after the grant, even if the hold is
-	// released or expires earlier. At most 3,600,000. A cancel or a forced release ends the minimum hold, so a client
-	// must release, not cancel, a hold that its application has seen.
+	// released or expires earlier. At most 604,800,000 (7 days). A cancel or a forced release ends the minimum hold, so
+	// a client must release, not cancel, a hold that its application has seen.
 	MinHoldMs *uint64 `protobuf:"varint,13,opt,name=min_hold_ms,json=minHoldMs,proto3,oneof" json:"min_hold_ms,omitempty"`
 	// This seq was sent before, so it may already hold or wait. An overloaded
 	// gateway forwards it instead of rejecting it.
@@ -2187,7 +2187,10 @@ type RenewedEvent struct {
 	Unchanged bool `protobuf:"varint,3,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
 	// The RenewOp was discarded, because it may have waited in a paused gateway for more than a third of the TTL. The
 	// client should send another. This event does not count as the previous one for `unchanged`.
-	Stale         bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
+	Stale bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
+	// The time from the RenewOp's arrival at the gateway to this event, or the TTL if a later RenewOp has arrived. The rest
+	// of the latency is that of the client's link, which another gateway might avoid.
+	ElapsedMs     uint32 `protobuf:"varint,5,opt,name=elapsed_ms,json=elapsedMs,proto3" json:"elapsed_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2248,6 +2251,13 @@ func (x *RenewedEvent) GetStale() bool {
 		return x.Stale
 	}
 	return false
+}
+
+func (x *RenewedEvent) GetElapsedMs() uint32 {
+	if x != nil {
+		return x.ElapsedMs
+	}
+	return 0
 }
 
 // RenewAck confirms the renewal of one registration.
@@ -3874,8 +3884,8 @@ type KeepAliveResponse struct {
 	// With find_orphans: holds that the request did not name, about 64 per shard at most. They include those of acquires
 	// in progress. The client should cancel the others, or they are renewed for as long as the session lives.
 	Orphans []*Orphan `protobuf:"bytes,8,rep,name=orphans,proto3" json:"orphans,omitempty"`
-	// The session's home shard did not respond. Until it does, acquires fail and only named holds are renewed.
-	HomeUnavailable bool `protobuf:"varint,9,opt,name=home_unavailable,json=homeUnavailable,proto3" json:"home_unavailable,omitempty"`
+	// The session's root shard did not respond. Until it does, acquires fail and only named holds are renewed.
+	RootUnavailable bool `protobuf:"varint,9,opt,name=root_unavailable,json=rootUnavailable,proto3" json:"root_unavailable,omitempty"`
 	// If set, the token to use for this session from now on. The cluster key is being rotated, and the token in the
 	// request stops working when its key is removed.
 	SessionId     string `protobuf:"bytes,30,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
@@ -3969,9 +3979,9 @@ func (x *KeepAliveResponse) GetOrphans() []*Orphan {
 	return nil
 }
 
-func (x *KeepAliveResponse) GetHomeUnavailable() bool {
+func (x *KeepAliveResponse) GetRootUnavailable() bool {
 	if x != nil {
-		return x.HomeUnavailable
+		return x.RootUnavailable
 	}
 	return false
 }
@@ -4969,8 +4979,11 @@ func (x *Waiter) GetSession() string {
 type ListRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// List only the locks that have waiters.
-	WithWaiters bool   `protobuf:"varint,20,opt,name=with_waiters,json=withWaiters,proto3" json:"with_waiters,omitempty"`
-	Prefix      string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	WithWaiters bool `protobuf:"varint,20,opt,name=with_waiters,json=withWaiters,proto3" json:"with_waiters,omitempty"`
+	// List only the locks that the session with this SessionInfo.id holds or waits for. Each then has the session's own
+	// waits in its queue, and its own holds, if any, instead of the first holders.
+	Session string `protobuf:"bytes,80,opt,name=session,proto3" json:"session,omitempty"`
+	Prefix  string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// The previous response's next_page_token; empty for the first page.
 	PageToken string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	// 1 to 1,000; unset: 100.
@@ -5014,6 +5027,13 @@ func (x *ListRequest) GetWithWaiters() bool {
 		return x.WithWaiters
 	}
 	return false
+}
+
+func (x *ListRequest) GetSession() string {
+	if x != nil {
+		return x.Session
+	}
+	return ""
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -6029,12 +6049,14 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"%\n" +
 	"\fResumedEvent\x12\x15\n" +
-	"\x06ttl_ms\x18\x01 \x01(\x04R\x05ttlMs\"\x89\x01\n" +
+	"\x06ttl_ms\x18\x01 \x01(\x04R\x05ttlMs\"\xa8\x01\n" +
 	"\fRenewedEvent\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12-\n" +
 	"\x04acks\x18\x02 \x03(\v2\x19.mortise.lock.v1.RenewAckR\x04acks\x12\x1c\n" +
 	"\tunchanged\x18\x03 \x01(\bR\tunchanged\x12\x14\n" +
-	"\x05stale\x18\x04 \x01(\bR\x05stale\"\x9a\x02\n" +
+	"\x05stale\x18\x04 \x01(\bR\x05stale\x12\x1d\n" +
+	"\n" +
+	"elapsed_ms\x18\x05 \x01(\rR\telapsedMs\"\x9a\x02\n" +
 	"\bRenewAck\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
@@ -6157,7 +6179,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"hold_count\x18\x06 \x01(\x04R\tholdCount\x12\x1a\n" +
 	"\bchecksum\x18\a \x01(\x04R\bchecksum\x121\n" +
 	"\aorphans\x18\b \x03(\v2\x17.mortise.lock.v1.OrphanR\aorphans\x12)\n" +
-	"\x10home_unavailable\x18\t \x01(\bR\x0fhomeUnavailable\x12\x1d\n" +
+	"\x10root_unavailable\x18\t \x01(\bR\x0frootUnavailable\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x1e \x01(\tR\tsessionId\"Q\n" +
 	"\x06Orphan\x12\x12\n" +
@@ -6253,9 +6275,10 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\apermits\x18\x03 \x01(\rR\apermits\x12\x1d\n" +
 	"\n" +
 	"waiting_ms\x18\x04 \x01(\x04R\twaitingMs\x12\x18\n" +
-	"\asession\x18\x05 \x01(\tR\asession\"\x97\x01\n" +
+	"\asession\x18\x05 \x01(\tR\asession\"\xb1\x01\n" +
 	"\vListRequest\x12!\n" +
-	"\fwith_waiters\x18\x14 \x01(\bR\vwithWaiters\x12\x16\n" +
+	"\fwith_waiters\x18\x14 \x01(\bR\vwithWaiters\x12\x18\n" +
+	"\asession\x18P \x01(\tR\asession\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\x02 \x01(\tR\tpageToken\x12 \n" +

@@ -53,7 +53,7 @@ type LockServiceClient interface {
 	// session, RenewOp renews it and CloseOp ends it. A frame can contain many operations. An oversized or
 	// malformed frame ends the stream but not the session.
 	Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionResponse], error)
-	// OpenSession creates a unary session and registers it in its home shard, which is in the gateway's region.
+	// OpenSession creates a unary session and registers it in its root shard, which is in the gateway's region.
 	// The TTL starts immediately. Acquire and KeepAlive accept only unary sessions, and a stream cannot resume
 	// one.
 	OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error)
@@ -62,7 +62,7 @@ type LockServiceClient interface {
 	// CloseSession ends a session and releases its holds. It is idempotent. If a shard with holds is
 	// unreachable, it releases the other holds and fails with UNAVAILABLE; the call can be retried.
 	//
-	// After a session was closed or revoked, or expired in its home shard, calls that use it fail at every
+	// After a session was closed or revoked, or expired in its root shard, calls that use it fail at every
 	// gateway with FAILED_PRECONDITION and reason SESSION_ENDED. Each shard retains the cause for 15 minutes,
 	// for up to 65,536 sessions. A session that expires in another shard, because that shard was unreachable
 	// for a TTL, stays live but cannot acquire locks in that shard for 15 minutes.
@@ -299,7 +299,7 @@ type LockServiceServer interface {
 	// session, RenewOp renews it and CloseOp ends it. A frame can contain many operations. An oversized or
 	// malformed frame ends the stream but not the session.
 	Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error
-	// OpenSession creates a unary session and registers it in its home shard, which is in the gateway's region.
+	// OpenSession creates a unary session and registers it in its root shard, which is in the gateway's region.
 	// The TTL starts immediately. Acquire and KeepAlive accept only unary sessions, and a stream cannot resume
 	// one.
 	OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error)
@@ -308,7 +308,7 @@ type LockServiceServer interface {
 	// CloseSession ends a session and releases its holds. It is idempotent. If a shard with holds is
 	// unreachable, it releases the other holds and fails with UNAVAILABLE; the call can be retried.
 	//
-	// After a session was closed or revoked, or expired in its home shard, calls that use it fail at every
+	// After a session was closed or revoked, or expired in its root shard, calls that use it fail at every
 	// gateway with FAILED_PRECONDITION and reason SESSION_ENDED. Each shard retains the cause for 15 minutes,
 	// for up to 65,536 sessions. A session that expires in another shard, because that shard was unreachable
 	// for a TTL, stays live but cannot acquire locks in that shard for 15 minutes.

@@ -28,6 +28,7 @@ func (m *Request) CodeFields(c *wire.Coder) {
 	wire.Varint(c, 3, &m.MapGeneration)
 	wire.Bool(c, 5, &m.Shedding)
 	wire.Nested(c, 50, &m.OverQuota)
+	wire.String(c, 51, &m.Account)
 	switch c.Next() {
 	case 6:
 		m.Op = NewAcquireOp()

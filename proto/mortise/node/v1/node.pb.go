@@ -80,6 +80,167 @@ func (LinkOp) EnumDescriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{0}
 }
 
+type ReportGatewayRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Status    *v1.GatewayStatus      `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`
+	// The gateway's clock.
+	UnixMs int64 `protobuf:"varint,3,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
+	// Up to 64 locks. Gateways count them because no node sees the operations on an external backend.
+	FastNames     *FastNames `protobuf:"bytes,4,opt,name=fast_names,json=fastNames,proto3" json:"fast_names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportGatewayRequest) Reset() {
+	*x = ReportGatewayRequest{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportGatewayRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportGatewayRequest) ProtoMessage() {}
+
+func (x *ReportGatewayRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportGatewayRequest.ProtoReflect.Descriptor instead.
+func (*ReportGatewayRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *ReportGatewayRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *ReportGatewayRequest) GetStatus() *v1.GatewayStatus {
+	if x != nil {
+		return x.Status
+	}
+	return nil
+}
+
+func (x *ReportGatewayRequest) GetUnixMs() int64 {
+	if x != nil {
+		return x.UnixMs
+	}
+	return 0
+}
+
+func (x *ReportGatewayRequest) GetFastNames() *FastNames {
+	if x != nil {
+		return x.FastNames
+	}
+	return nil
+}
+
+// FastNames lists the locks with the most fast acquires in the last minute, at one or more gateways.
+type FastNames struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in LoadsResponse.fast_names.
+	Names []*v1.NameLoad `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
+	// No other lock had a higher rate.
+	MaxUnlistedRate float64 `protobuf:"fixed64,2,opt,name=max_unlisted_rate,json=maxUnlistedRate,proto3" json:"max_unlisted_rate,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *FastNames) Reset() {
+	*x = FastNames{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FastNames) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FastNames) ProtoMessage() {}
+
+func (x *FastNames) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FastNames.ProtoReflect.Descriptor instead.
+func (*FastNames) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *FastNames) GetNames() []*v1.NameLoad {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *FastNames) GetMaxUnlistedRate() float64 {
+	if x != nil {
+		return x.MaxUnlistedRate
+	}
+	return 0
+}
+
+type ReportGatewayResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportGatewayResponse) Reset() {
+	*x = ReportGatewayResponse{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportGatewayResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportGatewayResponse) ProtoMessage() {}
+
+func (x *ReportGatewayResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportGatewayResponse.ProtoReflect.Descriptor instead.
+func (*ReportGatewayResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{2}
+}
+
 type ExchangeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The largest node_time_ms received on this stream, initially 0. If it is more than 30 s old, the node
@@ -106,7 +267,7 @@ type ExchangeRequest struct {
 
 func (x *ExchangeRequest) Reset() {
 	*x = ExchangeRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[0]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -118,7 +279,7 @@ func (x *ExchangeRequest) String() string {
 func (*ExchangeRequest) ProtoMessage() {}
 
 func (x *ExchangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[0]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -131,7 +292,7 @@ func (x *ExchangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeRequest.ProtoReflect.Descriptor instead.
 func (*ExchangeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{0}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ExchangeRequest) GetEchoMs() uint64 {
@@ -214,7 +375,7 @@ type CallerSample struct {
 
 func (x *CallerSample) Reset() {
 	*x = CallerSample{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[1]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -226,7 +387,7 @@ func (x *CallerSample) String() string {
 func (*CallerSample) ProtoMessage() {}
 
 func (x *CallerSample) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[1]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -239,7 +400,7 @@ func (x *CallerSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerSample.ProtoReflect.Descriptor instead.
 func (*CallerSample) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{1}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CallerSample) GetPrefix() string {
@@ -290,7 +451,7 @@ type ExchangeResponse struct {
 
 func (x *ExchangeResponse) Reset() {
 	*x = ExchangeResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[2]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -302,7 +463,7 @@ func (x *ExchangeResponse) String() string {
 func (*ExchangeResponse) ProtoMessage() {}
 
 func (x *ExchangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[2]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -315,7 +476,7 @@ func (x *ExchangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeResponse.ProtoReflect.Descriptor instead.
 func (*ExchangeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{2}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ExchangeResponse) GetNodeTimeMs() uint64 {
@@ -380,7 +541,7 @@ type LeaderHint struct {
 
 func (x *LeaderHint) Reset() {
 	*x = LeaderHint{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[3]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -392,7 +553,7 @@ func (x *LeaderHint) String() string {
 func (*LeaderHint) ProtoMessage() {}
 
 func (x *LeaderHint) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[3]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -405,7 +566,7 @@ func (x *LeaderHint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderHint.ProtoReflect.Descriptor instead.
 func (*LeaderHint) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{3}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *LeaderHint) GetShard() uint32 {
@@ -441,7 +602,7 @@ type AcquireId struct {
 
 func (x *AcquireId) Reset() {
 	*x = AcquireId{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[4]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -453,7 +614,7 @@ func (x *AcquireId) String() string {
 func (*AcquireId) ProtoMessage() {}
 
 func (x *AcquireId) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[4]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -466,7 +627,7 @@ func (x *AcquireId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireId.ProtoReflect.Descriptor instead.
 func (*AcquireId) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{4}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AcquireId) GetSeq() uint64 {
@@ -496,6 +657,9 @@ type Request struct {
 	// Set if the acquire, cancel or release exceeds a quota of its client or prefix. The leader responds with this
 	// failure unless the request concerns an existing hold or wait.
 	OverQuota *v11.Failure `protobuf:"bytes,50,opt,name=over_quota,json=overQuota,proto3" json:"over_quota,omitempty"`
+	// The caller that shared resources are charged to: its identity or, without access control, its client name or else
+	// its address.
+	Account string `protobuf:"bytes,51,opt,name=account,proto3" json:"account,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
 	//	*Request_Register
@@ -521,7 +685,7 @@ type Request struct {
 
 func (x *Request) Reset() {
 	*x = Request{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[5]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -533,7 +697,7 @@ func (x *Request) String() string {
 func (*Request) ProtoMessage() {}
 
 func (x *Request) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[5]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -546,7 +710,7 @@ func (x *Request) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Request.ProtoReflect.Descriptor instead.
 func (*Request) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{5}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Request) GetId() uint64 {
@@ -582,6 +746,13 @@ func (x *Request) GetOverQuota() *v11.Failure {
 		return x.OverQuota
 	}
 	return nil
+}
+
+func (x *Request) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
 }
 
 func (x *Request) GetOp() isRequest_Op {
@@ -851,7 +1022,7 @@ type Fast struct {
 
 func (x *Fast) Reset() {
 	*x = Fast{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -863,7 +1034,7 @@ func (x *Fast) String() string {
 func (*Fast) ProtoMessage() {}
 
 func (x *Fast) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[6]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -876,7 +1047,7 @@ func (x *Fast) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fast.ProtoReflect.Descriptor instead.
 func (*Fast) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Fast) GetVerb() v11.FastVerb {
@@ -930,7 +1101,7 @@ type SessionHeader struct {
 
 func (x *SessionHeader) Reset() {
 	*x = SessionHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[7]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1113,7 @@ func (x *SessionHeader) String() string {
 func (*SessionHeader) ProtoMessage() {}
 
 func (x *SessionHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[7]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1126,7 @@ func (x *SessionHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionHeader.ProtoReflect.Descriptor instead.
 func (*SessionHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SessionHeader) GetRegistration() uint64 {
@@ -988,17 +1159,17 @@ type Register struct {
 	TtlMs     uint64 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	StreamGen uint64 `protobuf:"varint,4,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	// The session may already have holds or waits in the shard, which migrated there or need releasing. The
-	// request is then admitted even while new work is rejected with DISK_FULL.
+	// request is then admitted even while new work is rejected with DISK_FULL or MEMORY_LOW.
 	HasState bool `protobuf:"varint,5,opt,name=has_state,json=hasState,proto3" json:"has_state,omitempty"`
-	// Create the home registration of a unary session.
-	Home          bool `protobuf:"varint,10,opt,name=home,proto3" json:"home,omitempty"`
+	// Create the root registration of a unary session.
+	Root          bool `protobuf:"varint,10,opt,name=root,proto3" json:"root,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Register) Reset() {
 	*x = Register{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1010,7 +1181,7 @@ func (x *Register) String() string {
 func (*Register) ProtoMessage() {}
 
 func (x *Register) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[8]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1023,7 +1194,7 @@ func (x *Register) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Register.ProtoReflect.Descriptor instead.
 func (*Register) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Register) GetSessionId() []byte {
@@ -1061,9 +1232,9 @@ func (x *Register) GetHasState() bool {
 	return false
 }
 
-func (x *Register) GetHome() bool {
+func (x *Register) GetRoot() bool {
 	if x != nil {
-		return x.Home
+		return x.Root
 	}
 	return false
 }
@@ -1091,7 +1262,7 @@ type Acquire struct {
 
 func (x *Acquire) Reset() {
 	*x = Acquire{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1103,7 +1274,7 @@ func (x *Acquire) String() string {
 func (*Acquire) ProtoMessage() {}
 
 func (x *Acquire) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[9]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1116,7 +1287,7 @@ func (x *Acquire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acquire.ProtoReflect.Descriptor instead.
 func (*Acquire) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Acquire) GetHeader() *SessionHeader {
@@ -1208,7 +1379,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1220,7 +1391,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[10]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1233,7 +1404,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Cancel) GetHeader() *SessionHeader {
@@ -1272,7 +1443,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1284,7 +1455,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1297,7 +1468,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Release) GetHeader() *SessionHeader {
@@ -1346,7 +1517,7 @@ type CloseRegistration struct {
 	Actor   string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
 	Comment string `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
 	// Replaces `registration` and `stream_gen` if the number is unknown. One log command then finds or creates the
-	// registration and ends it. Fails like Register. `has_state` and `home` are ignored.
+	// registration and ends it. Fails like Register. `has_state` and `root` are ignored.
 	Register      *Register `protobuf:"bytes,6,opt,name=register,proto3" json:"register,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1354,7 +1525,7 @@ type CloseRegistration struct {
 
 func (x *CloseRegistration) Reset() {
 	*x = CloseRegistration{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1366,7 +1537,7 @@ func (x *CloseRegistration) String() string {
 func (*CloseRegistration) ProtoMessage() {}
 
 func (x *CloseRegistration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1379,7 +1550,7 @@ func (x *CloseRegistration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseRegistration.ProtoReflect.Descriptor instead.
 func (*CloseRegistration) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CloseRegistration) GetRegistration() uint64 {
@@ -1438,7 +1609,7 @@ type ForceRelease struct {
 
 func (x *ForceRelease) Reset() {
 	*x = ForceRelease{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1450,7 +1621,7 @@ func (x *ForceRelease) String() string {
 func (*ForceRelease) ProtoMessage() {}
 
 func (x *ForceRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1463,7 +1634,7 @@ func (x *ForceRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceRelease.ProtoReflect.Descriptor instead.
 func (*ForceRelease) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ForceRelease) GetName() string {
@@ -1505,7 +1676,7 @@ type SetLimit struct {
 
 func (x *SetLimit) Reset() {
 	*x = SetLimit{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1517,7 +1688,7 @@ func (x *SetLimit) String() string {
 func (*SetLimit) ProtoMessage() {}
 
 func (x *SetLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1530,7 +1701,7 @@ func (x *SetLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimit.ProtoReflect.Descriptor instead.
 func (*SetLimit) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SetLimit) GetName() string {
@@ -1560,7 +1731,7 @@ type Describe struct {
 
 func (x *Describe) Reset() {
 	*x = Describe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1572,7 +1743,7 @@ func (x *Describe) String() string {
 func (*Describe) ProtoMessage() {}
 
 func (x *Describe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1585,7 +1756,7 @@ func (x *Describe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Describe.ProtoReflect.Descriptor instead.
 func (*Describe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Describe) GetName() string {
@@ -1614,6 +1785,7 @@ type List struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in mortise.lock.v1.ListRequest.
 	WithWaiters bool   `protobuf:"varint,20,opt,name=with_waiters,json=withWaiters,proto3" json:"with_waiters,omitempty"`
+	Session     []byte `protobuf:"bytes,80,opt,name=session,proto3" json:"session,omitempty"`
 	Prefix      string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// Names greater than this only.
 	After         string `protobuf:"bytes,2,opt,name=after,proto3" json:"after,omitempty"`
@@ -1624,7 +1796,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1636,7 +1808,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1649,7 +1821,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *List) GetWithWaiters() bool {
@@ -1657,6 +1829,13 @@ func (x *List) GetWithWaiters() bool {
 		return x.WithWaiters
 	}
 	return false
+}
+
+func (x *List) GetSession() []byte {
+	if x != nil {
+		return x.Session
+	}
+	return nil
 }
 
 func (x *List) GetPrefix() string {
@@ -1694,7 +1873,7 @@ type Inventory struct {
 
 func (x *Inventory) Reset() {
 	*x = Inventory{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1706,7 +1885,7 @@ func (x *Inventory) String() string {
 func (*Inventory) ProtoMessage() {}
 
 func (x *Inventory) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1719,7 +1898,7 @@ func (x *Inventory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inventory.ProtoReflect.Descriptor instead.
 func (*Inventory) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Inventory) GetRegistration() uint64 {
@@ -1754,7 +1933,7 @@ type Locate struct {
 
 func (x *Locate) Reset() {
 	*x = Locate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1766,7 +1945,7 @@ func (x *Locate) String() string {
 func (*Locate) ProtoMessage() {}
 
 func (x *Locate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1779,7 +1958,7 @@ func (x *Locate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Locate.ProtoReflect.Descriptor instead.
 func (*Locate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Locate) GetSessionId() []byte {
@@ -1800,7 +1979,7 @@ type CheckToken struct {
 
 func (x *CheckToken) Reset() {
 	*x = CheckToken{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1812,7 +1991,7 @@ func (x *CheckToken) String() string {
 func (*CheckToken) ProtoMessage() {}
 
 func (x *CheckToken) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1825,7 +2004,7 @@ func (x *CheckToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckToken.ProtoReflect.Descriptor instead.
 func (*CheckToken) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CheckToken) GetName() string {
@@ -1854,7 +2033,7 @@ type ListRegistrations struct {
 
 func (x *ListRegistrations) Reset() {
 	*x = ListRegistrations{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1866,7 +2045,7 @@ func (x *ListRegistrations) String() string {
 func (*ListRegistrations) ProtoMessage() {}
 
 func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1879,7 +2058,7 @@ func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrations.ProtoReflect.Descriptor instead.
 func (*ListRegistrations) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListRegistrations) GetMax() uint32 {
@@ -1935,7 +2114,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1947,7 +2126,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1960,7 +2139,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Response) GetId() uint64 {
@@ -2237,7 +2416,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2249,7 +2428,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2262,7 +2441,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 type CloseResult struct {
@@ -2281,7 +2460,7 @@ type CloseResult struct {
 
 func (x *CloseResult) Reset() {
 	*x = CloseResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2293,7 +2472,7 @@ func (x *CloseResult) String() string {
 func (*CloseResult) ProtoMessage() {}
 
 func (x *CloseResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2306,7 +2485,7 @@ func (x *CloseResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseResult.ProtoReflect.Descriptor instead.
 func (*CloseResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CloseResult) GetHoldsReleased() uint64 {
@@ -2357,7 +2536,7 @@ type RegisterResult struct {
 
 func (x *RegisterResult) Reset() {
 	*x = RegisterResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2369,7 +2548,7 @@ func (x *RegisterResult) String() string {
 func (*RegisterResult) ProtoMessage() {}
 
 func (x *RegisterResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2382,7 +2561,7 @@ func (x *RegisterResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterResult.ProtoReflect.Descriptor instead.
 func (*RegisterResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RegisterResult) GetRegistration() uint64 {
@@ -2421,7 +2600,7 @@ type AcquireResult struct {
 
 func (x *AcquireResult) Reset() {
 	*x = AcquireResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2433,7 +2612,7 @@ func (x *AcquireResult) String() string {
 func (*AcquireResult) ProtoMessage() {}
 
 func (x *AcquireResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2446,7 +2625,7 @@ func (x *AcquireResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResult.ProtoReflect.Descriptor instead.
 func (*AcquireResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AcquireResult) GetState() isAcquireResult_State {
@@ -2522,7 +2701,7 @@ type ListResult struct {
 
 func (x *ListResult) Reset() {
 	*x = ListResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2534,7 +2713,7 @@ func (x *ListResult) String() string {
 func (*ListResult) ProtoMessage() {}
 
 func (x *ListResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2547,7 +2726,7 @@ func (x *ListResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResult.ProtoReflect.Descriptor instead.
 func (*ListResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListResult) GetLocks() []*v11.DescribeResponse {
@@ -2587,7 +2766,7 @@ type LocateResult struct {
 
 func (x *LocateResult) Reset() {
 	*x = LocateResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2599,7 +2778,7 @@ func (x *LocateResult) String() string {
 func (*LocateResult) ProtoMessage() {}
 
 func (x *LocateResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2612,7 +2791,7 @@ func (x *LocateResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocateResult.ProtoReflect.Descriptor instead.
 func (*LocateResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LocateResult) GetLocated() []*Located {
@@ -2652,7 +2831,7 @@ type EndedRegistration struct {
 
 func (x *EndedRegistration) Reset() {
 	*x = EndedRegistration{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2664,7 +2843,7 @@ func (x *EndedRegistration) String() string {
 func (*EndedRegistration) ProtoMessage() {}
 
 func (x *EndedRegistration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2677,7 +2856,7 @@ func (x *EndedRegistration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndedRegistration.ProtoReflect.Descriptor instead.
 func (*EndedRegistration) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *EndedRegistration) GetRegistration() uint64 {
@@ -2722,7 +2901,7 @@ func (x *EndedRegistration) GetLost() []*v11.LostHold {
 	return nil
 }
 
-// Probe reads a session's state in one shard, linearizably. See docs/design/unary-sessions.md.
+// Probe reads a session's state in one shard, linearizably. See docs/internals/unary-sessions.md.
 type Probe struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 16 bytes.
@@ -2743,7 +2922,7 @@ type Probe struct {
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2755,7 +2934,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[29]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2768,7 +2947,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{29}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Probe) GetSessionId() []byte {
@@ -2824,7 +3003,7 @@ type HoldSum struct {
 
 func (x *HoldSum) Reset() {
 	*x = HoldSum{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2836,7 +3015,7 @@ func (x *HoldSum) String() string {
 func (*HoldSum) ProtoMessage() {}
 
 func (x *HoldSum) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[30]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2849,7 +3028,7 @@ func (x *HoldSum) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldSum.ProtoReflect.Descriptor instead.
 func (*HoldSum) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{30}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *HoldSum) GetCount() uint64 {
@@ -2879,7 +3058,7 @@ type ProbedHold struct {
 
 func (x *ProbedHold) Reset() {
 	*x = ProbedHold{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2891,7 +3070,7 @@ func (x *ProbedHold) String() string {
 func (*ProbedHold) ProtoMessage() {}
 
 func (x *ProbedHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2904,7 +3083,7 @@ func (x *ProbedHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbedHold.ProtoReflect.Descriptor instead.
 func (*ProbedHold) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ProbedHold) GetState() v11.HoldState {
@@ -2939,7 +3118,7 @@ type ProbeResult struct {
 	// include those of the session's ended registration.
 	MovedTo  []uint32 `protobuf:"varint,9,rep,packed,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"`
 	FrozenTo []uint32 `protobuf:"varint,10,rep,packed,name=frozen_to,json=frozenTo,proto3" json:"frozen_to,omitempty"`
-	// Non-empty if this shard is the session's home, even after the session ended.
+	// Non-empty if this shard is the session's root, even after the session ended.
 	Links []*Link `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`
 	// The latest epoch with a possible involuntary loss that the shard cannot list, or 0.
 	UnnamedLossEpoch uint64 `protobuf:"varint,12,opt,name=unnamed_loss_epoch,json=unnamedLossEpoch,proto3" json:"unnamed_loss_epoch,omitempty"`
@@ -2953,7 +3132,7 @@ type ProbeResult struct {
 
 func (x *ProbeResult) Reset() {
 	*x = ProbeResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2965,7 +3144,7 @@ func (x *ProbeResult) String() string {
 func (*ProbeResult) ProtoMessage() {}
 
 func (x *ProbeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2978,7 +3157,7 @@ func (x *ProbeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResult.ProtoReflect.Descriptor instead.
 func (*ProbeResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ProbeResult) GetRegistration() uint64 {
@@ -3079,7 +3258,7 @@ func (x *ProbeResult) GetOrphans() []*v11.Orphan {
 	return nil
 }
 
-// Link is the home shard's record of another shard that a unary session uses.
+// Link is the root shard's record of another shard that a unary session uses.
 type Link struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Shard   uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
@@ -3094,7 +3273,7 @@ type Link struct {
 
 func (x *Link) Reset() {
 	*x = Link{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3106,7 +3285,7 @@ func (x *Link) String() string {
 func (*Link) ProtoMessage() {}
 
 func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3119,7 +3298,7 @@ func (x *Link) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Link.ProtoReflect.Descriptor instead.
 func (*Link) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Link) GetShard() uint32 {
@@ -3150,7 +3329,7 @@ func (x *Link) GetOld() bool {
 	return false
 }
 
-// UpdateLinks changes the links of a home registration, in order. It fails with SESSION_ENDED unless that
+// UpdateLinks changes the links of a root registration, in order. It fails with SESSION_ENDED unless that
 // registration is live.
 type UpdateLinks struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3163,7 +3342,7 @@ type UpdateLinks struct {
 
 func (x *UpdateLinks) Reset() {
 	*x = UpdateLinks{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3175,7 +3354,7 @@ func (x *UpdateLinks) String() string {
 func (*UpdateLinks) ProtoMessage() {}
 
 func (x *UpdateLinks) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3188,7 +3367,7 @@ func (x *UpdateLinks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateLinks.ProtoReflect.Descriptor instead.
 func (*UpdateLinks) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *UpdateLinks) GetSessionId() []byte {
@@ -3224,7 +3403,7 @@ type LinkUpdate struct {
 
 func (x *LinkUpdate) Reset() {
 	*x = LinkUpdate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3236,7 +3415,7 @@ func (x *LinkUpdate) String() string {
 func (*LinkUpdate) ProtoMessage() {}
 
 func (x *LinkUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3249,7 +3428,7 @@ func (x *LinkUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkUpdate.ProtoReflect.Descriptor instead.
 func (*LinkUpdate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *LinkUpdate) GetShard() uint32 {
@@ -3275,7 +3454,7 @@ func (x *LinkUpdate) GetVersion() int64 {
 
 type UpdateLinksResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Remaining lease of the home registration.
+	// Remaining lease of the root registration.
 	LeaseMs       uint64 `protobuf:"varint,1,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3283,7 +3462,7 @@ type UpdateLinksResult struct {
 
 func (x *UpdateLinksResult) Reset() {
 	*x = UpdateLinksResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3295,7 +3474,7 @@ func (x *UpdateLinksResult) String() string {
 func (*UpdateLinksResult) ProtoMessage() {}
 
 func (x *UpdateLinksResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3308,7 +3487,7 @@ func (x *UpdateLinksResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateLinksResult.ProtoReflect.Descriptor instead.
 func (*UpdateLinksResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *UpdateLinksResult) GetLeaseMs() uint64 {
@@ -3331,7 +3510,7 @@ type Located struct {
 
 func (x *Located) Reset() {
 	*x = Located{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3343,7 +3522,7 @@ func (x *Located) String() string {
 func (*Located) ProtoMessage() {}
 
 func (x *Located) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3356,7 +3535,7 @@ func (x *Located) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Located.ProtoReflect.Descriptor instead.
 func (*Located) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Located) GetShard() uint32 {
@@ -3399,7 +3578,7 @@ type ListRegistrationsResult struct {
 
 func (x *ListRegistrationsResult) Reset() {
 	*x = ListRegistrationsResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3411,7 +3590,7 @@ func (x *ListRegistrationsResult) String() string {
 func (*ListRegistrationsResult) ProtoMessage() {}
 
 func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3424,7 +3603,7 @@ func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrationsResult.ProtoReflect.Descriptor instead.
 func (*ListRegistrationsResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListRegistrationsResult) GetRegistrations() []*RegistrationInfo {
@@ -3455,7 +3634,7 @@ type RegistrationInfo struct {
 
 func (x *RegistrationInfo) Reset() {
 	*x = RegistrationInfo{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3467,7 +3646,7 @@ func (x *RegistrationInfo) String() string {
 func (*RegistrationInfo) ProtoMessage() {}
 
 func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3480,7 +3659,7 @@ func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistrationInfo.ProtoReflect.Descriptor instead.
 func (*RegistrationInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RegistrationInfo) GetSessionId() []byte {
@@ -3525,7 +3704,7 @@ func (x *RegistrationInfo) GetWaits() uint64 {
 	return 0
 }
 
-// RenewBatch contains the session heartbeats that the gateway received since its previous batch.
+// RenewBatch contains the renewals that the gateway received since its previous batch.
 type RenewBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Renewals      []*Renew               `protobuf:"bytes,1,rep,name=renewals,proto3" json:"renewals,omitempty"`
@@ -3535,7 +3714,7 @@ type RenewBatch struct {
 
 func (x *RenewBatch) Reset() {
 	*x = RenewBatch{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3547,7 +3726,7 @@ func (x *RenewBatch) String() string {
 func (*RenewBatch) ProtoMessage() {}
 
 func (x *RenewBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3560,7 +3739,7 @@ func (x *RenewBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewBatch.ProtoReflect.Descriptor instead.
 func (*RenewBatch) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RenewBatch) GetRenewals() []*Renew {
@@ -3580,14 +3759,16 @@ type Renew struct {
 	// Only the shards listed in `known` are renewed. The node caches that list under this ID for at least 30 s
 	// after its last use. A later Renew with the same session and stream_gen on this stream may then send only
 	// the ID. An ID that is not cached is ignored.
-	ListId        uint64 `protobuf:"varint,15,opt,name=list_id,json=listId,proto3" json:"list_id,omitempty"`
+	ListId uint64 `protobuf:"varint,15,opt,name=list_id,json=listId,proto3" json:"list_id,omitempty"`
+	// See Request.account.
+	Account       string `protobuf:"bytes,5,opt,name=account,proto3" json:"account,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Renew) Reset() {
 	*x = Renew{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3599,7 +3780,7 @@ func (x *Renew) String() string {
 func (*Renew) ProtoMessage() {}
 
 func (x *Renew) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3612,7 +3793,7 @@ func (x *Renew) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renew.ProtoReflect.Descriptor instead.
 func (*Renew) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Renew) GetSessionId() []byte {
@@ -3650,6 +3831,13 @@ func (x *Renew) GetListId() uint64 {
 	return 0
 }
 
+func (x *Renew) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
 // Renewed acknowledges a Renew for the registrations in acks. One Renew can produce several, one per worker
 // and ReadIndex round. Shards that this node does not lead appear in leader_hints instead.
 type Renewed struct {
@@ -3669,7 +3857,7 @@ type Renewed struct {
 
 func (x *Renewed) Reset() {
 	*x = Renewed{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3681,7 +3869,7 @@ func (x *Renewed) String() string {
 func (*Renewed) ProtoMessage() {}
 
 func (x *Renewed) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3694,7 +3882,7 @@ func (x *Renewed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renewed.ProtoReflect.Descriptor instead.
 func (*Renewed) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Renewed) GetSessionId() []byte {
@@ -3762,7 +3950,7 @@ type Push struct {
 
 func (x *Push) Reset() {
 	*x = Push{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3774,7 +3962,7 @@ func (x *Push) String() string {
 func (*Push) ProtoMessage() {}
 
 func (x *Push) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3787,7 +3975,7 @@ func (x *Push) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Push.ProtoReflect.Descriptor instead.
 func (*Push) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Push) GetSessionId() []byte {
@@ -3867,7 +4055,7 @@ type Moved struct {
 
 func (x *Moved) Reset() {
 	*x = Moved{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3879,7 +4067,7 @@ func (x *Moved) String() string {
 func (*Moved) ProtoMessage() {}
 
 func (x *Moved) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3892,7 +4080,7 @@ func (x *Moved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moved.ProtoReflect.Descriptor instead.
 func (*Moved) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Moved) GetShard() uint32 {
@@ -3927,7 +4115,7 @@ type QuotaSubject struct {
 
 func (x *QuotaSubject) Reset() {
 	*x = QuotaSubject{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3939,7 +4127,7 @@ func (x *QuotaSubject) String() string {
 func (*QuotaSubject) ProtoMessage() {}
 
 func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3952,7 +4140,7 @@ func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaSubject.ProtoReflect.Descriptor instead.
 func (*QuotaSubject) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *QuotaSubject) GetScope() v1.QuotaScope {
@@ -3969,7 +4157,7 @@ func (x *QuotaSubject) GetName() string {
 	return ""
 }
 
-// SyncUsageRequest reports a gateway's activity since its previous request. See docs/quotas.md.
+// SyncUsageRequest reports a gateway's activity since its previous request. See docs/operate/quotas.md.
 type SyncUsageRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -3988,7 +4176,7 @@ type SyncUsageRequest struct {
 
 func (x *SyncUsageRequest) Reset() {
 	*x = SyncUsageRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4000,7 +4188,7 @@ func (x *SyncUsageRequest) String() string {
 func (*SyncUsageRequest) ProtoMessage() {}
 
 func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4013,7 +4201,7 @@ func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageRequest.ProtoReflect.Descriptor instead.
 func (*SyncUsageRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SyncUsageRequest) GetClusterId() string {
@@ -4079,7 +4267,7 @@ type AccountReport struct {
 
 func (x *AccountReport) Reset() {
 	*x = AccountReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4091,7 +4279,7 @@ func (x *AccountReport) String() string {
 func (*AccountReport) ProtoMessage() {}
 
 func (x *AccountReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4104,7 +4292,7 @@ func (x *AccountReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountReport.ProtoReflect.Descriptor instead.
 func (*AccountReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AccountReport) GetSubject() *QuotaSubject {
@@ -4168,7 +4356,7 @@ type Traffic struct {
 
 func (x *Traffic) Reset() {
 	*x = Traffic{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4180,7 +4368,7 @@ func (x *Traffic) String() string {
 func (*Traffic) ProtoMessage() {}
 
 func (x *Traffic) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4193,7 +4381,7 @@ func (x *Traffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Traffic.ProtoReflect.Descriptor instead.
 func (*Traffic) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Traffic) GetSubject() *QuotaSubject {
@@ -4232,7 +4420,7 @@ type SyncUsageResponse struct {
 
 func (x *SyncUsageResponse) Reset() {
 	*x = SyncUsageResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4244,7 +4432,7 @@ func (x *SyncUsageResponse) String() string {
 func (*SyncUsageResponse) ProtoMessage() {}
 
 func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4257,7 +4445,7 @@ func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageResponse.ProtoReflect.Descriptor instead.
 func (*SyncUsageResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SyncUsageResponse) GetAccounts() []*AccountTotal {
@@ -4307,7 +4495,7 @@ type AccountTotal struct {
 
 func (x *AccountTotal) Reset() {
 	*x = AccountTotal{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4319,7 +4507,7 @@ func (x *AccountTotal) String() string {
 func (*AccountTotal) ProtoMessage() {}
 
 func (x *AccountTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4332,7 +4520,7 @@ func (x *AccountTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountTotal.ProtoReflect.Descriptor instead.
 func (*AccountTotal) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *AccountTotal) GetBacklogUs() uint64 {
@@ -4389,14 +4577,16 @@ type RaftRequest struct {
 	// First frame only. The receiver rejects the stream if the cluster or node IDs do not match.
 	Hello *RaftHello `protobuf:"bytes,1,opt,name=hello,proto3" json:"hello,omitempty"`
 	// Messages in the transport's own encoding (node/internal/transport documents it).
-	Messages      []byte `protobuf:"bytes,2,opt,name=messages,proto3" json:"messages,omitempty"`
+	Messages []byte `protobuf:"bytes,2,opt,name=messages,proto3" json:"messages,omitempty"`
+	// The last batch that the sender's log store had synced when it sent the messages.
+	Batch         uint64 `protobuf:"varint,3,opt,name=batch,proto3" json:"batch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RaftRequest) Reset() {
 	*x = RaftRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4408,7 +4598,7 @@ func (x *RaftRequest) String() string {
 func (*RaftRequest) ProtoMessage() {}
 
 func (x *RaftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4421,7 +4611,7 @@ func (x *RaftRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftRequest.ProtoReflect.Descriptor instead.
 func (*RaftRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RaftRequest) GetHello() *RaftHello {
@@ -4438,20 +4628,149 @@ func (x *RaftRequest) GetMessages() []byte {
 	return nil
 }
 
+func (x *RaftRequest) GetBatch() uint64 {
+	if x != nil {
+		return x.Batch
+	}
+	return 0
+}
+
+// Position is a point in the history of a data directory.
+type Position struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of times that a member was started on the directory.
+	Run uint64 `protobuf:"varint,1,opt,name=run,proto3" json:"run,omitempty"`
+	// Random. It distinguishes the runs of two copies.
+	RunId uint64 `protobuf:"fixed64,2,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	// The number of a synced batch of the log store.
+	Batch         uint64 `protobuf:"varint,3,opt,name=batch,proto3" json:"batch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Position) Reset() {
+	*x = Position{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Position) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Position) ProtoMessage() {}
+
+func (x *Position) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Position.ProtoReflect.Descriptor instead.
+func (*Position) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *Position) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
+func (x *Position) GetRunId() uint64 {
+	if x != nil {
+		return x.RunId
+	}
+	return 0
+}
+
+func (x *Position) GetBatch() uint64 {
+	if x != nil {
+		return x.Batch
+	}
+	return 0
+}
+
+// Positions is what a node stores to detect restored data directories.
+type Positions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The starts of its own latest runs, oldest first.
+	Runs []*Position `protobuf:"bytes,1,rep,name=runs,proto3" json:"runs,omitempty"`
+	// The latest position from which each peer has sent a Raft message, by node ID.
+	Peers         map[uint64]*Position `protobuf:"bytes,2,rep,name=peers,proto3" json:"peers,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Positions) Reset() {
+	*x = Positions{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Positions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Positions) ProtoMessage() {}
+
+func (x *Positions) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Positions.ProtoReflect.Descriptor instead.
+func (*Positions) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *Positions) GetRuns() []*Position {
+	if x != nil {
+		return x.Runs
+	}
+	return nil
+}
+
+func (x *Positions) GetPeers() map[uint64]*Position {
+	if x != nil {
+		return x.Peers
+	}
+	return nil
+}
+
 type RaftHello struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	FromNode  uint64                 `protobuf:"varint,2,opt,name=from_node,json=fromNode,proto3" json:"from_node,omitempty"`
 	ToNode    uint64                 `protobuf:"varint,3,opt,name=to_node,json=toNode,proto3" json:"to_node,omitempty"`
 	// The traffic class: CONTROL (Raft heartbeats, votes) or APPEND.
-	Class         string `protobuf:"bytes,4,opt,name=class,proto3" json:"class,omitempty"`
+	Class string `protobuf:"bytes,4,opt,name=class,proto3" json:"class,omitempty"`
+	// The sender's position, and the latest one that it has seen of the receiver.
+	Position      *Position `protobuf:"bytes,5,opt,name=position,proto3" json:"position,omitempty"`
+	LastSeen      *Position `protobuf:"bytes,6,opt,name=last_seen,json=lastSeen,proto3" json:"last_seen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4463,7 +4782,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4476,7 +4795,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -4507,16 +4826,32 @@ func (x *RaftHello) GetClass() string {
 	return ""
 }
 
+func (x *RaftHello) GetPosition() *Position {
+	if x != nil {
+		return x.Position
+	}
+	return nil
+}
+
+func (x *RaftHello) GetLastSeen() *Position {
+	if x != nil {
+		return x.LastSeen
+	}
+	return nil
+}
+
 type RaftResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Accepted      bool                   `protobuf:"varint,1,opt,name=accepted,proto3" json:"accepted,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Accepted bool                   `protobuf:"varint,1,opt,name=accepted,proto3" json:"accepted,omitempty"`
+	// The latest position that the receiver has seen of the sender.
+	LastSeen      *Position `protobuf:"bytes,2,opt,name=last_seen,json=lastSeen,proto3" json:"last_seen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4528,7 +4863,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4541,7 +4876,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -4549,6 +4884,13 @@ func (x *RaftResponse) GetAccepted() bool {
 		return x.Accepted
 	}
 	return false
+}
+
+func (x *RaftResponse) GetLastSeen() *Position {
+	if x != nil {
+		return x.LastSeen
+	}
+	return nil
 }
 
 type SnapshotRequest struct {
@@ -4563,7 +4905,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4575,7 +4917,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4588,7 +4930,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -4627,7 +4969,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4639,7 +4981,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4652,7 +4994,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -4705,7 +5047,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4717,7 +5059,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4730,7 +5072,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 type BootstrapRequest struct {
@@ -4745,7 +5087,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4757,7 +5099,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4770,7 +5112,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *BootstrapRequest) GetMap() *v1.Map {
@@ -4802,7 +5144,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4814,7 +5156,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4827,7 +5169,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 type StatusRequest struct {
@@ -4838,7 +5180,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4850,7 +5192,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4863,7 +5205,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 type HashReplicaRequest struct {
@@ -4879,7 +5221,7 @@ type HashReplicaRequest struct {
 
 func (x *HashReplicaRequest) Reset() {
 	*x = HashReplicaRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4891,7 +5233,7 @@ func (x *HashReplicaRequest) String() string {
 func (*HashReplicaRequest) ProtoMessage() {}
 
 func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4904,7 +5246,7 @@ func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaRequest.ProtoReflect.Descriptor instead.
 func (*HashReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *HashReplicaRequest) GetClusterId() string {
@@ -4949,7 +5291,7 @@ type HashReplicaResponse struct {
 
 func (x *HashReplicaResponse) Reset() {
 	*x = HashReplicaResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4961,7 +5303,7 @@ func (x *HashReplicaResponse) String() string {
 func (*HashReplicaResponse) ProtoMessage() {}
 
 func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4974,7 +5316,7 @@ func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaResponse.ProtoReflect.Descriptor instead.
 func (*HashReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *HashReplicaResponse) GetHash() uint64 {
@@ -5002,14 +5344,16 @@ type StatusResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Status *v1.NodeStatus         `protobuf:"bytes,1,opt,name=status,proto3" json:"status,omitempty"`
 	// Empty if the node is uninitialized.
-	ClusterId     string `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	ClusterId string `protobuf:"bytes,2,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// As in ExchangeResponse.
+	KeyCheck      string `protobuf:"bytes,80,opt,name=key_check,json=keyCheck,proto3" json:"key_check,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5021,7 +5365,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5034,7 +5378,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *StatusResponse) GetStatus() *v1.NodeStatus {
@@ -5051,6 +5395,13 @@ func (x *StatusResponse) GetClusterId() string {
 	return ""
 }
 
+func (x *StatusResponse) GetKeyCheck() string {
+	if x != nil {
+		return x.KeyCheck
+	}
+	return ""
+}
+
 type IdentifyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -5059,7 +5410,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5071,7 +5422,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5084,7 +5435,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 type IdentifyResponse struct {
@@ -5093,15 +5444,17 @@ type IdentifyResponse struct {
 	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Node      uint64 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
 	// Drawn at random when the process starts.
-	Process       uint64 `protobuf:"fixed64,3,opt,name=process,proto3" json:"process,omitempty"`
-	UptimeMs      uint64 `protobuf:"varint,4,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
+	Process  uint64 `protobuf:"fixed64,3,opt,name=process,proto3" json:"process,omitempty"`
+	UptimeMs uint64 `protobuf:"varint,4,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
+	// The advertised host:port of the node's gossip listener.
+	GossipAddress string `protobuf:"bytes,60,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5113,7 +5466,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5126,7 +5479,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -5157,33 +5510,34 @@ func (x *IdentifyResponse) GetUptimeMs() uint64 {
 	return 0
 }
 
-type ReportRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Node      uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
-	Address   string                 `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
-	// The addresses of the node's embedded gateway; empty if it has none.
-	GatewayAddress string `protobuf:"bytes,4,opt,name=gateway_address,json=gatewayAddress,proto3" json:"gateway_address,omitempty"`
-	HttpAddress    string `protobuf:"bytes,5,opt,name=http_address,json=httpAddress,proto3" json:"http_address,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+func (x *IdentifyResponse) GetGossipAddress() string {
+	if x != nil {
+		return x.GossipAddress
+	}
+	return ""
 }
 
-func (x *ReportRequest) Reset() {
-	*x = ReportRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+type PredecessorRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PredecessorRequest) Reset() {
+	*x = PredecessorRequest{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReportRequest) String() string {
+func (x *PredecessorRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReportRequest) ProtoMessage() {}
+func (*PredecessorRequest) ProtoMessage() {}
 
-func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5194,69 +5548,155 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
-func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+// Deprecated: Use PredecessorRequest.ProtoReflect.Descriptor instead.
+func (*PredecessorRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
-func (x *ReportRequest) GetClusterId() string {
+type PredecessorResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Why a new cluster must not grant locks yet; empty if it may.
+	LiveLeases string `protobuf:"bytes,1,opt,name=live_leases,json=liveLeases,proto3" json:"live_leases,omitempty"`
+	// A number above all fencing tokens of the earlier cluster; 0 if none is known.
+	TokenBound    uint64 `protobuf:"varint,2,opt,name=token_bound,json=tokenBound,proto3" json:"token_bound,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PredecessorResponse) Reset() {
+	*x = PredecessorResponse{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PredecessorResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PredecessorResponse) ProtoMessage() {}
+
+func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PredecessorResponse.ProtoReflect.Descriptor instead.
+func (*PredecessorResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+}
+
+func (x *PredecessorResponse) GetLiveLeases() string {
+	if x != nil {
+		return x.LiveLeases
+	}
+	return ""
+}
+
+func (x *PredecessorResponse) GetTokenBound() uint64 {
+	if x != nil {
+		return x.TokenBound
+	}
+	return 0
+}
+
+type ReportExitRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Node      uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	// As in Position.
+	RunId         uint64 `protobuf:"fixed64,3,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportExitRequest) Reset() {
+	*x = ReportExitRequest{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportExitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportExitRequest) ProtoMessage() {}
+
+func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportExitRequest.ProtoReflect.Descriptor instead.
+func (*ReportExitRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+}
+
+func (x *ReportExitRequest) GetClusterId() string {
 	if x != nil {
 		return x.ClusterId
 	}
 	return ""
 }
 
-func (x *ReportRequest) GetNode() uint64 {
+func (x *ReportExitRequest) GetNode() uint64 {
 	if x != nil {
 		return x.Node
 	}
 	return 0
 }
 
-func (x *ReportRequest) GetAddress() string {
+func (x *ReportExitRequest) GetRunId() uint64 {
 	if x != nil {
-		return x.Address
+		return x.RunId
+	}
+	return 0
+}
+
+func (x *ReportExitRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
 	}
 	return ""
 }
 
-func (x *ReportRequest) GetGatewayAddress() string {
-	if x != nil {
-		return x.GatewayAddress
-	}
-	return ""
-}
-
-func (x *ReportRequest) GetHttpAddress() string {
-	if x != nil {
-		return x.HttpAddress
-	}
-	return ""
-}
-
-type ReportResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The generation of the map that contains the reported addresses.
-	Generation    uint64 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
+type ReportExitResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ReportResponse) Reset() {
-	*x = ReportResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+func (x *ReportExitResponse) Reset() {
+	*x = ReportExitResponse{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReportResponse) String() string {
+func (x *ReportExitResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReportResponse) ProtoMessage() {}
+func (*ReportExitResponse) ProtoMessage() {}
 
-func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5267,16 +5707,97 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
-func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+// Deprecated: Use ReportExitResponse.ProtoReflect.Descriptor instead.
+func (*ReportExitResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
-func (x *ReportResponse) GetGeneration() uint64 {
+type UpdateNodeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Update        *v1.UpdateNodeCommand  `protobuf:"bytes,2,opt,name=update,proto3" json:"update,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateNodeRequest) Reset() {
+	*x = UpdateNodeRequest{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateNodeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateNodeRequest) ProtoMessage() {}
+
+func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
-		return x.Generation
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
 	}
-	return 0
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
+func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+}
+
+func (x *UpdateNodeRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *UpdateNodeRequest) GetUpdate() *v1.UpdateNodeCommand {
+	if x != nil {
+		return x.Update
+	}
+	return nil
+}
+
+type UpdateNodeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateNodeResponse) Reset() {
+	*x = UpdateNodeResponse{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateNodeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateNodeResponse) ProtoMessage() {}
+
+func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateNodeResponse.ProtoReflect.Descriptor instead.
+func (*UpdateNodeResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
 }
 
 type SetMembersRequest struct {
@@ -5298,7 +5819,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5310,7 +5831,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5323,7 +5844,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -5374,7 +5895,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5386,7 +5907,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5399,7 +5920,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -5474,7 +5995,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5486,7 +6007,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5499,7 +6020,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -5576,7 +6097,7 @@ type DriveMigrationRequest struct {
 
 func (x *DriveMigrationRequest) Reset() {
 	*x = DriveMigrationRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5588,7 +6109,7 @@ func (x *DriveMigrationRequest) String() string {
 func (*DriveMigrationRequest) ProtoMessage() {}
 
 func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5601,7 +6122,7 @@ func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
 func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *DriveMigrationRequest) GetClusterId() string {
@@ -5640,7 +6161,7 @@ type DriveMigrationResponse struct {
 
 func (x *DriveMigrationResponse) Reset() {
 	*x = DriveMigrationResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5652,7 +6173,7 @@ func (x *DriveMigrationResponse) String() string {
 func (*DriveMigrationResponse) ProtoMessage() {}
 
 func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5665,7 +6186,7 @@ func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
 func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
@@ -5735,7 +6256,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5747,7 +6268,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5760,7 +6281,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -5795,7 +6316,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5807,7 +6328,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5820,7 +6341,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -5857,7 +6378,7 @@ type MigrationStepRequest struct {
 
 func (x *MigrationStepRequest) Reset() {
 	*x = MigrationStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5869,7 +6390,7 @@ func (x *MigrationStepRequest) String() string {
 func (*MigrationStepRequest) ProtoMessage() {}
 
 func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5882,7 +6403,7 @@ func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
 func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *MigrationStepRequest) GetClusterId() string {
@@ -5923,7 +6444,7 @@ type MigrationStepResponse struct {
 
 func (x *MigrationStepResponse) Reset() {
 	*x = MigrationStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5935,7 +6456,7 @@ func (x *MigrationStepResponse) String() string {
 func (*MigrationStepResponse) ProtoMessage() {}
 
 func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5948,7 +6469,7 @@ func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
 func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *MigrationStepResponse) GetStatus() uint32 {
@@ -6009,7 +6530,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6021,7 +6542,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6034,7 +6555,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -6068,14 +6589,20 @@ type LoadResponse struct {
 	Callers         []*CallerCount `protobuf:"bytes,10,rep,name=callers,proto3" json:"callers,omitempty"`
 	CallersWindowMs uint64         `protobuf:"varint,11,opt,name=callers_window_ms,json=callersWindowMs,proto3" json:"callers_window_ms,omitempty"`
 	// The node rejected requests for a capacity limit since its previous report.
-	Overloaded    bool `protobuf:"varint,12,opt,name=overloaded,proto3" json:"overloaded,omitempty"`
+	Overloaded bool `protobuf:"varint,12,opt,name=overloaded,proto3" json:"overloaded,omitempty"`
+	// The node is under memory pressure, and must get no new replicas.
+	LowOnMemory bool `protobuf:"varint,13,opt,name=low_on_memory,json=lowOnMemory,proto3" json:"low_on_memory,omitempty"`
+	// The rank of the reason for which the node should not lead; see placement/load.Impairment. 0 if there is none.
+	Impairment uint32 `protobuf:"varint,60,opt,name=impairment,proto3" json:"impairment,omitempty"`
+	// The sum of the recent reports of gateways to this node.
+	FastNames     *FastNames `protobuf:"bytes,14,opt,name=fast_names,json=fastNames,proto3" json:"fast_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6087,7 +6614,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6100,7 +6627,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -6187,6 +6714,133 @@ func (x *LoadResponse) GetOverloaded() bool {
 	return false
 }
 
+func (x *LoadResponse) GetLowOnMemory() bool {
+	if x != nil {
+		return x.LowOnMemory
+	}
+	return false
+}
+
+func (x *LoadResponse) GetImpairment() uint32 {
+	if x != nil {
+		return x.Impairment
+	}
+	return 0
+}
+
+func (x *LoadResponse) GetFastNames() *FastNames {
+	if x != nil {
+		return x.FastNames
+	}
+	return nil
+}
+
+type ReportMemoryRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Node      uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	// Reject the new locks of all clients.
+	Critical bool `protobuf:"varint,3,opt,name=critical,proto3" json:"critical,omitempty"`
+	// Reject the new locks of these accounts.
+	Accounts      []string `protobuf:"bytes,4,rep,name=accounts,proto3" json:"accounts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportMemoryRequest) Reset() {
+	*x = ReportMemoryRequest{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportMemoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportMemoryRequest) ProtoMessage() {}
+
+func (x *ReportMemoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportMemoryRequest.ProtoReflect.Descriptor instead.
+func (*ReportMemoryRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
+}
+
+func (x *ReportMemoryRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *ReportMemoryRequest) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *ReportMemoryRequest) GetCritical() bool {
+	if x != nil {
+		return x.Critical
+	}
+	return false
+}
+
+func (x *ReportMemoryRequest) GetAccounts() []string {
+	if x != nil {
+		return x.Accounts
+	}
+	return nil
+}
+
+type ReportMemoryResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportMemoryResponse) Reset() {
+	*x = ReportMemoryResponse{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportMemoryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportMemoryResponse) ProtoMessage() {}
+
+func (x *ReportMemoryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportMemoryResponse.ProtoReflect.Descriptor instead.
+func (*ReportMemoryResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
+}
+
 type RegionRTT struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Region        string                 `protobuf:"bytes,1,opt,name=region,proto3" json:"region,omitempty"`
@@ -6197,7 +6851,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6209,7 +6863,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6222,7 +6876,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -6254,7 +6908,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6266,7 +6920,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6279,7 +6933,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -6338,7 +6992,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6350,7 +7004,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6363,7 +7017,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -6460,7 +7114,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6472,7 +7126,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6485,7 +7139,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -6546,7 +7200,7 @@ type HotName struct {
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6558,7 +7212,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6571,7 +7225,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *HotName) GetName() string {
@@ -6616,142 +7270,20 @@ func (x *HotName) GetRejectedRate() float64 {
 	return 0
 }
 
-// ReportFastNamesRequest replaces the previous report of the same gateway.
-type ReportFastNamesRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// Identifies the gateway's process.
-	Process uint64 `protobuf:"fixed64,2,opt,name=process,proto3" json:"process,omitempty"`
-	// Up to 64 locks with the most fast acquires in the last window_ms. No other lock had more than max_unlisted.
-	Names         []*HotName `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
-	WindowMs      uint64     `protobuf:"varint,4,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
-	MaxUnlisted   uint64     `protobuf:"varint,5,opt,name=max_unlisted,json=maxUnlisted,proto3" json:"max_unlisted,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReportFastNamesRequest) Reset() {
-	*x = ReportFastNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReportFastNamesRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReportFastNamesRequest) ProtoMessage() {}
-
-func (x *ReportFastNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReportFastNamesRequest.ProtoReflect.Descriptor instead.
-func (*ReportFastNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
-}
-
-func (x *ReportFastNamesRequest) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
-func (x *ReportFastNamesRequest) GetProcess() uint64 {
-	if x != nil {
-		return x.Process
-	}
-	return 0
-}
-
-func (x *ReportFastNamesRequest) GetNames() []*HotName {
-	if x != nil {
-		return x.Names
-	}
-	return nil
-}
-
-func (x *ReportFastNamesRequest) GetWindowMs() uint64 {
-	if x != nil {
-		return x.WindowMs
-	}
-	return 0
-}
-
-func (x *ReportFastNamesRequest) GetMaxUnlisted() uint64 {
-	if x != nil {
-		return x.MaxUnlisted
-	}
-	return 0
-}
-
-type ReportFastNamesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReportFastNamesResponse) Reset() {
-	*x = ReportFastNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReportFastNamesResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReportFastNamesResponse) ProtoMessage() {}
-
-func (x *ReportFastNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReportFastNamesResponse.ProtoReflect.Descriptor instead.
-func (*ReportFastNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
-}
-
 type JoinRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// A random, non-zero idempotency key that the node persists.
-	Nonce uint64 `protobuf:"fixed64,2,opt,name=nonce,proto3" json:"nonce,omitempty"`
 	// As in ExchangeResponse.
-	KeyCheck string `protobuf:"bytes,3,opt,name=key_check,json=keyCheck,proto3" json:"key_check,omitempty"`
-	// As in Node of the placement map.
-	Name           string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
-	Address        string `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
-	GatewayAddress string `protobuf:"bytes,6,opt,name=gateway_address,json=gatewayAddress,proto3" json:"gateway_address,omitempty"`
-	HttpAddress    string `protobuf:"bytes,7,opt,name=http_address,json=httpAddress,proto3" json:"http_address,omitempty"`
-	Region         string `protobuf:"bytes,8,opt,name=region,proto3" json:"region,omitempty"`
-	Zone           string `protobuf:"bytes,9,opt,name=zone,proto3" json:"zone,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	KeyCheck string `protobuf:"bytes,2,opt,name=key_check,json=keyCheck,proto3" json:"key_check,omitempty"`
+	// As in AddNodeCommand.
+	Node          *v1.Node `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6763,7 +7295,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6776,7 +7308,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -6786,13 +7318,6 @@ func (x *JoinRequest) GetClusterId() string {
 	return ""
 }
 
-func (x *JoinRequest) GetNonce() uint64 {
-	if x != nil {
-		return x.Nonce
-	}
-	return 0
-}
-
 func (x *JoinRequest) GetKeyCheck() string {
 	if x != nil {
 		return x.KeyCheck
@@ -6800,46 +7325,11 @@ func (x *JoinRequest) GetKeyCheck() string {
 	return ""
 }
 
-func (x *JoinRequest) GetName() string {
+func (x *JoinRequest) GetNode() *v1.Node {
 	if x != nil {
-		return x.Name
+		return x.Node
 	}
-	return ""
-}
-
-func (x *JoinRequest) GetAddress() string {
-	if x != nil {
-		return x.Address
-	}
-	return ""
-}
-
-func (x *JoinRequest) GetGatewayAddress() string {
-	if x != nil {
-		return x.GatewayAddress
-	}
-	return ""
-}
-
-func (x *JoinRequest) GetHttpAddress() string {
-	if x != nil {
-		return x.HttpAddress
-	}
-	return ""
-}
-
-func (x *JoinRequest) GetRegion() string {
-	if x != nil {
-		return x.Region
-	}
-	return ""
-}
-
-func (x *JoinRequest) GetZone() string {
-	if x != nil {
-		return x.Zone
-	}
-	return ""
+	return nil
 }
 
 type JoinResponse struct {
@@ -6853,7 +7343,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6865,7 +7355,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6878,7 +7368,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -6909,7 +7399,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6921,7 +7411,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6934,7 +7424,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *InitPlan) GetMap() *v1.Map {
@@ -6962,7 +7452,18 @@ var File_mortise_node_v1_node_proto protoreflect.FileDescriptor
 
 const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x1amortise/node/v1/node.proto\x12\x0fmortise.node.v1\x1a\x1amortise/lock/v1/lock.proto\x1a$mortise/placement/v1/placement.proto\x1a mortise/placement/v1/quota.proto\"\xee\x02\n" +
+	"\x1amortise/node/v1/node.proto\x12\x0fmortise.node.v1\x1a\x1amortise/lock/v1/lock.proto\x1a\"mortise/placement/v1/command.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a$mortise/placement/v1/placement.proto\x1a mortise/placement/v1/quota.proto\"\xc6\x01\n" +
+	"\x14ReportGatewayRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12;\n" +
+	"\x06status\x18\x02 \x01(\v2#.mortise.placement.v1.GatewayStatusR\x06status\x12\x17\n" +
+	"\aunix_ms\x18\x03 \x01(\x03R\x06unixMs\x129\n" +
+	"\n" +
+	"fast_names\x18\x04 \x01(\v2\x1a.mortise.node.v1.FastNamesR\tfastNames\"m\n" +
+	"\tFastNames\x124\n" +
+	"\x05names\x18\x01 \x03(\v2\x1e.mortise.placement.v1.NameLoadR\x05names\x12*\n" +
+	"\x11max_unlisted_rate\x18\x02 \x01(\x01R\x0fmaxUnlistedRate\"\x17\n" +
+	"\x15ReportGatewayResponse\"\xee\x02\n" +
 	"\x0fExchangeRequest\x12\x17\n" +
 	"\aecho_ms\x18\x01 \x01(\x04R\x06echoMs\x12\x1d\n" +
 	"\n" +
@@ -6996,14 +7497,15 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\xcf\b\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\xe9\b\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12%\n" +
 	"\x0emap_generation\x18\x03 \x01(\x04R\rmapGeneration\x12\x1a\n" +
 	"\bshedding\x18\x05 \x01(\bR\bshedding\x127\n" +
 	"\n" +
-	"over_quota\x182 \x01(\v2\x18.mortise.lock.v1.FailureR\toverQuota\x127\n" +
+	"over_quota\x182 \x01(\v2\x18.mortise.lock.v1.FailureR\toverQuota\x12\x18\n" +
+	"\aaccount\x183 \x01(\tR\aaccount\x127\n" +
 	"\bregister\x18\x04 \x01(\v2\x19.mortise.node.v1.RegisterH\x00R\bregister\x124\n" +
 	"\aacquire\x18\x06 \x01(\v2\x18.mortise.node.v1.AcquireH\x00R\aacquire\x121\n" +
 	"\x06cancel\x18\a \x01(\v2\x17.mortise.node.v1.CancelH\x00R\x06cancel\x124\n" +
@@ -7042,8 +7544,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"stream_gen\x18\x04 \x01(\x04R\tstreamGen\x12\x1b\n" +
 	"\thas_state\x18\x05 \x01(\bR\bhasState\x12\x12\n" +
-	"\x04home\x18\n" +
-	" \x01(\bR\x04home\"\xe3\x02\n" +
+	"\x04root\x18\n" +
+	" \x01(\bR\x04root\"\xe3\x02\n" +
 	"\aAcquire\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
@@ -7085,9 +7587,10 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\bDescribe\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x17\n" +
-	"\await_ms\x18\x03 \x01(\x04R\x06waitMs\"i\n" +
+	"\await_ms\x18\x03 \x01(\x04R\x06waitMs\"\x83\x01\n" +
 	"\x04List\x12!\n" +
-	"\fwith_waiters\x18\x14 \x01(\bR\vwithWaiters\x12\x16\n" +
+	"\fwith_waiters\x18\x14 \x01(\bR\vwithWaiters\x12\x18\n" +
+	"\asession\x18P \x01(\fR\asession\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\tR\x05after\x12\x10\n" +
 	"\x03max\x18\x03 \x01(\rR\x03max\"n\n" +
@@ -7230,7 +7733,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05waits\x18\x06 \x01(\x04R\x05waits\"@\n" +
 	"\n" +
 	"RenewBatch\x122\n" +
-	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\xa9\x01\n" +
+	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\xc3\x01\n" +
 	"\x05Renew\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
@@ -7238,7 +7741,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"stream_gen\x18\x03 \x01(\x04R\tstreamGen\x121\n" +
 	"\x05known\x18\x04 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05known\x12\x17\n" +
-	"\alist_id\x18\x0f \x01(\x04R\x06listId\"\x85\x02\n" +
+	"\alist_id\x18\x0f \x01(\x04R\x06listId\x12\x18\n" +
+	"\aaccount\x18\x05 \x01(\tR\aaccount\"\x85\x02\n" +
 	"\aRenewed\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
@@ -7298,18 +7802,33 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\rother_streams\x18\x04 \x01(\x04R\fotherStreams\x12%\n" +
 	"\x0eunary_sessions\x18\x05 \x01(\x04R\runarySessions\x12\x14\n" +
 	"\x05holds\x18\x06 \x01(\x04R\x05holds\x12\x14\n" +
-	"\x05waits\x18\a \x01(\x04R\x05waits\"[\n" +
+	"\x05waits\x18\a \x01(\x04R\x05waits\"q\n" +
 	"\vRaftRequest\x120\n" +
 	"\x05hello\x18\x01 \x01(\v2\x1a.mortise.node.v1.RaftHelloR\x05hello\x12\x1a\n" +
-	"\bmessages\x18\x02 \x01(\fR\bmessages\"v\n" +
+	"\bmessages\x18\x02 \x01(\fR\bmessages\x12\x14\n" +
+	"\x05batch\x18\x03 \x01(\x04R\x05batch\"I\n" +
+	"\bPosition\x12\x10\n" +
+	"\x03run\x18\x01 \x01(\x04R\x03run\x12\x15\n" +
+	"\x06run_id\x18\x02 \x01(\x06R\x05runId\x12\x14\n" +
+	"\x05batch\x18\x03 \x01(\x04R\x05batch\"\xcc\x01\n" +
+	"\tPositions\x12-\n" +
+	"\x04runs\x18\x01 \x03(\v2\x19.mortise.node.v1.PositionR\x04runs\x12;\n" +
+	"\x05peers\x18\x02 \x03(\v2%.mortise.node.v1.Positions.PeersEntryR\x05peers\x1aS\n" +
+	"\n" +
+	"PeersEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12/\n" +
+	"\x05value\x18\x02 \x01(\v2\x19.mortise.node.v1.PositionR\x05value:\x028\x01\"\xe5\x01\n" +
 	"\tRaftHello\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1b\n" +
 	"\tfrom_node\x18\x02 \x01(\x04R\bfromNode\x12\x17\n" +
 	"\ato_node\x18\x03 \x01(\x04R\x06toNode\x12\x14\n" +
-	"\x05class\x18\x04 \x01(\tR\x05class\"*\n" +
+	"\x05class\x18\x04 \x01(\tR\x05class\x125\n" +
+	"\bposition\x18\x05 \x01(\v2\x19.mortise.node.v1.PositionR\bposition\x126\n" +
+	"\tlast_seen\x18\x06 \x01(\v2\x19.mortise.node.v1.PositionR\blastSeen\"b\n" +
 	"\fRaftResponse\x12\x1a\n" +
-	"\baccepted\x18\x01 \x01(\bR\baccepted\"r\n" +
+	"\baccepted\x18\x01 \x01(\bR\baccepted\x126\n" +
+	"\tlast_seen\x18\x02 \x01(\v2\x19.mortise.node.v1.PositionR\blastSeen\"r\n" +
 	"\x0fSnapshotRequest\x127\n" +
 	"\x06header\x18\x01 \x01(\v2\x1f.mortise.node.v1.SnapshotHeaderR\x06header\x12\x14\n" +
 	"\x05chunk\x18\x02 \x01(\fR\x05chunk\x12\x10\n" +
@@ -7340,29 +7859,38 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x04hash\x18\x01 \x01(\x06H\x00R\x04hash\x88\x01\x01\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x122\n" +
 	"\x04owns\x18\x03 \x03(\v2\x1e.mortise.placement.v1.SelectorR\x04ownsB\a\n" +
-	"\x05_hash\"i\n" +
+	"\x05_hash\"\x86\x01\n" +
 	"\x0eStatusResponse\x128\n" +
 	"\x06status\x18\x01 \x01(\v2 .mortise.placement.v1.NodeStatusR\x06status\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x02 \x01(\tR\tclusterId\"\x11\n" +
-	"\x0fIdentifyRequest\"|\n" +
+	"cluster_id\x18\x02 \x01(\tR\tclusterId\x12\x1b\n" +
+	"\tkey_check\x18P \x01(\tR\bkeyCheck\"\x11\n" +
+	"\x0fIdentifyRequest\"\xa3\x01\n" +
 	"\x10IdentifyResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x18\n" +
 	"\aprocess\x18\x03 \x01(\x06R\aprocess\x12\x1b\n" +
-	"\tuptime_ms\x18\x04 \x01(\x04R\buptimeMs\"\xa8\x01\n" +
-	"\rReportRequest\x12\x1d\n" +
+	"\tuptime_ms\x18\x04 \x01(\x04R\buptimeMs\x12%\n" +
+	"\x0egossip_address\x18< \x01(\tR\rgossipAddress\"\x14\n" +
+	"\x12PredecessorRequest\"W\n" +
+	"\x13PredecessorResponse\x12\x1f\n" +
+	"\vlive_leases\x18\x01 \x01(\tR\n" +
+	"liveLeases\x12\x1f\n" +
+	"\vtoken_bound\x18\x02 \x01(\x04R\n" +
+	"tokenBound\"u\n" +
+	"\x11ReportExitRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x18\n" +
-	"\aaddress\x18\x03 \x01(\tR\aaddress\x12'\n" +
-	"\x0fgateway_address\x18\x04 \x01(\tR\x0egatewayAddress\x12!\n" +
-	"\fhttp_address\x18\x05 \x01(\tR\vhttpAddress\"0\n" +
-	"\x0eReportResponse\x12\x1e\n" +
+	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x15\n" +
+	"\x06run_id\x18\x03 \x01(\x06R\x05runId\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"\x14\n" +
+	"\x12ReportExitResponse\"s\n" +
+	"\x11UpdateNodeRequest\x12\x1d\n" +
 	"\n" +
-	"generation\x18\x01 \x01(\x04R\n" +
-	"generation\"\xa7\x01\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12?\n" +
+	"\x06update\x18\x02 \x01(\v2'.mortise.placement.v1.UpdateNodeCommandR\x06update\"\x14\n" +
+	"\x12UpdateNodeResponse\"\xa7\x01\n" +
 	"\x11SetMembersRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -7433,7 +7961,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"limitValue\",\n" +
 	"\vLoadRequest\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xe1\x03\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xe0\x04\n" +
 	"\fLoadResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
 	"\aprocess\x18\x02 \x01(\x06R\aprocess\x12\x19\n" +
@@ -7450,7 +7978,20 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x11callers_window_ms\x18\v \x01(\x04R\x0fcallersWindowMs\x12\x1e\n" +
 	"\n" +
 	"overloaded\x18\f \x01(\bR\n" +
-	"overloaded\":\n" +
+	"overloaded\x12\"\n" +
+	"\rlow_on_memory\x18\r \x01(\bR\vlowOnMemory\x12\x1e\n" +
+	"\n" +
+	"impairment\x18< \x01(\rR\n" +
+	"impairment\x129\n" +
+	"\n" +
+	"fast_names\x18\x0e \x01(\v2\x1a.mortise.node.v1.FastNamesR\tfastNames\"\x80\x01\n" +
+	"\x13ReportMemoryRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x1a\n" +
+	"\bcritical\x18\x03 \x01(\bR\bcritical\x12\x1a\n" +
+	"\baccounts\x18\x04 \x03(\tR\baccounts\"\x16\n" +
+	"\x14ReportMemoryResponse\":\n" +
 	"\tRegionRTT\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12\x15\n" +
 	"\x06rtt_us\x18\x02 \x01(\x04R\x05rttUs\"r\n" +
@@ -7488,26 +8029,12 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x0ebusiest_client\x182 \x01(\tR\rbusiestClient\x12 \n" +
 	"\fmean_wait_us\x183 \x01(\x04R\n" +
 	"meanWaitUs\x12#\n" +
-	"\rrejected_rate\x184 \x01(\x01R\frejectedRate\"\xc1\x01\n" +
-	"\x16ReportFastNamesRequest\x12\x1d\n" +
-	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
-	"\aprocess\x18\x02 \x01(\x06R\aprocess\x12.\n" +
-	"\x05names\x18\x03 \x03(\v2\x18.mortise.node.v1.HotNameR\x05names\x12\x1b\n" +
-	"\twindow_ms\x18\x04 \x01(\x04R\bwindowMs\x12!\n" +
-	"\fmax_unlisted\x18\x05 \x01(\x04R\vmaxUnlisted\"\x19\n" +
-	"\x17ReportFastNamesResponse\"\x85\x02\n" +
+	"\rrejected_rate\x184 \x01(\x01R\frejectedRate\"y\n" +
 	"\vJoinRequest\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
-	"\x05nonce\x18\x02 \x01(\x06R\x05nonce\x12\x1b\n" +
-	"\tkey_check\x18\x03 \x01(\tR\bkeyCheck\x12\x12\n" +
-	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
-	"\aaddress\x18\x05 \x01(\tR\aaddress\x12'\n" +
-	"\x0fgateway_address\x18\x06 \x01(\tR\x0egatewayAddress\x12!\n" +
-	"\fhttp_address\x18\a \x01(\tR\vhttpAddress\x12\x16\n" +
-	"\x06region\x18\b \x01(\tR\x06region\x12\x12\n" +
-	"\x04zone\x18\t \x01(\tR\x04zone\"O\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1b\n" +
+	"\tkey_check\x18\x02 \x01(\tR\bkeyCheck\x12.\n" +
+	"\x04node\x18\x03 \x01(\v2\x1a.mortise.placement.v1.NodeR\x04node\"O\n" +
 	"\fJoinResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12+\n" +
 	"\x03map\x18\x02 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\"\x87\x01\n" +
@@ -7521,27 +8048,33 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\vLINK_OP_ADD\x10\x01\x12\x14\n" +
 	"\x10LINK_OP_ACTIVATE\x10\x02\x12\x16\n" +
 	"\x12LINK_OP_DEACTIVATE\x10\x03\x12\x12\n" +
-	"\x0eLINK_OP_REMOVE\x10\x042\xb6\x01\n" +
+	"\x0eLINK_OP_REMOVE\x10\x042\x96\x02\n" +
 	"\vNodeService\x12S\n" +
 	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x01\x12R\n" +
-	"\tSyncUsage\x12!.mortise.node.v1.SyncUsageRequest\x1a\".mortise.node.v1.SyncUsageResponse2\x9f\t\n" +
+	"\tSyncUsage\x12!.mortise.node.v1.SyncUsageRequest\x1a\".mortise.node.v1.SyncUsageResponse\x12^\n" +
+	"\rReportGateway\x12%.mortise.node.v1.ReportGatewayRequest\x1a&.mortise.node.v1.ReportGatewayResponse2\xd3\n" +
+	"\n" +
 	"\vPeerService\x12G\n" +
 	"\x04Raft\x12\x1c.mortise.node.v1.RaftRequest\x1a\x1d.mortise.node.v1.RaftResponse(\x010\x01\x12Q\n" +
 	"\bSnapshot\x12 .mortise.node.v1.SnapshotRequest\x1a!.mortise.node.v1.SnapshotResponse(\x01\x12R\n" +
 	"\tBootstrap\x12!.mortise.node.v1.BootstrapRequest\x1a\".mortise.node.v1.BootstrapResponse\x12I\n" +
 	"\x06Status\x12\x1e.mortise.node.v1.StatusRequest\x1a\x1f.mortise.node.v1.StatusResponse\x12X\n" +
 	"\vHashReplica\x12#.mortise.node.v1.HashReplicaRequest\x1a$.mortise.node.v1.HashReplicaResponse\x12O\n" +
-	"\bIdentify\x12 .mortise.node.v1.IdentifyRequest\x1a!.mortise.node.v1.IdentifyResponse\x12I\n" +
-	"\x06Report\x12\x1e.mortise.node.v1.ReportRequest\x1a\x1f.mortise.node.v1.ReportResponse\x12U\n" +
+	"\bIdentify\x12 .mortise.node.v1.IdentifyRequest\x1a!.mortise.node.v1.IdentifyResponse\x12X\n" +
+	"\vPredecessor\x12#.mortise.node.v1.PredecessorRequest\x1a$.mortise.node.v1.PredecessorResponse\x12U\n" +
+	"\n" +
+	"ReportExit\x12\".mortise.node.v1.ReportExitRequest\x1a#.mortise.node.v1.ReportExitResponse\x12U\n" +
+	"\n" +
+	"UpdateNode\x12\".mortise.node.v1.UpdateNodeRequest\x1a#.mortise.node.v1.UpdateNodeResponse\x12U\n" +
 	"\n" +
 	"SetMembers\x12\".mortise.node.v1.SetMembersRequest\x1a#.mortise.node.v1.SetMembersResponse\x12a\n" +
 	"\x0eDriveMigration\x12&.mortise.node.v1.DriveMigrationRequest\x1a'.mortise.node.v1.DriveMigrationResponse\x12U\n" +
 	"\n" +
 	"CountNames\x12\".mortise.node.v1.CountNamesRequest\x1a#.mortise.node.v1.CountNamesResponse\x12^\n" +
 	"\rMigrationStep\x12%.mortise.node.v1.MigrationStepRequest\x1a&.mortise.node.v1.MigrationStepResponse\x12C\n" +
-	"\x04Load\x12\x1c.mortise.node.v1.LoadRequest\x1a\x1d.mortise.node.v1.LoadResponse\x12C\n" +
-	"\x04Join\x12\x1c.mortise.node.v1.JoinRequest\x1a\x1d.mortise.node.v1.JoinResponse\x12d\n" +
-	"\x0fReportFastNames\x12'.mortise.node.v1.ReportFastNamesRequest\x1a(.mortise.node.v1.ReportFastNamesResponseB>Z<github.com/mortise-lock/mortise/proto/mortise/node/v1;nodev1b\x06proto3"
+	"\x04Load\x12\x1c.mortise.node.v1.LoadRequest\x1a\x1d.mortise.node.v1.LoadResponse\x12[\n" +
+	"\fReportMemory\x12$.mortise.node.v1.ReportMemoryRequest\x1a%.mortise.node.v1.ReportMemoryResponse\x12C\n" +
+	"\x04Join\x12\x1c.mortise.node.v1.JoinRequest\x1a\x1d.mortise.node.v1.JoinResponseB>Z<github.com/mortise-lock/mortise/proto/mortise/node/v1;nodev1b\x06proto3"
 
 var (
 	file_mortise_node_v1_node_proto_rawDescOnce sync.Once
@@ -7556,273 +8089,304 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(LinkOp)(0),                        // 0: mortise.node.v1.LinkOp
-	(*ExchangeRequest)(nil),            // 1: mortise.node.v1.ExchangeRequest
-	(*CallerSample)(nil),               // 2: mortise.node.v1.CallerSample
-	(*ExchangeResponse)(nil),           // 3: mortise.node.v1.ExchangeResponse
-	(*LeaderHint)(nil),                 // 4: mortise.node.v1.LeaderHint
-	(*AcquireId)(nil),                  // 5: mortise.node.v1.AcquireId
-	(*Request)(nil),                    // 6: mortise.node.v1.Request
-	(*Fast)(nil),                       // 7: mortise.node.v1.Fast
-	(*SessionHeader)(nil),              // 8: mortise.node.v1.SessionHeader
-	(*Register)(nil),                   // 9: mortise.node.v1.Register
-	(*Acquire)(nil),                    // 10: mortise.node.v1.Acquire
-	(*Cancel)(nil),                     // 11: mortise.node.v1.Cancel
-	(*Release)(nil),                    // 12: mortise.node.v1.Release
-	(*CloseRegistration)(nil),          // 13: mortise.node.v1.CloseRegistration
-	(*ForceRelease)(nil),               // 14: mortise.node.v1.ForceRelease
-	(*SetLimit)(nil),                   // 15: mortise.node.v1.SetLimit
-	(*Describe)(nil),                   // 16: mortise.node.v1.Describe
-	(*List)(nil),                       // 17: mortise.node.v1.List
-	(*Inventory)(nil),                  // 18: mortise.node.v1.Inventory
-	(*Locate)(nil),                     // 19: mortise.node.v1.Locate
-	(*CheckToken)(nil),                 // 20: mortise.node.v1.CheckToken
-	(*ListRegistrations)(nil),          // 21: mortise.node.v1.ListRegistrations
-	(*Response)(nil),                   // 22: mortise.node.v1.Response
-	(*Done)(nil),                       // 23: mortise.node.v1.Done
-	(*CloseResult)(nil),                // 24: mortise.node.v1.CloseResult
-	(*RegisterResult)(nil),             // 25: mortise.node.v1.RegisterResult
-	(*AcquireResult)(nil),              // 26: mortise.node.v1.AcquireResult
-	(*ListResult)(nil),                 // 27: mortise.node.v1.ListResult
-	(*LocateResult)(nil),               // 28: mortise.node.v1.LocateResult
-	(*EndedRegistration)(nil),          // 29: mortise.node.v1.EndedRegistration
-	(*Probe)(nil),                      // 30: mortise.node.v1.Probe
-	(*HoldSum)(nil),                    // 31: mortise.node.v1.HoldSum
-	(*ProbedHold)(nil),                 // 32: mortise.node.v1.ProbedHold
-	(*ProbeResult)(nil),                // 33: mortise.node.v1.ProbeResult
-	(*Link)(nil),                       // 34: mortise.node.v1.Link
-	(*UpdateLinks)(nil),                // 35: mortise.node.v1.UpdateLinks
-	(*LinkUpdate)(nil),                 // 36: mortise.node.v1.LinkUpdate
-	(*UpdateLinksResult)(nil),          // 37: mortise.node.v1.UpdateLinksResult
-	(*Located)(nil),                    // 38: mortise.node.v1.Located
-	(*ListRegistrationsResult)(nil),    // 39: mortise.node.v1.ListRegistrationsResult
-	(*RegistrationInfo)(nil),           // 40: mortise.node.v1.RegistrationInfo
-	(*RenewBatch)(nil),                 // 41: mortise.node.v1.RenewBatch
-	(*Renew)(nil),                      // 42: mortise.node.v1.Renew
-	(*Renewed)(nil),                    // 43: mortise.node.v1.Renewed
-	(*Push)(nil),                       // 44: mortise.node.v1.Push
-	(*Moved)(nil),                      // 45: mortise.node.v1.Moved
-	(*QuotaSubject)(nil),               // 46: mortise.node.v1.QuotaSubject
-	(*SyncUsageRequest)(nil),           // 47: mortise.node.v1.SyncUsageRequest
-	(*AccountReport)(nil),              // 48: mortise.node.v1.AccountReport
-	(*Traffic)(nil),                    // 49: mortise.node.v1.Traffic
-	(*SyncUsageResponse)(nil),          // 50: mortise.node.v1.SyncUsageResponse
-	(*AccountTotal)(nil),               // 51: mortise.node.v1.AccountTotal
-	(*RaftRequest)(nil),                // 52: mortise.node.v1.RaftRequest
-	(*RaftHello)(nil),                  // 53: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),               // 54: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),            // 55: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),             // 56: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),           // 57: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),           // 58: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),          // 59: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),              // 60: mortise.node.v1.StatusRequest
-	(*HashReplicaRequest)(nil),         // 61: mortise.node.v1.HashReplicaRequest
-	(*HashReplicaResponse)(nil),        // 62: mortise.node.v1.HashReplicaResponse
-	(*StatusResponse)(nil),             // 63: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),            // 64: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),           // 65: mortise.node.v1.IdentifyResponse
-	(*ReportRequest)(nil),              // 66: mortise.node.v1.ReportRequest
-	(*ReportResponse)(nil),             // 67: mortise.node.v1.ReportResponse
-	(*SetMembersRequest)(nil),          // 68: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),         // 69: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),               // 70: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),      // 71: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),     // 72: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),          // 73: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),         // 74: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),       // 75: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),      // 76: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),                // 77: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),               // 78: mortise.node.v1.LoadResponse
-	(*RegionRTT)(nil),                  // 79: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),               // 80: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),            // 81: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),                // 82: mortise.node.v1.CallerCount
-	(*HotName)(nil),                    // 83: mortise.node.v1.HotName
-	(*ReportFastNamesRequest)(nil),     // 84: mortise.node.v1.ReportFastNamesRequest
-	(*ReportFastNamesResponse)(nil),    // 85: mortise.node.v1.ReportFastNamesResponse
-	(*JoinRequest)(nil),                // 86: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),               // 87: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                   // 88: mortise.node.v1.InitPlan
-	(*v1.GatewayVersion)(nil),          // 89: mortise.placement.v1.GatewayVersion
-	(*v11.Failure)(nil),                // 90: mortise.lock.v1.Failure
-	(v11.FastVerb)(0),                  // 91: mortise.lock.v1.FastVerb
-	(v11.Mode)(0),                      // 92: mortise.lock.v1.Mode
-	(v11.LostReason)(0),                // 93: mortise.lock.v1.LostReason
-	(*v11.DescribeResponse)(nil),       // 94: mortise.lock.v1.DescribeResponse
-	(*v11.InventoryEvent)(nil),         // 95: mortise.lock.v1.InventoryEvent
-	(*v11.CheckTokenResponse)(nil),     // 96: mortise.lock.v1.CheckTokenResponse
-	(*v11.ForceReleaseResponse)(nil),   // 97: mortise.lock.v1.ForceReleaseResponse
-	(*v11.FastEvent)(nil),              // 98: mortise.lock.v1.FastEvent
-	(*v11.SetLimitResponse)(nil),       // 99: mortise.lock.v1.SetLimitResponse
-	(*v11.LostHold)(nil),               // 100: mortise.lock.v1.LostHold
-	(*v11.GrantedEvent)(nil),           // 101: mortise.lock.v1.GrantedEvent
-	(*v11.WaitingEvent)(nil),           // 102: mortise.lock.v1.WaitingEvent
-	(*v11.EndedEvent)(nil),             // 103: mortise.lock.v1.EndedEvent
-	(*v1.Selector)(nil),                // 104: mortise.placement.v1.Selector
-	(*v11.KnownEpoch)(nil),             // 105: mortise.lock.v1.KnownEpoch
-	(*v11.HoldRef)(nil),                // 106: mortise.lock.v1.HoldRef
-	(v11.HoldState)(0),                 // 107: mortise.lock.v1.HoldState
-	(*v11.EpochEvent)(nil),             // 108: mortise.lock.v1.EpochEvent
-	(*v11.Orphan)(nil),                 // 109: mortise.lock.v1.Orphan
-	(*v11.RenewAck)(nil),               // 110: mortise.lock.v1.RenewAck
-	(*v11.LostEvent)(nil),              // 111: mortise.lock.v1.LostEvent
-	(*v11.RegistrationEndedEvent)(nil), // 112: mortise.lock.v1.RegistrationEndedEvent
-	(v1.QuotaScope)(0),                 // 113: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                     // 114: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),              // 115: mortise.placement.v1.NodeStatus
-	(*v1.Replica)(nil),                 // 116: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),               // 117: mortise.placement.v1.Migration
+	(*ReportGatewayRequest)(nil),       // 1: mortise.node.v1.ReportGatewayRequest
+	(*FastNames)(nil),                  // 2: mortise.node.v1.FastNames
+	(*ReportGatewayResponse)(nil),      // 3: mortise.node.v1.ReportGatewayResponse
+	(*ExchangeRequest)(nil),            // 4: mortise.node.v1.ExchangeRequest
+	(*CallerSample)(nil),               // 5: mortise.node.v1.CallerSample
+	(*ExchangeResponse)(nil),           // 6: mortise.node.v1.ExchangeResponse
+	(*LeaderHint)(nil),                 // 7: mortise.node.v1.LeaderHint
+	(*AcquireId)(nil),                  // 8: mortise.node.v1.AcquireId
+	(*Request)(nil),                    // 9: mortise.node.v1.Request
+	(*Fast)(nil),                       // 10: mortise.node.v1.Fast
+	(*SessionHeader)(nil),              // 11: mortise.node.v1.SessionHeader
+	(*Register)(nil),                   // 12: mortise.node.v1.Register
+	(*Acquire)(nil),                    // 13: mortise.node.v1.Acquire
+	(*Cancel)(nil),                     // 14: mortise.node.v1.Cancel
+	(*Release)(nil),                    // 15: mortise.node.v1.Release
+	(*CloseRegistration)(nil),          // 16: mortise.node.v1.CloseRegistration
+	(*ForceRelease)(nil),               // 17: mortise.node.v1.ForceRelease
+	(*SetLimit)(nil),                   // 18: mortise.node.v1.SetLimit
+	(*Describe)(nil),                   // 19: mortise.node.v1.Describe
+	(*List)(nil),                       // 20: mortise.node.v1.List
+	(*Inventory)(nil),                  // 21: mortise.node.v1.Inventory
+	(*Locate)(nil),                     // 22: mortise.node.v1.Locate
+	(*CheckToken)(nil),                 // 23: mortise.node.v1.CheckToken
+	(*ListRegistrations)(nil),          // 24: mortise.node.v1.ListRegistrations
+	(*Response)(nil),                   // 25: mortise.node.v1.Response
+	(*Done)(nil),                       // 26: mortise.node.v1.Done
+	(*CloseResult)(nil),                // 27: mortise.node.v1.CloseResult
+	(*RegisterResult)(nil),             // 28: mortise.node.v1.RegisterResult
+	(*AcquireResult)(nil),              // 29: mortise.node.v1.AcquireResult
+	(*ListResult)(nil),                 // 30: mortise.node.v1.ListResult
+	(*LocateResult)(nil),               // 31: mortise.node.v1.LocateResult
+	(*EndedRegistration)(nil),          // 32: mortise.node.v1.EndedRegistration
+	(*Probe)(nil),                      // 33: mortise.node.v1.Probe
+	(*HoldSum)(nil),                    // 34: mortise.node.v1.HoldSum
+	(*ProbedHold)(nil),                 // 35: mortise.node.v1.ProbedHold
+	(*ProbeResult)(nil),                // 36: mortise.node.v1.ProbeResult
+	(*Link)(nil),                       // 37: mortise.node.v1.Link
+	(*UpdateLinks)(nil),                // 38: mortise.node.v1.UpdateLinks
+	(*LinkUpdate)(nil),                 // 39: mortise.node.v1.LinkUpdate
+	(*UpdateLinksResult)(nil),          // 40: mortise.node.v1.UpdateLinksResult
+	(*Located)(nil),                    // 41: mortise.node.v1.Located
+	(*ListRegistrationsResult)(nil),    // 42: mortise.node.v1.ListRegistrationsResult
+	(*RegistrationInfo)(nil),           // 43: mortise.node.v1.RegistrationInfo
+	(*RenewBatch)(nil),                 // 44: mortise.node.v1.RenewBatch
+	(*Renew)(nil),                      // 45: mortise.node.v1.Renew
+	(*Renewed)(nil),                    // 46: mortise.node.v1.Renewed
+	(*Push)(nil),                       // 47: mortise.node.v1.Push
+	(*Moved)(nil),                      // 48: mortise.node.v1.Moved
+	(*QuotaSubject)(nil),               // 49: mortise.node.v1.QuotaSubject
+	(*SyncUsageRequest)(nil),           // 50: mortise.node.v1.SyncUsageRequest
+	(*AccountReport)(nil),              // 51: mortise.node.v1.AccountReport
+	(*Traffic)(nil),                    // 52: mortise.node.v1.Traffic
+	(*SyncUsageResponse)(nil),          // 53: mortise.node.v1.SyncUsageResponse
+	(*AccountTotal)(nil),               // 54: mortise.node.v1.AccountTotal
+	(*RaftRequest)(nil),                // 55: mortise.node.v1.RaftRequest
+	(*Position)(nil),                   // 56: mortise.node.v1.Position
+	(*Positions)(nil),                  // 57: mortise.node.v1.Positions
+	(*RaftHello)(nil),                  // 58: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),               // 59: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),            // 60: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),             // 61: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),           // 62: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),           // 63: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),          // 64: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),              // 65: mortise.node.v1.StatusRequest
+	(*HashReplicaRequest)(nil),         // 66: mortise.node.v1.HashReplicaRequest
+	(*HashReplicaResponse)(nil),        // 67: mortise.node.v1.HashReplicaResponse
+	(*StatusResponse)(nil),             // 68: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),            // 69: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),           // 70: mortise.node.v1.IdentifyResponse
+	(*PredecessorRequest)(nil),         // 71: mortise.node.v1.PredecessorRequest
+	(*PredecessorResponse)(nil),        // 72: mortise.node.v1.PredecessorResponse
+	(*ReportExitRequest)(nil),          // 73: mortise.node.v1.ReportExitRequest
+	(*ReportExitResponse)(nil),         // 74: mortise.node.v1.ReportExitResponse
+	(*UpdateNodeRequest)(nil),          // 75: mortise.node.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),         // 76: mortise.node.v1.UpdateNodeResponse
+	(*SetMembersRequest)(nil),          // 77: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),         // 78: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),               // 79: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),      // 80: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),     // 81: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),          // 82: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),         // 83: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),       // 84: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),      // 85: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),                // 86: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),               // 87: mortise.node.v1.LoadResponse
+	(*ReportMemoryRequest)(nil),        // 88: mortise.node.v1.ReportMemoryRequest
+	(*ReportMemoryResponse)(nil),       // 89: mortise.node.v1.ReportMemoryResponse
+	(*RegionRTT)(nil),                  // 90: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),               // 91: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),            // 92: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),                // 93: mortise.node.v1.CallerCount
+	(*HotName)(nil),                    // 94: mortise.node.v1.HotName
+	(*JoinRequest)(nil),                // 95: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),               // 96: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                   // 97: mortise.node.v1.InitPlan
+	nil,                                // 98: mortise.node.v1.Positions.PeersEntry
+	(*v1.GatewayStatus)(nil),           // 99: mortise.placement.v1.GatewayStatus
+	(*v1.NameLoad)(nil),                // 100: mortise.placement.v1.NameLoad
+	(*v1.GatewayVersion)(nil),          // 101: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),                // 102: mortise.lock.v1.Failure
+	(v11.FastVerb)(0),                  // 103: mortise.lock.v1.FastVerb
+	(v11.Mode)(0),                      // 104: mortise.lock.v1.Mode
+	(v11.LostReason)(0),                // 105: mortise.lock.v1.LostReason
+	(*v11.DescribeResponse)(nil),       // 106: mortise.lock.v1.DescribeResponse
+	(*v11.InventoryEvent)(nil),         // 107: mortise.lock.v1.InventoryEvent
+	(*v11.CheckTokenResponse)(nil),     // 108: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil),   // 109: mortise.lock.v1.ForceReleaseResponse
+	(*v11.FastEvent)(nil),              // 110: mortise.lock.v1.FastEvent
+	(*v11.SetLimitResponse)(nil),       // 111: mortise.lock.v1.SetLimitResponse
+	(*v11.LostHold)(nil),               // 112: mortise.lock.v1.LostHold
+	(*v11.GrantedEvent)(nil),           // 113: mortise.lock.v1.GrantedEvent
+	(*v11.WaitingEvent)(nil),           // 114: mortise.lock.v1.WaitingEvent
+	(*v11.EndedEvent)(nil),             // 115: mortise.lock.v1.EndedEvent
+	(*v1.Selector)(nil),                // 116: mortise.placement.v1.Selector
+	(*v11.KnownEpoch)(nil),             // 117: mortise.lock.v1.KnownEpoch
+	(*v11.HoldRef)(nil),                // 118: mortise.lock.v1.HoldRef
+	(v11.HoldState)(0),                 // 119: mortise.lock.v1.HoldState
+	(*v11.EpochEvent)(nil),             // 120: mortise.lock.v1.EpochEvent
+	(*v11.Orphan)(nil),                 // 121: mortise.lock.v1.Orphan
+	(*v11.RenewAck)(nil),               // 122: mortise.lock.v1.RenewAck
+	(*v11.LostEvent)(nil),              // 123: mortise.lock.v1.LostEvent
+	(*v11.RegistrationEndedEvent)(nil), // 124: mortise.lock.v1.RegistrationEndedEvent
+	(v1.QuotaScope)(0),                 // 125: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                     // 126: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),              // 127: mortise.placement.v1.NodeStatus
+	(*v1.UpdateNodeCommand)(nil),       // 128: mortise.placement.v1.UpdateNodeCommand
+	(*v1.Replica)(nil),                 // 129: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),               // 130: mortise.placement.v1.Migration
+	(*v1.Node)(nil),                    // 131: mortise.placement.v1.Node
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
-	6,   // 0: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
-	41,  // 1: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	89,  // 2: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
-	2,   // 3: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
-	22,  // 4: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
-	43,  // 5: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
-	44,  // 6: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
-	4,   // 7: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	90,  // 8: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
-	9,   // 9: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
-	10,  // 10: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
-	11,  // 11: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
-	12,  // 12: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
-	13,  // 13: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
-	14,  // 14: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
-	16,  // 15: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
-	17,  // 16: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
-	18,  // 17: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
-	19,  // 18: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
-	20,  // 19: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
-	21,  // 20: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	30,  // 21: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
-	35,  // 22: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
-	7,   // 23: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
-	15,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
-	91,  // 25: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
-	8,   // 26: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
-	5,   // 27: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	92,  // 28: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	8,   // 29: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
-	5,   // 30: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	8,   // 31: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
-	5,   // 32: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	93,  // 33: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	9,   // 34: mortise.node.v1.CloseRegistration.register:type_name -> mortise.node.v1.Register
-	90,  // 35: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	4,   // 36: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	25,  // 37: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
-	26,  // 38: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	23,  // 39: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	94,  // 40: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	27,  // 41: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	95,  // 42: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	28,  // 43: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	96,  // 44: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	97,  // 45: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	39,  // 46: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	24,  // 47: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	33,  // 48: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
-	37,  // 49: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
-	98,  // 50: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
-	99,  // 51: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	100, // 52: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	101, // 53: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	102, // 54: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	103, // 55: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	94,  // 56: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	104, // 57: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	38,  // 58: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	4,   // 59: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	93,  // 60: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	100, // 61: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
-	105, // 62: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
-	106, // 63: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
-	107, // 64: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
-	32,  // 65: mortise.node.v1.ProbeResult.named:type_name -> mortise.node.v1.ProbedHold
-	29,  // 66: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	108, // 67: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
-	34,  // 68: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
-	31,  // 69: mortise.node.v1.ProbeResult.sums:type_name -> mortise.node.v1.HoldSum
-	109, // 70: mortise.node.v1.ProbeResult.orphans:type_name -> mortise.lock.v1.Orphan
-	36,  // 71: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
-	0,   // 72: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
-	40,  // 73: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	42,  // 74: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	105, // 75: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	110, // 76: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
-	4,   // 77: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	111, // 78: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	112, // 79: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	45,  // 80: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	113, // 81: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
-	48,  // 82: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	49,  // 83: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
-	46,  // 84: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	46,  // 85: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	51,  // 86: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	46,  // 87: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	49,  // 88: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	53,  // 89: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	56,  // 90: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	114, // 91: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	104, // 92: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
-	115, // 93: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	116, // 94: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	70,  // 95: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	117, // 96: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	104, // 97: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	104, // 98: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	80,  // 99: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	81,  // 100: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	79,  // 101: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	82,  // 102: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	80,  // 103: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	83,  // 104: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	83,  // 105: mortise.node.v1.ReportFastNamesRequest.names:type_name -> mortise.node.v1.HotName
-	114, // 106: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	114, // 107: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	1,   // 108: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	47,  // 109: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	52,  // 110: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	55,  // 111: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	58,  // 112: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	60,  // 113: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	61,  // 114: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	64,  // 115: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	66,  // 116: mortise.node.v1.PeerService.Report:input_type -> mortise.node.v1.ReportRequest
-	68,  // 117: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	71,  // 118: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	73,  // 119: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	75,  // 120: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	77,  // 121: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	86,  // 122: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	84,  // 123: mortise.node.v1.PeerService.ReportFastNames:input_type -> mortise.node.v1.ReportFastNamesRequest
-	3,   // 124: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	50,  // 125: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	54,  // 126: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	57,  // 127: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	59,  // 128: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	63,  // 129: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	62,  // 130: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	65,  // 131: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	67,  // 132: mortise.node.v1.PeerService.Report:output_type -> mortise.node.v1.ReportResponse
-	69,  // 133: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	72,  // 134: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	74,  // 135: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	76,  // 136: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	78,  // 137: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	87,  // 138: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	85,  // 139: mortise.node.v1.PeerService.ReportFastNames:output_type -> mortise.node.v1.ReportFastNamesResponse
-	124, // [124:140] is the sub-list for method output_type
-	108, // [108:124] is the sub-list for method input_type
-	108, // [108:108] is the sub-list for extension type_name
-	108, // [108:108] is the sub-list for extension extendee
-	0,   // [0:108] is the sub-list for field type_name
+	99,  // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
+	2,   // 1: mortise.node.v1.ReportGatewayRequest.fast_names:type_name -> mortise.node.v1.FastNames
+	100, // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
+	9,   // 3: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
+	44,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
+	101, // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	5,   // 6: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
+	25,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
+	46,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
+	47,  // 9: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
+	7,   // 10: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
+	102, // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	12,  // 12: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
+	13,  // 13: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
+	14,  // 14: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
+	15,  // 15: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
+	16,  // 16: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
+	17,  // 17: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
+	19,  // 18: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
+	20,  // 19: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
+	21,  // 20: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
+	22,  // 21: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
+	23,  // 22: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
+	24,  // 23: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
+	33,  // 24: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
+	38,  // 25: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
+	10,  // 26: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
+	18,  // 27: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
+	103, // 28: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	11,  // 29: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
+	8,   // 30: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
+	104, // 31: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	11,  // 32: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
+	8,   // 33: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
+	11,  // 34: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
+	8,   // 35: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
+	105, // 36: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	12,  // 37: mortise.node.v1.CloseRegistration.register:type_name -> mortise.node.v1.Register
+	102, // 38: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	7,   // 39: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	28,  // 40: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
+	29,  // 41: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	26,  // 42: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	106, // 43: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	30,  // 44: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	107, // 45: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	31,  // 46: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	108, // 47: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	109, // 48: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	42,  // 49: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	27,  // 50: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	36,  // 51: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
+	40,  // 52: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
+	110, // 53: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
+	111, // 54: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	112, // 55: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	113, // 56: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	114, // 57: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	115, // 58: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	106, // 59: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	116, // 60: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	41,  // 61: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	7,   // 62: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	105, // 63: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	112, // 64: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
+	117, // 65: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
+	118, // 66: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
+	119, // 67: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
+	35,  // 68: mortise.node.v1.ProbeResult.named:type_name -> mortise.node.v1.ProbedHold
+	32,  // 69: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
+	120, // 70: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
+	37,  // 71: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
+	34,  // 72: mortise.node.v1.ProbeResult.sums:type_name -> mortise.node.v1.HoldSum
+	121, // 73: mortise.node.v1.ProbeResult.orphans:type_name -> mortise.lock.v1.Orphan
+	39,  // 74: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
+	0,   // 75: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
+	43,  // 76: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	45,  // 77: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	117, // 78: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	122, // 79: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
+	7,   // 80: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	123, // 81: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	124, // 82: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	48,  // 83: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
+	125, // 84: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	51,  // 85: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	52,  // 86: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	49,  // 87: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	49,  // 88: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	54,  // 89: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	49,  // 90: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	52,  // 91: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	58,  // 92: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	56,  // 93: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
+	98,  // 94: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
+	56,  // 95: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
+	56,  // 96: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
+	56,  // 97: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
+	61,  // 98: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	126, // 99: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	116, // 100: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
+	127, // 101: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	128, // 102: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
+	129, // 103: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	79,  // 104: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	130, // 105: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	116, // 106: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	116, // 107: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	91,  // 108: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	92,  // 109: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	90,  // 110: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	93,  // 111: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	2,   // 112: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
+	91,  // 113: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	94,  // 114: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	131, // 115: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
+	126, // 116: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	126, // 117: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	56,  // 118: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
+	4,   // 119: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	50,  // 120: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	1,   // 121: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
+	55,  // 122: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	60,  // 123: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	63,  // 124: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	65,  // 125: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	66,  // 126: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	69,  // 127: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	71,  // 128: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
+	73,  // 129: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
+	75,  // 130: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
+	77,  // 131: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	80,  // 132: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	82,  // 133: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	84,  // 134: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	86,  // 135: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	88,  // 136: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
+	95,  // 137: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	6,   // 138: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	53,  // 139: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	3,   // 140: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
+	59,  // 141: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	62,  // 142: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	64,  // 143: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	68,  // 144: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	67,  // 145: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	70,  // 146: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	72,  // 147: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
+	74,  // 148: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
+	76,  // 149: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
+	78,  // 150: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	81,  // 151: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	83,  // 152: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	85,  // 153: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	87,  // 154: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	89,  // 155: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
+	96,  // 156: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	138, // [138:157] is the sub-list for method output_type
+	119, // [119:138] is the sub-list for method input_type
+	119, // [119:119] is the sub-list for extension type_name
+	119, // [119:119] is the sub-list for extension extendee
+	0,   // [0:119] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -7830,7 +8394,7 @@ func file_mortise_node_v1_node_proto_init() {
 	if File_mortise_node_v1_node_proto != nil {
 		return
 	}
-	file_mortise_node_v1_node_proto_msgTypes[5].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[8].OneofWrappers = []any{
 		(*Request_Register)(nil),
 		(*Request_Acquire)(nil),
 		(*Request_Cancel)(nil),
@@ -7848,7 +8412,7 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Request_Fast)(nil),
 		(*Request_SetLimit)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[21].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[24].OneofWrappers = []any{
 		(*Response_Register)(nil),
 		(*Response_Acquire)(nil),
 		(*Response_Done)(nil),
@@ -7865,24 +8429,24 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Response_Fast)(nil),
 		(*Response_SetLimit)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[25].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[28].OneofWrappers = []any{
 		(*AcquireResult_Granted)(nil),
 		(*AcquireResult_Waiting)(nil),
 		(*AcquireResult_Ended)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[43].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[46].OneofWrappers = []any{
 		(*Push_Lost)(nil),
 		(*Push_RegistrationEnded)(nil),
 		(*Push_Moved)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[61].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[66].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   88,
+			NumMessages:   98,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

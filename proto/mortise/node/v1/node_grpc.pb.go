@@ -21,8 +21,9 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	NodeService_Exchange_FullMethodName  = "/mortise.node.v1.NodeService/Exchange"
-	NodeService_SyncUsage_FullMethodName = "/mortise.node.v1.NodeService/SyncUsage"
+	NodeService_Exchange_FullMethodName      = "/mortise.node.v1.NodeService/Exchange"
+	NodeService_SyncUsage_FullMethodName     = "/mortise.node.v1.NodeService/SyncUsage"
+	NodeService_ReportGateway_FullMethodName = "/mortise.node.v1.NodeService/ReportGateway"
 )
 
 // NodeServiceClient is the client API for NodeService service.
@@ -38,6 +39,9 @@ type NodeServiceClient interface {
 	Exchange(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExchangeRequest, ExchangeResponse], error)
 	// SyncUsage adds a gateway's report to the node's usage ledger, and returns the totals of all gateways.
 	SyncUsage(ctx context.Context, in *SyncUsageRequest, opts ...grpc.CallOption) (*SyncUsageResponse, error)
+	// ReportGateway stores a gateway's statistics, which ClusterStatus and Loads collect. A gateway calls it on one node
+	// every 2 s. Exchange carries only the measurements of its own stream.
+	ReportGateway(ctx context.Context, in *ReportGatewayRequest, opts ...grpc.CallOption) (*ReportGatewayResponse, error)
 }
 
 type nodeServiceClient struct {
@@ -71,6 +75,16 @@ func (c *nodeServiceClient) SyncUsage(ctx context.Context, in *SyncUsageRequest,
 	return out, nil
 }
 
+func (c *nodeServiceClient) ReportGateway(ctx context.Context, in *ReportGatewayRequest, opts ...grpc.CallOption) (*ReportGatewayResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReportGatewayResponse)
+	err := c.cc.Invoke(ctx, NodeService_ReportGateway_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // NodeServiceServer is the server API for NodeService service.
 // All implementations must embed UnimplementedNodeServiceServer
 // for forward compatibility.
@@ -84,6 +98,9 @@ type NodeServiceServer interface {
 	Exchange(grpc.BidiStreamingServer[ExchangeRequest, ExchangeResponse]) error
 	// SyncUsage adds a gateway's report to the node's usage ledger, and returns the totals of all gateways.
 	SyncUsage(context.Context, *SyncUsageRequest) (*SyncUsageResponse, error)
+	// ReportGateway stores a gateway's statistics, which ClusterStatus and Loads collect. A gateway calls it on one node
+	// every 2 s. Exchange carries only the measurements of its own stream.
+	ReportGateway(context.Context, *ReportGatewayRequest) (*ReportGatewayResponse, error)
 	mustEmbedUnimplementedNodeServiceServer()
 }
 
@@ -99,6 +116,9 @@ func (UnimplementedNodeServiceServer) Exchange(grpc.BidiStreamingServer[Exchange
 }
 func (UnimplementedNodeServiceServer) SyncUsage(context.Context, *SyncUsageRequest) (*SyncUsageResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SyncUsage not implemented")
+}
+func (UnimplementedNodeServiceServer) ReportGateway(context.Context, *ReportGatewayRequest) (*ReportGatewayResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportGateway not implemented")
 }
 func (UnimplementedNodeServiceServer) mustEmbedUnimplementedNodeServiceServer() {}
 func (UnimplementedNodeServiceServer) testEmbeddedByValue()                     {}
@@ -146,6 +166,24 @@ func _NodeService_SyncUsage_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _NodeService_ReportGateway_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportGatewayRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServiceServer).ReportGateway(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeService_ReportGateway_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServiceServer).ReportGateway(ctx, req.(*ReportGatewayRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // NodeService_ServiceDesc is the grpc.ServiceDesc for NodeService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -156,6 +194,10 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SyncUsage",
 			Handler:    _NodeService_SyncUsage_Handler,
+		},
+		{
+			MethodName: "ReportGateway",
+			Handler:    _NodeService_ReportGateway_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
@@ -170,20 +212,22 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	PeerService_Raft_FullMethodName            = "/mortise.node.v1.PeerService/Raft"
-	PeerService_Snapshot_FullMethodName        = "/mortise.node.v1.PeerService/Snapshot"
-	PeerService_Bootstrap_FullMethodName       = "/mortise.node.v1.PeerService/Bootstrap"
-	PeerService_Status_FullMethodName          = "/mortise.node.v1.PeerService/Status"
-	PeerService_HashReplica_FullMethodName     = "/mortise.node.v1.PeerService/HashReplica"
-	PeerService_Identify_FullMethodName        = "/mortise.node.v1.PeerService/Identify"
-	PeerService_Report_FullMethodName          = "/mortise.node.v1.PeerService/Report"
-	PeerService_SetMembers_FullMethodName      = "/mortise.node.v1.PeerService/SetMembers"
-	PeerService_DriveMigration_FullMethodName  = "/mortise.node.v1.PeerService/DriveMigration"
-	PeerService_CountNames_FullMethodName      = "/mortise.node.v1.PeerService/CountNames"
-	PeerService_MigrationStep_FullMethodName   = "/mortise.node.v1.PeerService/MigrationStep"
-	PeerService_Load_FullMethodName            = "/mortise.node.v1.PeerService/Load"
-	PeerService_Join_FullMethodName            = "/mortise.node.v1.PeerService/Join"
-	PeerService_ReportFastNames_FullMethodName = "/mortise.node.v1.PeerService/ReportFastNames"
+	PeerService_Raft_FullMethodName           = "/mortise.node.v1.PeerService/Raft"
+	PeerService_Snapshot_FullMethodName       = "/mortise.node.v1.PeerService/Snapshot"
+	PeerService_Bootstrap_FullMethodName      = "/mortise.node.v1.PeerService/Bootstrap"
+	PeerService_Status_FullMethodName         = "/mortise.node.v1.PeerService/Status"
+	PeerService_HashReplica_FullMethodName    = "/mortise.node.v1.PeerService/HashReplica"
+	PeerService_Identify_FullMethodName       = "/mortise.node.v1.PeerService/Identify"
+	PeerService_Predecessor_FullMethodName    = "/mortise.node.v1.PeerService/Predecessor"
+	PeerService_ReportExit_FullMethodName     = "/mortise.node.v1.PeerService/ReportExit"
+	PeerService_UpdateNode_FullMethodName     = "/mortise.node.v1.PeerService/UpdateNode"
+	PeerService_SetMembers_FullMethodName     = "/mortise.node.v1.PeerService/SetMembers"
+	PeerService_DriveMigration_FullMethodName = "/mortise.node.v1.PeerService/DriveMigration"
+	PeerService_CountNames_FullMethodName     = "/mortise.node.v1.PeerService/CountNames"
+	PeerService_MigrationStep_FullMethodName  = "/mortise.node.v1.PeerService/MigrationStep"
+	PeerService_Load_FullMethodName           = "/mortise.node.v1.PeerService/Load"
+	PeerService_ReportMemory_FullMethodName   = "/mortise.node.v1.PeerService/ReportMemory"
+	PeerService_Join_FullMethodName           = "/mortise.node.v1.PeerService/Join"
 )
 
 // PeerServiceClient is the client API for PeerService service.
@@ -207,9 +251,12 @@ type PeerServiceClient interface {
 	// Identify names the process behind an address, so that a clone of its data
 	// directory can detect it. It waits for neither the workers nor the disk.
 	Identify(ctx context.Context, in *IdentifyRequest, opts ...grpc.CallOption) (*IdentifyResponse, error)
-	// Report updates a node's addresses in the placement map. Nodes other than the meta shard's leader reject
-	// it with FAILED_PRECONDITION.
-	Report(ctx context.Context, in *ReportRequest, opts ...grpc.CallOption) (*ReportResponse, error)
+	// Predecessor describes the cluster that last ran in this node's place.
+	Predecessor(ctx context.Context, in *PredecessorRequest, opts ...grpc.CallOption) (*PredecessorResponse, error)
+	// ReportExit gives the reason why the caller is about to exit.
+	ReportExit(ctx context.Context, in *ReportExitRequest, opts ...grpc.CallOption) (*ReportExitResponse, error)
+	// UpdateNode updates a node's addresses in the placement map. It is forwarded to the meta shard's leader.
+	UpdateNode(ctx context.Context, in *UpdateNodeRequest, opts ...grpc.CallOption) (*UpdateNodeResponse, error)
 	// SetMembers declares a shard's desired membership. Unless a conf change is pending, the leader proposes
 	// the next one towards it. It returns the current membership immediately; poll until `converged` is set. A
 	// node that does not lead the shard returns FAILED_PRECONDITION with a LeaderHint in the status details.
@@ -227,13 +274,13 @@ type PeerServiceClient interface {
 	MigrationStep(ctx context.Context, in *MigrationStepRequest, opts ...grpc.CallOption) (*MigrationStepResponse, error)
 	// Load returns a node's load report. The meta shard's leader polls every node once a second.
 	Load(ctx context.Context, in *LoadRequest, opts ...grpc.CallOption) (*LoadResponse, error)
+	// ReportMemory tells a peer which new locks to reject in the shards that have a replica on the caller. A node calls
+	// it on all peers every second while it is under memory pressure.
+	ReportMemory(ctx context.Context, in *ReportMemoryRequest, opts ...grpc.CallOption) (*ReportMemoryResponse, error)
 	// Join adds a node with an empty data directory to an existing cluster. It is forwarded to the meta shard's
 	// leader. Retries with the same nonce return the same node ID. INVALID_ARGUMENT describes the setting that
 	// prevents the join.
 	Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error)
-	// ReportFastNames passes a gateway's hottest fast locks to the placement driver. Gateways count them because no
-	// node sees the operations on an external backend.
-	ReportFastNames(ctx context.Context, in *ReportFastNamesRequest, opts ...grpc.CallOption) (*ReportFastNamesResponse, error)
 }
 
 type peerServiceClient struct {
@@ -310,10 +357,30 @@ func (c *peerServiceClient) Identify(ctx context.Context, in *IdentifyRequest, o
 	return out, nil
 }
 
-func (c *peerServiceClient) Report(ctx context.Context, in *ReportRequest, opts ...grpc.CallOption) (*ReportResponse, error) {
+func (c *peerServiceClient) Predecessor(ctx context.Context, in *PredecessorRequest, opts ...grpc.CallOption) (*PredecessorResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ReportResponse)
-	err := c.cc.Invoke(ctx, PeerService_Report_FullMethodName, in, out, cOpts...)
+	out := new(PredecessorResponse)
+	err := c.cc.Invoke(ctx, PeerService_Predecessor_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *peerServiceClient) ReportExit(ctx context.Context, in *ReportExitRequest, opts ...grpc.CallOption) (*ReportExitResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReportExitResponse)
+	err := c.cc.Invoke(ctx, PeerService_ReportExit_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *peerServiceClient) UpdateNode(ctx context.Context, in *UpdateNodeRequest, opts ...grpc.CallOption) (*UpdateNodeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UpdateNodeResponse)
+	err := c.cc.Invoke(ctx, PeerService_UpdateNode_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -370,20 +437,20 @@ func (c *peerServiceClient) Load(ctx context.Context, in *LoadRequest, opts ...g
 	return out, nil
 }
 
-func (c *peerServiceClient) Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error) {
+func (c *peerServiceClient) ReportMemory(ctx context.Context, in *ReportMemoryRequest, opts ...grpc.CallOption) (*ReportMemoryResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(JoinResponse)
-	err := c.cc.Invoke(ctx, PeerService_Join_FullMethodName, in, out, cOpts...)
+	out := new(ReportMemoryResponse)
+	err := c.cc.Invoke(ctx, PeerService_ReportMemory_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *peerServiceClient) ReportFastNames(ctx context.Context, in *ReportFastNamesRequest, opts ...grpc.CallOption) (*ReportFastNamesResponse, error) {
+func (c *peerServiceClient) Join(ctx context.Context, in *JoinRequest, opts ...grpc.CallOption) (*JoinResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ReportFastNamesResponse)
-	err := c.cc.Invoke(ctx, PeerService_ReportFastNames_FullMethodName, in, out, cOpts...)
+	out := new(JoinResponse)
+	err := c.cc.Invoke(ctx, PeerService_Join_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -411,9 +478,12 @@ type PeerServiceServer interface {
 	// Identify names the process behind an address, so that a clone of its data
 	// directory can detect it. It waits for neither the workers nor the disk.
 	Identify(context.Context, *IdentifyRequest) (*IdentifyResponse, error)
-	// Report updates a node's addresses in the placement map. Nodes other than the meta shard's leader reject
-	// it with FAILED_PRECONDITION.
-	Report(context.Context, *ReportRequest) (*ReportResponse, error)
+	// Predecessor describes the cluster that last ran in this node's place.
+	Predecessor(context.Context, *PredecessorRequest) (*PredecessorResponse, error)
+	// ReportExit gives the reason why the caller is about to exit.
+	ReportExit(context.Context, *ReportExitRequest) (*ReportExitResponse, error)
+	// UpdateNode updates a node's addresses in the placement map. It is forwarded to the meta shard's leader.
+	UpdateNode(context.Context, *UpdateNodeRequest) (*UpdateNodeResponse, error)
 	// SetMembers declares a shard's desired membership. Unless a conf change is pending, the leader proposes
 	// the next one towards it. It returns the current membership immediately; poll until `converged` is set. A
 	// node that does not lead the shard returns FAILED_PRECONDITION with a LeaderHint in the status details.
@@ -431,13 +501,13 @@ type PeerServiceServer interface {
 	MigrationStep(context.Context, *MigrationStepRequest) (*MigrationStepResponse, error)
 	// Load returns a node's load report. The meta shard's leader polls every node once a second.
 	Load(context.Context, *LoadRequest) (*LoadResponse, error)
+	// ReportMemory tells a peer which new locks to reject in the shards that have a replica on the caller. A node calls
+	// it on all peers every second while it is under memory pressure.
+	ReportMemory(context.Context, *ReportMemoryRequest) (*ReportMemoryResponse, error)
 	// Join adds a node with an empty data directory to an existing cluster. It is forwarded to the meta shard's
 	// leader. Retries with the same nonce return the same node ID. INVALID_ARGUMENT describes the setting that
 	// prevents the join.
 	Join(context.Context, *JoinRequest) (*JoinResponse, error)
-	// ReportFastNames passes a gateway's hottest fast locks to the placement driver. Gateways count them because no
-	// node sees the operations on an external backend.
-	ReportFastNames(context.Context, *ReportFastNamesRequest) (*ReportFastNamesResponse, error)
 	mustEmbedUnimplementedPeerServiceServer()
 }
 
@@ -466,8 +536,14 @@ func (UnimplementedPeerServiceServer) HashReplica(context.Context, *HashReplicaR
 func (UnimplementedPeerServiceServer) Identify(context.Context, *IdentifyRequest) (*IdentifyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Identify not implemented")
 }
-func (UnimplementedPeerServiceServer) Report(context.Context, *ReportRequest) (*ReportResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method Report not implemented")
+func (UnimplementedPeerServiceServer) Predecessor(context.Context, *PredecessorRequest) (*PredecessorResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Predecessor not implemented")
+}
+func (UnimplementedPeerServiceServer) ReportExit(context.Context, *ReportExitRequest) (*ReportExitResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportExit not implemented")
+}
+func (UnimplementedPeerServiceServer) UpdateNode(context.Context, *UpdateNodeRequest) (*UpdateNodeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateNode not implemented")
 }
 func (UnimplementedPeerServiceServer) SetMembers(context.Context, *SetMembersRequest) (*SetMembersResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetMembers not implemented")
@@ -484,11 +560,11 @@ func (UnimplementedPeerServiceServer) MigrationStep(context.Context, *MigrationS
 func (UnimplementedPeerServiceServer) Load(context.Context, *LoadRequest) (*LoadResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Load not implemented")
 }
+func (UnimplementedPeerServiceServer) ReportMemory(context.Context, *ReportMemoryRequest) (*ReportMemoryResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportMemory not implemented")
+}
 func (UnimplementedPeerServiceServer) Join(context.Context, *JoinRequest) (*JoinResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Join not implemented")
-}
-func (UnimplementedPeerServiceServer) ReportFastNames(context.Context, *ReportFastNamesRequest) (*ReportFastNamesResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ReportFastNames not implemented")
 }
 func (UnimplementedPeerServiceServer) mustEmbedUnimplementedPeerServiceServer() {}
 func (UnimplementedPeerServiceServer) testEmbeddedByValue()                     {}
@@ -597,20 +673,56 @@ func _PeerService_Identify_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PeerService_Report_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ReportRequest)
+func _PeerService_Predecessor_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PredecessorRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(PeerServiceServer).Report(ctx, in)
+		return srv.(PeerServiceServer).Predecessor(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: PeerService_Report_FullMethodName,
+		FullMethod: PeerService_Predecessor_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeerServiceServer).Report(ctx, req.(*ReportRequest))
+		return srv.(PeerServiceServer).Predecessor(ctx, req.(*PredecessorRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PeerService_ReportExit_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportExitRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).ReportExit(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_ReportExit_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).ReportExit(ctx, req.(*ReportExitRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PeerService_UpdateNode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateNodeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).UpdateNode(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_UpdateNode_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).UpdateNode(ctx, req.(*UpdateNodeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -705,6 +817,24 @@ func _PeerService_Load_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PeerService_ReportMemory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportMemoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).ReportMemory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_ReportMemory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).ReportMemory(ctx, req.(*ReportMemoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _PeerService_Join_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(JoinRequest)
 	if err := dec(in); err != nil {
@@ -719,24 +849,6 @@ func _PeerService_Join_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PeerServiceServer).Join(ctx, req.(*JoinRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _PeerService_ReportFastNames_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ReportFastNamesRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PeerServiceServer).ReportFastNames(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: PeerService_ReportFastNames_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PeerServiceServer).ReportFastNames(ctx, req.(*ReportFastNamesRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -765,8 +877,16 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _PeerService_Identify_Handler,
 		},
 		{
-			MethodName: "Report",
-			Handler:    _PeerService_Report_Handler,
+			MethodName: "Predecessor",
+			Handler:    _PeerService_Predecessor_Handler,
+		},
+		{
+			MethodName: "ReportExit",
+			Handler:    _PeerService_ReportExit_Handler,
+		},
+		{
+			MethodName: "UpdateNode",
+			Handler:    _PeerService_UpdateNode_Handler,
 		},
 		{
 			MethodName: "SetMembers",
@@ -789,12 +909,12 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _PeerService_Load_Handler,
 		},
 		{
-			MethodName: "Join",
-			Handler:    _PeerService_Join_Handler,
+			MethodName: "ReportMemory",
+			Handler:    _PeerService_ReportMemory_Handler,
 		},
 		{
-			MethodName: "ReportFastNames",
-			Handler:    _PeerService_ReportFastNames_Handler,
+			MethodName: "Join",
+			Handler:    _PeerService_Join_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -387,16 +387,18 @@ type Map struct {
 	// Membership changes in progress, sorted by ID; at most one per shard and 256 in total.
 	Operators      []*Operator `protobuf:"bytes,9,rep,name=operators,proto3" json:"operators,omitempty"`
 	NextOperatorId uint64      `protobuf:"varint,10,opt,name=next_operator_id,json=nextOperatorId,proto3" json:"next_operator_id,omitempty"`
-	// The balancer's settings; if unset, the defaults apply.
-	Balance *Balance `protobuf:"bytes,11,opt,name=balance,proto3" json:"balance,omitempty"`
 	// Migrations in progress, sorted by ID. A shard takes part in at most one.
 	Migrations []*Migration `protobuf:"bytes,12,rep,name=migrations,proto3" json:"migrations,omitempty"`
 	Settings   *Settings    `protobuf:"bytes,13,opt,name=settings,proto3" json:"settings,omitempty"`
 	// Determines the log commands and formats that servers may write. Only FinalizeUpgrade raises it. 0 means 1.
 	ClusterVersion uint32 `protobuf:"varint,30,opt,name=cluster_version,json=clusterVersion,proto3" json:"cluster_version,omitempty"`
-	// Every fencing token issued so far is below the Unix time in seconds << 20 plus this value. A high initial token
-	// floor, promotions and recoveries raise it.
+	// Every fencing token issued so far is below the Unix time in seconds << 20 plus this value. It is 0 unless the
+	// cluster was initialized with a token floor ahead of the clock.
 	TokenLead uint64 `protobuf:"varint,31,opt,name=token_lead,json=tokenLead,proto3" json:"token_lead,omitempty"`
+	// The token at which the shards continued after the last initialization, recovery or promotion.
+	TokenMark uint64 `protobuf:"varint,70,opt,name=token_mark,json=tokenMark,proto3" json:"token_mark,omitempty"`
+	// The last changes that admins requested, oldest first.
+	Requests []*AppliedRequest `protobuf:"bytes,71,rep,name=requests,proto3" json:"requests,omitempty"`
 	// The ID of the cluster from whose export this one was initialized, if any.
 	PredecessorId string `protobuf:"bytes,32,opt,name=predecessor_id,json=predecessorId,proto3" json:"predecessor_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -503,13 +505,6 @@ func (x *Map) GetNextOperatorId() uint64 {
 	return 0
 }
 
-func (x *Map) GetBalance() *Balance {
-	if x != nil {
-		return x.Balance
-	}
-	return nil
-}
-
 func (x *Map) GetMigrations() []*Migration {
 	if x != nil {
 		return x.Migrations
@@ -538,11 +533,97 @@ func (x *Map) GetTokenLead() uint64 {
 	return 0
 }
 
+func (x *Map) GetTokenMark() uint64 {
+	if x != nil {
+		return x.TokenMark
+	}
+	return 0
+}
+
+func (x *Map) GetRequests() []*AppliedRequest {
+	if x != nil {
+		return x.Requests
+	}
+	return nil
+}
+
 func (x *Map) GetPredecessorId() string {
 	if x != nil {
 		return x.PredecessorId
 	}
 	return ""
+}
+
+// AppliedRequest records that an admin's request has changed an object of the map.
+type AppliedRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	// A hash of the object's name.
+	Subject uint64 `protobuf:"fixed64,2,opt,name=subject,proto3" json:"subject,omitempty"`
+	// The generation that the change created.
+	Generation uint64 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
+	// The operator or migration that the change started, or 0.
+	Operator      uint64 `protobuf:"varint,4,opt,name=operator,proto3" json:"operator,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AppliedRequest) Reset() {
+	*x = AppliedRequest{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AppliedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AppliedRequest) ProtoMessage() {}
+
+func (x *AppliedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AppliedRequest.ProtoReflect.Descriptor instead.
+func (*AppliedRequest) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *AppliedRequest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *AppliedRequest) GetSubject() uint64 {
+	if x != nil {
+		return x.Subject
+	}
+	return 0
+}
+
+func (x *AppliedRequest) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *AppliedRequest) GetOperator() uint64 {
+	if x != nil {
+		return x.Operator
+	}
+	return 0
 }
 
 // Settings is the cluster-wide configuration that admins change online. Gateways enforce it from their copy of the
@@ -554,15 +635,17 @@ type Settings struct {
 	Version    uint64      `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
 	StrictOnly *StrictOnly `protobuf:"bytes,2,opt,name=strict_only,json=strictOnly,proto3" json:"strict_only,omitempty"`
 	// The access policy. Gateways return it only to admins of the cluster, from GetMap and UpdateSettings.
-	Policy        *Policy `protobuf:"bytes,3,opt,name=policy,proto3" json:"policy,omitempty"`
-	Quotas        *Quotas `protobuf:"bytes,4,opt,name=quotas,proto3" json:"quotas,omitempty"`
+	Policy        *Policy  `protobuf:"bytes,3,opt,name=policy,proto3" json:"policy,omitempty"`
+	Quotas        *Quotas  `protobuf:"bytes,4,opt,name=quotas,proto3" json:"quotas,omitempty"`
+	Balance       *Balance `protobuf:"bytes,5,opt,name=balance,proto3" json:"balance,omitempty"`
+	Display       *Display `protobuf:"bytes,80,opt,name=display,proto3" json:"display,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Settings) Reset() {
 	*x = Settings{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[1]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -574,7 +657,7 @@ func (x *Settings) String() string {
 func (*Settings) ProtoMessage() {}
 
 func (x *Settings) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[1]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -587,7 +670,7 @@ func (x *Settings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settings.ProtoReflect.Descriptor instead.
 func (*Settings) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{1}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Settings) GetVersion() uint64 {
@@ -618,6 +701,66 @@ func (x *Settings) GetQuotas() *Quotas {
 	return nil
 }
 
+func (x *Settings) GetBalance() *Balance {
+	if x != nil {
+		return x.Balance
+	}
+	return nil
+}
+
+func (x *Settings) GetDisplay() *Display {
+	if x != nil {
+		return x.Display
+	}
+	return nil
+}
+
+// Display is how the CLI and the console present the cluster.
+type Display struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 63 bytes, without control characters. The console shows it to viewers that have not signed in, too.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Display) Reset() {
+	*x = Display{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Display) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Display) ProtoMessage() {}
+
+func (x *Display) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Display.ProtoReflect.Descriptor instead.
+func (*Display) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Display) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
 // StrictOnly lists the lock names that must not be acquired in the fast tier.
 type StrictOnly struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -630,7 +773,7 @@ type StrictOnly struct {
 
 func (x *StrictOnly) Reset() {
 	*x = StrictOnly{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[2]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -642,7 +785,7 @@ func (x *StrictOnly) String() string {
 func (*StrictOnly) ProtoMessage() {}
 
 func (x *StrictOnly) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[2]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -655,7 +798,7 @@ func (x *StrictOnly) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StrictOnly.ProtoReflect.Descriptor instead.
 func (*StrictOnly) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{2}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *StrictOnly) GetPatterns() []string {
@@ -693,7 +836,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -705,7 +848,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[3]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -718,7 +861,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{3}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Node) GetId() uint64 {
@@ -817,7 +960,7 @@ type Operator struct {
 
 func (x *Operator) Reset() {
 	*x = Operator{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[4]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -829,7 +972,7 @@ func (x *Operator) String() string {
 func (*Operator) ProtoMessage() {}
 
 func (x *Operator) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[4]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -842,7 +985,7 @@ func (x *Operator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operator.ProtoReflect.Descriptor instead.
 func (*Operator) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{4}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Operator) GetId() uint64 {
@@ -936,7 +1079,7 @@ type Migration struct {
 
 func (x *Migration) Reset() {
 	*x = Migration{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[5]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -948,7 +1091,7 @@ func (x *Migration) String() string {
 func (*Migration) ProtoMessage() {}
 
 func (x *Migration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[5]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -961,7 +1104,7 @@ func (x *Migration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Migration.ProtoReflect.Descriptor instead.
 func (*Migration) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{5}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Migration) GetId() uint64 {
@@ -1037,8 +1180,9 @@ func (x *Migration) GetRecoveringShard() uint32 {
 // Balance holds the balancer's settings. Zero values select the defaults.
 type Balance struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The admin that paused the balancer; empty if it is running. A paused balancer moves no replicas and
-	// balances no load. Changes requested by admins still run, and leaders still move off draining nodes.
+	// The admin that paused the balancer; empty if it is running. UpdateSettings replaces a new value by its actor. A
+	// paused balancer moves no replicas and balances no load. Changes requested by admins still run, and leaders still
+	// move off draining nodes.
 	PausedBy string `protobuf:"bytes,1,opt,name=paused_by,json=pausedBy,proto3" json:"paused_by,omitempty"`
 	// A human-readable justification for the pause.
 	PauseReason string `protobuf:"bytes,2,opt,name=pause_reason,json=pauseReason,proto3" json:"pause_reason,omitempty"`
@@ -1058,7 +1202,7 @@ type Balance struct {
 
 func (x *Balance) Reset() {
 	*x = Balance{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[6]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1070,7 +1214,7 @@ func (x *Balance) String() string {
 func (*Balance) ProtoMessage() {}
 
 func (x *Balance) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[6]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1083,7 +1227,7 @@ func (x *Balance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Balance.ProtoReflect.Descriptor instead.
 func (*Balance) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{6}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Balance) GetPausedBy() string {
@@ -1149,7 +1293,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1305,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[7]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1318,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{7}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Shard) GetId() uint32 {
@@ -1241,7 +1385,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1253,7 +1397,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[8]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1266,7 +1410,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{8}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Assignment) GetId() uint64 {
@@ -1297,7 +1441,7 @@ type Selector struct {
 
 func (x *Selector) Reset() {
 	*x = Selector{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1309,7 +1453,7 @@ func (x *Selector) String() string {
 func (*Selector) ProtoMessage() {}
 
 func (x *Selector) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1322,7 +1466,7 @@ func (x *Selector) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Selector.ProtoReflect.Descriptor instead.
 func (*Selector) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{9}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Selector) GetPrefix() string {
@@ -1368,7 +1512,7 @@ type Replica struct {
 
 func (x *Replica) Reset() {
 	*x = Replica{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1380,7 +1524,7 @@ func (x *Replica) String() string {
 func (*Replica) ProtoMessage() {}
 
 func (x *Replica) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1393,7 +1537,7 @@ func (x *Replica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replica.ProtoReflect.Descriptor instead.
 func (*Replica) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{10}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Replica) GetId() uint64 {
@@ -1448,7 +1592,7 @@ type Pin struct {
 
 func (x *Pin) Reset() {
 	*x = Pin{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1460,7 +1604,7 @@ func (x *Pin) String() string {
 func (*Pin) ProtoMessage() {}
 
 func (x *Pin) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1473,7 +1617,7 @@ func (x *Pin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pin.ProtoReflect.Descriptor instead.
 func (*Pin) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{11}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Pin) GetPrefix() string {
@@ -1531,7 +1675,8 @@ type SetPinRequest struct {
 	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// A region that has nodes.
 	Region string `protobuf:"bytes,2,opt,name=region,proto3" json:"region,omitempty"`
-	// As in Pin. An unset field keeps the existing pin's value.
+	// As in Pin. An unset field keeps the existing pin's value; if a kept fallback becomes the home region, the old home
+	// region takes its place.
 	Fallbacks *Fallbacks `protobuf:"bytes,3,opt,name=fallbacks,proto3" json:"fallbacks,omitempty"`
 	Automatic *bool      `protobuf:"varint,4,opt,name=automatic,proto3,oneof" json:"automatic,omitempty"`
 	// The requesting admin, 1 to 64 bytes.
@@ -1546,7 +1691,7 @@ type SetPinRequest struct {
 
 func (x *SetPinRequest) Reset() {
 	*x = SetPinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1558,7 +1703,7 @@ func (x *SetPinRequest) String() string {
 func (*SetPinRequest) ProtoMessage() {}
 
 func (x *SetPinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[12]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1571,7 +1716,7 @@ func (x *SetPinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPinRequest.ProtoReflect.Descriptor instead.
 func (*SetPinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{12}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SetPinRequest) GetPrefix() string {
@@ -1632,7 +1777,7 @@ type Fallbacks struct {
 
 func (x *Fallbacks) Reset() {
 	*x = Fallbacks{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1644,7 +1789,7 @@ func (x *Fallbacks) String() string {
 func (*Fallbacks) ProtoMessage() {}
 
 func (x *Fallbacks) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[13]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1657,7 +1802,7 @@ func (x *Fallbacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fallbacks.ProtoReflect.Descriptor instead.
 func (*Fallbacks) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{13}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Fallbacks) GetRegions() []string {
@@ -1678,7 +1823,7 @@ type SetPinResponse struct {
 
 func (x *SetPinResponse) Reset() {
 	*x = SetPinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1690,7 +1835,7 @@ func (x *SetPinResponse) String() string {
 func (*SetPinResponse) ProtoMessage() {}
 
 func (x *SetPinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[14]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1703,7 +1848,7 @@ func (x *SetPinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPinResponse.ProtoReflect.Descriptor instead.
 func (*SetPinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{14}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SetPinResponse) GetMapGeneration() uint64 {
@@ -1734,7 +1879,7 @@ type RemovePinRequest struct {
 
 func (x *RemovePinRequest) Reset() {
 	*x = RemovePinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1746,7 +1891,7 @@ func (x *RemovePinRequest) String() string {
 func (*RemovePinRequest) ProtoMessage() {}
 
 func (x *RemovePinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[15]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1759,7 +1904,7 @@ func (x *RemovePinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePinRequest.ProtoReflect.Descriptor instead.
 func (*RemovePinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{15}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RemovePinRequest) GetPrefix() string {
@@ -1800,7 +1945,7 @@ type RemovePinResponse struct {
 
 func (x *RemovePinResponse) Reset() {
 	*x = RemovePinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1812,7 +1957,7 @@ func (x *RemovePinResponse) String() string {
 func (*RemovePinResponse) ProtoMessage() {}
 
 func (x *RemovePinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[16]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1825,7 +1970,7 @@ func (x *RemovePinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePinResponse.ProtoReflect.Descriptor instead.
 func (*RemovePinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{16}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RemovePinResponse) GetMapGeneration() uint64 {
@@ -1858,7 +2003,7 @@ type PromotePinRequest struct {
 
 func (x *PromotePinRequest) Reset() {
 	*x = PromotePinRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1870,7 +2015,7 @@ func (x *PromotePinRequest) String() string {
 func (*PromotePinRequest) ProtoMessage() {}
 
 func (x *PromotePinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[17]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1883,7 +2028,7 @@ func (x *PromotePinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotePinRequest.ProtoReflect.Descriptor instead.
 func (*PromotePinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{17}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PromotePinRequest) GetPrefix() string {
@@ -1927,7 +2072,7 @@ type PromotePinResponse struct {
 
 func (x *PromotePinResponse) Reset() {
 	*x = PromotePinResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1939,7 +2084,7 @@ func (x *PromotePinResponse) String() string {
 func (*PromotePinResponse) ProtoMessage() {}
 
 func (x *PromotePinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[18]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1952,7 +2097,7 @@ func (x *PromotePinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotePinResponse.ProtoReflect.Descriptor instead.
 func (*PromotePinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{18}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PromotePinResponse) GetMapGeneration() uint64 {
@@ -1989,7 +2134,7 @@ type RemoveRegionRequest struct {
 
 func (x *RemoveRegionRequest) Reset() {
 	*x = RemoveRegionRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2001,7 +2146,7 @@ func (x *RemoveRegionRequest) String() string {
 func (*RemoveRegionRequest) ProtoMessage() {}
 
 func (x *RemoveRegionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[19]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2014,7 +2159,7 @@ func (x *RemoveRegionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRegionRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRegionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RemoveRegionRequest) GetRegion() string {
@@ -2048,7 +2193,7 @@ type RemoveRegionResponse struct {
 
 func (x *RemoveRegionResponse) Reset() {
 	*x = RemoveRegionResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2060,7 +2205,7 @@ func (x *RemoveRegionResponse) String() string {
 func (*RemoveRegionResponse) ProtoMessage() {}
 
 func (x *RemoveRegionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[20]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2073,7 +2218,7 @@ func (x *RemoveRegionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRegionResponse.ProtoReflect.Descriptor instead.
 func (*RemoveRegionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemoveRegionResponse) GetMapGeneration() uint64 {
@@ -2097,7 +2242,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2109,7 +2254,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[21]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2122,7 +2267,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *FinalizeUpgradeRequest) GetVersion() uint32 {
@@ -2155,7 +2300,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2167,7 +2312,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[22]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2180,7 +2325,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *FinalizeUpgradeResponse) GetMapGeneration() uint64 {
@@ -2198,7 +2343,7 @@ type ExportClusterRequest struct {
 
 func (x *ExportClusterRequest) Reset() {
 	*x = ExportClusterRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2210,7 +2355,7 @@ func (x *ExportClusterRequest) String() string {
 func (*ExportClusterRequest) ProtoMessage() {}
 
 func (x *ExportClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[23]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2223,7 +2368,7 @@ func (x *ExportClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterRequest.ProtoReflect.Descriptor instead.
 func (*ExportClusterRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{25}
 }
 
 type ExportClusterResponse struct {
@@ -2237,7 +2382,7 @@ type ExportClusterResponse struct {
 
 func (x *ExportClusterResponse) Reset() {
 	*x = ExportClusterResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2249,7 +2394,7 @@ func (x *ExportClusterResponse) String() string {
 func (*ExportClusterResponse) ProtoMessage() {}
 
 func (x *ExportClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[24]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2262,7 +2407,7 @@ func (x *ExportClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportClusterResponse.ProtoReflect.Descriptor instead.
 func (*ExportClusterResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ExportClusterResponse) GetExport() *ClusterExport {
@@ -2292,14 +2437,13 @@ type ClusterExport struct {
 	NodeAddresses []string  `protobuf:"bytes,5,rep,name=node_addresses,json=nodeAddresses,proto3" json:"node_addresses,omitempty"`
 	Pins          []*Pin    `protobuf:"bytes,6,rep,name=pins,proto3" json:"pins,omitempty"`
 	Settings      *Settings `protobuf:"bytes,7,opt,name=settings,proto3" json:"settings,omitempty"`
-	Balance       *Balance  `protobuf:"bytes,8,opt,name=balance,proto3" json:"balance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClusterExport) Reset() {
 	*x = ClusterExport{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2311,7 +2455,7 @@ func (x *ClusterExport) String() string {
 func (*ClusterExport) ProtoMessage() {}
 
 func (x *ClusterExport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[25]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2324,7 +2468,7 @@ func (x *ClusterExport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterExport.ProtoReflect.Descriptor instead.
 func (*ClusterExport) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ClusterExport) GetClusterId() string {
@@ -2376,13 +2520,6 @@ func (x *ClusterExport) GetSettings() *Settings {
 	return nil
 }
 
-func (x *ClusterExport) GetBalance() *Balance {
-	if x != nil {
-		return x.Balance
-	}
-	return nil
-}
-
 // Rehoming estimates the migrations that a pin change causes.
 type Rehoming struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2403,7 +2540,7 @@ type Rehoming struct {
 
 func (x *Rehoming) Reset() {
 	*x = Rehoming{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2415,7 +2552,7 @@ func (x *Rehoming) String() string {
 func (*Rehoming) ProtoMessage() {}
 
 func (x *Rehoming) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[26]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2428,7 +2565,7 @@ func (x *Rehoming) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rehoming.ProtoReflect.Descriptor instead.
 func (*Rehoming) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Rehoming) GetNames() uint64 {
@@ -2481,7 +2618,7 @@ type ListPinsRequest struct {
 
 func (x *ListPinsRequest) Reset() {
 	*x = ListPinsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2493,7 +2630,7 @@ func (x *ListPinsRequest) String() string {
 func (*ListPinsRequest) ProtoMessage() {}
 
 func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[27]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2506,7 +2643,7 @@ func (x *ListPinsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsRequest.ProtoReflect.Descriptor instead.
 func (*ListPinsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{29}
 }
 
 type ListPinsResponse struct {
@@ -2525,7 +2662,7 @@ type ListPinsResponse struct {
 
 func (x *ListPinsResponse) Reset() {
 	*x = ListPinsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2537,7 +2674,7 @@ func (x *ListPinsResponse) String() string {
 func (*ListPinsResponse) ProtoMessage() {}
 
 func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[28]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2550,7 +2687,7 @@ func (x *ListPinsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPinsResponse.ProtoReflect.Descriptor instead.
 func (*ListPinsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ListPinsResponse) GetPins() []*PinStatus {
@@ -2592,7 +2729,7 @@ type PinStatus struct {
 
 func (x *PinStatus) Reset() {
 	*x = PinStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2604,7 +2741,7 @@ func (x *PinStatus) String() string {
 func (*PinStatus) ProtoMessage() {}
 
 func (x *PinStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[29]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2617,7 +2754,7 @@ func (x *PinStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinStatus.ProtoReflect.Descriptor instead.
 func (*PinStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PinStatus) GetPin() *Pin {
@@ -2649,7 +2786,7 @@ type PrefixCallers struct {
 
 func (x *PrefixCallers) Reset() {
 	*x = PrefixCallers{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2661,7 +2798,7 @@ func (x *PrefixCallers) String() string {
 func (*PrefixCallers) ProtoMessage() {}
 
 func (x *PrefixCallers) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[30]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2674,7 +2811,7 @@ func (x *PrefixCallers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrefixCallers.ProtoReflect.Descriptor instead.
 func (*PrefixCallers) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *PrefixCallers) GetPrefix() string {
@@ -2714,7 +2851,7 @@ type RegionCallers struct {
 
 func (x *RegionCallers) Reset() {
 	*x = RegionCallers{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2726,7 +2863,7 @@ func (x *RegionCallers) String() string {
 func (*RegionCallers) ProtoMessage() {}
 
 func (x *RegionCallers) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[31]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2739,7 +2876,7 @@ func (x *RegionCallers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionCallers.ProtoReflect.Descriptor instead.
 func (*RegionCallers) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RegionCallers) GetRegion() string {
@@ -2796,7 +2933,7 @@ type PinSuggestion struct {
 
 func (x *PinSuggestion) Reset() {
 	*x = PinSuggestion{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2808,7 +2945,7 @@ func (x *PinSuggestion) String() string {
 func (*PinSuggestion) ProtoMessage() {}
 
 func (x *PinSuggestion) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[32]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2821,7 +2958,7 @@ func (x *PinSuggestion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PinSuggestion.ProtoReflect.Descriptor instead.
 func (*PinSuggestion) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PinSuggestion) GetPrefix() string {
@@ -2892,7 +3029,7 @@ type RegionPairRTT struct {
 
 func (x *RegionPairRTT) Reset() {
 	*x = RegionPairRTT{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2904,7 +3041,7 @@ func (x *RegionPairRTT) String() string {
 func (*RegionPairRTT) ProtoMessage() {}
 
 func (x *RegionPairRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[33]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2917,7 +3054,7 @@ func (x *RegionPairRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionPairRTT.ProtoReflect.Descriptor instead.
 func (*RegionPairRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RegionPairRTT) GetFromRegion() string {
@@ -2954,7 +3091,7 @@ type RecoverShardsRequest struct {
 
 func (x *RecoverShardsRequest) Reset() {
 	*x = RecoverShardsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2966,7 +3103,7 @@ func (x *RecoverShardsRequest) String() string {
 func (*RecoverShardsRequest) ProtoMessage() {}
 
 func (x *RecoverShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[34]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2979,7 +3116,7 @@ func (x *RecoverShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardsRequest.ProtoReflect.Descriptor instead.
 func (*RecoverShardsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RecoverShardsRequest) GetSurvivors() []*Survivor {
@@ -3014,7 +3151,7 @@ type Survivor struct {
 
 func (x *Survivor) Reset() {
 	*x = Survivor{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3026,7 +3163,7 @@ func (x *Survivor) String() string {
 func (*Survivor) ProtoMessage() {}
 
 func (x *Survivor) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[35]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3039,7 +3176,7 @@ func (x *Survivor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Survivor.ProtoReflect.Descriptor instead.
 func (*Survivor) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{35}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Survivor) GetShard() uint32 {
@@ -3066,7 +3203,7 @@ type RecoverShardsResponse struct {
 
 func (x *RecoverShardsResponse) Reset() {
 	*x = RecoverShardsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3078,7 +3215,7 @@ func (x *RecoverShardsResponse) String() string {
 func (*RecoverShardsResponse) ProtoMessage() {}
 
 func (x *RecoverShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[36]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3091,7 +3228,7 @@ func (x *RecoverShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverShardsResponse.ProtoReflect.Descriptor instead.
 func (*RecoverShardsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{36}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RecoverShardsResponse) GetMapGeneration() uint64 {
@@ -3119,7 +3256,7 @@ type StartMigrationRequest struct {
 
 func (x *StartMigrationRequest) Reset() {
 	*x = StartMigrationRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3131,7 +3268,7 @@ func (x *StartMigrationRequest) String() string {
 func (*StartMigrationRequest) ProtoMessage() {}
 
 func (x *StartMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[37]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3144,7 +3281,7 @@ func (x *StartMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMigrationRequest.ProtoReflect.Descriptor instead.
 func (*StartMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *StartMigrationRequest) GetKind() isStartMigrationRequest_Kind {
@@ -3232,7 +3369,7 @@ type SplitShard struct {
 
 func (x *SplitShard) Reset() {
 	*x = SplitShard{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3244,7 +3381,7 @@ func (x *SplitShard) String() string {
 func (*SplitShard) ProtoMessage() {}
 
 func (x *SplitShard) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[38]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3257,7 +3394,7 @@ func (x *SplitShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitShard.ProtoReflect.Descriptor instead.
 func (*SplitShard) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SplitShard) GetShard() uint32 {
@@ -3292,7 +3429,7 @@ type MergeShards struct {
 
 func (x *MergeShards) Reset() {
 	*x = MergeShards{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3304,7 +3441,7 @@ func (x *MergeShards) String() string {
 func (*MergeShards) ProtoMessage() {}
 
 func (x *MergeShards) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[39]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3317,7 +3454,7 @@ func (x *MergeShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MergeShards.ProtoReflect.Descriptor instead.
 func (*MergeShards) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MergeShards) GetFromShard() uint32 {
@@ -3344,7 +3481,7 @@ type IsolateName struct {
 
 func (x *IsolateName) Reset() {
 	*x = IsolateName{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3356,7 +3493,7 @@ func (x *IsolateName) String() string {
 func (*IsolateName) ProtoMessage() {}
 
 func (x *IsolateName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[40]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3369,7 +3506,7 @@ func (x *IsolateName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IsolateName.ProtoReflect.Descriptor instead.
 func (*IsolateName) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *IsolateName) GetName() string {
@@ -3389,7 +3526,7 @@ type StartMigrationResponse struct {
 
 func (x *StartMigrationResponse) Reset() {
 	*x = StartMigrationResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3401,7 +3538,7 @@ func (x *StartMigrationResponse) String() string {
 func (*StartMigrationResponse) ProtoMessage() {}
 
 func (x *StartMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[41]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3414,7 +3551,7 @@ func (x *StartMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMigrationResponse.ProtoReflect.Descriptor instead.
 func (*StartMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StartMigrationResponse) GetMigration() *Migration {
@@ -3447,7 +3584,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3459,7 +3596,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[42]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3472,7 +3609,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *InitRequest) GetNodes() uint32 {
@@ -3526,7 +3663,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3538,7 +3675,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[43]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3551,7 +3688,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *InitResponse) GetMap() *Map {
@@ -3572,7 +3709,7 @@ type GetMapRequest struct {
 
 func (x *GetMapRequest) Reset() {
 	*x = GetMapRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3584,7 +3721,7 @@ func (x *GetMapRequest) String() string {
 func (*GetMapRequest) ProtoMessage() {}
 
 func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[44]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3597,7 +3734,7 @@ func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMapRequest.ProtoReflect.Descriptor instead.
 func (*GetMapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetMapRequest) GetLatest() bool {
@@ -3621,7 +3758,7 @@ type GetMapResponse struct {
 
 func (x *GetMapResponse) Reset() {
 	*x = GetMapResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3633,7 +3770,7 @@ func (x *GetMapResponse) String() string {
 func (*GetMapResponse) ProtoMessage() {}
 
 func (x *GetMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[45]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3646,7 +3783,7 @@ func (x *GetMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMapResponse.ProtoReflect.Descriptor instead.
 func (*GetMapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GetMapResponse) GetMap() *Map {
@@ -3680,7 +3817,7 @@ type WatchMapRequest struct {
 
 func (x *WatchMapRequest) Reset() {
 	*x = WatchMapRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3692,7 +3829,7 @@ func (x *WatchMapRequest) String() string {
 func (*WatchMapRequest) ProtoMessage() {}
 
 func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[46]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3705,7 +3842,7 @@ func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapRequest.ProtoReflect.Descriptor instead.
 func (*WatchMapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *WatchMapRequest) GetAfterGeneration() uint64 {
@@ -3724,7 +3861,7 @@ type WatchMapResponse struct {
 
 func (x *WatchMapResponse) Reset() {
 	*x = WatchMapResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3736,7 +3873,7 @@ func (x *WatchMapResponse) String() string {
 func (*WatchMapResponse) ProtoMessage() {}
 
 func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[47]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3749,7 +3886,7 @@ func (x *WatchMapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapResponse.ProtoReflect.Descriptor instead.
 func (*WatchMapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{47}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *WatchMapResponse) GetMap() *Map {
@@ -3767,7 +3904,7 @@ type ClusterStatusRequest struct {
 
 func (x *ClusterStatusRequest) Reset() {
 	*x = ClusterStatusRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3779,7 +3916,7 @@ func (x *ClusterStatusRequest) String() string {
 func (*ClusterStatusRequest) ProtoMessage() {}
 
 func (x *ClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[48]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3792,7 +3929,7 @@ func (x *ClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*ClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{48}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
 }
 
 type ClusterStatusResponse struct {
@@ -3803,14 +3940,19 @@ type ClusterStatusResponse struct {
 	// Health of each region's nodes and lock shards, in order of name.
 	Regions []*Health `protobuf:"bytes,4,rep,name=regions,proto3" json:"regions,omitempty"`
 	// One entry per shard, in the order of map.shards.
-	Shards        []*ShardHealth `protobuf:"bytes,5,rep,name=shards,proto3" json:"shards,omitempty"`
+	Shards []*ShardHealth `protobuf:"bytes,5,rep,name=shards,proto3" json:"shards,omitempty"`
+	// The node that collected the status, and its clock.
+	Observer uint64 `protobuf:"varint,80,opt,name=observer,proto3" json:"observer,omitempty"`
+	UnixMs   int64  `protobuf:"varint,81,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
+	// The gateways that have reported to a responding node in the last five minutes and not shut down, sorted by name.
+	Gateways      []*GatewayStatus `protobuf:"bytes,82,rep,name=gateways,proto3" json:"gateways,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClusterStatusResponse) Reset() {
 	*x = ClusterStatusResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3822,7 +3964,7 @@ func (x *ClusterStatusResponse) String() string {
 func (*ClusterStatusResponse) ProtoMessage() {}
 
 func (x *ClusterStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[49]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3835,7 +3977,7 @@ func (x *ClusterStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatusResponse.ProtoReflect.Descriptor instead.
 func (*ClusterStatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{49}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ClusterStatusResponse) GetMap() *Map {
@@ -3873,6 +4015,27 @@ func (x *ClusterStatusResponse) GetShards() []*ShardHealth {
 	return nil
 }
 
+func (x *ClusterStatusResponse) GetObserver() uint64 {
+	if x != nil {
+		return x.Observer
+	}
+	return 0
+}
+
+func (x *ClusterStatusResponse) GetUnixMs() int64 {
+	if x != nil {
+		return x.UnixMs
+	}
+	return 0
+}
+
+func (x *ClusterStatusResponse) GetGateways() []*GatewayStatus {
+	if x != nil {
+		return x.Gateways
+	}
+	return nil
+}
+
 // Health summarizes a cluster or a region, as seen from the responding node.
 type Health struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3898,13 +4061,15 @@ type Health struct {
 	Waits uint64 `protobuf:"varint,14,opt,name=waits,proto3" json:"waits,omitempty"`
 	// Set only for the whole cluster. A paused balancer does not affect the health state.
 	BalancerPaused bool `protobuf:"varint,15,opt,name=balancer_paused,json=balancerPaused,proto3" json:"balancer_paused,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The available shards that lose their quorum if one more node fails, ascending.
+	ShardsAtRisk  []uint32 `protobuf:"varint,60,rep,packed,name=shards_at_risk,json=shardsAtRisk,proto3" json:"shards_at_risk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Health) Reset() {
 	*x = Health{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3916,7 +4081,7 @@ func (x *Health) String() string {
 func (*Health) ProtoMessage() {}
 
 func (x *Health) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[50]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3929,7 +4094,7 @@ func (x *Health) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Health.ProtoReflect.Descriptor instead.
 func (*Health) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{50}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Health) GetRegion() string {
@@ -4037,6 +4202,13 @@ func (x *Health) GetBalancerPaused() bool {
 	return false
 }
 
+func (x *Health) GetShardsAtRisk() []uint32 {
+	if x != nil {
+		return x.ShardsAtRisk
+	}
+	return nil
+}
+
 // ShardHealth is the replication state of one shard.
 type ShardHealth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4053,7 +4225,7 @@ type ShardHealth struct {
 
 func (x *ShardHealth) Reset() {
 	*x = ShardHealth{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4065,7 +4237,7 @@ func (x *ShardHealth) String() string {
 func (*ShardHealth) ProtoMessage() {}
 
 func (x *ShardHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[51]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4078,7 +4250,7 @@ func (x *ShardHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardHealth.ProtoReflect.Descriptor instead.
 func (*ShardHealth) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{51}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ShardHealth) GetShard() uint32 {
@@ -4133,26 +4305,47 @@ type NodeStatus struct {
 	// Bytes of the data directory.
 	DiskBytes uint64 `protobuf:"varint,7,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`
 	// Median and 99th percentile of the last minute's syncs.
-	FsyncP50Us uint64 `protobuf:"varint,8,opt,name=fsync_p50_us,json=fsyncP50Us,proto3" json:"fsync_p50_us,omitempty"`
-	FsyncP99Us uint64 `protobuf:"varint,9,opt,name=fsync_p99_us,json=fsyncP99Us,proto3" json:"fsync_p99_us,omitempty"`
-	Pid        uint64 `protobuf:"varint,10,opt,name=pid,proto3" json:"pid,omitempty"`
+	FsyncP50Us uint64         `protobuf:"varint,8,opt,name=fsync_p50_us,json=fsyncP50Us,proto3" json:"fsync_p50_us,omitempty"`
+	FsyncP99Us uint64         `protobuf:"varint,9,opt,name=fsync_p99_us,json=fsyncP99Us,proto3" json:"fsync_p99_us,omitempty"`
+	Pid        uint64         `protobuf:"varint,10,opt,name=pid,proto3" json:"pid,omitempty"`
+	Process    *ProcessStatus `protobuf:"bytes,80,opt,name=process,proto3" json:"process,omitempty"`
+	// The paths to all other nodes, sorted by node ID.
+	Links         []*Link     `protobuf:"bytes,81,rep,name=links,proto3" json:"links,omitempty"`
+	GossipAddress string      `protobuf:"bytes,82,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
+	Strangers     []*Stranger `protobuf:"bytes,83,rep,name=strangers,proto3" json:"strangers,omitempty"`
+	// The node's cluster keys are incompatible with those of ClusterStatusResponse.observer.
+	KeyDiffers bool `protobuf:"varint,84,opt,name=key_differs,json=keyDiffers,proto3" json:"key_differs,omitempty"`
+	// Why the node cannot write snapshots. A failed write of the log is fatal instead.
+	WriteError string `protobuf:"bytes,85,opt,name=write_error,json=writeError,proto3" json:"write_error,omitempty"`
+	// Between nodes only: the reports that gateways have sent to this node.
+	Gateways []*GatewayStatus `protobuf:"bytes,86,rep,name=gateways,proto3" json:"gateways,omitempty"`
 	// The disk is nearly full: the shards that this node leads reject new locks.
 	LowOnSpace bool `protobuf:"varint,11,opt,name=low_on_space,json=lowOnSpace,proto3" json:"low_on_space,omitempty"`
 	// Bytes available on the data directory's file system; 0 if unknown.
 	DiskFreeBytes uint64 `protobuf:"varint,20,opt,name=disk_free_bytes,json=diskFreeBytes,proto3" json:"disk_free_bytes,omitempty"`
 	// One entry per TLS file; empty without TLS.
 	Certificates []*Certificate `protobuf:"bytes,21,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	// Unset if the memory limit is unknown.
+	Memory *MemoryStatus `protobuf:"bytes,22,opt,name=memory,proto3" json:"memory,omitempty"`
 	// Why the node is not ready, as reported by /readyz; empty if it is ready.
 	NotReady string `protobuf:"bytes,12,opt,name=not_ready,json=notReady,proto3" json:"not_ready,omitempty"`
 	// Unset if the node belongs to no cluster.
-	Activity      *NodeActivity `protobuf:"bytes,60,opt,name=activity,proto3" json:"activity,omitempty"`
+	Activity *NodeActivity `protobuf:"bytes,60,opt,name=activity,proto3" json:"activity,omitempty"`
+	// Those of the node's process, including its embedded gateway.
+	FullResources []*FullResource `protobuf:"bytes,70,rep,name=full_resources,json=fullResources,proto3" json:"full_resources,omitempty"`
+	// Of an unreachable node: the fatal error that it reported before it exited, if any.
+	ExitReason string `protobuf:"bytes,75,opt,name=exit_reason,json=exitReason,proto3" json:"exit_reason,omitempty"`
+	// Of an unreachable node: a process of its name runs at its address, but with an empty data directory.
+	EmptyDirectory bool `protobuf:"varint,76,opt,name=empty_directory,json=emptyDirectory,proto3" json:"empty_directory,omitempty"`
+	// Set while the data directory contains files that the node has set aside.
+	Quarantine    *Quarantine `protobuf:"bytes,77,opt,name=quarantine,proto3" json:"quarantine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4164,7 +4357,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[52]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4177,7 +4370,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{52}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *NodeStatus) GetNode() uint64 {
@@ -4264,6 +4457,55 @@ func (x *NodeStatus) GetPid() uint64 {
 	return 0
 }
 
+func (x *NodeStatus) GetProcess() *ProcessStatus {
+	if x != nil {
+		return x.Process
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetLinks() []*Link {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetGossipAddress() string {
+	if x != nil {
+		return x.GossipAddress
+	}
+	return ""
+}
+
+func (x *NodeStatus) GetStrangers() []*Stranger {
+	if x != nil {
+		return x.Strangers
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetKeyDiffers() bool {
+	if x != nil {
+		return x.KeyDiffers
+	}
+	return false
+}
+
+func (x *NodeStatus) GetWriteError() string {
+	if x != nil {
+		return x.WriteError
+	}
+	return ""
+}
+
+func (x *NodeStatus) GetGateways() []*GatewayStatus {
+	if x != nil {
+		return x.Gateways
+	}
+	return nil
+}
+
 func (x *NodeStatus) GetLowOnSpace() bool {
 	if x != nil {
 		return x.LowOnSpace
@@ -4285,6 +4527,13 @@ func (x *NodeStatus) GetCertificates() []*Certificate {
 	return nil
 }
 
+func (x *NodeStatus) GetMemory() *MemoryStatus {
+	if x != nil {
+		return x.Memory
+	}
+	return nil
+}
+
 func (x *NodeStatus) GetNotReady() string {
 	if x != nil {
 		return x.NotReady
@@ -4299,6 +4548,88 @@ func (x *NodeStatus) GetActivity() *NodeActivity {
 	return nil
 }
 
+func (x *NodeStatus) GetFullResources() []*FullResource {
+	if x != nil {
+		return x.FullResources
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetExitReason() string {
+	if x != nil {
+		return x.ExitReason
+	}
+	return ""
+}
+
+func (x *NodeStatus) GetEmptyDirectory() bool {
+	if x != nil {
+		return x.EmptyDirectory
+	}
+	return false
+}
+
+func (x *NodeStatus) GetQuarantine() *Quarantine {
+	if x != nil {
+		return x.Quarantine
+	}
+	return nil
+}
+
+// Quarantine describes the files of a node that were rolled back, or had diverged from the other replicas.
+type Quarantine struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The directory on the node that has the files.
+	Path          string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Quarantine) Reset() {
+	*x = Quarantine{}
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Quarantine) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Quarantine) ProtoMessage() {}
+
+func (x *Quarantine) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Quarantine.ProtoReflect.Descriptor instead.
+func (*Quarantine) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *Quarantine) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *Quarantine) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // GatewayVersion is the newest cluster version that a gateway's build supports.
 type GatewayVersion struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4311,7 +4642,7 @@ type GatewayVersion struct {
 
 func (x *GatewayVersion) Reset() {
 	*x = GatewayVersion{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4323,7 +4654,7 @@ func (x *GatewayVersion) String() string {
 func (*GatewayVersion) ProtoMessage() {}
 
 func (x *GatewayVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[53]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4336,7 +4667,7 @@ func (x *GatewayVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayVersion.ProtoReflect.Descriptor instead.
 func (*GatewayVersion) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{53}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *GatewayVersion) GetName() string {
@@ -4390,7 +4721,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4402,7 +4733,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[54]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4415,7 +4746,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{54}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReplicaStatus) GetShard() uint32 {
@@ -4559,7 +4890,7 @@ type VoterProgress struct {
 
 func (x *VoterProgress) Reset() {
 	*x = VoterProgress{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4571,7 +4902,7 @@ func (x *VoterProgress) String() string {
 func (*VoterProgress) ProtoMessage() {}
 
 func (x *VoterProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[55]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4584,7 +4915,7 @@ func (x *VoterProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VoterProgress.ProtoReflect.Descriptor instead.
 func (*VoterProgress) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{55}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *VoterProgress) GetReplica() uint64 {
@@ -4625,7 +4956,7 @@ type TransferLeaderRequest struct {
 
 func (x *TransferLeaderRequest) Reset() {
 	*x = TransferLeaderRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4637,7 +4968,7 @@ func (x *TransferLeaderRequest) String() string {
 func (*TransferLeaderRequest) ProtoMessage() {}
 
 func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[56]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4650,7 +4981,7 @@ func (x *TransferLeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeaderRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{56}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *TransferLeaderRequest) GetShard() uint32 {
@@ -4676,7 +5007,7 @@ type TransferLeaderResponse struct {
 
 func (x *TransferLeaderResponse) Reset() {
 	*x = TransferLeaderResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4688,7 +5019,7 @@ func (x *TransferLeaderResponse) String() string {
 func (*TransferLeaderResponse) ProtoMessage() {}
 
 func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[57]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4701,7 +5032,7 @@ func (x *TransferLeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeaderResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeaderResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{57}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *TransferLeaderResponse) GetLeaderNode() uint64 {
@@ -4719,7 +5050,7 @@ type PlacementStatusRequest struct {
 
 func (x *PlacementStatusRequest) Reset() {
 	*x = PlacementStatusRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4731,7 +5062,7 @@ func (x *PlacementStatusRequest) String() string {
 func (*PlacementStatusRequest) ProtoMessage() {}
 
 func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[58]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4744,7 +5075,7 @@ func (x *PlacementStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusRequest.ProtoReflect.Descriptor instead.
 func (*PlacementStatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{58}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
 }
 
 type PlacementStatusResponse struct {
@@ -4775,7 +5106,7 @@ type PlacementStatusResponse struct {
 
 func (x *PlacementStatusResponse) Reset() {
 	*x = PlacementStatusResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4787,7 +5118,7 @@ func (x *PlacementStatusResponse) String() string {
 func (*PlacementStatusResponse) ProtoMessage() {}
 
 func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[59]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4800,7 +5131,7 @@ func (x *PlacementStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementStatusResponse.ProtoReflect.Descriptor instead.
 func (*PlacementStatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{59}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PlacementStatusResponse) GetLeaderNode() uint64 {
@@ -4880,15 +5211,17 @@ type MigrationStatus struct {
 	// A human-readable description of the current step.
 	Step string `protobuf:"bytes,2,opt,name=step,proto3" json:"step,omitempty"`
 	// The number of locks migrated so far, and the total found at the start.
-	NamesMoved    uint64 `protobuf:"varint,3,opt,name=names_moved,json=namesMoved,proto3" json:"names_moved,omitempty"`
-	Names         uint64 `protobuf:"varint,4,opt,name=names,proto3" json:"names,omitempty"`
+	NamesMoved uint64 `protobuf:"varint,3,opt,name=names_moved,json=namesMoved,proto3" json:"names_moved,omitempty"`
+	NamesFound uint64 `protobuf:"varint,4,opt,name=names_found,json=namesFound,proto3" json:"names_found,omitempty"`
+	// The time since the last progress that the current placement driver has seen.
+	StalledMs     uint64 `protobuf:"varint,80,opt,name=stalled_ms,json=stalledMs,proto3" json:"stalled_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MigrationStatus) Reset() {
 	*x = MigrationStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4900,7 +5233,7 @@ func (x *MigrationStatus) String() string {
 func (*MigrationStatus) ProtoMessage() {}
 
 func (x *MigrationStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[60]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4913,7 +5246,7 @@ func (x *MigrationStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStatus.ProtoReflect.Descriptor instead.
 func (*MigrationStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{60}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *MigrationStatus) GetMigration() *Migration {
@@ -4937,9 +5270,16 @@ func (x *MigrationStatus) GetNamesMoved() uint64 {
 	return 0
 }
 
-func (x *MigrationStatus) GetNames() uint64 {
+func (x *MigrationStatus) GetNamesFound() uint64 {
 	if x != nil {
-		return x.Names
+		return x.NamesFound
+	}
+	return 0
+}
+
+func (x *MigrationStatus) GetStalledMs() uint64 {
+	if x != nil {
+		return x.StalledMs
 	}
 	return 0
 }
@@ -4956,13 +5296,15 @@ type OperatorStatus struct {
 	// The share of the log that the new replicas have (0 to 100), and the lag of the slowest one.
 	CaughtUpPercent uint32 `protobuf:"varint,5,opt,name=caught_up_percent,json=caughtUpPercent,proto3" json:"caught_up_percent,omitempty"`
 	LagEntries      uint64 `protobuf:"varint,6,opt,name=lag_entries,json=lagEntries,proto3" json:"lag_entries,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// As in MigrationStatus.
+	StalledMs     uint64 `protobuf:"varint,80,opt,name=stalled_ms,json=stalledMs,proto3" json:"stalled_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OperatorStatus) Reset() {
 	*x = OperatorStatus{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4974,7 +5316,7 @@ func (x *OperatorStatus) String() string {
 func (*OperatorStatus) ProtoMessage() {}
 
 func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[61]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4987,7 +5329,7 @@ func (x *OperatorStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OperatorStatus.ProtoReflect.Descriptor instead.
 func (*OperatorStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{61}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *OperatorStatus) GetOperator() *Operator {
@@ -5032,6 +5374,13 @@ func (x *OperatorStatus) GetLagEntries() uint64 {
 	return 0
 }
 
+func (x *OperatorStatus) GetStalledMs() uint64 {
+	if x != nil {
+		return x.StalledMs
+	}
+	return 0
+}
+
 type PlacementEvent struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	UnixMs uint64                 `protobuf:"varint,1,opt,name=unix_ms,json=unixMs,proto3" json:"unix_ms,omitempty"`
@@ -5046,7 +5395,7 @@ type PlacementEvent struct {
 
 func (x *PlacementEvent) Reset() {
 	*x = PlacementEvent{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5058,7 +5407,7 @@ func (x *PlacementEvent) String() string {
 func (*PlacementEvent) ProtoMessage() {}
 
 func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[62]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5071,7 +5420,7 @@ func (x *PlacementEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementEvent.ProtoReflect.Descriptor instead.
 func (*PlacementEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{62}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PlacementEvent) GetUnixMs() uint64 {
@@ -5107,8 +5456,8 @@ type NodePlacement struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Node  uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
 	// The time since the node's last load report or, if `reported` is false, since the leader began polling it.
-	HeartbeatAgeMs uint64 `protobuf:"varint,2,opt,name=heartbeat_age_ms,json=heartbeatAgeMs,proto3" json:"heartbeat_age_ms,omitempty"`
-	Reported       bool   `protobuf:"varint,3,opt,name=reported,proto3" json:"reported,omitempty"`
+	ReportAgeMs uint64 `protobuf:"varint,2,opt,name=report_age_ms,json=reportAgeMs,proto3" json:"report_age_ms,omitempty"`
+	Reported    bool   `protobuf:"varint,3,opt,name=reported,proto3" json:"reported,omitempty"`
 	// The number of shards that the node leads and of replicas on its disk, as of its last report.
 	Leaders  uint32 `protobuf:"varint,4,opt,name=leaders,proto3" json:"leaders,omitempty"`
 	Replicas uint32 `protobuf:"varint,5,opt,name=replicas,proto3" json:"replicas,omitempty"`
@@ -5126,7 +5475,7 @@ type NodePlacement struct {
 
 func (x *NodePlacement) Reset() {
 	*x = NodePlacement{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5138,7 +5487,7 @@ func (x *NodePlacement) String() string {
 func (*NodePlacement) ProtoMessage() {}
 
 func (x *NodePlacement) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[63]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5151,7 +5500,7 @@ func (x *NodePlacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePlacement.ProtoReflect.Descriptor instead.
 func (*NodePlacement) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{63}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *NodePlacement) GetNode() uint64 {
@@ -5161,9 +5510,9 @@ func (x *NodePlacement) GetNode() uint64 {
 	return 0
 }
 
-func (x *NodePlacement) GetHeartbeatAgeMs() uint64 {
+func (x *NodePlacement) GetReportAgeMs() uint64 {
 	if x != nil {
-		return x.HeartbeatAgeMs
+		return x.ReportAgeMs
 	}
 	return 0
 }
@@ -5227,7 +5576,7 @@ type LoadsRequest struct {
 
 func (x *LoadsRequest) Reset() {
 	*x = LoadsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5239,7 +5588,7 @@ func (x *LoadsRequest) String() string {
 func (*LoadsRequest) ProtoMessage() {}
 
 func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[64]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5252,7 +5601,7 @@ func (x *LoadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsRequest.ProtoReflect.Descriptor instead.
 func (*LoadsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{64}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *LoadsRequest) GetNames() uint32 {
@@ -5278,7 +5627,7 @@ type LoadsResponse struct {
 
 func (x *LoadsResponse) Reset() {
 	*x = LoadsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5290,7 +5639,7 @@ func (x *LoadsResponse) String() string {
 func (*LoadsResponse) ProtoMessage() {}
 
 func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[65]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5303,7 +5652,7 @@ func (x *LoadsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadsResponse.ProtoReflect.Descriptor instead.
 func (*LoadsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{65}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *LoadsResponse) GetNodes() []*NodeLoad {
@@ -5349,7 +5698,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5361,7 +5710,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[66]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5374,7 +5723,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{66}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Rates) GetCommands() float64 {
@@ -5419,7 +5768,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5431,7 +5780,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[67]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5444,7 +5793,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{67}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *NodeLoad) GetNode() uint64 {
@@ -5491,7 +5840,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5503,7 +5852,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[68]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5516,7 +5865,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{68}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ShardLoad) GetShard() uint32 {
@@ -5577,7 +5926,7 @@ type NameLoad struct {
 
 func (x *NameLoad) Reset() {
 	*x = NameLoad{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5589,7 +5938,7 @@ func (x *NameLoad) String() string {
 func (*NameLoad) ProtoMessage() {}
 
 func (x *NameLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[69]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5602,7 +5951,7 @@ func (x *NameLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameLoad.ProtoReflect.Descriptor instead.
 func (*NameLoad) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{69}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *NameLoad) GetName() string {
@@ -5676,7 +6025,7 @@ type SetNodeStateRequest struct {
 
 func (x *SetNodeStateRequest) Reset() {
 	*x = SetNodeStateRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5688,7 +6037,7 @@ func (x *SetNodeStateRequest) String() string {
 func (*SetNodeStateRequest) ProtoMessage() {}
 
 func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[70]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5701,7 +6050,7 @@ func (x *SetNodeStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeStateRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{70}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SetNodeStateRequest) GetNode() uint64 {
@@ -5742,7 +6091,7 @@ type SetNodeStateResponse struct {
 
 func (x *SetNodeStateResponse) Reset() {
 	*x = SetNodeStateResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5754,7 +6103,7 @@ func (x *SetNodeStateResponse) String() string {
 func (*SetNodeStateResponse) ProtoMessage() {}
 
 func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[71]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5767,7 +6116,7 @@ func (x *SetNodeStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeStateResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeStateResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{71}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SetNodeStateResponse) GetMapGeneration() uint64 {
@@ -5775,137 +6124,6 @@ func (x *SetNodeStateResponse) GetMapGeneration() uint64 {
 		return x.MapGeneration
 	}
 	return 0
-}
-
-type UpdateBalanceRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The fields are those of Balance. An unset field is unchanged, and 0 restores the default. Set paused_by
-	// to pause, or to the empty string to resume.
-	PausedBy           *string `protobuf:"bytes,1,opt,name=paused_by,json=pausedBy,proto3,oneof" json:"paused_by,omitempty"`
-	PauseReason        *string `protobuf:"bytes,2,opt,name=pause_reason,json=pauseReason,proto3,oneof" json:"pause_reason,omitempty"`
-	ReplaceAfterMs     *uint64 `protobuf:"varint,3,opt,name=replace_after_ms,json=replaceAfterMs,proto3,oneof" json:"replace_after_ms,omitempty"`
-	MaxIncomingPerNode *uint32 `protobuf:"varint,4,opt,name=max_incoming_per_node,json=maxIncomingPerNode,proto3,oneof" json:"max_incoming_per_node,omitempty"`
-	MaxOperators       *uint32 `protobuf:"varint,5,opt,name=max_operators,json=maxOperators,proto3,oneof" json:"max_operators,omitempty"`
-	Replicas           *uint32 `protobuf:"varint,6,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
-}
-
-func (x *UpdateBalanceRequest) Reset() {
-	*x = UpdateBalanceRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UpdateBalanceRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UpdateBalanceRequest) ProtoMessage() {}
-
-func (x *UpdateBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[72]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UpdateBalanceRequest.ProtoReflect.Descriptor instead.
-func (*UpdateBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{72}
-}
-
-func (x *UpdateBalanceRequest) GetPausedBy() string {
-	if x != nil && x.PausedBy != nil {
-		return *x.PausedBy
-	}
-	return ""
-}
-
-func (x *UpdateBalanceRequest) GetPauseReason() string {
-	if x != nil && x.PauseReason != nil {
-		return *x.PauseReason
-	}
-	return ""
-}
-
-func (x *UpdateBalanceRequest) GetReplaceAfterMs() uint64 {
-	if x != nil && x.ReplaceAfterMs != nil {
-		return *x.ReplaceAfterMs
-	}
-	return 0
-}
-
-func (x *UpdateBalanceRequest) GetMaxIncomingPerNode() uint32 {
-	if x != nil && x.MaxIncomingPerNode != nil {
-		return *x.MaxIncomingPerNode
-	}
-	return 0
-}
-
-func (x *UpdateBalanceRequest) GetMaxOperators() uint32 {
-	if x != nil && x.MaxOperators != nil {
-		return *x.MaxOperators
-	}
-	return 0
-}
-
-func (x *UpdateBalanceRequest) GetReplicas() uint32 {
-	if x != nil && x.Replicas != nil {
-		return *x.Replicas
-	}
-	return 0
-}
-
-type UpdateBalanceResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The effective settings after the update, including defaults.
-	Balance       *Balance `protobuf:"bytes,1,opt,name=balance,proto3" json:"balance,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UpdateBalanceResponse) Reset() {
-	*x = UpdateBalanceResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UpdateBalanceResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UpdateBalanceResponse) ProtoMessage() {}
-
-func (x *UpdateBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[73]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UpdateBalanceResponse.ProtoReflect.Descriptor instead.
-func (*UpdateBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{73}
-}
-
-func (x *UpdateBalanceResponse) GetBalance() *Balance {
-	if x != nil {
-		return x.Balance
-	}
-	return nil
 }
 
 type UpdateSettingsRequest struct {
@@ -5927,7 +6145,7 @@ type UpdateSettingsRequest struct {
 
 func (x *UpdateSettingsRequest) Reset() {
 	*x = UpdateSettingsRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5939,7 +6157,7 @@ func (x *UpdateSettingsRequest) String() string {
 func (*UpdateSettingsRequest) ProtoMessage() {}
 
 func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[74]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5952,7 +6170,7 @@ func (x *UpdateSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{74}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *UpdateSettingsRequest) GetSettings() *Settings {
@@ -6004,7 +6222,7 @@ type UpdateSettingsResponse struct {
 
 func (x *UpdateSettingsResponse) Reset() {
 	*x = UpdateSettingsResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6016,7 +6234,7 @@ func (x *UpdateSettingsResponse) String() string {
 func (*UpdateSettingsResponse) ProtoMessage() {}
 
 func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[75]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6029,7 +6247,7 @@ func (x *UpdateSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateSettingsResponse.ProtoReflect.Descriptor instead.
 func (*UpdateSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{75}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *UpdateSettingsResponse) GetSettings() *Settings {
@@ -6068,7 +6286,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6080,7 +6298,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[76]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6093,7 +6311,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{76}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *MoveReplicaRequest) GetShard() uint32 {
@@ -6141,7 +6359,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6153,7 +6371,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[77]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6166,7 +6384,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{77}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *MoveReplicaResponse) GetOperator() uint64 {
@@ -6187,7 +6405,7 @@ type CancelOperatorRequest struct {
 
 func (x *CancelOperatorRequest) Reset() {
 	*x = CancelOperatorRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6199,7 +6417,7 @@ func (x *CancelOperatorRequest) String() string {
 func (*CancelOperatorRequest) ProtoMessage() {}
 
 func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[78]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6212,7 +6430,7 @@ func (x *CancelOperatorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperatorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{78}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *CancelOperatorRequest) GetOperator() uint64 {
@@ -6237,7 +6455,7 @@ type CancelOperatorResponse struct {
 
 func (x *CancelOperatorResponse) Reset() {
 	*x = CancelOperatorResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6249,7 +6467,7 @@ func (x *CancelOperatorResponse) String() string {
 func (*CancelOperatorResponse) ProtoMessage() {}
 
 func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[79]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6262,7 +6480,7 @@ func (x *CancelOperatorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperatorResponse.ProtoReflect.Descriptor instead.
 func (*CancelOperatorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{79}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{80}
 }
 
 type PlanBalanceRequest struct {
@@ -6273,7 +6491,7 @@ type PlanBalanceRequest struct {
 
 func (x *PlanBalanceRequest) Reset() {
 	*x = PlanBalanceRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6285,7 +6503,7 @@ func (x *PlanBalanceRequest) String() string {
 func (*PlanBalanceRequest) ProtoMessage() {}
 
 func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[80]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6298,7 +6516,7 @@ func (x *PlanBalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanBalanceRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{80}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{81}
 }
 
 type PlanBalanceResponse struct {
@@ -6315,7 +6533,7 @@ type PlanBalanceResponse struct {
 
 func (x *PlanBalanceResponse) Reset() {
 	*x = PlanBalanceResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6327,7 +6545,7 @@ func (x *PlanBalanceResponse) String() string {
 func (*PlanBalanceResponse) ProtoMessage() {}
 
 func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[81]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6340,7 +6558,7 @@ func (x *PlanBalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanBalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanBalanceResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{81}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *PlanBalanceResponse) GetId() string {
@@ -6395,7 +6613,7 @@ type PlannedChange struct {
 
 func (x *PlannedChange) Reset() {
 	*x = PlannedChange{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6407,7 +6625,7 @@ func (x *PlannedChange) String() string {
 func (*PlannedChange) ProtoMessage() {}
 
 func (x *PlannedChange) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[82]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6420,7 +6638,7 @@ func (x *PlannedChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlannedChange.ProtoReflect.Descriptor instead.
 func (*PlannedChange) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{82}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *PlannedChange) GetKind() PlannedKind {
@@ -6499,7 +6717,7 @@ type ApplyPlanRequest struct {
 
 func (x *ApplyPlanRequest) Reset() {
 	*x = ApplyPlanRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6511,7 +6729,7 @@ func (x *ApplyPlanRequest) String() string {
 func (*ApplyPlanRequest) ProtoMessage() {}
 
 func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[83]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6524,7 +6742,7 @@ func (x *ApplyPlanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanRequest.ProtoReflect.Descriptor instead.
 func (*ApplyPlanRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{83}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ApplyPlanRequest) GetId() string {
@@ -6553,7 +6771,7 @@ type ApplyPlanResponse struct {
 
 func (x *ApplyPlanResponse) Reset() {
 	*x = ApplyPlanResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6565,7 +6783,7 @@ func (x *ApplyPlanResponse) String() string {
 func (*ApplyPlanResponse) ProtoMessage() {}
 
 func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[84]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6578,7 +6796,7 @@ func (x *ApplyPlanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyPlanResponse.ProtoReflect.Descriptor instead.
 func (*ApplyPlanResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{84}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ApplyPlanResponse) GetStarted() uint32 {
@@ -6604,7 +6822,7 @@ type VerifyShardRequest struct {
 
 func (x *VerifyShardRequest) Reset() {
 	*x = VerifyShardRequest{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6616,7 +6834,7 @@ func (x *VerifyShardRequest) String() string {
 func (*VerifyShardRequest) ProtoMessage() {}
 
 func (x *VerifyShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[85]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6629,7 +6847,7 @@ func (x *VerifyShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyShardRequest.ProtoReflect.Descriptor instead.
 func (*VerifyShardRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{85}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *VerifyShardRequest) GetShard() uint32 {
@@ -6655,7 +6873,7 @@ type VerifyShardResponse struct {
 
 func (x *VerifyShardResponse) Reset() {
 	*x = VerifyShardResponse{}
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6667,7 +6885,7 @@ func (x *VerifyShardResponse) String() string {
 func (*VerifyShardResponse) ProtoMessage() {}
 
 func (x *VerifyShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_placement_proto_msgTypes[86]
+	mi := &file_mortise_placement_v1_placement_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6680,7 +6898,7 @@ func (x *VerifyShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyShardResponse.ProtoReflect.Descriptor instead.
 func (*VerifyShardResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{86}
+	return file_mortise_placement_v1_placement_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *VerifyShardResponse) GetIndex() uint64 {
@@ -6715,7 +6933,7 @@ var File_mortise_placement_v1_placement_proto protoreflect.FileDescriptor
 
 const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
-	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a#mortise/placement/v1/activity.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xd5\x05\n" +
+	"$mortise/placement/v1/placement.proto\x12\x14mortise.placement.v1\x1a#mortise/placement/v1/activity.proto\x1a$mortise/placement/v1/diagnosis.proto\x1a!mortise/placement/v1/policy.proto\x1a mortise/placement/v1/quota.proto\"\xfd\x05\n" +
 	"\x03Map\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1e\n" +
@@ -6731,22 +6949,35 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x0fnext_replica_id\x18\b \x01(\x04R\rnextReplicaId\x12<\n" +
 	"\toperators\x18\t \x03(\v2\x1e.mortise.placement.v1.OperatorR\toperators\x12(\n" +
 	"\x10next_operator_id\x18\n" +
-	" \x01(\x04R\x0enextOperatorId\x127\n" +
-	"\abalance\x18\v \x01(\v2\x1d.mortise.placement.v1.BalanceR\abalance\x12?\n" +
+	" \x01(\x04R\x0enextOperatorId\x12?\n" +
 	"\n" +
 	"migrations\x18\f \x03(\v2\x1f.mortise.placement.v1.MigrationR\n" +
 	"migrations\x12:\n" +
 	"\bsettings\x18\r \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\x12'\n" +
 	"\x0fcluster_version\x18\x1e \x01(\rR\x0eclusterVersion\x12\x1d\n" +
 	"\n" +
-	"token_lead\x18\x1f \x01(\x04R\ttokenLead\x12%\n" +
-	"\x0epredecessor_id\x18  \x01(\tR\rpredecessorId\"\xd3\x01\n" +
+	"token_lead\x18\x1f \x01(\x04R\ttokenLead\x12\x1d\n" +
+	"\n" +
+	"token_mark\x18F \x01(\x04R\ttokenMark\x12@\n" +
+	"\brequests\x18G \x03(\v2$.mortise.placement.v1.AppliedRequestR\brequests\x12%\n" +
+	"\x0epredecessor_id\x18  \x01(\tR\rpredecessorId\"v\n" +
+	"\x0eAppliedRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
+	"\asubject\x18\x02 \x01(\x06R\asubject\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x03 \x01(\x04R\n" +
+	"generation\x12\x1a\n" +
+	"\boperator\x18\x04 \x01(\x04R\boperator\"\xc5\x02\n" +
 	"\bSettings\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12A\n" +
 	"\vstrict_only\x18\x02 \x01(\v2 .mortise.placement.v1.StrictOnlyR\n" +
 	"strictOnly\x124\n" +
 	"\x06policy\x18\x03 \x01(\v2\x1c.mortise.placement.v1.PolicyR\x06policy\x124\n" +
-	"\x06quotas\x18\x04 \x01(\v2\x1c.mortise.placement.v1.QuotasR\x06quotas\"(\n" +
+	"\x06quotas\x18\x04 \x01(\v2\x1c.mortise.placement.v1.QuotasR\x06quotas\x127\n" +
+	"\abalance\x18\x05 \x01(\v2\x1d.mortise.placement.v1.BalanceR\abalance\x127\n" +
+	"\adisplay\x18P \x01(\v2\x1d.mortise.placement.v1.DisplayR\adisplay\"\x1d\n" +
+	"\aDisplay\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"(\n" +
 	"\n" +
 	"StrictOnly\x12\x1a\n" +
 	"\bpatterns\x18\x01 \x03(\tR\bpatterns\"\xb3\x02\n" +
@@ -6877,7 +7108,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x14ExportClusterRequest\"{\n" +
 	"\x15ExportClusterResponse\x12;\n" +
 	"\x06export\x18\x01 \x01(\v2#.mortise.placement.v1.ClusterExportR\x06export\x12%\n" +
-	"\x0epossibly_stale\x18\x02 \x01(\bR\rpossiblyStale\"\xeb\x02\n" +
+	"\x0epossibly_stale\x18\x02 \x01(\bR\rpossiblyStale\"\xb2\x02\n" +
 	"\rClusterExport\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12'\n" +
@@ -6887,8 +7118,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"token_lead\x18\x04 \x01(\x04R\ttokenLead\x12%\n" +
 	"\x0enode_addresses\x18\x05 \x03(\tR\rnodeAddresses\x12-\n" +
 	"\x04pins\x18\x06 \x03(\v2\x19.mortise.placement.v1.PinR\x04pins\x12:\n" +
-	"\bsettings\x18\a \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\x127\n" +
-	"\abalance\x18\b \x01(\v2\x1d.mortise.placement.v1.BalanceR\abalance\"\xb3\x01\n" +
+	"\bsettings\x18\a \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\"\xb3\x01\n" +
 	"\bRehoming\x12\x14\n" +
 	"\x05names\x18\x01 \x01(\x04R\x05names\x12\x14\n" +
 	"\x05holds\x18\x02 \x01(\x04R\x05holds\x12\x14\n" +
@@ -6992,13 +7222,16 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x10after_generation\x18\x01 \x01(\x04R\x0fafterGeneration\"?\n" +
 	"\x10WatchMapResponse\x12+\n" +
 	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\"\x16\n" +
-	"\x14ClusterStatusRequest\"\xa5\x02\n" +
+	"\x14ClusterStatusRequest\"\x9b\x03\n" +
 	"\x15ClusterStatusResponse\x12+\n" +
 	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\x126\n" +
 	"\x05nodes\x18\x02 \x03(\v2 .mortise.placement.v1.NodeStatusR\x05nodes\x124\n" +
 	"\x06health\x18\x03 \x01(\v2\x1c.mortise.placement.v1.HealthR\x06health\x126\n" +
 	"\aregions\x18\x04 \x03(\v2\x1c.mortise.placement.v1.HealthR\aregions\x129\n" +
-	"\x06shards\x18\x05 \x03(\v2!.mortise.placement.v1.ShardHealthR\x06shards\"\xb1\x04\n" +
+	"\x06shards\x18\x05 \x03(\v2!.mortise.placement.v1.ShardHealthR\x06shards\x12\x1a\n" +
+	"\bobserver\x18P \x01(\x04R\bobserver\x12\x17\n" +
+	"\aunix_ms\x18Q \x01(\x03R\x06unixMs\x12?\n" +
+	"\bgateways\x18R \x03(\v2#.mortise.placement.v1.GatewayStatusR\bgateways\"\xd7\x04\n" +
 	"\x06Health\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x127\n" +
 	"\x05state\x18\x02 \x01(\x0e2!.mortise.placement.v1.HealthStateR\x05state\x12\x18\n" +
@@ -7016,7 +7249,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x0eshards_lagging\x18\f \x03(\rR\rshardsLagging\x12\x14\n" +
 	"\x05holds\x18\r \x01(\x04R\x05holds\x12\x14\n" +
 	"\x05waits\x18\x0e \x01(\x04R\x05waits\x12'\n" +
-	"\x0fbalancer_paused\x18\x0f \x01(\bR\x0ebalancerPaused\"\xc0\x01\n" +
+	"\x0fbalancer_paused\x18\x0f \x01(\bR\x0ebalancerPaused\x12$\n" +
+	"\x0eshards_at_risk\x18< \x03(\rR\fshardsAtRisk\"\xc0\x01\n" +
 	"\vShardHealth\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x126\n" +
 	"\x05state\x18\x02 \x01(\x0e2 .mortise.placement.v1.ShardStateR\x05state\x12\x1f\n" +
@@ -7024,7 +7258,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"leaderNode\x12\x1d\n" +
 	"\n" +
 	"down_nodes\x18\x04 \x03(\x04R\tdownNodes\x12#\n" +
-	"\rlagging_nodes\x18\x05 \x03(\x04R\flaggingNodes\"\xb2\x05\n" +
+	"\rlagging_nodes\x18\x05 \x03(\x04R\flaggingNodes\"\x9e\n" +
+	"\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x1c\n" +
@@ -7042,13 +7277,34 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\ffsync_p99_us\x18\t \x01(\x04R\n" +
 	"fsyncP99Us\x12\x10\n" +
 	"\x03pid\x18\n" +
-	" \x01(\x04R\x03pid\x12 \n" +
+	" \x01(\x04R\x03pid\x12=\n" +
+	"\aprocess\x18P \x01(\v2#.mortise.placement.v1.ProcessStatusR\aprocess\x120\n" +
+	"\x05links\x18Q \x03(\v2\x1a.mortise.placement.v1.LinkR\x05links\x12%\n" +
+	"\x0egossip_address\x18R \x01(\tR\rgossipAddress\x12<\n" +
+	"\tstrangers\x18S \x03(\v2\x1e.mortise.placement.v1.StrangerR\tstrangers\x12\x1f\n" +
+	"\vkey_differs\x18T \x01(\bR\n" +
+	"keyDiffers\x12\x1f\n" +
+	"\vwrite_error\x18U \x01(\tR\n" +
+	"writeError\x12?\n" +
+	"\bgateways\x18V \x03(\v2#.mortise.placement.v1.GatewayStatusR\bgateways\x12 \n" +
 	"\flow_on_space\x18\v \x01(\bR\n" +
 	"lowOnSpace\x12&\n" +
 	"\x0fdisk_free_bytes\x18\x14 \x01(\x04R\rdiskFreeBytes\x12E\n" +
-	"\fcertificates\x18\x15 \x03(\v2!.mortise.placement.v1.CertificateR\fcertificates\x12\x1b\n" +
+	"\fcertificates\x18\x15 \x03(\v2!.mortise.placement.v1.CertificateR\fcertificates\x12:\n" +
+	"\x06memory\x18\x16 \x01(\v2\".mortise.placement.v1.MemoryStatusR\x06memory\x12\x1b\n" +
 	"\tnot_ready\x18\f \x01(\tR\bnotReady\x12>\n" +
-	"\bactivity\x18< \x01(\v2\".mortise.placement.v1.NodeActivityR\bactivity\"T\n" +
+	"\bactivity\x18< \x01(\v2\".mortise.placement.v1.NodeActivityR\bactivity\x12I\n" +
+	"\x0efull_resources\x18F \x03(\v2\".mortise.placement.v1.FullResourceR\rfullResources\x12\x1f\n" +
+	"\vexit_reason\x18K \x01(\tR\n" +
+	"exitReason\x12'\n" +
+	"\x0fempty_directory\x18L \x01(\bR\x0eemptyDirectory\x12@\n" +
+	"\n" +
+	"quarantine\x18M \x01(\v2 .mortise.placement.v1.QuarantineR\n" +
+	"quarantine\"8\n" +
+	"\n" +
+	"Quarantine\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"T\n" +
 	"\x0eGatewayVersion\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x13max_cluster_version\x18\x02 \x01(\rR\x11maxClusterVersion\"\xda\x04\n" +
@@ -7103,13 +7359,16 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"migrations\x18\n" +
 	" \x03(\v2%.mortise.placement.v1.MigrationStatusR\n" +
-	"migrations\"\x9b\x01\n" +
+	"migrations\"\xc5\x01\n" +
 	"\x0fMigrationStatus\x12=\n" +
 	"\tmigration\x18\x01 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\tR\x04step\x12\x1f\n" +
 	"\vnames_moved\x18\x03 \x01(\x04R\n" +
-	"namesMoved\x12\x14\n" +
-	"\x05names\x18\x04 \x01(\x04R\x05names\"\xe7\x01\n" +
+	"namesMoved\x12\x1f\n" +
+	"\vnames_found\x18\x04 \x01(\x04R\n" +
+	"namesFound\x12\x1d\n" +
+	"\n" +
+	"stalled_ms\x18P \x01(\x04R\tstalledMs\"\x86\x02\n" +
 	"\x0eOperatorStatus\x12:\n" +
 	"\boperator\x18\x01 \x01(\v2\x1e.mortise.placement.v1.OperatorR\boperator\x12\x1d\n" +
 	"\n" +
@@ -7118,16 +7377,18 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x04step\x18\x04 \x01(\tR\x04step\x12*\n" +
 	"\x11caught_up_percent\x18\x05 \x01(\rR\x0fcaughtUpPercent\x12\x1f\n" +
 	"\vlag_entries\x18\x06 \x01(\x04R\n" +
-	"lagEntries\"~\n" +
+	"lagEntries\x12\x1d\n" +
+	"\n" +
+	"stalled_ms\x18P \x01(\x04R\tstalledMs\"~\n" +
 	"\x0ePlacementEvent\x12\x17\n" +
 	"\aunix_ms\x18\x01 \x01(\x04R\x06unixMs\x12\x19\n" +
 	"\x05shard\x18\x02 \x01(\rH\x00R\x05shard\x88\x01\x01\x12\x1a\n" +
 	"\boperator\x18\x03 \x01(\x04R\boperator\x12\x12\n" +
 	"\x04text\x18\x04 \x01(\tR\x04textB\b\n" +
-	"\x06_shard\"\xa3\x02\n" +
+	"\x06_shard\"\x9d\x02\n" +
 	"\rNodePlacement\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\x04R\x04node\x12(\n" +
-	"\x10heartbeat_age_ms\x18\x02 \x01(\x04R\x0eheartbeatAgeMs\x12\x1a\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x12\"\n" +
+	"\rreport_age_ms\x18\x02 \x01(\x04R\vreportAgeMs\x12\x1a\n" +
 	"\breported\x18\x03 \x01(\bR\breported\x12\x18\n" +
 	"\aleaders\x18\x04 \x01(\rR\aleaders\x12\x1a\n" +
 	"\breplicas\x18\x05 \x01(\rR\breplicas\x12'\n" +
@@ -7178,23 +7439,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x05actor\x18\x03 \x01(\tR\x05actor\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\"=\n" +
 	"\x14SetNodeStateResponse\x12%\n" +
-	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\"\xff\x02\n" +
-	"\x14UpdateBalanceRequest\x12 \n" +
-	"\tpaused_by\x18\x01 \x01(\tH\x00R\bpausedBy\x88\x01\x01\x12&\n" +
-	"\fpause_reason\x18\x02 \x01(\tH\x01R\vpauseReason\x88\x01\x01\x12-\n" +
-	"\x10replace_after_ms\x18\x03 \x01(\x04H\x02R\x0ereplaceAfterMs\x88\x01\x01\x126\n" +
-	"\x15max_incoming_per_node\x18\x04 \x01(\rH\x03R\x12maxIncomingPerNode\x88\x01\x01\x12(\n" +
-	"\rmax_operators\x18\x05 \x01(\rH\x04R\fmaxOperators\x88\x01\x01\x12\x1f\n" +
-	"\breplicas\x18\x06 \x01(\rH\x05R\breplicas\x88\x01\x01B\f\n" +
-	"\n" +
-	"_paused_byB\x0f\n" +
-	"\r_pause_reasonB\x13\n" +
-	"\x11_replace_after_msB\x18\n" +
-	"\x16_max_incoming_per_nodeB\x10\n" +
-	"\x0e_max_operatorsB\v\n" +
-	"\t_replicas\"P\n" +
-	"\x15UpdateBalanceResponse\x127\n" +
-	"\abalance\x18\x01 \x01(\v2\x1d.mortise.placement.v1.BalanceR\abalance\"\xdf\x01\n" +
+	"\x0emap_generation\x18\x01 \x01(\x04R\rmapGeneration\"\xdf\x01\n" +
 	"\x15UpdateSettingsRequest\x12:\n" +
 	"\bsettings\x18\x01 \x01(\v2\x1e.mortise.placement.v1.SettingsR\bsettings\x12.\n" +
 	"\x10expected_version\x18\x02 \x01(\x04H\x00R\x0fexpectedVersion\x88\x01\x01\x12\x14\n" +
@@ -7282,7 +7527,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x14PLANNED_KIND_MEMBERS\x10\x01\x12\x17\n" +
 	"\x13PLANNED_KIND_LEADER\x10\x02\x12\x17\n" +
 	"\x13PLANNED_KIND_CANCEL\x10\x03\x12\x1a\n" +
-	"\x16PLANNED_KIND_MIGRATION\x10\x042\xef\x15\n" +
+	"\x16PLANNED_KIND_MIGRATION\x10\x042\x85\x15\n" +
 	"\x10PlacementService\x12M\n" +
 	"\x04Init\x12!.mortise.placement.v1.InitRequest\x1a\".mortise.placement.v1.InitResponse\x12S\n" +
 	"\x06GetMap\x12#.mortise.placement.v1.GetMapRequest\x1a$.mortise.placement.v1.GetMapResponse\x12[\n" +
@@ -7298,8 +7543,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x0fPlacementStatus\x12,.mortise.placement.v1.PlacementStatusRequest\x1a-.mortise.placement.v1.PlacementStatusResponse\x12P\n" +
 	"\x05Loads\x12\".mortise.placement.v1.LoadsRequest\x1a#.mortise.placement.v1.LoadsResponse\x12Y\n" +
 	"\bGetUsage\x12%.mortise.placement.v1.GetUsageRequest\x1a&.mortise.placement.v1.GetUsageResponse\x12e\n" +
-	"\fSetNodeState\x12).mortise.placement.v1.SetNodeStateRequest\x1a*.mortise.placement.v1.SetNodeStateResponse\x12h\n" +
-	"\rUpdateBalance\x12*.mortise.placement.v1.UpdateBalanceRequest\x1a+.mortise.placement.v1.UpdateBalanceResponse\x12k\n" +
+	"\fSetNodeState\x12).mortise.placement.v1.SetNodeStateRequest\x1a*.mortise.placement.v1.SetNodeStateResponse\x12k\n" +
 	"\x0eUpdateSettings\x12+.mortise.placement.v1.UpdateSettingsRequest\x1a,.mortise.placement.v1.UpdateSettingsResponse\x12b\n" +
 	"\vMoveReplica\x12(.mortise.placement.v1.MoveReplicaRequest\x1a).mortise.placement.v1.MoveReplicaResponse\x12k\n" +
 	"\x0eCancelOperator\x12+.mortise.placement.v1.CancelOperatorRequest\x1a,.mortise.placement.v1.CancelOperatorResponse\x12b\n" +
@@ -7329,7 +7573,7 @@ func file_mortise_placement_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_placement_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
+var file_mortise_placement_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
 var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(NodeState)(0),                  // 0: mortise.placement.v1.NodeState
 	(OperatorKind)(0),               // 1: mortise.placement.v1.OperatorKind
@@ -7338,244 +7582,257 @@ var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(ShardState)(0),                 // 4: mortise.placement.v1.ShardState
 	(PlannedKind)(0),                // 5: mortise.placement.v1.PlannedKind
 	(*Map)(nil),                     // 6: mortise.placement.v1.Map
-	(*Settings)(nil),                // 7: mortise.placement.v1.Settings
-	(*StrictOnly)(nil),              // 8: mortise.placement.v1.StrictOnly
-	(*Node)(nil),                    // 9: mortise.placement.v1.Node
-	(*Operator)(nil),                // 10: mortise.placement.v1.Operator
-	(*Migration)(nil),               // 11: mortise.placement.v1.Migration
-	(*Balance)(nil),                 // 12: mortise.placement.v1.Balance
-	(*Shard)(nil),                   // 13: mortise.placement.v1.Shard
-	(*Assignment)(nil),              // 14: mortise.placement.v1.Assignment
-	(*Selector)(nil),                // 15: mortise.placement.v1.Selector
-	(*Replica)(nil),                 // 16: mortise.placement.v1.Replica
-	(*Pin)(nil),                     // 17: mortise.placement.v1.Pin
-	(*SetPinRequest)(nil),           // 18: mortise.placement.v1.SetPinRequest
-	(*Fallbacks)(nil),               // 19: mortise.placement.v1.Fallbacks
-	(*SetPinResponse)(nil),          // 20: mortise.placement.v1.SetPinResponse
-	(*RemovePinRequest)(nil),        // 21: mortise.placement.v1.RemovePinRequest
-	(*RemovePinResponse)(nil),       // 22: mortise.placement.v1.RemovePinResponse
-	(*PromotePinRequest)(nil),       // 23: mortise.placement.v1.PromotePinRequest
-	(*PromotePinResponse)(nil),      // 24: mortise.placement.v1.PromotePinResponse
-	(*RemoveRegionRequest)(nil),     // 25: mortise.placement.v1.RemoveRegionRequest
-	(*RemoveRegionResponse)(nil),    // 26: mortise.placement.v1.RemoveRegionResponse
-	(*FinalizeUpgradeRequest)(nil),  // 27: mortise.placement.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 28: mortise.placement.v1.FinalizeUpgradeResponse
-	(*ExportClusterRequest)(nil),    // 29: mortise.placement.v1.ExportClusterRequest
-	(*ExportClusterResponse)(nil),   // 30: mortise.placement.v1.ExportClusterResponse
-	(*ClusterExport)(nil),           // 31: mortise.placement.v1.ClusterExport
-	(*Rehoming)(nil),                // 32: mortise.placement.v1.Rehoming
-	(*ListPinsRequest)(nil),         // 33: mortise.placement.v1.ListPinsRequest
-	(*ListPinsResponse)(nil),        // 34: mortise.placement.v1.ListPinsResponse
-	(*PinStatus)(nil),               // 35: mortise.placement.v1.PinStatus
-	(*PrefixCallers)(nil),           // 36: mortise.placement.v1.PrefixCallers
-	(*RegionCallers)(nil),           // 37: mortise.placement.v1.RegionCallers
-	(*PinSuggestion)(nil),           // 38: mortise.placement.v1.PinSuggestion
-	(*RegionPairRTT)(nil),           // 39: mortise.placement.v1.RegionPairRTT
-	(*RecoverShardsRequest)(nil),    // 40: mortise.placement.v1.RecoverShardsRequest
-	(*Survivor)(nil),                // 41: mortise.placement.v1.Survivor
-	(*RecoverShardsResponse)(nil),   // 42: mortise.placement.v1.RecoverShardsResponse
-	(*StartMigrationRequest)(nil),   // 43: mortise.placement.v1.StartMigrationRequest
-	(*SplitShard)(nil),              // 44: mortise.placement.v1.SplitShard
-	(*MergeShards)(nil),             // 45: mortise.placement.v1.MergeShards
-	(*IsolateName)(nil),             // 46: mortise.placement.v1.IsolateName
-	(*StartMigrationResponse)(nil),  // 47: mortise.placement.v1.StartMigrationResponse
-	(*InitRequest)(nil),             // 48: mortise.placement.v1.InitRequest
-	(*InitResponse)(nil),            // 49: mortise.placement.v1.InitResponse
-	(*GetMapRequest)(nil),           // 50: mortise.placement.v1.GetMapRequest
-	(*GetMapResponse)(nil),          // 51: mortise.placement.v1.GetMapResponse
-	(*WatchMapRequest)(nil),         // 52: mortise.placement.v1.WatchMapRequest
-	(*WatchMapResponse)(nil),        // 53: mortise.placement.v1.WatchMapResponse
-	(*ClusterStatusRequest)(nil),    // 54: mortise.placement.v1.ClusterStatusRequest
-	(*ClusterStatusResponse)(nil),   // 55: mortise.placement.v1.ClusterStatusResponse
-	(*Health)(nil),                  // 56: mortise.placement.v1.Health
-	(*ShardHealth)(nil),             // 57: mortise.placement.v1.ShardHealth
-	(*NodeStatus)(nil),              // 58: mortise.placement.v1.NodeStatus
-	(*GatewayVersion)(nil),          // 59: mortise.placement.v1.GatewayVersion
-	(*ReplicaStatus)(nil),           // 60: mortise.placement.v1.ReplicaStatus
-	(*VoterProgress)(nil),           // 61: mortise.placement.v1.VoterProgress
-	(*TransferLeaderRequest)(nil),   // 62: mortise.placement.v1.TransferLeaderRequest
-	(*TransferLeaderResponse)(nil),  // 63: mortise.placement.v1.TransferLeaderResponse
-	(*PlacementStatusRequest)(nil),  // 64: mortise.placement.v1.PlacementStatusRequest
-	(*PlacementStatusResponse)(nil), // 65: mortise.placement.v1.PlacementStatusResponse
-	(*MigrationStatus)(nil),         // 66: mortise.placement.v1.MigrationStatus
-	(*OperatorStatus)(nil),          // 67: mortise.placement.v1.OperatorStatus
-	(*PlacementEvent)(nil),          // 68: mortise.placement.v1.PlacementEvent
-	(*NodePlacement)(nil),           // 69: mortise.placement.v1.NodePlacement
-	(*LoadsRequest)(nil),            // 70: mortise.placement.v1.LoadsRequest
-	(*LoadsResponse)(nil),           // 71: mortise.placement.v1.LoadsResponse
-	(*Rates)(nil),                   // 72: mortise.placement.v1.Rates
-	(*NodeLoad)(nil),                // 73: mortise.placement.v1.NodeLoad
-	(*ShardLoad)(nil),               // 74: mortise.placement.v1.ShardLoad
-	(*NameLoad)(nil),                // 75: mortise.placement.v1.NameLoad
-	(*SetNodeStateRequest)(nil),     // 76: mortise.placement.v1.SetNodeStateRequest
-	(*SetNodeStateResponse)(nil),    // 77: mortise.placement.v1.SetNodeStateResponse
-	(*UpdateBalanceRequest)(nil),    // 78: mortise.placement.v1.UpdateBalanceRequest
-	(*UpdateBalanceResponse)(nil),   // 79: mortise.placement.v1.UpdateBalanceResponse
-	(*UpdateSettingsRequest)(nil),   // 80: mortise.placement.v1.UpdateSettingsRequest
-	(*UpdateSettingsResponse)(nil),  // 81: mortise.placement.v1.UpdateSettingsResponse
-	(*MoveReplicaRequest)(nil),      // 82: mortise.placement.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 83: mortise.placement.v1.MoveReplicaResponse
-	(*CancelOperatorRequest)(nil),   // 84: mortise.placement.v1.CancelOperatorRequest
-	(*CancelOperatorResponse)(nil),  // 85: mortise.placement.v1.CancelOperatorResponse
-	(*PlanBalanceRequest)(nil),      // 86: mortise.placement.v1.PlanBalanceRequest
-	(*PlanBalanceResponse)(nil),     // 87: mortise.placement.v1.PlanBalanceResponse
-	(*PlannedChange)(nil),           // 88: mortise.placement.v1.PlannedChange
-	(*ApplyPlanRequest)(nil),        // 89: mortise.placement.v1.ApplyPlanRequest
-	(*ApplyPlanResponse)(nil),       // 90: mortise.placement.v1.ApplyPlanResponse
-	(*VerifyShardRequest)(nil),      // 91: mortise.placement.v1.VerifyShardRequest
-	(*VerifyShardResponse)(nil),     // 92: mortise.placement.v1.VerifyShardResponse
-	(*Policy)(nil),                  // 93: mortise.placement.v1.Policy
-	(*Quotas)(nil),                  // 94: mortise.placement.v1.Quotas
-	(*Certificate)(nil),             // 95: mortise.placement.v1.Certificate
-	(*NodeActivity)(nil),            // 96: mortise.placement.v1.NodeActivity
-	(*ReplicaHash)(nil),             // 97: mortise.placement.v1.ReplicaHash
-	(*GetDebugFilesRequest)(nil),    // 98: mortise.placement.v1.GetDebugFilesRequest
-	(*GetHistoryRequest)(nil),       // 99: mortise.placement.v1.GetHistoryRequest
-	(*ListLossesRequest)(nil),       // 100: mortise.placement.v1.ListLossesRequest
-	(*GetUsageRequest)(nil),         // 101: mortise.placement.v1.GetUsageRequest
-	(*GetDebugFilesResponse)(nil),   // 102: mortise.placement.v1.GetDebugFilesResponse
-	(*GetHistoryResponse)(nil),      // 103: mortise.placement.v1.GetHistoryResponse
-	(*ListLossesResponse)(nil),      // 104: mortise.placement.v1.ListLossesResponse
-	(*GetUsageResponse)(nil),        // 105: mortise.placement.v1.GetUsageResponse
+	(*AppliedRequest)(nil),          // 7: mortise.placement.v1.AppliedRequest
+	(*Settings)(nil),                // 8: mortise.placement.v1.Settings
+	(*Display)(nil),                 // 9: mortise.placement.v1.Display
+	(*StrictOnly)(nil),              // 10: mortise.placement.v1.StrictOnly
+	(*Node)(nil),                    // 11: mortise.placement.v1.Node
+	(*Operator)(nil),                // 12: mortise.placement.v1.Operator
+	(*Migration)(nil),               // 13: mortise.placement.v1.Migration
+	(*Balance)(nil),                 // 14: mortise.placement.v1.Balance
+	(*Shard)(nil),                   // 15: mortise.placement.v1.Shard
+	(*Assignment)(nil),              // 16: mortise.placement.v1.Assignment
+	(*Selector)(nil),                // 17: mortise.placement.v1.Selector
+	(*Replica)(nil),                 // 18: mortise.placement.v1.Replica
+	(*Pin)(nil),                     // 19: mortise.placement.v1.Pin
+	(*SetPinRequest)(nil),           // 20: mortise.placement.v1.SetPinRequest
+	(*Fallbacks)(nil),               // 21: mortise.placement.v1.Fallbacks
+	(*SetPinResponse)(nil),          // 22: mortise.placement.v1.SetPinResponse
+	(*RemovePinRequest)(nil),        // 23: mortise.placement.v1.RemovePinRequest
+	(*RemovePinResponse)(nil),       // 24: mortise.placement.v1.RemovePinResponse
+	(*PromotePinRequest)(nil),       // 25: mortise.placement.v1.PromotePinRequest
+	(*PromotePinResponse)(nil),      // 26: mortise.placement.v1.PromotePinResponse
+	(*RemoveRegionRequest)(nil),     // 27: mortise.placement.v1.RemoveRegionRequest
+	(*RemoveRegionResponse)(nil),    // 28: mortise.placement.v1.RemoveRegionResponse
+	(*FinalizeUpgradeRequest)(nil),  // 29: mortise.placement.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 30: mortise.placement.v1.FinalizeUpgradeResponse
+	(*ExportClusterRequest)(nil),    // 31: mortise.placement.v1.ExportClusterRequest
+	(*ExportClusterResponse)(nil),   // 32: mortise.placement.v1.ExportClusterResponse
+	(*ClusterExport)(nil),           // 33: mortise.placement.v1.ClusterExport
+	(*Rehoming)(nil),                // 34: mortise.placement.v1.Rehoming
+	(*ListPinsRequest)(nil),         // 35: mortise.placement.v1.ListPinsRequest
+	(*ListPinsResponse)(nil),        // 36: mortise.placement.v1.ListPinsResponse
+	(*PinStatus)(nil),               // 37: mortise.placement.v1.PinStatus
+	(*PrefixCallers)(nil),           // 38: mortise.placement.v1.PrefixCallers
+	(*RegionCallers)(nil),           // 39: mortise.placement.v1.RegionCallers
+	(*PinSuggestion)(nil),           // 40: mortise.placement.v1.PinSuggestion
+	(*RegionPairRTT)(nil),           // 41: mortise.placement.v1.RegionPairRTT
+	(*RecoverShardsRequest)(nil),    // 42: mortise.placement.v1.RecoverShardsRequest
+	(*Survivor)(nil),                // 43: mortise.placement.v1.Survivor
+	(*RecoverShardsResponse)(nil),   // 44: mortise.placement.v1.RecoverShardsResponse
+	(*StartMigrationRequest)(nil),   // 45: mortise.placement.v1.StartMigrationRequest
+	(*SplitShard)(nil),              // 46: mortise.placement.v1.SplitShard
+	(*MergeShards)(nil),             // 47: mortise.placement.v1.MergeShards
+	(*IsolateName)(nil),             // 48: mortise.placement.v1.IsolateName
+	(*StartMigrationResponse)(nil),  // 49: mortise.placement.v1.StartMigrationResponse
+	(*InitRequest)(nil),             // 50: mortise.placement.v1.InitRequest
+	(*InitResponse)(nil),            // 51: mortise.placement.v1.InitResponse
+	(*GetMapRequest)(nil),           // 52: mortise.placement.v1.GetMapRequest
+	(*GetMapResponse)(nil),          // 53: mortise.placement.v1.GetMapResponse
+	(*WatchMapRequest)(nil),         // 54: mortise.placement.v1.WatchMapRequest
+	(*WatchMapResponse)(nil),        // 55: mortise.placement.v1.WatchMapResponse
+	(*ClusterStatusRequest)(nil),    // 56: mortise.placement.v1.ClusterStatusRequest
+	(*ClusterStatusResponse)(nil),   // 57: mortise.placement.v1.ClusterStatusResponse
+	(*Health)(nil),                  // 58: mortise.placement.v1.Health
+	(*ShardHealth)(nil),             // 59: mortise.placement.v1.ShardHealth
+	(*NodeStatus)(nil),              // 60: mortise.placement.v1.NodeStatus
+	(*Quarantine)(nil),              // 61: mortise.placement.v1.Quarantine
+	(*GatewayVersion)(nil),          // 62: mortise.placement.v1.GatewayVersion
+	(*ReplicaStatus)(nil),           // 63: mortise.placement.v1.ReplicaStatus
+	(*VoterProgress)(nil),           // 64: mortise.placement.v1.VoterProgress
+	(*TransferLeaderRequest)(nil),   // 65: mortise.placement.v1.TransferLeaderRequest
+	(*TransferLeaderResponse)(nil),  // 66: mortise.placement.v1.TransferLeaderResponse
+	(*PlacementStatusRequest)(nil),  // 67: mortise.placement.v1.PlacementStatusRequest
+	(*PlacementStatusResponse)(nil), // 68: mortise.placement.v1.PlacementStatusResponse
+	(*MigrationStatus)(nil),         // 69: mortise.placement.v1.MigrationStatus
+	(*OperatorStatus)(nil),          // 70: mortise.placement.v1.OperatorStatus
+	(*PlacementEvent)(nil),          // 71: mortise.placement.v1.PlacementEvent
+	(*NodePlacement)(nil),           // 72: mortise.placement.v1.NodePlacement
+	(*LoadsRequest)(nil),            // 73: mortise.placement.v1.LoadsRequest
+	(*LoadsResponse)(nil),           // 74: mortise.placement.v1.LoadsResponse
+	(*Rates)(nil),                   // 75: mortise.placement.v1.Rates
+	(*NodeLoad)(nil),                // 76: mortise.placement.v1.NodeLoad
+	(*ShardLoad)(nil),               // 77: mortise.placement.v1.ShardLoad
+	(*NameLoad)(nil),                // 78: mortise.placement.v1.NameLoad
+	(*SetNodeStateRequest)(nil),     // 79: mortise.placement.v1.SetNodeStateRequest
+	(*SetNodeStateResponse)(nil),    // 80: mortise.placement.v1.SetNodeStateResponse
+	(*UpdateSettingsRequest)(nil),   // 81: mortise.placement.v1.UpdateSettingsRequest
+	(*UpdateSettingsResponse)(nil),  // 82: mortise.placement.v1.UpdateSettingsResponse
+	(*MoveReplicaRequest)(nil),      // 83: mortise.placement.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 84: mortise.placement.v1.MoveReplicaResponse
+	(*CancelOperatorRequest)(nil),   // 85: mortise.placement.v1.CancelOperatorRequest
+	(*CancelOperatorResponse)(nil),  // 86: mortise.placement.v1.CancelOperatorResponse
+	(*PlanBalanceRequest)(nil),      // 87: mortise.placement.v1.PlanBalanceRequest
+	(*PlanBalanceResponse)(nil),     // 88: mortise.placement.v1.PlanBalanceResponse
+	(*PlannedChange)(nil),           // 89: mortise.placement.v1.PlannedChange
+	(*ApplyPlanRequest)(nil),        // 90: mortise.placement.v1.ApplyPlanRequest
+	(*ApplyPlanResponse)(nil),       // 91: mortise.placement.v1.ApplyPlanResponse
+	(*VerifyShardRequest)(nil),      // 92: mortise.placement.v1.VerifyShardRequest
+	(*VerifyShardResponse)(nil),     // 93: mortise.placement.v1.VerifyShardResponse
+	(*Policy)(nil),                  // 94: mortise.placement.v1.Policy
+	(*Quotas)(nil),                  // 95: mortise.placement.v1.Quotas
+	(*GatewayStatus)(nil),           // 96: mortise.placement.v1.GatewayStatus
+	(*ProcessStatus)(nil),           // 97: mortise.placement.v1.ProcessStatus
+	(*Link)(nil),                    // 98: mortise.placement.v1.Link
+	(*Stranger)(nil),                // 99: mortise.placement.v1.Stranger
+	(*Certificate)(nil),             // 100: mortise.placement.v1.Certificate
+	(*MemoryStatus)(nil),            // 101: mortise.placement.v1.MemoryStatus
+	(*NodeActivity)(nil),            // 102: mortise.placement.v1.NodeActivity
+	(*FullResource)(nil),            // 103: mortise.placement.v1.FullResource
+	(*ReplicaHash)(nil),             // 104: mortise.placement.v1.ReplicaHash
+	(*GetDebugFilesRequest)(nil),    // 105: mortise.placement.v1.GetDebugFilesRequest
+	(*GetHistoryRequest)(nil),       // 106: mortise.placement.v1.GetHistoryRequest
+	(*ListLossesRequest)(nil),       // 107: mortise.placement.v1.ListLossesRequest
+	(*GetUsageRequest)(nil),         // 108: mortise.placement.v1.GetUsageRequest
+	(*GetDebugFilesResponse)(nil),   // 109: mortise.placement.v1.GetDebugFilesResponse
+	(*GetHistoryResponse)(nil),      // 110: mortise.placement.v1.GetHistoryResponse
+	(*ListLossesResponse)(nil),      // 111: mortise.placement.v1.ListLossesResponse
+	(*GetUsageResponse)(nil),        // 112: mortise.placement.v1.GetUsageResponse
 }
 var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
-	9,   // 0: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
-	13,  // 1: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
-	17,  // 2: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
-	10,  // 3: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
-	12,  // 4: mortise.placement.v1.Map.balance:type_name -> mortise.placement.v1.Balance
-	11,  // 5: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
-	7,   // 6: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
-	8,   // 7: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
-	93,  // 8: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
-	94,  // 9: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
-	0,   // 10: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
-	1,   // 11: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
-	2,   // 12: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
-	15,  // 13: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
-	15,  // 14: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
-	16,  // 15: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
-	14,  // 16: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
-	19,  // 17: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
-	32,  // 18: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	32,  // 19: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	31,  // 20: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
-	17,  // 21: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
-	7,   // 22: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
-	12,  // 23: mortise.placement.v1.ClusterExport.balance:type_name -> mortise.placement.v1.Balance
-	35,  // 24: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
-	36,  // 25: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
-	38,  // 26: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
-	39,  // 27: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
-	17,  // 28: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
-	37,  // 29: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
-	41,  // 30: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
-	44,  // 31: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
-	45,  // 32: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
-	46,  // 33: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
-	11,  // 34: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
-	31,  // 35: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
-	6,   // 36: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 37: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 38: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 39: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
-	58,  // 40: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
-	56,  // 41: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
-	56,  // 42: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
-	57,  // 43: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
-	3,   // 44: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
-	4,   // 45: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
-	59,  // 46: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
-	60,  // 47: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	95,  // 48: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
-	96,  // 49: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
-	61,  // 50: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
-	12,  // 51: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
-	67,  // 52: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
-	88,  // 53: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
-	68,  // 54: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
-	69,  // 55: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	66,  // 56: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
-	11,  // 57: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
-	10,  // 58: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
-	73,  // 59: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
-	74,  // 60: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
-	75,  // 61: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	75,  // 62: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
-	72,  // 63: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	72,  // 64: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	72,  // 65: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	72,  // 66: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	0,   // 67: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	12,  // 68: mortise.placement.v1.UpdateBalanceResponse.balance:type_name -> mortise.placement.v1.Balance
-	7,   // 69: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	7,   // 70: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	88,  // 71: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	5,   // 72: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	97,  // 73: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
-	15,  // 74: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
-	15,  // 75: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
-	48,  // 76: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	50,  // 77: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	52,  // 78: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	54,  // 79: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	91,  // 80: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
-	98,  // 81: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
-	99,  // 82: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
-	100, // 83: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
-	62,  // 84: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	64,  // 85: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	70,  // 86: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	101, // 87: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	76,  // 88: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	78,  // 89: mortise.placement.v1.PlacementService.UpdateBalance:input_type -> mortise.placement.v1.UpdateBalanceRequest
-	80,  // 90: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	82,  // 91: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	84,  // 92: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	86,  // 93: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	89,  // 94: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	43,  // 95: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	18,  // 96: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	21,  // 97: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	23,  // 98: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	25,  // 99: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
-	27,  // 100: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
-	29,  // 101: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
-	33,  // 102: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	40,  // 103: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	49,  // 104: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	51,  // 105: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	53,  // 106: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	55,  // 107: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	92,  // 108: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
-	102, // 109: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
-	103, // 110: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
-	104, // 111: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
-	63,  // 112: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	65,  // 113: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	71,  // 114: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	105, // 115: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	77,  // 116: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	79,  // 117: mortise.placement.v1.PlacementService.UpdateBalance:output_type -> mortise.placement.v1.UpdateBalanceResponse
-	81,  // 118: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	83,  // 119: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	85,  // 120: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	87,  // 121: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	90,  // 122: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	47,  // 123: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	20,  // 124: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	22,  // 125: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	24,  // 126: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	26,  // 127: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
-	28,  // 128: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
-	30,  // 129: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
-	34,  // 130: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	42,  // 131: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	104, // [104:132] is the sub-list for method output_type
-	76,  // [76:104] is the sub-list for method input_type
-	76,  // [76:76] is the sub-list for extension type_name
-	76,  // [76:76] is the sub-list for extension extendee
-	0,   // [0:76] is the sub-list for field type_name
+	11,  // 0: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
+	15,  // 1: mortise.placement.v1.Map.shards:type_name -> mortise.placement.v1.Shard
+	19,  // 2: mortise.placement.v1.Map.pins:type_name -> mortise.placement.v1.Pin
+	12,  // 3: mortise.placement.v1.Map.operators:type_name -> mortise.placement.v1.Operator
+	13,  // 4: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
+	8,   // 5: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
+	7,   // 6: mortise.placement.v1.Map.requests:type_name -> mortise.placement.v1.AppliedRequest
+	10,  // 7: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
+	94,  // 8: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
+	95,  // 9: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
+	14,  // 10: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
+	9,   // 11: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
+	0,   // 12: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
+	1,   // 13: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
+	2,   // 14: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
+	17,  // 15: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
+	17,  // 16: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
+	18,  // 17: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
+	16,  // 18: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
+	21,  // 19: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
+	34,  // 20: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	34,  // 21: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	33,  // 22: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
+	19,  // 23: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
+	8,   // 24: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
+	37,  // 25: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
+	38,  // 26: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
+	40,  // 27: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
+	41,  // 28: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
+	19,  // 29: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
+	39,  // 30: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
+	43,  // 31: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
+	46,  // 32: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
+	47,  // 33: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
+	48,  // 34: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
+	13,  // 35: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
+	33,  // 36: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
+	6,   // 37: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 38: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 39: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 40: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
+	60,  // 41: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
+	58,  // 42: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
+	58,  // 43: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
+	59,  // 44: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
+	96,  // 45: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	3,   // 46: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
+	4,   // 47: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
+	62,  // 48: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
+	63,  // 49: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
+	97,  // 50: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
+	98,  // 51: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
+	99,  // 52: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
+	96,  // 53: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	100, // 54: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	101, // 55: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
+	102, // 56: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
+	103, // 57: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
+	61,  // 58: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
+	64,  // 59: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
+	14,  // 60: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
+	70,  // 61: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
+	89,  // 62: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
+	71,  // 63: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
+	72,  // 64: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
+	69,  // 65: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
+	13,  // 66: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
+	12,  // 67: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
+	76,  // 68: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
+	77,  // 69: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
+	78,  // 70: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
+	78,  // 71: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
+	75,  // 72: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	75,  // 73: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	75,  // 74: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	75,  // 75: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	0,   // 76: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	8,   // 77: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	8,   // 78: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	89,  // 79: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	5,   // 80: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	104, // 81: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
+	17,  // 82: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
+	17,  // 83: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
+	50,  // 84: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	52,  // 85: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	54,  // 86: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	56,  // 87: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	92,  // 88: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
+	105, // 89: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
+	106, // 90: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
+	107, // 91: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
+	65,  // 92: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	67,  // 93: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	73,  // 94: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	108, // 95: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	79,  // 96: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	81,  // 97: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	83,  // 98: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	85,  // 99: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	87,  // 100: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	90,  // 101: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	45,  // 102: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	20,  // 103: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	23,  // 104: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	25,  // 105: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	27,  // 106: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
+	29,  // 107: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
+	31,  // 108: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
+	35,  // 109: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	42,  // 110: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	51,  // 111: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	53,  // 112: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	55,  // 113: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	57,  // 114: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	93,  // 115: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
+	109, // 116: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
+	110, // 117: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
+	111, // 118: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
+	66,  // 119: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	68,  // 120: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	74,  // 121: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	112, // 122: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	80,  // 123: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	82,  // 124: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	84,  // 125: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	86,  // 126: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	88,  // 127: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	91,  // 128: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	49,  // 129: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	22,  // 130: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	24,  // 131: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	26,  // 132: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	28,  // 133: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
+	30,  // 134: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
+	32,  // 135: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
+	36,  // 136: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	44,  // 137: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	111, // [111:138] is the sub-list for method output_type
+	84,  // [84:111] is the sub-list for method input_type
+	84,  // [84:84] is the sub-list for extension type_name
+	84,  // [84:84] is the sub-list for extension extendee
+	0,   // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
@@ -7587,24 +7844,23 @@ func file_mortise_placement_v1_placement_proto_init() {
 	file_mortise_placement_v1_diagnosis_proto_init()
 	file_mortise_placement_v1_policy_proto_init()
 	file_mortise_placement_v1_quota_proto_init()
-	file_mortise_placement_v1_placement_proto_msgTypes[12].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[37].OneofWrappers = []any{
+	file_mortise_placement_v1_placement_proto_msgTypes[14].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[39].OneofWrappers = []any{
 		(*StartMigrationRequest_Split)(nil),
 		(*StartMigrationRequest_Merge)(nil),
 		(*StartMigrationRequest_Isolate)(nil),
 	}
-	file_mortise_placement_v1_placement_proto_msgTypes[38].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[42].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[62].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[72].OneofWrappers = []any{}
-	file_mortise_placement_v1_placement_proto_msgTypes[74].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[40].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[44].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[65].OneofWrappers = []any{}
+	file_mortise_placement_v1_placement_proto_msgTypes[75].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_placement_proto_rawDesc), len(file_mortise_placement_v1_placement_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   87,
+			NumMessages:   88,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -34,7 +34,6 @@ const (
 	PlacementService_Loads_FullMethodName           = "/mortise.placement.v1.PlacementService/Loads"
 	PlacementService_GetUsage_FullMethodName        = "/mortise.placement.v1.PlacementService/GetUsage"
 	PlacementService_SetNodeState_FullMethodName    = "/mortise.placement.v1.PlacementService/SetNodeState"
-	PlacementService_UpdateBalance_FullMethodName   = "/mortise.placement.v1.PlacementService/UpdateBalance"
 	PlacementService_UpdateSettings_FullMethodName  = "/mortise.placement.v1.PlacementService/UpdateSettings"
 	PlacementService_MoveReplica_FullMethodName     = "/mortise.placement.v1.PlacementService/MoveReplica"
 	PlacementService_CancelOperator_FullMethodName  = "/mortise.placement.v1.PlacementService/CancelOperator"
@@ -92,8 +91,6 @@ type PlacementServiceClient interface {
 	// SetNodeState activates, drains or decommissions a node. It returns once the state is recorded;
 	// PlacementStatus reports progress.
 	SetNodeState(ctx context.Context, in *SetNodeStateRequest, opts ...grpc.CallOption) (*SetNodeStateResponse, error)
-	// UpdateBalance pauses or resumes the balancer, or changes its limits.
-	UpdateBalance(ctx context.Context, in *UpdateBalanceRequest, opts ...grpc.CallOption) (*UpdateBalanceResponse, error)
 	// UpdateSettings replaces sections of Map.settings; GetMap reads them. It returns once the change is committed.
 	// Each gateway applies it when it receives the new map.
 	UpdateSettings(ctx context.Context, in *UpdateSettingsRequest, opts ...grpc.CallOption) (*UpdateSettingsResponse, error)
@@ -287,16 +284,6 @@ func (c *placementServiceClient) SetNodeState(ctx context.Context, in *SetNodeSt
 	return out, nil
 }
 
-func (c *placementServiceClient) UpdateBalance(ctx context.Context, in *UpdateBalanceRequest, opts ...grpc.CallOption) (*UpdateBalanceResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(UpdateBalanceResponse)
-	err := c.cc.Invoke(ctx, PlacementService_UpdateBalance_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *placementServiceClient) UpdateSettings(ctx context.Context, in *UpdateSettingsRequest, opts ...grpc.CallOption) (*UpdateSettingsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(UpdateSettingsResponse)
@@ -478,8 +465,6 @@ type PlacementServiceServer interface {
 	// SetNodeState activates, drains or decommissions a node. It returns once the state is recorded;
 	// PlacementStatus reports progress.
 	SetNodeState(context.Context, *SetNodeStateRequest) (*SetNodeStateResponse, error)
-	// UpdateBalance pauses or resumes the balancer, or changes its limits.
-	UpdateBalance(context.Context, *UpdateBalanceRequest) (*UpdateBalanceResponse, error)
 	// UpdateSettings replaces sections of Map.settings; GetMap reads them. It returns once the change is committed.
 	// Each gateway applies it when it receives the new map.
 	UpdateSettings(context.Context, *UpdateSettingsRequest) (*UpdateSettingsResponse, error)
@@ -572,9 +557,6 @@ func (UnimplementedPlacementServiceServer) GetUsage(context.Context, *GetUsageRe
 }
 func (UnimplementedPlacementServiceServer) SetNodeState(context.Context, *SetNodeStateRequest) (*SetNodeStateResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetNodeState not implemented")
-}
-func (UnimplementedPlacementServiceServer) UpdateBalance(context.Context, *UpdateBalanceRequest) (*UpdateBalanceResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method UpdateBalance not implemented")
 }
 func (UnimplementedPlacementServiceServer) UpdateSettings(context.Context, *UpdateSettingsRequest) (*UpdateSettingsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UpdateSettings not implemented")
@@ -862,24 +844,6 @@ func _PlacementService_SetNodeState_Handler(srv interface{}, ctx context.Context
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PlacementServiceServer).SetNodeState(ctx, req.(*SetNodeStateRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _PlacementService_UpdateBalance_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(UpdateBalanceRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(PlacementServiceServer).UpdateBalance(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: PlacementService_UpdateBalance_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PlacementServiceServer).UpdateBalance(ctx, req.(*UpdateBalanceRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1190,10 +1154,6 @@ var PlacementService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetNodeState",
 			Handler:    _PlacementService_SetNodeState_Handler,
-		},
-		{
-			MethodName: "UpdateBalance",
-			Handler:    _PlacementService_UpdateBalance_Handler,
 		},
 		{
 			MethodName: "UpdateSettings",

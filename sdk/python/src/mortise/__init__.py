@@ -3,14 +3,46 @@
     with mortise.Client(["http://127.0.0.1:7421"]) as client, client.lock("invoice/INV-7") as grant:
         pay(fencing_token=grant.token)
 
-Durations are in seconds. Comments cite the rules H1 to H14 of docs/client-protocol.md.
+AsyncClient is the same for asyncio. Durations are in seconds. The logger is named "mortise".
 """
 
-from ._client import Client, Holder, LockInfo, Mode, Tier
-from ._errors import DeniedError, HeldError, InvalidError, LostError, MortiseError, QuotaError, UnavailableError
-from ._grant import Grant
+from . import fence
+from ._async_client import AsyncClient, AsyncGrant
+from ._base import Holder, ListedLock, LockInfo
+from ._client import Client, Grant
+from ._errors import (
+    DeniedError,
+    HeldError,
+    InvalidError,
+    LostError,
+    MortiseError,
+    QuotaError,
+    StaleTokenError,
+    UnavailableError,
+)
+from ._idempotency import idempotency_key
+from ._options import ClientOptions, LockOptions, Mode, Tier
 
 __all__ = [
-    "Client", "DeniedError", "Grant", "HeldError", "Holder", "InvalidError", "LockInfo", "LostError", "Mode",
-    "MortiseError", "QuotaError", "Tier", "UnavailableError",
+    "AsyncClient",
+    "AsyncGrant",
+    "Client",
+    "ClientOptions",
+    "DeniedError",
+    "Grant",
+    "HeldError",
+    "Holder",
+    "InvalidError",
+    "ListedLock",
+    "LockInfo",
+    "LockOptions",
+    "LostError",
+    "Mode",
+    "MortiseError",
+    "QuotaError",
+    "StaleTokenError",
+    "Tier",
+    "UnavailableError",
+    "fence",
+    "idempotency_key",
 ]

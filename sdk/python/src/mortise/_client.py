@@ -1,295 +1,178 @@
-"""The client: acquires and reads."""
+"""The blocking API."""
 
 from __future__ import annotations
 
+import inspect
+import itertools
 import math
 import os
-import secrets
-import socket
-import threading
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
-from pathlib import Path
-from typing import Any, Literal
+from collections.abc import Callable, Iterator
+from functools import partial
+from opcode import opmap
+from typing import TYPE_CHECKING, Any, NoReturn, Self, TypeVar, Unpack, cast
 
-from . import _clock
-from ._errors import HeldError, InvalidError, LostError, MortiseError, UnavailableError
-from ._grant import Grant
-from ._lease import FastLease, Lease, Scheduler, Session
-from ._transport import Credentials, Json, Transport
+from . import _base, _options
+from ._base import BaseClient, BaseGrant, Holder, ListedLock, LockInfo
+from ._core.lease import Hold
+from ._core.transport import Json
+from ._errors import InvalidTypeError, LostError
+from ._options import LockOptions, Tier
+from ._thread_driver import ThreadDriver
 
-Mode = Literal["exclusive", "shared", "counted"]
-Tier = Literal["strict", "fast"]
-
-
-@dataclass(frozen=True)
-class Holder:
-    """One hold of a lock. token is 0 in the fast tier."""
-
-    client: str
-    token: int
-    mode: Mode
-    permits: int
-    held_for: float
-    value: str
+T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
 
 
-@dataclass(frozen=True)
-class LockInfo:
-    """The state of a lock. delayed is the remaining lock-delay or minimum hold of an ended hold."""
+def _no_signal_on_entry(function: F) -> F:
+    """Keep CPython from running signal handlers when a function starts, where no try statement can cover them.
 
-    holders: tuple[Holder, ...]
-    waiters: int
-    limit: int
-    delayed: float
-
-
-def _lock_info(r: Json) -> LockInfo:
-    holders = tuple(
-        Holder(h["holder"], h["token"], h["mode"], h["permits"], h["held_for_ms"] / 1000, h.get("value", ""))
-        for h in r["holders"]
-    )
-    return LockInfo(holders, r["waiters"], r["limit"], r["delayed_ms"] / 1000)
+    The first instruction, RESUME, runs them unless its argument says that it follows a `yield from`.
+    """
+    code = function.__code__
+    if code.co_code[0] == opmap.get("RESUME"):
+        function.__code__ = code.replace(co_code=bytes([code.co_code[0], 2]) + code.co_code[2:])
+    return function
 
 
-def _ms(seconds: float | None) -> int | None:
-    return None if seconds is None else round(seconds * 1000)
+def _reject_coroutines(**functions: object) -> None:
+    for argument, function in functions.items():
+        if inspect.iscoroutinefunction(function):
+            raise InvalidTypeError(f"{argument} must not be a coroutine function; use AsyncClient")
 
 
-class _Stalled(Exception):
-    """An acquire must start again in another session (H10)."""
+class Grant(BaseGrant):
+    """One period of holding a lock. It is renewed until it is released or lost, and is thread-safe.
 
-
-class Client:
-    """A client of one cluster. It is thread-safe, connects on first use, and cannot be used after a fork.
-
-    Args:
-        endpoints: URLs of the gateways' HTTP ports.
-        name: Shown to admins and waiters. Default: "hostname/pid".
-        ttl: The lease of strict locks, 1 to 600. A crashed client's locks stay held for about this long.
-        request_timeout: How long a call that does not wait for a lock is retried.
-        token: A bearer token, or a thread-safe function that is called for every request.
-        ca_file: The CAs to trust for https. Default: those of the system.
-        cert_file, key_file: A client certificate. The files are read again for every new connection.
-        cluster_id: The expected cluster. Default: the first one that responds.
+    As a context manager it releases the lock on exit, whenever a signal handler raises. If the lock was lost and the
+    block raised nothing, the exit raises LostError.
     """
 
-    def __init__(
-        self,
-        endpoints: Sequence[str],
-        *,
-        name: str | None = None,
-        ttl: float = 10,
-        request_timeout: float = 10,
-        token: str | Callable[[], str] | None = None,
-        ca_file: str | None = None,
-        cert_file: str | None = None,
-        key_file: str | None = None,
-        cluster_id: str | None = None,
-    ) -> None:
-        if not 1 <= ttl <= 600:
-            raise InvalidError(f"ttl must be 1 to 600 seconds (is {ttl})")
-        if not request_timeout > 0:
-            raise InvalidError(f"request_timeout must be positive (is {request_timeout})")
-        credentials = Credentials(token, ca_file, cert_file, key_file)
-        if ca_file or cert_file:
-            try:
-                credentials.tls_context()
-            except OSError as e:
-                raise InvalidError(f"cannot load ca_file, cert_file or key_file: {e}") from e
-        self._transport = Transport(endpoints, credentials, cluster_id or "", ttl, request_timeout)
-        self._name, self._ttl = name or f"{socket.gethostname()}/{os.getpid()}", ttl
-        self._scheduler = Scheduler()
-        self._opening = threading.Lock()  # lets concurrent acquires share a new session
-        self._closed = False
+    def __init__(self, driver: ThreadDriver, hold: Hold) -> None:
+        super().__init__(hold)
+        self._driver = driver
+        self._start_release = partial(driver.mailbox.queue.put, partial(driver.engine.release, hold))
 
-    @classmethod
-    def from_env(cls, **options: Any) -> Client:
-        """Return a client configured by the environment. options are those of Client, and take precedence.
+    @_no_signal_on_entry
+    def __enter__(self) -> Self:
+        return self
 
-        MORTISE_HTTP_ENDPOINTS lists URLs, separated by commas; the default is port 7421 of 127.0.0.1. The other
-        variables are MORTISE_CA_FILE, MORTISE_CERT_FILE, MORTISE_KEY_FILE, MORTISE_CLUSTER_ID, and
-        MORTISE_AUTH_TOKEN_FILE (read for every request) or MORTISE_AUTH_TOKEN.
+    @_no_signal_on_entry
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._start_release()  # atomic, and before any point at which a signal handler can run
+        try:
+            self.release()
+        except LostError:
+            if kind is None:
+                raise
+
+    if not TYPE_CHECKING:
+
+        async def __aenter__(self) -> NoReturn:
+            self.__exit__(TypeError)
+            raise InvalidTypeError("a Client blocks the event loop; use AsyncClient with `async with` and `await`")
+
+        async def __aexit__(self, *_: object) -> None:
+            pass
+
+        def __await__(self) -> NoReturn:
+            return self.__aenter__().__await__()
+
+    def release(self) -> bool:
+        """Release the lock, and return whether the service confirmed it in this call.
+
+        An unconfirmed release continues in the background. Raises LostError if the lock was lost earlier.
         """
-        env = os.environ.get
-        found: Json = {key: env(f"MORTISE_{key.upper()}") or None for key in ("ca_file", "cert_file", "key_file")}
-        local = "https://127.0.0.1:7421" if any(found.values()) else "http://127.0.0.1:7421"
-        found["endpoints"] = (env("MORTISE_HTTP_ENDPOINTS") or local).replace(",", " ").split()
-        found["cluster_id"] = env("MORTISE_CLUSTER_ID")
-        token_file = env("MORTISE_AUTH_TOKEN_FILE")
-        found["token"] = Path(token_file).read_text if token_file else env("MORTISE_AUTH_TOKEN")
-        return cls(**{**found, **options})
+        self._check_process()
+        return self._driver.run(lambda engine: engine.released(self._hold), cancellable=False)
 
-    def lock(
-        self,
-        name: str,
-        *,
-        timeout: float | None = None,
-        mode: Mode = "exclusive",
-        permits: int | None = None,
-        limit: int | None = None,
-        tier: Tier = "strict",
-        ttl: float | None = None,
-        lock_delay: float | None = None,
-        min_hold: float | None = None,
-        value: str | None = None,
-        on_lost: Callable[[LostError], object] | None = None,
-    ) -> Grant:
-        """Acquire a lock. Locks are not reentrant.
+    def wait(self, timeout: float | None = None) -> bool:
+        """Block until the grant ends or the timeout passes, and return whether it has ended."""
+        limit = math.inf if timeout is None else _options.seconds(-math.inf)("timeout", timeout)
+        if self.valid:
+            self._driver.run(lambda engine: engine.ended(self._hold, limit), cancellable=False)
+        return not self.valid
 
-        Args:
-            timeout: How long to wait for a busy lock. 0 does not queue. None waits without limit, also through an
-                outage. If no gateway responds, the call lasts at least request_timeout.
-            permits, limit: For mode "counted": the permits to take (default 1), and the semaphore's capacity.
-            tier: A "fast" lock is exclusive and not fenced, and can have two holders after a failover.
-            ttl: The lease of a fast lock, 0.1 to 600. Default: 8.
-            lock_delay: How long the lock stays unavailable if its lease is lost, at most 60.
-            min_hold: How long after the grant the lock stays unavailable, even if it is released. At most 3,600.
-            value: Up to 1,024 bytes that describe and HeldError show to other clients.
-            on_lost: Called on a new thread if the grant ends other than by release.
+
+class Client(BaseClient):
+    """A client of one cluster, given the URLs of its gateways' HTTP ports. See ClientOptions for the other arguments.
+
+    It is thread-safe, and connects on first use. In a forked child it starts afresh, without the parent's grants.
+    """
+
+    @property
+    def _driver(self) -> ThreadDriver:
+        if (pid := os.getpid()) not in self._drivers:
+            _reject_coroutines(token=self._config.token)
+            self._drivers.setdefault(pid, ThreadDriver(self._config, self._tls))
+        return cast(ThreadDriver, self._drivers[pid])
+
+    def lock(self, name: str, **options: Unpack[LockOptions]) -> Grant:
+        """Acquire a lock. Locks are not reentrant. See LockOptions for the keyword arguments.
 
         Raises:
             HeldError: The lock was busy until the timeout.
             MortiseError: Any other failure. The acquire is then cancelled, as it is after KeyboardInterrupt.
         """
-        self._transport.check_process()
-        if timeout is not None and not timeout >= 0:
-            raise InvalidError(f"timeout must be None or at least 0 (is {timeout})")
-        fields: Json = {
-            "name": name, "mode": mode, "permits": permits, "limit": limit, "tier": tier, "ttl_ms": _ms(ttl),
-            "lock_delay_ms": _ms(lock_delay), "min_hold_ms": _ms(min_hold), "value": value,
-            "poll": tier == "strict" and timeout != 0,
-        }
-        wait_until = math.inf if timeout is None else _clock.now() + timeout
-        until = max(wait_until + 1, _clock.now() + self._transport.request_timeout)
+        name, options, driver = _options.text("name", name), _options.lock_options(options), self._driver
+        _reject_coroutines(on_lost=options.get("on_lost"), on_suspect=options.get("on_suspect"))
+        # No call may follow, because a signal handler could raise in it.
+        grant: Grant = driver.run(lambda engine: engine.acquire(name, options, partial(Grant, driver))).grant
+        return grant
+
+    def campaign(self, name: str, lead: Callable[[Grant], T], **options: Unpack[LockOptions]) -> T:
+        """Wait to become the leader, and call lead with the grant. lead must return soon after the grant has ended.
+
+        If the lock is lost, or lead resigns by releasing it, the client campaigns again. Otherwise campaign releases
+        the lock, and returns or raises as lead did. It also raises the errors of lock, as it does after close.
+        """
+        _base.check_election(lead, options)
+        _reject_coroutines(lead=lead, on_lost=options.get("on_lost"), on_suspect=options.get("on_suspect"))
+        name, options, driver = _options.text("name", name), _options.lock_options(options), self._driver
         while True:
-            request = {**fields, "request_id": secrets.token_hex(16)}  # H7
-            if tier == "fast":
-                lease: Lease = FastLease(self._scheduler, self._transport, ttl or 8)
-            else:
-                lease = self._session_for(request, until)
+            leading = False
             try:
-                return self._acquire(lease, request, wait_until, until, on_lost)
-            except _Stalled:
-                continue
-            except HeldError:
-                if _clock.now() >= wait_until:
+                with driver.run(lambda engine: engine.acquire(name, options, partial(Grant, driver))).grant as grant:
+                    try:
+                        result = lead(grant)
+                    finally:
+                        leading = grant.valid
+                    if leading:
+                        return result
+            except LostError:
+                if leading:  # the error concerns another lock, or lead has finished
                     raise
-            except MortiseError as e:
-                if isinstance(lease, Session) and e.reason == "SESSION_ENDED":
-                    lease.retired = True  # H10
-                elif e.reason != "HOLD_ENDED":
-                    raise
 
-    def _session_for(self, request: Json, until: float) -> Session:
-        """Return a session that has admitted the request."""
-        while True:
-            opening = self._opening.acquire(timeout=0.1)
-            try:
-                with self._scheduler.lock:
-                    self._check_open()
-                    for lease in self._scheduler.leases:
-                        if isinstance(lease, Session) and lease.admit(request):
-                            return lease
-                if opening:
-                    session = Session(self._scheduler, self._transport, self._ttl, self._name, self._soon(until))
-                    with self._scheduler.lock:
-                        self._check_open()
-                        self._scheduler.add(session)
-                elif _clock.now() >= until:
-                    raise UnavailableError("OpenSession timed out")
-            except UnavailableError:
-                if not self._transport.connected or _clock.now() + 1 >= until:
-                    raise
-            finally:
-                if opening:
-                    self._opening.release()
-
-    def _soon(self, until: float) -> float:
-        return min(until, _clock.now() + self._transport.request_timeout)
-
-    def _acquire(
-        self, lease: Lease, request: Json, wait_until: float, until: float,
-        on_lost: Callable[[LostError], object] | None,
-    ) -> Grant:
-        """Run one request ID to its grant or its end."""
-
-        def body() -> Json:
-            self._check_open()
-            if isinstance(lease, Session) and lease.stalled and not queued:
-                raise _Stalled
-            wait = min(wait_until - _clock.now(), self._ttl / 2, 10)
-            return lease.sign({**request, "wait_ms": max(math.ceil(wait * 1000), int(request["poll"]))})
-
-        pending = True  # the service may have a hold or wait that no Grant represents
-        queued = False  # the acquire has a position to lose
-        stale_until = math.inf
-        try:
-            while True:
-                response, sent = self._transport.call("Acquire", body, until)
-                queued = response.get("queued", False)
-                if response["granted"]:
-                    deadline = _clock.lease_end(sent, response["lease_for_ms"])
-                    with self._scheduler.lock:
-                        self._check_open()
-                        if lease.stopped.is_set():
-                            raise MortiseError("the session has ended", "SESSION_ENDED")
-                        if deadline - _clock.now() > lease.ttl / 3:  # H6
-                            grant = Grant(lease, request, response["token"], deadline, on_lost)
-                            lease.add(grant)
-                            pending = False
-                            return grant
-                    stale_until = self._soon(stale_until)
-                    if _clock.now() >= stale_until:
-                        raise UnavailableError("every grant arrived with too little of its lease left; raise the ttl")
-                elif not queued or _clock.now() >= wait_until:
-                    pending, holder = queued, response["holder"]
-                    if not pending:
-                        lease.forget(request)
-                    by = f" by {holder!r}" if holder else ""
-                    raise HeldError(f"lock {request['name']!r} is held{by}", holder, response.get("value", ""))
-        finally:
-            if pending:
-                self._scheduler.spawn(lease.discard, request, None)  # H8
+    def observe(self, name: str) -> Iterator[Holder | None]:
+        """Yield the leader of an election, or None, now and whenever it changes."""
+        return (next(iter(info.holders), None) for info in self.watch(name))
 
     def describe(self, name: str, *, tier: Tier = "strict") -> LockInfo:
         """Return the state of a lock. In the strict tier the read is linearizable."""
-        return _lock_info(self._describe({"name": name, "tier": tier}))
+        query = {"name": _options.text("name", name), **_options.lock_options({"tier": tier})}
+        return _base.lock_info(self._read("Describe", query))
 
     def watch(self, name: str) -> Iterator[LockInfo]:
         """Yield the state of a strict lock now and whenever its holders change. Brief holds may be skipped."""
-        query: Json = {"name": name}
-        while True:
-            response = self._describe(query, math.inf)
-            if response["version"] != query.get("version"):
-                yield _lock_info(response)
-            query = {"name": name, "version": response["version"], "wait_ms": 10_000}
+        watch = _base.Watch(name)
+        return (i for _ in itertools.count() for i in watch.advance(self._read("Describe", watch.query, math.inf)))
 
-    def _describe(self, query: Json, until: float | None = None) -> Json:
-        def body() -> Json:
-            self._check_open()
-            return query
+    def list(self, prefix: str = "") -> Iterator[ListedLock]:
+        """Yield the strict locks in use, in name order. The result is not a snapshot.
 
-        return self._transport.call("Describe", body, until)[0]
+        If some shards are unreachable, it yields the locks of the others and then raises UnavailableError.
+        """
+        listing = _base.Listing(prefix)
+        return (k for _ in iter(lambda: listing.done, True) for k in listing.advance(self._read("List", listing.query)))
 
-    def _check_open(self) -> None:
-        if self._closed:
-            raise MortiseError("the client is closed")
+    def _read(self, method: str, query: Json, until: float | None = None) -> Json:
+        return self._driver.run(lambda engine: engine.read(method, query, until))
 
     def close(self) -> None:
         """End all grants and waits. Locks that cannot be released within request_timeout expire instead."""
-        self._transport.check_process()
-        with self._scheduler.lock:
-            self._closed = True
-            leases = {lease: list(lease.grants) for lease in self._scheduler.leases}
-            for lease in leases:
-                lease.stop("closed")  # H9
-        until = self._soon(math.inf)
-        for lease, grants in leases.items():
-            lease.close(grants, until)
-        self._transport.close()
+        self._driver.run(lambda engine: engine.close(), cancellable=False)
+        self._driver.flush_log()
 
-    def __enter__(self) -> Client:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -3,6 +3,9 @@
 import sys
 import time
 
+MAX_SLEEP = 0.1
+"""Timers stop during suspend, so a driver reads the clock at least this often."""
+
 
 def now() -> float:
     """Return seconds on a monotonic clock that includes suspend on Linux, macOS and Windows (H1)."""
@@ -11,8 +14,3 @@ def now() -> float:
     if sys.platform == "darwin":
         return time.clock_gettime(time.CLOCK_MONOTONIC)  # unlike time.monotonic(), it advances during sleep
     return time.monotonic()
-
-
-def lease_end(sent: float, lease_for_ms: int) -> float:
-    """Return the deadline that the response to a request sent at the given time establishes (H2)."""
-    return sent + 0.97 * lease_for_ms / 1000 - 0.025

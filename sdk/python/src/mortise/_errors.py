@@ -14,8 +14,12 @@ class MortiseError(Exception):
         self.retry_after = retry_after
 
 
-class InvalidError(MortiseError):
+class InvalidError(MortiseError, ValueError):
     """An argument or setting is invalid. Retrying cannot succeed."""
+
+
+class InvalidTypeError(InvalidError, TypeError):
+    """An argument has the wrong type."""
 
 
 class DeniedError(MortiseError):
@@ -43,6 +47,10 @@ class LostError(MortiseError):
     """A grant has ended, and another client may hold the lock.
 
     reason is "deadline" if no renewal succeeded in time, "denied" if that was because the service denied them, as it
-    does for a revoked credential, "closed" after Client.close, "released" after Grant.release, or the service's cause:
-    "expired", "forced", "revoked" (the session) or "released_by_token".
+    does for a revoked credential, "max_hold", "closed" after Client.close, "released" after Grant.release, or the
+    service's cause: "expired", "forced", "revoked" (the session) or "released_by_token".
     """
+
+
+class StaleTokenError(MortiseError):
+    """The database has accepted a higher fencing token, so the lock has had a newer holder."""

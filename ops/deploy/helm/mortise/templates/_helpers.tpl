@@ -1,7 +1,37 @@
-{{/* The prefix of all names. It is short because three of a node's addresses must fit in its gossip metadata. */}}
+{{/*
+The prefix of all names. It is short because three of a node's addresses must fit in its gossip metadata. It includes
+the region, because the names of the nodes must differ between the releases of one cluster.
+*/}}
 {{- define "mortise.fullname" -}}
 {{- $name := ternary .Release.Name (printf "%s-mortise" .Release.Name) (contains "mortise" .Release.Name) -}}
+{{- $suffix := empty .Values.region | ternary "" (printf "-%s" .Values.region) -}}
+{{- $name = printf "%s%s" (trimSuffix $suffix $name | trunc (sub 40 (len $suffix) | int) | trimSuffix "-") $suffix -}}
 {{- default $name .Values.fullnameOverride | trunc 40 | trimSuffix "-" -}}
+{{- end -}}
+
+{{/*
+`helm upgrade --reuse-values` ignores values.yaml, so the values that were added to it since the first version of the
+chart need their defaults here too. Each template that uses one includes this first.
+*/}}
+{{- define "mortise.addedValues" -}}
+join: []
+gateways:
+  replicas: 0
+  resources: {requests: {cpu: "1", memory: 2Gi}, limits: {memory: 2Gi}}
+  config: {}
+guard:
+  resources: {requests: {cpu: 50m, memory: 256Mi}, limits: {memory: 256Mi}}
+init: {longestTTLSeconds: 660}
+{{- end -}}
+
+{{- define "mortise.fillValues" -}}
+{{- range $key, $default := include "mortise.addedValues" . | fromYaml -}}
+{{- if not (hasKey $.Values $key) }}{{ $_ := set $.Values $key $default }}{{ end -}}
+{{- if kindIs "map" $default -}}
+{{- $section := get $.Values $key -}}
+{{- range $k, $v := $default }}{{ if not (hasKey $section $k) }}{{ $_ := set $section $k $v }}{{ end }}{{ end -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 
 {{/* The DNS name of the headless service. Each pod has a name below it. */}}
@@ -21,12 +51,25 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 
 {{/* Selects the nodes, but not the pod of the init job. */}}
 {{- define "mortise.selector" -}}
-app.kubernetes.io/name: mortise
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
-app.kubernetes.io/component: node
+{{ include "mortise.componentSelector" (dict "root" . "component" "node") }}
 {{- end -}}
 
-{{/* The fields that the pods of the nodes and of the init job share. */}}
+{{- define "mortise.componentSelector" -}}
+app.kubernetes.io/name: mortise
+app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
+app.kubernetes.io/component: {{ .component }}
+{{- end -}}
+
+{{/* A label selector for the nodes and all standalone gateways. */}}
+{{- define "mortise.servers" -}}
+matchLabels:
+  app.kubernetes.io/name: mortise
+  app.kubernetes.io/instance: {{ .Release.Name | quote }}
+matchExpressions:
+  - {key: app.kubernetes.io/component, operator: NotIn, values: [init]}
+{{- end -}}
+
+{{/* The fields that all pods share. */}}
 {{- define "mortise.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
@@ -58,10 +101,13 @@ securityContext:
 {{- define "mortise.defaultConfig" -}}
 data_dir: /var/lib/mortise/data
 cluster_key_file: /etc/mortise/key/cluster.key
+{{- with .Values.region }}
+region: {{ . | quote }}
+{{- end }}
 listen: 0.0.0.0:7422
 gossip:
   listen: 0.0.0.0:7423
-  join: ["{{ include "mortise.peers" . }}:7423"]
+  join: {{ prepend .Values.join (printf "%s:7423" (include "mortise.peers" .)) | uniq | toJson }}
 gateway:
   grpc: 0.0.0.0:7420
   http: 0.0.0.0:7421
@@ -82,4 +128,12 @@ insecure: true
 {{- /* Without TLS the init job has no credential. */ -}}
 {{- if not .Values.tls.enabled }}{{ $config = omit $config "auth" }}{{ end -}}
 {{- toYaml $config -}}
+{{- end -}}
+
+{{/* The settings of the nodes, without those that a standalone gateway rejects. */}}
+{{- define "mortise.gatewayConfig" -}}
+{{- $config := omit (include "mortise.config" . | fromYaml) "data_dir" "listen" "advertise" "gossip" "zone" "lease_file" "memory_limit_mib" -}}
+{{- $_ := set $config "gateway" (omit $config.gateway "enabled" "advertise" "http_advertise") -}}
+{{- $own := dict "mode" "gateway" "gateway" (dict "seeds" (list (printf "%s:7422" (include "mortise.peers" .)))) -}}
+{{- mergeOverwrite $config $own (deepCopy .Values.gateways.config) | toYaml -}}
 {{- end -}}

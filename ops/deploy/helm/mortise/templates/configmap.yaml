@@ -1,3 +1,4 @@
+{{- include "mortise.fillValues" . -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -6,3 +7,5 @@ metadata:
 data:
   mortise.yaml: |
     {{- include "mortise.config" . | nindent 4 }}
+  gateway.yaml: |
+    {{- include "mortise.gatewayConfig" . | nindent 4 }}

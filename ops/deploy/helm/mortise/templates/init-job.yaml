@@ -1,3 +1,4 @@
+{{- include "mortise.fillValues" . -}}
 {{- define "mortise.initJob" -}}
 backoffLimit: 6
 template:
@@ -16,14 +17,27 @@ template:
           - init
           - --yes
           - --wait=10m
+          - --name={{ trimSuffix (printf "-%s" .Values.region) .Release.Name }}
           # Always the same node, which stores the progress of an interrupted init.
           - --endpoints={{ include "mortise.fullname" . }}-0.{{ include "mortise.peers" . }}:7420
           # All nodes, so that some empty ones cannot form a second cluster.
-          - --nodes={{ .Values.replicas }}
+          - --nodes={{ default .Values.replicas .Values.init.nodes }}
           {{- if .Values.tls.enabled }}
           - --ca-file=/etc/mortise/admin/ca.crt
           - --cert-file=/etc/mortise/admin/tls.crt
           - --key-file=/etc/mortise/admin/tls.key
+          {{- end }}
+          {{- $history := dict }}
+          {{- range $name := list "installed" "uninstalled" }}
+          {{- $found := lookup "v1" "ConfigMap" $.Release.Namespace (printf "%s-%s" (include "mortise.fullname" $) $name) }}
+          {{- $_ := set $history $name (dig "metadata" "creationTimestamp" "" $found | toString) }}
+          {{- end }}
+          {{- if gt $history.uninstalled $history.installed }}
+          # The old pods ran for up to their grace period after the uninstallation.
+          - --stopped-at={{ $history.uninstalled }}
+          - --longest-ttl={{ add .Values.init.longestTTLSeconds 30 }}s
+          {{- else if or $history.installed .Values.init.reinstall }}
+          - --longest-ttl={{ int .Values.init.longestTTLSeconds }}s
           {{- end }}
           {{- range .Values.init.args }}
           - {{ . | quote }}
@@ -43,6 +57,9 @@ template:
 {{- end -}}
 
 {{- if or (eq .Values.init.when "always") (and (eq .Values.init.when "install") .Release.IsInstall) }}
+{{- if and .Values.join (le (int .Values.init.nodes) (int .Values.replicas)) }}
+{{- fail "with join, set init.nodes to the number of nodes in all regions, or init.when=never: this region could otherwise form a cluster of its own" }}
+{{- end }}
 {{- $spec := include "mortise.initJob" . }}
 # This is not a post-install hook: `helm install --wait` would wait for ready pods before it ran the hook.
 apiVersion: batch/v1

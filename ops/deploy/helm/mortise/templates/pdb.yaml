@@ -7,4 +7,8 @@ spec:
   # A shard with three replicas tolerates one missing node, whatever the size of the cluster.
   maxUnavailable: 1
   selector:
-    matchLabels: {{- include "mortise.selector" . | nindent 6 }}
+    matchLabels:
+      app.kubernetes.io/name: mortise
+      app.kubernetes.io/instance: {{ .Release.Name | quote }}
+    matchExpressions:
+      - {key: app.kubernetes.io/component, operator: In, values: [node, guard]}

@@ -5,10 +5,9 @@ metadata:
   name: {{ include "mortise.fullname" . }}
   labels: {{- merge (include "mortise.labels" . | fromYaml) .Values.podMonitor.labels | toYaml | nindent 4 }}
 spec:
-  # The alert rules select jobs whose name contains "mortise".
+  # A job name with "mortise" lets the alert rules recognize a pod that has never been scraped.
   jobLabel: app.kubernetes.io/name
-  selector:
-    matchLabels: {{- include "mortise.selector" . | nindent 6 }}
+  selector: {{- include "mortise.servers" . | nindent 4 }}
   podMetricsEndpoints:
     - port: metrics
       {{- if .Values.tls.enabled }}

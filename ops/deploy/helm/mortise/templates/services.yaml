@@ -1,3 +1,4 @@
+{{- include "mortise.fillValues" . -}}
 apiVersion: v1
 kind: Service
 metadata:
@@ -8,7 +9,8 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
-  selector: {{- include "mortise.selector" . | nindent 4 }}
+  {{- $component := empty .Values.gateways.replicas | ternary "node" "gateway" }}
+  selector: {{- include "mortise.componentSelector" (dict "root" . "component" $component) | nindent 4 }}
   ports:
     - {name: grpc, port: 7420, targetPort: grpc, appProtocol: tcp}
     - {name: http, port: 7421, targetPort: http, appProtocol: {{ ternary "https" "http" .Values.tls.enabled }}}

@@ -1,0 +1,41 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  # What a new user runs: no root, and no tool but Go.
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: go.mod
+      - run: make test
+        env:
+          CI: "false" # "true" would turn the skips of tests that need other programs into failures
+
+  # `make deps` installs Debian's packages, and the system tests create network namespaces and mounts.
+  test-all:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    container:
+      image: golang:1.26-trixie
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # buf compares the protocols with the last release tag
+      - run: git config --global --add safe.directory "$PWD"
+      - run: .ci/run

@@ -1,0 +1,582 @@
+openapi: 3.0.3
+info:
+  title: Mortise HTTP API
+  version: v1
+  description: |
+    The unary calls of LockService. docs/use/http-api.md has examples, and docs/reference/client-protocol.md the rules that a client
+    must follow. Durations are whole milliseconds. Integers fit in 53 bits. A request body has at most 64 KiB,
+    or 1 MiB for KeepAlive; unknown fields are rejected, and null counts as unset. Responses may gain fields.
+
+    A response of a call has the header Mortise-Cluster-Id. A request with that header fails with the reason
+    WRONG_CLUSTER at a gateway of another cluster. A TLS client certificate is an alternative to the bearer token.
+  license: {name: Apache-2.0}
+servers:
+  - url: http://127.0.0.1:7421
+security: [{}, {bearer: []}]
+
+paths:
+  /v1/LockService/OpenSession:
+    post:
+      operationId: OpenSession
+      summary: Open a session, whose TTL starts immediately
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/OpenSessionRequest"}}}
+      responses:
+        "200":
+          description: The session.
+          content: {application/json: {schema: {$ref: "#/components/schemas/OpenSessionResponse"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/LockService/KeepAlive:
+    post:
+      operationId: KeepAlive
+      summary: Renew a session's strict holds, and report losses
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/KeepAliveRequest"}}}
+      responses:
+        "200":
+          description: The result, which may cover only some shards.
+          content: {application/json: {schema: {$ref: "#/components/schemas/KeepAliveResponse"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/LockService/CloseSession:
+    post:
+      operationId: CloseSession
+      summary: End a session and release its holds; idempotent
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/CloseSessionRequest"}}}
+      responses:
+        "200": {$ref: "#/components/responses/Empty"}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/LockService/Acquire:
+    post:
+      operationId: Acquire
+      summary: Acquire a lock, waiting for up to wait_ms
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/AcquireRequest"}}}
+      responses:
+        "200":
+          description: A grant, or the holder of a busy lock.
+          content: {application/json: {schema: {$ref: "#/components/schemas/AcquireResponse"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/LockService/Extend:
+    post:
+      operationId: Extend
+      summary: Restart the TTL of a fast lock; fails with TOKEN_NOT_CURRENT if the hold has ended
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/ExtendRequest"}}}
+      responses:
+        "200":
+          description: The new lease.
+          content: {application/json: {schema: {$ref: "#/components/schemas/ExtendResponse"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/LockService/Release:
+    post:
+      operationId: Release
+      summary: End the hold with a fencing token
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/ReleaseRequest"}}}
+      responses:
+        "200": {$ref: "#/components/responses/Empty"}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/LockService/Cancel:
+    post:
+      operationId: Cancel
+      summary: End the hold or wait of an acquire, void its minimum hold, and prevent a later grant
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/CancelRequest"}}}
+      responses:
+        "200": {$ref: "#/components/responses/Empty"}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/LockService/CheckToken:
+    post:
+      operationId: CheckToken
+      summary: Report whether a fencing token belongs to a current hold
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/CheckTokenRequest"}}}
+      responses:
+        "200":
+          description: The result.
+          content: {application/json: {schema: {$ref: "#/components/schemas/CheckTokenResponse"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/LockService/Describe:
+    get:
+      operationId: Describe
+      summary: Read the holders and waiters of a lock; linearizable in the strict tier
+      parameters:
+        - {name: name, in: query, required: true, schema: {$ref: "#/components/schemas/Name"}}
+        - {name: tier, in: query, schema: {$ref: "#/components/schemas/Tier"}}
+        - {name: version, in: query, schema: {type: string}, description: The version of an earlier response.}
+        - name: wait_ms
+          in: query
+          schema: {type: integer, minimum: 0, maximum: 30000}
+          description: Block for up to this long while the lock's version equals `version`. Strict tier only.
+      responses:
+        "200":
+          description: The lock's state.
+          content: {application/json: {schema: {$ref: "#/components/schemas/DescribeResponse"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/LockService/List:
+    get:
+      operationId: List
+      summary: List the strict locks in use, sorted by name
+      parameters:
+        - {name: prefix, in: query, schema: {type: string}}
+        - {name: page_token, in: query, schema: {type: string}, description: The previous page's next_page_token.}
+        - {name: page_size, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 100}}
+      responses:
+        "200":
+          description: One page.
+          content: {application/json: {schema: {$ref: "#/components/schemas/ListResponse"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/LockService/ForceRelease:
+    post:
+      operationId: ForceRelease
+      summary: End the holds of other sessions; audited
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/ForceReleaseRequest"}}}
+      responses:
+        "200":
+          description: The ended holds.
+          content: {application/json: {schema: {$ref: "#/components/schemas/ForceReleaseResponse"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/LockService/SetLimit:
+    post:
+      operationId: SetLimit
+      summary: Change the limit of a counted lock that is in use, without ending holds; audited
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/SetLimitRequest"}}}
+      responses:
+        "200":
+          description: The lock's state.
+          content: {application/json: {schema: {$ref: "#/components/schemas/SetLimitResponse"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/LockService/ListSessions:
+    post:
+      operationId: ListSessions
+      summary: List live sessions
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/ListSessionsRequest"}}}
+      responses:
+        "200":
+          description: The sessions.
+          content: {application/json: {schema: {$ref: "#/components/schemas/ListSessionsResponse"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /v1/LockService/RevokeSession:
+    post:
+      operationId: RevokeSession
+      summary: End another client's session; audited
+      description: >-
+        If the response lists unreachable_shards, or the call fails with UNAVAILABLE, the gateway keeps trying for 15
+        minutes. Repeat the call until it lists none or fails with NOT_FOUND.
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/RevokeSessionRequest"}}}
+      responses:
+        "200":
+          description: The ended session.
+          content: {application/json: {schema: {$ref: "#/components/schemas/RevokeSessionResponse"}}}
+        default: {$ref: "#/components/responses/Error"}
+  /livez:
+    get:
+      operationId: Live
+      summary: Liveness probe
+      security: []
+      responses:
+        "200": {description: The process is running.}
+  /readyz:
+    get:
+      operationId: Ready
+      summary: Readiness probe
+      security: []
+      responses:
+        "200": {description: The gateway can serve requests.}
+        "503": {description: It cannot. The body gives the cause as plain text.}
+  /metrics:
+    get:
+      operationId: Metrics
+      summary: Prometheus metrics
+      responses:
+        "200": {description: The metrics in the text exposition format.}
+        default: {$ref: "#/components/responses/Error"}
+
+components:
+  securitySchemes:
+    bearer: {type: http, scheme: bearer, description: A static token or an OIDC JWT; see docs/operate/access.md.}
+  responses:
+    Empty:
+      description: Success.
+      content: {application/json: {schema: {type: object}}}
+    Error:
+      description: A failure, with the standard HTTP status of its gRPC code. After 499 or 5xx it may have been applied.
+      content: {application/json: {schema: {$ref: "#/components/schemas/Error"}}}
+  schemas:
+    Name: {type: string, description: A lock name of 1 to 512 bytes of UTF-8 without control characters.}
+    Token:
+      type: integer
+      format: int64
+      minimum: 1
+      maximum: 9007199254740991
+      description: Identifies a hold. In the strict tier it exceeds all earlier tokens of the lock.
+    SessionToken: {type: string, description: The secret that OpenSession returned.}
+    RequestID: {type: string, pattern: "^[0-9a-fA-F]{32}$", description: The random idempotency key of an acquire.}
+    Mode: {type: string, enum: [exclusive, shared, counted], default: exclusive}
+    Tier: {type: string, enum: [strict, fast], default: strict}
+    FastTTL: {type: integer, minimum: 100, maximum: 600000, default: 8000, description: The TTL of a fast lock.}
+    Lease: {type: integer, description: The lease from the time at which the request was sent.}
+    Value: {type: string, description: Up to 1024 bytes that the acquire attached to its hold. Omitted if empty.}
+    Justification: {type: string, description: 1 to 512 bytes for the audit log.}
+    UnreachableShards:
+      type: array
+      items: {type: integer}
+      description: The result is complete only if this is empty.
+
+    OpenSessionRequest:
+      type: object
+      required: [client]
+      properties:
+        client: {type: string, description: The name that other clients see; 1 to 256 bytes.}
+        ttl_ms: {type: integer, minimum: 1000, maximum: 600000, default: 10000}
+    OpenSessionResponse:
+      type: object
+      required: [session_id]
+      properties:
+        session_id: {$ref: "#/components/schemas/SessionToken"}
+    KeepAliveRequest:
+      type: object
+      required: [session_id]
+      properties:
+        session_id: {$ref: "#/components/schemas/SessionToken"}
+        holds:
+          type: array
+          items: {$ref: "#/components/schemas/HoldRef"}
+          maxItems: 32768
+          description: Holds to report on individually. The others are renewed too.
+        find_orphans: {type: boolean, description: Return the session's other holds in orphans.}
+    HoldRef:
+      type: object
+      required: [name, token]
+      properties:
+        name: {$ref: "#/components/schemas/Name"}
+        token: {$ref: "#/components/schemas/Token"}
+    KeepAliveResponse:
+      type: object
+      required: [renewed, lease_for_ms, lost, lost_unnamed, hold_count, checksum]
+      properties:
+        renewed: {type: boolean, description: "Every hold was renewed, and there is no loss to report."}
+        lease_for_ms: {$ref: "#/components/schemas/Lease"}
+        lost:
+          type: array
+          items: {$ref: "#/components/schemas/LostHold"}
+          description: Each loss is repeated for at least one TTL.
+        lost_unnamed: {type: integer, description: The number of losses missing from lost.}
+        hold_count: {type: integer, description: The number of holds that were renewed.}
+        checksum:
+          type: integer
+          description: |
+            The sum of those holds' digests, modulo 2^48. A digest is the first six bytes, big-endian, of the SHA-256 of
+            the token in decimal, a space, and the lock name in UTF-8.
+        orphans:
+          type: array
+          items: {$ref: "#/components/schemas/Orphan"}
+          description: "With find_orphans: holds that the request did not name, about 64 per shard at most."
+        root_unavailable:
+          type: boolean
+          description: "The session's root shard did not respond. Until it does, acquires fail and only named holds are renewed."
+        holds:
+          type: array
+          items: {$ref: "#/components/schemas/HoldStatus"}
+          description: "One entry per hold of the request, in order."
+        session_id:
+          type: string
+          description: "The session token to use from now on, during a rotation of the cluster key."
+    Orphan:
+      type: object
+      required: [name, token, request_id]
+      properties:
+        name: {$ref: "#/components/schemas/Name"}
+        token: {$ref: "#/components/schemas/Token"}
+        request_id: {type: string, description: Cancel this acquire to end the hold.}
+    HoldStatus:
+      type: object
+      required: [name, token, state]
+      properties:
+        name: {$ref: "#/components/schemas/Name"}
+        token: {$ref: "#/components/schemas/Token"}
+        state:
+          type: string
+          enum: [held, lost, unknown]
+          description: "Only held renews the lease. After unknown, the previous lease applies."
+    LostHold:
+      type: object
+      required: [name, token, reason, actor, comment]
+      properties:
+        name: {$ref: "#/components/schemas/Name"}
+        token: {$ref: "#/components/schemas/Token"}
+        reason: {type: string, enum: [expired, forced, revoked, released_by_token, closed, idle]}
+        actor: {type: string, description: The admin who ended the hold.}
+        comment: {type: string, description: That admin's justification.}
+    CloseSessionRequest:
+      type: object
+      required: [session_id]
+      properties:
+        session_id: {$ref: "#/components/schemas/SessionToken"}
+    AcquireRequest:
+      type: object
+      required: [name]
+      properties:
+        session_id:
+          type: string
+          description: Required in the strict tier. In the fast tier it only names the holder.
+        name: {$ref: "#/components/schemas/Name"}
+        mode: {$ref: "#/components/schemas/Mode"}
+        tier: {$ref: "#/components/schemas/Tier"}
+        permits:
+          type: integer
+          minimum: 1
+          maximum: 1048576
+          description: The permits to take of a counted lock.
+        limit: {type: integer, minimum: 1, maximum: 1048576, description: The capacity of a counted lock.}
+        wait_ms: {type: integer, minimum: 0, maximum: 30000, description: 0 does not queue.}
+        poll:
+          type: boolean
+          description: "Stay queued after wait_ms, for up to one TTL until the request is repeated. Needs request_id."
+        request_id: {$ref: "#/components/schemas/RequestID"}
+        lock_delay_ms:
+          type: integer
+          minimum: 0
+          maximum: 60000
+          description: How long the lock stays unavailable if the hold expires.
+        min_hold_ms:
+          type: integer
+          minimum: 0
+          maximum: 604800000
+          description: "How long after the grant an exclusive lock stays unavailable, even if the hold ends."
+        value: {$ref: "#/components/schemas/Value"}
+        ttl_ms: {$ref: "#/components/schemas/FastTTL"}
+    AcquireResponse:
+      type: object
+      required: [granted]
+      properties:
+        granted:
+          type: boolean
+          description: "If true, token and the lease are present, and otherwise holder."
+        token: {$ref: "#/components/schemas/Token"}
+        lease_for_ms: {$ref: "#/components/schemas/Lease"}
+        lease_until_ms:
+          type: integer
+          format: int64
+          description: "The end of the lease in Unix time on the gateway's clock, for display only."
+        fenced: {type: boolean, description: "Present, and false, in the fast tier."}
+        queued: {type: boolean, description: Present with poll. The acquire is still waiting.}
+        holder: {type: string, description: Empty during a lock-delay or minimum hold.}
+        value: {$ref: "#/components/schemas/Value"}
+    ExtendRequest:
+      type: object
+      required: [name, token]
+      properties:
+        name: {$ref: "#/components/schemas/Name"}
+        token: {$ref: "#/components/schemas/Token"}
+        ttl_ms: {$ref: "#/components/schemas/FastTTL"}
+    ExtendResponse:
+      type: object
+      required: [lease_for_ms]
+      properties:
+        lease_for_ms: {$ref: "#/components/schemas/Lease"}
+    ReleaseRequest:
+      type: object
+      required: [name, token]
+      properties:
+        name: {$ref: "#/components/schemas/Name"}
+        token: {$ref: "#/components/schemas/Token"}
+        tier: {$ref: "#/components/schemas/Tier"}
+        session_id:
+          type: string
+          description: "The hold's session, which makes the call idempotent for four minutes."
+        request_id: {$ref: "#/components/schemas/RequestID"}
+    CancelRequest:
+      type: object
+      required: [session_id, name, request_id]
+      properties:
+        session_id: {$ref: "#/components/schemas/SessionToken"}
+        name: {$ref: "#/components/schemas/Name"}
+        request_id: {$ref: "#/components/schemas/RequestID"}
+    CheckTokenRequest:
+      type: object
+      required: [name, token]
+      properties:
+        name: {$ref: "#/components/schemas/Name"}
+        token: {$ref: "#/components/schemas/Token"}
+        tier: {$ref: "#/components/schemas/Tier"}
+    CheckTokenResponse:
+      type: object
+      required: [current]
+      properties:
+        current: {type: boolean}
+    DescribeResponse:
+      type: object
+      required: [holder, token, held_for_ms, mode, holders, limit, waiters, queue, delayed_ms, version]
+      properties:
+        holder:
+          type: string
+          description: "Of the first hold, like token, held_for_ms and value. Empty if there is none."
+        token: {type: integer, format: int64}
+        held_for_ms: {type: integer, format: int64}
+        value: {$ref: "#/components/schemas/Value"}
+        mode:
+          type: string
+          enum: [exclusive, shared, counted, ""]
+          description: Empty if the lock has no holder.
+        holders: {type: array, items: {$ref: "#/components/schemas/Holder"}}
+        limit: {type: integer, description: The capacity of a counted lock.}
+        waiters: {type: integer}
+        queue:
+          type: array
+          items: {$ref: "#/components/schemas/Waiter"}
+          description: The first 100 waiters.
+        delayed_ms: {type: integer, description: The remaining lock-delay or minimum hold of an ended hold.}
+        min_hold_token:
+          type: integer
+          format: int64
+          description: The token of the ended hold whose minimum hold is running.
+        version: {type: string, description: Identifies the set of holds. Empty in the fast tier.}
+    Holder:
+      type: object
+      required: [holder, token, mode, permits, held_for_ms, session]
+      properties:
+        holder: {type: string}
+        token: {type: integer, format: int64, description: 0 in the fast tier.}
+        mode: {$ref: "#/components/schemas/Mode"}
+        permits: {type: integer}
+        held_for_ms: {type: integer, format: int64}
+        session: {type: string, description: The public session ID.}
+        value: {$ref: "#/components/schemas/Value"}
+    Waiter:
+      type: object
+      required: [client, mode, permits, waiting_ms, session]
+      properties:
+        client: {type: string}
+        mode: {$ref: "#/components/schemas/Mode"}
+        permits: {type: integer}
+        waiting_ms: {type: integer}
+        session: {type: string, description: The public session ID.}
+    ListResponse:
+      type: object
+      required: [locks, next_page_token, unreachable_shards]
+      properties:
+        locks: {type: array, items: {$ref: "#/components/schemas/ListedLock"}}
+        next_page_token: {type: string, description: Empty on the last page.}
+        unreachable_shards: {$ref: "#/components/schemas/UnreachableShards"}
+    ListedLock:
+      type: object
+      required: [name, mode, holder, token, held_for_ms, waiters]
+      properties:
+        name: {$ref: "#/components/schemas/Name"}
+        mode:
+          type: string
+          enum: [exclusive, shared, counted, ""]
+          description: Empty if the lock has no holder.
+        holder: {type: string, description: "Of the first hold, like token and held_for_ms."}
+        token: {type: integer, format: int64}
+        held_for_ms: {type: integer, format: int64}
+        waiters: {type: integer}
+    ForceReleaseRequest:
+      type: object
+      required: [name, reason]
+      properties:
+        name: {$ref: "#/components/schemas/Name"}
+        token:
+          type: integer
+          format: int64
+          minimum: 1
+          maximum: 9007199254740991
+          description: "The hold to end. Without it all holds end, and a retry is not safe."
+        reason: {$ref: "#/components/schemas/Justification"}
+    ForceReleaseResponse:
+      type: object
+      required: [released, holds_released]
+      properties:
+        released:
+          type: array
+          items: {$ref: "#/components/schemas/Holder"}
+          description: Up to 16 of the holds.
+        holds_released: {type: integer}
+        min_hold_ended: {type: boolean, description: The call ended the minimum hold of an ended hold.}
+    SetLimitRequest:
+      type: object
+      required: [name, limit, reason]
+      properties:
+        name: {$ref: "#/components/schemas/Name"}
+        limit: {type: integer, minimum: 1, maximum: 1048576}
+        reason: {$ref: "#/components/schemas/Justification"}
+    SetLimitResponse:
+      type: object
+      required: [previous_limit, permits_held]
+      properties:
+        previous_limit: {type: integer}
+        permits_held: {type: integer, description: May exceed a lowered limit.}
+    ListSessionsRequest:
+      type: object
+      properties:
+        client_prefix: {type: string}
+        max_sessions: {type: integer, minimum: 1, maximum: 10000, default: 1000}
+    ListSessionsResponse:
+      type: object
+      required: [sessions, truncated, unreachable_shards]
+      properties:
+        sessions: {type: array, items: {$ref: "#/components/schemas/Session"}}
+        truncated: {type: boolean}
+        unreachable_shards: {$ref: "#/components/schemas/UnreachableShards"}
+    Session:
+      type: object
+      required: [id, client, ttl_ms, holds, waits, shards]
+      properties:
+        id: {type: string, description: The public session ID.}
+        client: {type: string}
+        ttl_ms: {type: integer}
+        holds: {type: integer}
+        waits: {type: integer}
+        shards: {type: integer}
+    RevokeSessionRequest:
+      type: object
+      required: [id, reason]
+      properties:
+        id: {type: string, description: The public session ID.}
+        reason: {$ref: "#/components/schemas/Justification"}
+    RevokeSessionResponse:
+      type: object
+      required: [client, holds_released, waits_ended, shards, released, unreachable_shards]
+      properties:
+        client: {type: string}
+        holds_released: {type: integer}
+        waits_ended: {type: integer}
+        shards: {type: integer}
+        released: {type: array, items: {$ref: "#/components/schemas/LostHold"}}
+        unreachable_shards: {$ref: "#/components/schemas/UnreachableShards"}
+    Error:
+      type: object
+      required: [error]
+      properties:
+        error: {$ref: "#/components/schemas/ErrorDetail"}
+    ErrorDetail:
+      type: object
+      required: [code, reason, message, field, retry_after_ms]
+      properties:
+        code: {type: string, description: The name of the gRPC code.}
+        reason:
+          type: string
+          description: "A stable identifier from proto/reason/reason.go, or else the code."
+        message: {type: string, description: For people; subject to change.}
+        field: {type: string, description: "The offending field, or empty."}
+        retry_after_ms: {type: integer, description: "The suggested backoff, or 0."}
+        limit_name: {type: string, description: The limit or quota that was reached.}
+        limit_value: {type: integer, format: int64}

@@ -1,0 +1,116 @@
+package core
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// A request is charged one unit, and another for each of these amounts. Each is about the memory of a plain request.
+const (
+	opUnitBytes       = 512      // of the name and value of a stream's operation
+	callUnitBytes     = 16 << 10 // of a KeepAlive
+	streamUnitEntries = 256      // of a renewal, beyond one per shard
+)
+
+// pools has the resources that the callers of a gateway share (G14). Requests that renew or free locks, called upkeep,
+// have pools of their own, so that no account's new work competes with them.
+type pools struct {
+	streams, listingRows   pool
+	ops, upkeepOps         pool
+	calls, upkeepCalls     pool
+	fastOps, upkeepFastOps pool
+}
+
+func newPools(l Limits) pools {
+	p := func(limit string, capacity int) pool {
+		return pool{share.Pool[string]{Capacity: int64(capacity)}, limit}
+	}
+	return pools{
+		streams: p("streams", l.Streams), listingRows: p("listing_rows", maxListingRows),
+		ops: p("ops", l.Ops), upkeepOps: p("upkeep_ops", l.Ops),
+		calls: p("calls", l.Calls), upkeepCalls: p("upkeep_calls", l.Calls),
+		fastOps: p("fast_ops", maxFastOps), upkeepFastOps: p("upkeep_fast_ops", maxFastOps),
+	}
+}
+
+func (p *pools) all() []*pool {
+	return []*pool{
+		&p.streams, &p.listingRows, &p.ops, &p.upkeepOps, &p.calls, &p.upkeepCalls, &p.fastOps, &p.upkeepFastOps,
+	}
+}
+
+// SampleResources returns the state of each shared resource, and resets its count of denials.
+func (c *Core) SampleResources() (samples []share.Sample) {
+	for _, p := range c.pools.all() {
+		samples = append(samples, p.Sample("gateway_"+p.limit, func(account string) string { return account }))
+	}
+	return samples
+}
+
+// pool is one shared resource.
+type pool struct {
+	share.Pool[string]
+	limit string // the value of ErrorDetail.limit_name
+}
+
+// take charges units to an account, or returns the rejection of a request that would exceed the account's share. No
+// request is charged more than half of the pool, so that a small limit does not exclude large requests altogether.
+func (p *pool) take(account string, units int) (charge, *lockv1.Failure) {
+	n := min(int64(units), (p.Capacity+1)/2)
+	if p.Take(account, n) {
+		return charge{p, account, n}, nil
+	}
+	f := LimitReached(p.limit, int(p.Capacity))
+	f.Message = fmt.Sprintf("%q has used up its share of this gateway's %s limit of %d (it uses %d, and others %d); "+
+		"retry later or use another gateway", account, p.limit, p.Capacity, p.UsedBy(account),
+		p.Used()-p.UsedBy(account))
+	return charge{}, f
+}
+
+// charge is a part of a pool that is in use. The zero value is none.
+type charge struct {
+	pool    *pool
+	account string
+	units   int64
+}
+
+// refund returns the units to their pool. It is idempotent.
+func (c *charge) refund() { c.reduce(c.units) }
+
+// reduce returns some of the units.
+func (c *charge) reduce(units int64) {
+	if units > 0 {
+		c.pool.Charge(c.account, -units)
+		c.units -= units
+	}
+}
+
+// accountOfCall returns the account of a unary call: the caller's identity or, without access control, the client name
+// of its session or else its address.
+func (e *env) accountOfCall(in *Input) string {
+	if in.Owner != 0 {
+		return in.Caller
+	}
+	return cmp.Or(e.clientOf(in.Request), in.Caller)
+}
+
+// clientOf returns the client name of a unary request's session, or "" if it has no valid one.
+func (e *env) clientOf(request any) string {
+	switch r := request.(type) {
+	case *lockv1.OpenSessionRequest:
+		if shard.ValidateClient(r.Client) == nil {
+			return r.Client
+		}
+	case interface{ GetSessionId() string }:
+		if token := r.GetSessionId(); token != "" {
+			if id, err := e.cfg.Tokens.Verify(token); err == nil {
+				return id.Client
+			}
+		}
+	}
+	return ""
+}

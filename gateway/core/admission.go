@@ -1,0 +1,110 @@
+package core
+
+import (
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+)
+
+const (
+	// admissionRound is long enough for the first acquires of a round's sessions to show congestion.
+	admissionRound = time.Second
+	// minAdmissions is the window during congestion. It keeps a flood of acquires from excluding all new sessions.
+	minAdmissions = 16
+	// maxAdmissions is the initial window, which is no limit in practice.
+	maxAdmissions = 1 << 20
+	// The retries of rejected sessions are spread over at most the age of the backlog, within these bounds.
+	minRetrySpread, maxRetrySpread = 8 * time.Second, 30 * time.Second
+)
+
+// admission limits the rate of new sessions. Renewals cannot be shed, so a cluster can avoid their load only by
+// rejecting the session. Resumed sessions are not limited.
+//
+// As in TCP, a window of sessions per round is halved by a round with congestion, and doubled by one without. Opening a
+// stream session involves no node, so thousands could open before their load shows. Their number therefore also grows
+// by at most an eighth per round.
+type admission struct {
+	size        int64
+	window      share.Pool[string] // the sessions of this round
+	maxStreams  int                // during this round
+	congested   bool               // at some time in this round
+	roundEnd    Time
+	pausedUntil Time
+	// The sessions that were rejected since backlogStart will have retried by backlogEnd.
+	backlogStart, backlogEnd Time
+}
+
+// admitSession returns the rejection of an account's new session, or nil. A new stream session must be bound already.
+func (c *Core) admitSession(account string) *lockv1.Failure {
+	a, streams := &c.admission, len(c.streams.bySession)
+	if streams+len(c.unary.sessions) < route.MinInFlight { // too few to be the cause of queueing
+		return nil
+	}
+	if c.routes.RenewalsSlow() {
+		a.pause(c.now())
+	}
+	full := c.now() < a.pausedUntil
+	congested := c.streams.renewals.loaded() &&
+		slices.ContainsFunc(c.routes.Shards, func(s *route.Shard) bool { return s.Local && s.Congested() })
+	a.advance(c.now(), streams, full || congested)
+	if !full && streams <= a.maxStreams && a.window.Take(account, 1) {
+		return nil
+	}
+	delay := a.retryDelay(c.now(), c.cfg.Random())
+	return &lockv1.Failure{
+		Code:    int32(codes.ResourceExhausted),
+		Message: "new sessions arrive faster than the cluster can serve them; retry later",
+		Detail:  &lockv1.ErrorDetail{Reason: reason.Overloaded, RetryAfterMs: millis(delay)},
+	}
+}
+
+// Backlogged reports whether the gateway has recently rejected new sessions because renewals were slow.
+func (c *Core) Backlogged() bool {
+	return c.admission.pausedUntil != 0 && c.now() < c.admission.pausedUntil+maxRetrySpread
+}
+
+// advance starts a round if one is due, and sizes the window for the current state of the cluster.
+func (a *admission) advance(now Time, streams int, congested bool) {
+	if now >= a.roundEnd {
+		if a.congested {
+			a.size = max(min(a.size, a.window.Used())/2, minAdmissions)
+		} else {
+			a.size *= 2
+		}
+		idleRounds := (now - a.roundEnd) / admissionRound
+		a.size = min(a.size<<min(idleRounds, 20), maxAdmissions)
+		a.window.Clear()
+		a.maxStreams, a.congested, a.roundEnd = max(streams, route.MinInFlight)*9/8, false, now+admissionRound
+	}
+	if a.window.Capacity = a.size; congested {
+		a.window.Capacity, a.congested = minAdmissions, true
+	}
+}
+
+// pause admits no session for a round, or for a third of the backlog's age. A lasting backlog would otherwise use every
+// moment of fast renewals, until the nodes had no reserve for a garbage collection or an election.
+func (a *admission) pause(now Time) {
+	d := admissionRound
+	if now < a.backlogEnd+admissionRound {
+		d = min(max(d, (now-a.backlogStart)/3), maxRetrySpread)
+	}
+	a.pausedUntil = now + d
+}
+
+// retryDelay spreads the retries so that about twice as many arrive as can be admitted. A rejection costs as much as
+// several renewals, so a fixed delay would let a large backlog overload the gateway.
+func (a *admission) retryDelay(now Time, random uint64) time.Duration {
+	if now >= a.backlogEnd+admissionRound {
+		a.backlogStart = now
+	}
+	perRound := min(a.window.Capacity, int64(a.maxStreams/9))
+	limit := min(max(now-a.backlogStart, minRetrySpread), maxRetrySpread)
+	spread := min(max(a.backlogEnd-now, 0)+admissionRound/Time(2*perRound), limit)
+	a.backlogEnd = now + spread
+	return max(a.roundEnd, a.pausedUntil) - now + time.Millisecond + Time(random%uint64(spread+1))
+}

@@ -1,0 +1,90 @@
+package gateway
+
+import (
+	"slices"
+	"strconv"
+	"testing"
+	"testing/synctest"
+
+	"github.com/mortise-lock/mortise/gateway/core"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+)
+
+func TestAccountsTakeTurnsInInbox(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const streams, frameBytes, greedy, modest = 100, 100 << 10, 1, 2
+		l := newLoop(nil)
+		for range streams {
+			go func() {
+				for from := new(sender); t.Context().Err() == nil; {
+					l.postFor(from, "greedy", core.Input{Stream: greedy}, frameBytes)
+				}
+			}()
+		}
+		t.Cleanup(l.close)
+		for range 50 {
+			synctest.Wait()
+			if n, most := l.clients.Len(), maxInboxBytes/frameBytes+streams; n > most {
+				t.Fatalf("%d frames are queued, want at most %d", n, most)
+			}
+			l.postFor(new(sender), "modest", core.Input{Stream: modest}, 100)
+			batch := l.take(nil)
+			if !slices.ContainsFunc(batch, func(in core.Input) bool { return in.Stream == modest }) ||
+				len(batch) > batchBytes/frameBytes+2 {
+				t.Fatalf("the batch has %d inputs; want a few, including that of the modest account", len(batch))
+			}
+		}
+	})
+}
+
+// Without access control, a stream's account changes from its address to its client name.
+func TestInboxKeepsOrderWhenAccountChanges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, from := newLoop(nil), new(sender)
+		go func() {
+			for i, account := range []string{"address", "address", "name", "name"} {
+				l.postFor(from, account, core.Input{Call: core.CallID(i)}, batchBytes)
+			}
+		}()
+		for want := range core.CallID(4) {
+			synctest.Wait()
+			if batch := l.take(nil); len(batch) != 1 || batch[0].Call != want {
+				t.Fatalf("got %v, want input %d", batch, want)
+			}
+		}
+		if from.account != "name" || l.bytes.Used() != 0 {
+			t.Errorf("the account is %q, and %d bytes remain charged", from.account, l.bytes.Used())
+		}
+	})
+}
+
+func TestUnchangedRenewalIsChargedForItsList(t *testing.T) {
+	var s frameSizer
+	size := func(r *lockv1.RenewOp) int {
+		return s.size(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Renew{Renew: r}}}})
+	}
+	full := size(&lockv1.RenewOp{Known: slices.Repeat([]*lockv1.KnownEpoch{{}}, 1000)})
+	if unchanged := size(&lockv1.RenewOp{Unchanged: true}); unchanged < full/2 {
+		t.Errorf("the charge is %d with the list and %d without it", full, unchanged)
+	}
+}
+
+// A starved loop runs seldom. If a batch left modest accounts behind, their renewals would queue without a bound.
+func TestBatchDrainsModestAccounts(t *testing.T) {
+	const accounts, frames, greedy, modest = 400, 8, 1, 2
+	l := newLoop(nil)
+	for range 4 {
+		l.postFor(new(sender), "greedy", core.Input{Stream: greedy}, batchBytes)
+	}
+	for i := range accounts * frames {
+		l.postFor(new(sender), strconv.Itoa(i%accounts), core.Input{Stream: modest}, 200)
+	}
+	counts := map[core.StreamID]int{}
+	for _, in := range l.take(nil) {
+		counts[in.Stream]++
+	}
+	if counts[modest] != accounts*frames || counts[greedy] != 1 {
+		t.Errorf("the batch has %d of %d modest inputs and %d greedy ones, want all and one",
+			counts[modest], accounts*frames, counts[greedy])
+	}
+}

@@ -1,0 +1,137 @@
+package host
+
+import (
+	"math/bits"
+	"slices"
+	"sync"
+	"time"
+
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	beaconInterval = time.Second
+	// clockSamples is the number of beacons whose largest clock offset counts. Delays only lower an offset.
+	clockSamples = 4
+	// maxBeaconBytes keeps a beacon within one packet.
+	maxBeaconBytes = 1000
+)
+
+// beacons exchanges one datagram a second with every node, through the gossip port. A TCP connection needs both
+// directions of a link, so only datagrams show which one has failed, and whether a node that accepts no connection is
+// running. Only diagnosis uses them. It is safe for concurrent use.
+type beacons struct {
+	n   *Node
+	seq uint64 // owned by send
+
+	mu    sync.Mutex
+	peers map[uint64]*beaconPeer // the nodes of the map
+}
+
+type beaconPeer struct {
+	// address is the last known gossip address. Gossip forgets it when the node seems dead.
+	address string
+	heard   time.Time // the last beacon, or when the node was added
+	last    *placementv1.Beacon
+	// missed has one bit for each recent beacon that was lost; the lowest is the newest.
+	missed  uint32
+	offsets []int64
+}
+
+// send sends a round of beacons. The node must belong to a cluster.
+func (b *beacons) send() {
+	n := b.n
+	mb, addresses, links := n.member.Load(), b.updatePeers(), b.links()
+	b.seq++
+	beacon := &placementv1.Beacon{
+		ClusterId: mb.clusterID, Node: uint64(mb.node), Seq: b.seq, GossipAddress: n.peers.gossip.Addr(),
+	}
+	for _, c := range n.proc.cfg.Certificates() {
+		if c.Key = ""; proto.Size(beacon)+proto.Size(c) < maxBeaconBytes/2 {
+			beacon.Certificates = append(beacon.Certificates, c)
+		}
+	}
+	for _, l := range links {
+		beacon.UnixMs = n.proc.cfg.wall().UnixMilli()
+		beacon.Link = &placementv1.Link{Failure: l.Failure, SilentMs: l.SilentMs, GossipSilentMs: l.GossipSilentMs}
+		if data, err := proto.Marshal(beacon); err == nil && addresses[l.Node] != "" {
+			n.peers.gossip.Send(addresses[l.Node], data)
+		}
+	}
+}
+
+// updatePeers follows the map and gossip, and returns the gossip address of each node.
+func (b *beacons) updatePeers() map[uint64]string {
+	m, members := b.n.maps.get(), b.n.peers.gossip.Members()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	peers, addresses := map[uint64]*beaconPeer{}, map[uint64]string{}
+	for _, n := range m.Nodes {
+		if peers[n.Id] = b.peers[n.Id]; peers[n.Id] == nil {
+			peers[n.Id] = &beaconPeer{heard: time.Now()}
+		}
+	}
+	for _, g := range members {
+		if p := peers[g.Node]; p != nil && g.ClusterID == m.ClusterId {
+			p.address = g.Gossip
+		}
+	}
+	for id, p := range peers {
+		addresses[id] = p.address
+	}
+	b.peers = peers
+	return addresses
+}
+
+// receive records a beacon.
+func (b *beacons) receive(data []byte) {
+	beacon := new(placementv1.Beacon)
+	if len(data) > maxBeaconBytes || proto.Unmarshal(data, beacon) != nil || beacon.ClusterId != b.n.clusterID() {
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	p := b.peers[beacon.Node]
+	if p == nil {
+		return
+	}
+	if p.last != nil && beacon.Seq > p.last.Seq {
+		step := beacon.Seq - p.last.Seq
+		p.missed = p.missed<<step | (1<<step-1)&^1
+	}
+	p.address, p.heard, p.last = beacon.GossipAddress, time.Now(), beacon
+	offset := beacon.UnixMs - b.n.proc.cfg.wall().UnixMilli()
+	p.offsets = append(p.offsets[max(len(p.offsets)+1-clockSamples, 0):], offset)
+}
+
+// links returns this node's links, with the evidence of probes and of beacons.
+func (b *beacons) links() []*placementv1.Link {
+	links := b.n.peers.conns.Links()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, l := range links {
+		l.ExitReason = b.n.witness.exitReason(l.Node)
+		p := b.peers[l.Node]
+		if p == nil {
+			continue
+		}
+		l.GossipSilentMs = uint64(time.Since(p.heard).Milliseconds())
+		l.GossipGaps = uint32(bits.OnesCount32(p.missed &^ (p.missed << 1)))
+		if len(p.offsets) > 0 {
+			l.ClockOffsetMs = new(slices.Max(p.offsets))
+		}
+		if l.Failure != placementv1.LinkFailure_LINK_FAILURE_UNSPECIFIED {
+			l.Beacon = p.last
+		}
+	}
+	return links
+}
+
+// strangers describes the nodes that gossip with this one, but are not of its cluster.
+func (n *Node) strangers() (all []*placementv1.Stranger) {
+	for _, g := range n.peers.gossip.Strangers() {
+		all = append(all, &placementv1.Stranger{Address: g.Gossip, Name: g.Name, ClusterId: g.ClusterID})
+	}
+	return all
+}

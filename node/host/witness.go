@@ -1,0 +1,139 @@
+package host
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/mortise-lock/mortise/node/worker"
+	"github.com/mortise-lock/mortise/placement"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// maxRuns bounds the runs that a directory remembers. A peer that has missed more restarts proves nothing.
+	maxRuns = 64
+	// witnessInterval is how often the positions of peers are stored. After a crash of all peers, a younger copy
+	// passes for the original.
+	witnessInterval = time.Second
+)
+
+// witness detects that a data directory was restored from a copy, before it can vote. It implements transport.Witness.
+// See docs/internals/recovery.md.
+type witness struct {
+	storage *storage
+	maps    *mapStore
+	// rolledBack stops the node. It must not block.
+	rolledBack func(error)
+	runs       []*nodev1.Position // immutable after begin
+
+	mu      sync.Mutex
+	peers   map[uint64]*nodev1.Position
+	changed bool
+	exits   map[uint64]*nodev1.ReportExitRequest // of the peers that have not run since
+}
+
+// begin durably starts a new run.
+func (w *witness) begin() error {
+	var stored nodev1.Positions
+	if err := w.storage.get(metaPositions, &stored); err != nil {
+		return err
+	}
+	run := &nodev1.Position{Run: 1, RunId: w.storage.proc.id, Batch: w.Batch()}
+	if k := len(stored.Runs); k > 0 {
+		run.Run += stored.Runs[k-1].Run
+	}
+	w.mu.Lock()
+	w.runs = append(stored.Runs[max(len(stored.Runs)+1-maxRuns, 0):], run)
+	w.peers, w.exits, w.changed = map[uint64]*nodev1.Position{}, map[uint64]*nodev1.ReportExitRequest{}, true
+	maps.Copy(w.peers, stored.Peers)
+	w.mu.Unlock()
+	return w.save()
+}
+
+// save stores the positions if they have changed. Calls must not overlap.
+func (w *witness) save() error {
+	w.mu.Lock()
+	if !w.changed {
+		w.mu.Unlock()
+		return nil
+	}
+	if m := w.maps.get(); m != nil {
+		maps.DeleteFunc(w.peers, func(id uint64, _ *nodev1.Position) bool {
+			return id < m.NextNodeId && placement.NodeByID(m, id) == nil
+		})
+	}
+	b, err := proto.Marshal(&nodev1.Positions{Runs: w.runs, Peers: w.peers})
+	w.changed = false
+	w.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	return w.storage.log.PutMeta(metaPositions, b)
+}
+
+func (w *witness) Batch() uint64 { return w.storage.log.Batch() }
+
+func (w *witness) Position() *nodev1.Position {
+	run := w.runs[len(w.runs)-1]
+	return &nodev1.Position{Run: run.Run, RunId: run.RunId, Batch: w.Batch()}
+}
+
+func (w *witness) LastSeen(peer worker.NodeID) *nodev1.Position {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return proto.CloneOf(w.peers[uint64(peer)])
+}
+
+func (w *witness) Saw(peer worker.NodeID, run *nodev1.Position, batch uint64) {
+	id := uint64(peer)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if exit := w.exits[id]; exit != nil && exit.RunId != run.GetRunId() {
+		delete(w.exits, id)
+	}
+	switch last := w.peers[id]; {
+	case run.GetRun() > last.GetRun():
+		w.peers[id], w.changed = &nodev1.Position{Run: run.Run, RunId: run.RunId, Batch: batch}, true
+	case last != nil && run.GetRunId() == last.RunId && batch > last.Batch:
+		last.Batch, w.changed = batch, true
+	}
+}
+
+func (w *witness) Check(peer worker.NodeID, seen *nodev1.Position) error {
+	if w.contains(seen) {
+		return nil
+	}
+	err := fmt.Errorf("node %s has seen a later state of it, so it is an old copy and has lost entries that it "+
+		"acknowledged", placement.NodeName(w.maps.get(), uint64(peer)))
+	w.rolledBack(err)
+	return err
+}
+
+// contains reports whether the directory has passed through p, or p is too old to tell.
+func (w *witness) contains(p *nodev1.Position) bool {
+	i := slices.IndexFunc(w.runs, func(r *nodev1.Position) bool { return r.RunId == p.GetRunId() })
+	switch {
+	case i < 0:
+		return p.GetRun() < w.runs[0].Run
+	case i == len(w.runs)-1:
+		return p.Batch <= w.Batch()
+	}
+	return p.Batch <= w.runs[i+1].Batch
+}
+
+func (w *witness) recordExit(q *nodev1.ReportExitRequest) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.exits[q.Node] = q
+}
+
+// exitReason returns the fatal error that a peer has reported, or "" if it has run since.
+func (w *witness) exitReason(peer uint64) string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.exits[peer].GetReason()
+}

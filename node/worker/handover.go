@@ -1,0 +1,258 @@
+package worker
+
+import (
+	"slices"
+
+	"github.com/mortise-lock/mortise/node/raftgroup"
+	"github.com/mortise-lock/mortise/placement/load"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// A leader hands its shard over to a voter that is less impaired than itself. See docs/internals/handover.md.
+
+const (
+	// msgImpaired is the type of a follower's report to its leader. Index is the impairment, and the beats name the
+	// shards. Raft sends no message of this type.
+	msgImpaired = raftpb.MsgUnreachable
+	// reportTicks is how long a report is valid. Unimpaired followers send none.
+	reportTicks = 20
+	// recoveryTicks is how long a node reports itself as slow after an impairment has ended.
+	recoveryTicks = 300
+	// A new leader collects reports for settleTicks. The pause after a failed handover starts at twice that time, and
+	// doubles up to maxHandoverDoublings times, because each attempt suspends the shard's proposals.
+	settleTicks, maxHandoverDoublings = 5, 7
+	// An isolated leader waits isolatedTicks for the reports of followers that are isolated too.
+	isolatedTicks = 10
+	// slowCandidateTicks is the time without a leader for which a voter ignores candidates behind slow links.
+	slowCandidateTicks = 50
+	// A drain gives up on a shard after drainAttemptsPerPeer transfers per replica or after maxDrainTicks.
+	drainAttemptsPerPeer, maxDrainTicks = 2, 50
+)
+
+// condition is what a worker knows about the fitness of its own node and of others.
+type condition struct {
+	impairment  load.Impairment
+	recoveredAt uint64   // tick from which a past impairment no longer counts
+	slowPeers   []NodeID // Input.SlowPeers
+	drained     []NodeID // Placement.Drained
+	handingOver bool     // a transfer was in progress in the last step
+}
+
+// handover is a leader's state for handing over its shard.
+type handover struct {
+	reports     map[NodeID]impairmentReport
+	attempts    int
+	notBefore   uint64 // tick
+	isolatedFor int    // ticks
+}
+
+type impairmentReport struct {
+	impairment load.Impairment
+	until      uint64 // tick
+}
+
+func (w *Worker) observeCondition(in *Input) {
+	c := &w.condition
+	if c.impairment, c.slowPeers = in.Impairment, in.SlowPeers; in.Draining || in.DiskStalled {
+		c.impairment = load.Stopping
+	}
+	if c.impairment != load.Unimpaired {
+		c.recoveredAt = w.ticks + recoveryTicks
+	}
+	if w.draining && !in.Draining {
+		for _, r := range w.replicas {
+			r.drainAttempts, r.drainTicks = 0, 0
+		}
+	}
+	w.draining = in.Draining
+}
+
+// reportedImpairment returns the node's impairment as others should see it. A recent one keeps leaders away, but causes
+// no handover, so that a condition that comes and goes does not move them back and forth.
+func (w *Worker) reportedImpairment() load.Impairment {
+	if w.ticks < w.condition.recoveredAt {
+		return max(w.condition.impairment, load.Slowed)
+	}
+	return w.condition.impairment
+}
+
+func (r *shardEnv) impairment() load.Impairment {
+	switch {
+	case r.diskStalled():
+		return load.Stopping
+	case r.isolated():
+		return max(r.condition.impairment, load.Isolated)
+	}
+	return r.condition.impairment
+}
+
+func (r *shardEnv) diskStalled() bool {
+	return r.in.DiskStalled || r.group.SyncDelay() >= r.cfg.DiskStall
+}
+
+// isolated reports whether the voters that this replica reaches in time are no majority.
+func (r *shardEnv) isolated() bool {
+	if len(r.condition.slowPeers) == 0 {
+		return false
+	}
+	slow := 0
+	for _, p := range r.group.Peers {
+		if r.group.IsIncomingVoter(p.Replica) && slices.Contains(r.condition.slowPeers, p.Node) {
+			slow++
+		}
+	}
+	return slow > 0 && 2*slow >= len(r.group.Log.Conf.Voters)
+}
+
+// ignoresCandidate reports whether to drop a PreVote from a node. A candidate behind slow links would raise the term,
+// and so depose the leader that the other voters elect meanwhile. The time limit lets it win if no other voter can.
+func (r *replica) ignoresCandidate(from NodeID) bool {
+	return slices.Contains(r.condition.slowPeers, from) && !r.isolated() && r.leaderlessTicks < slowCandidateTicks
+}
+
+// reportImpairments tells the leaders of all impaired followers. It runs once per heartbeat interval.
+func (w *Worker) reportImpairments() {
+	least := w.reportedImpairment()
+	if least == load.Unimpaired && len(w.condition.slowPeers) == 0 {
+		return
+	}
+	var byImpairment [load.Stopping + 1]beatOutbox
+	for _, r := range w.replicas {
+		if i, to := max(r.impairment(), least), r.group.LeaderNode(); i != load.Unimpaired && to != 0 &&
+			to != w.cfg.Node {
+			byImpairment[i].add(to, Beat{Shard: r.shard})
+		}
+	}
+	for i, outbox := range byImpairment {
+		for _, o := range outbox {
+			w.heartbeats.send(o.node, msgImpaired, uint64(i), o.beats)
+		}
+	}
+}
+
+func (w *Worker) receiveImpairment(m *RaftMessage) {
+	report := impairmentReport{load.Impairment(min(m.Msg.GetIndex(), uint64(load.Stopping))), w.ticks + reportTicks}
+	for _, b := range m.Beats {
+		if r := w.byShard[b.Shard]; r != nil && r.leader != nil {
+			if r.leader.handover.reports == nil {
+				r.leader.handover.reports = map[NodeID]impairmentReport{}
+			}
+			r.leader.handover.reports[m.Peer] = report
+		}
+	}
+}
+
+// reportOf returns the impairment that the follower on a node has reported.
+func (l *leader) reportOf(n NodeID) load.Impairment {
+	if report := l.handover.reports[n]; l.ticks < report.until {
+		return report.impairment
+	}
+	return load.Unimpaired
+}
+
+// successor returns the least impaired of the voters that can take over now, or 0 if none is below the limit.
+// Successive values of attempt rotate among equally good voters.
+func (l *leader) successor(limit load.Impairment, attempt int) uint64 {
+	for level := range limit {
+		to := l.raft.BestTransferee(attempt, func(p Peer) bool {
+			return l.reportOf(p.Node) <= level &&
+				(level >= load.Drained || !slices.Contains(l.condition.drained, p.Node))
+		})
+		if to != 0 {
+			return to
+		}
+	}
+	return 0
+}
+
+// alone reports whether every other voter is down or stopping.
+func (l *leader) alone() bool {
+	g := l.group
+	return !slices.ContainsFunc(g.Peers, func(p Peer) bool {
+		return p.Replica != g.ID && g.IsIncomingVoter(p.Replica) && !l.NodeDown(p.Node) &&
+			l.reportOf(p.Node) < load.Stopping
+	})
+}
+
+// unfitTarget reports whether a requested transfer must be refused, because the target would hand the shard over again.
+func (l *leader) unfitTarget(to NodeID) bool {
+	return l.reportOf(to) >= load.Rejecting && l.successor(l.reportOf(to), 0) != 0
+}
+
+// handOver starts the transfers of an impaired node, at most Limits.Transfers at a time.
+func (w *Worker) handOver() {
+	c := &w.condition
+	if c.impairment == load.Unimpaired || w.in.Ticks == 0 && !w.draining && !c.handingOver {
+		return
+	}
+	active := 0
+	for _, r := range w.replicas {
+		if r.transfer.active() {
+			active++
+		}
+	}
+	for _, r := range w.replicas {
+		l := r.leader
+		if l == nil {
+			r.drainTicks = 0
+			continue
+		}
+		attempts, waits := &l.handover.attempts, w.ticks < l.handover.notBefore
+		if w.draining {
+			r.drainTicks += w.in.Ticks
+			attempts, waits = &r.drainAttempts, r.drainExhausted()
+		}
+		if active >= w.cfg.Limits.Transfers || !l.ready || l.transferBusy() || waits {
+			continue
+		}
+		if to := l.successor(c.impairment, *attempts); to != 0 {
+			*attempts++
+			l.handover.notBefore = w.ticks + uint64(w.cfg.ElectionTick) +
+				settleTicks<<min(*attempts, maxHandoverDoublings)
+			if l.startTransfer(0, to) == nil {
+				active++
+			}
+		}
+	}
+	c.handingOver = active > 0
+}
+
+// maybeResign gives up leadership without a planned transfer, which needs a working disk and timely responses. It must
+// be called on every tick.
+func (l *leader) maybeResign() {
+	h := &l.handover
+	if h.isolatedFor++; !l.isolated() {
+		h.isolatedFor = 0
+	}
+	// Followers stop responding to a leader that is resigning, so its successor then no longer looks available.
+	stalled := l.diskStalled() && !l.alone()
+	if !stalled && (h.isolatedFor < isolatedTicks || !l.raft.Resigning() && l.successor(load.Isolated, 0) == 0) {
+		l.raft.CancelResign()
+		return
+	}
+	if !l.raft.Resigning() {
+		if stalled {
+			l.counters.DiskStalls++
+			l.Log(raftgroup.LevelWarn, "disk is slow: giving up the leadership",
+				"stalled_ms", l.group.SyncDelay().Milliseconds())
+		} else {
+			l.Log(raftgroup.LevelWarn, "the links to a majority are slow: giving up the leadership")
+		}
+		if l.transfer.active() {
+			l.transfer.abort(ErrTransferFailed)
+		}
+	}
+	l.group.Quiescence.Wake()
+	l.raft.Resign(func(attempt int) uint64 { return l.successor(l.impairment(), attempt) })
+}
+
+// drainExhausted reports whether a drain has given up on this shard, whose leader must be local.
+func (r *replica) drainExhausted() bool {
+	return r.drainAttempts >= drainAttemptsPerPeer*len(r.group.Peers) || r.drainTicks >= maxDrainTicks ||
+		r.leader.alone()
+}
+
+// blocksDrain reports whether a drain must keep waiting for this replica.
+func (r *replica) blocksDrain() bool {
+	return r.transfer.active() || r.leader != nil && !r.drainExhausted()
+}

@@ -1,0 +1,162 @@
+package worker
+
+import (
+	"time"
+
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc/codes"
+)
+
+// stateResource is a limit on a shard's state that accounts share.
+type stateResource int
+
+const (
+	sharedRegistrations stateResource = iota
+	sharedHolds
+	sharedWaits
+	sharedValueBytes
+	stateResources
+)
+
+// stateResourceNames are the names that the state machine gives to the limits.
+var stateResourceNames = [stateResources]string{"registrations", "holds", "waits", "value_bytes"}
+
+func (x stateResource) usedBy(u *shard.Usage) int {
+	return [...]int{u.Registrations, u.Holds + u.Waits, u.Waits, u.ValueBytes}[x]
+}
+
+func (x stateResource) limit(l *shard.Limits) int {
+	return int([...]uint32{l.Registrations, l.Holds, l.Waits, l.ValueBytes}[x])
+}
+
+// stateShares keeps each account within its share of the limits on a shard's state. The leader decides before it
+// proposes, so the state machine needs no knowledge of shares, and a migration can import state of any account.
+type stateShares struct {
+	*termEnv
+	proposer *proposer
+
+	denials [stateResources]uint64 // since the last sample
+	// minHolds counts the minimum holds that began in this term and have not elapsed. The state machine does not record
+	// who owned an ended hold.
+	minHolds share.Pool[string]
+	// minHoldsEnding has the charges of minHolds by the second of node time in which they end, and by account.
+	minHoldsEnding map[int64]map[string]int64
+	second         int64 // all earlier seconds have been released
+}
+
+// check returns the rejection of a register or acquire command that would exceed a share, or nil. caller is the account
+// of its request, whose unapplied commands are assumed to be like this one.
+func (s *stateShares) check(c *shard.Command, caller string) *lockv1.Failure {
+	m := s.m
+	limits, total := m.Limits(), m.TotalUsage()
+	pending := s.proposer.pendingOf(caller, c.Kind == shard.KindRegister)
+	var own shard.Usage
+	exceeds := func(x stateResource, amount int) bool {
+		return amount > 0 && overShare(x.usedBy(&own), x.usedBy(&total), pending, amount, x.limit(&limits))
+	}
+	deny := func(x stateResource) *lockv1.Failure {
+		s.denials[x]++
+		return s.exceeded(stateResourceNames[x], x.limit(&limits))
+	}
+	if c.Kind == shard.KindRegister {
+		own = m.AccountUsage(shard.AccountOf(c.Session, c.Client))
+		if _, registered := m.Lookup(c.Session); !registered && s.ready && exceeds(sharedRegistrations, 1) {
+			return deny(sharedRegistrations)
+		}
+		return nil
+	}
+	account, own := m.UsageOf(c.Registration)
+	switch {
+	case exceeds(sharedHolds, 1):
+		return deny(sharedHolds)
+	case exceeds(sharedValueBytes, len(c.Value)):
+		return deny(sharedValueBytes)
+	case c.MinHold > 0 && !s.admitsMinHold(account, pending+own.Waits): // any wait may start one
+		s.minHolds.Deny(account)
+		return s.exceeded("min_holds", int(s.minHolds.Capacity))
+	case c.Wait == 0 && !c.Poll || 2*(total.Waits+pending) < int(min(limits.Waits, limits.WaitersPerName)):
+		return nil
+	}
+	// The state has no count per lock and account, so all of the account's waits are assumed to be for this lock.
+	switch lock := m.NameUsage(c.Name); {
+	case lock.Holds+lock.Waits == 0:
+	case exceeds(sharedWaits, 1):
+		return deny(sharedWaits)
+	case overShare(min(own.Waits, lock.Waits), lock.Waits, pending, 1, int(limits.WaitersPerName)):
+		s.denials[sharedWaits]++
+		return s.exceeded("waiters_per_name", int(limits.WaitersPerName))
+	}
+	return nil
+}
+
+// overShare reports whether an account may not take amount more of a limit, after pending commands that each take as
+// much. An account that uses nothing is left to the state machine.
+func overShare(own, total, pending, amount, limit int) bool {
+	own, total = own+pending*amount, total+pending*amount
+	return own > 0 && !share.Admits(int64(own), int64(amount), int64(limit-total))
+}
+
+// exceeded has the reason of a quota, because like one it precedes deduplication.
+func (s *stateShares) exceeded(limit string, value int) *lockv1.Failure {
+	f := fail(codes.ResourceExhausted, reason.QuotaExceeded,
+		"this client has used its share of the limit %s of %d in shard %d; release locks, close unused sessions, or "+
+			"retry later", limit, value, s.shard)
+	f.Detail.Shard, f.Detail.RetryAfterMs = uint32(s.shard), 1000
+	f.Detail.LimitName, f.Detail.LimitValue = "share_"+limit, uint64(value)
+	return f
+}
+
+// admitsMinHold applies Limits.MinHolds, which the state machine cannot enforce because its count differs between
+// replicas.
+func (s *stateShares) admitsMinHold(account string, pending int) bool {
+	s.minHolds.Capacity = min(int64(s.cfg.Limits.MinHolds), s.replicaBytes()/minHoldBytes)
+	used := max(s.minHolds.Used(), int64(s.m.MinHolds())) + int64(pending)
+	return share.Admits(s.minHolds.UsedBy(account)+int64(pending), 1, s.minHolds.Capacity-used)
+}
+
+// chargeMinHold charges a minimum hold that starts now.
+func (s *stateShares) chargeMinHold(account string, d time.Duration) {
+	if len(s.minHoldsEnding) == 0 {
+		s.minHoldsEnding, s.second = map[int64]map[string]int64{}, int64(s.now)/int64(time.Second)
+	}
+	end := (int64(s.now) + int64(d)) / int64(time.Second)
+	if d > time.Hour {
+		end += 60 - end%60 // bounds the number of maps
+	}
+	if s.minHoldsEnding[end] == nil {
+		s.minHoldsEnding[end] = map[string]int64{}
+	}
+	s.minHoldsEnding[end][account]++
+	s.minHolds.Charge(account, 1)
+}
+
+func (s *stateShares) tick() {
+	for ; len(s.minHoldsEnding) > 0 && s.second < int64(s.now)/int64(time.Second); s.second++ {
+		for account, n := range s.minHoldsEnding[s.second] {
+			s.minHolds.Charge(account, -n)
+		}
+		delete(s.minHoldsEnding, s.second)
+	}
+}
+
+// appendSamples names the largest account only for a resource that is half full, because that takes a scan.
+func (s *stateShares) appendSamples(samples []share.Sample) []share.Sample {
+	limits, total := s.m.Limits(), s.m.TotalUsage()
+	for x := range stateResources {
+		sample := share.Sample{Resource: stateResourceNames[x], Used: int64(x.usedBy(&total)),
+			Capacity: int64(x.limit(&limits)), Denials: s.denials[x]}
+		if s.denials[x] = 0; sample.Denials > 0 || 2*sample.Used > sample.Capacity {
+			for account, u := range s.m.Accounts {
+				if n := int64(x.usedBy(&u)); n > sample.AccountUsed ||
+					n == sample.AccountUsed && account.String() < sample.Account {
+					sample.Account, sample.AccountUsed = account.String(), n
+				}
+			}
+		}
+		samples = append(samples, sample)
+	}
+	return samples
+}

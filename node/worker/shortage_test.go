@@ -1,0 +1,94 @@
+package worker
+
+import (
+	"slices"
+	"testing"
+
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+func TestMemoryShortage(t *testing.T) {
+	s := newSim(t, 4, 3, 1)
+	follower := s.waitLeader(1).id%3 + 1
+	large, small := s.client(1, 600_000), s.client(1, 600_000)
+	token, held := large.mustAcquire("held"), large.seq
+	accounts := []string{shard.AccountOf(large.session, "").String()}
+	for i, c := range []struct {
+		node         NodeID
+		shortage     MemoryShortage
+		large, small string
+	}{
+		{9, MemoryShortage{Critical: true}, "", ""}, // it has no replica
+		{follower, MemoryShortage{Accounts: accounts}, reason.MemoryLow, ""},
+		{follower, MemoryShortage{Critical: true}, reason.MemoryLow, reason.MemoryLow},
+	} {
+		s.lowOnMemory = map[NodeID]MemoryShortage{c.node: c.shortage}
+		a, b := large.acquire(s.nameIn(1, 2*i), 0).Failure, small.acquire(s.nameIn(1, 2*i+1), 0).Failure
+		if reason.Of(a) != c.large || reason.Of(b) != c.small {
+			t.Errorf("%+v: got %v and %v", c, a, b)
+		}
+	}
+	for account, want := range map[string]string{"leaker": reason.MemoryLow, "other": ""} {
+		s.lowOnMemory = map[NodeID]MemoryShortage{follower: {Critical: true, Accounts: []string{"leaker"}}}
+		session := shard.SessionID{0: account[0]}
+		r := s.do(1, large.stream, &nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
+			SessionId: session[:], Client: account, TtlMs: 10_000, HasState: true, Root: true,
+		}}})
+		if reason.Of(r.Failure) != want {
+			t.Errorf("unary session of %s: got %v", account, r)
+		}
+	}
+	if r := s.do(1, large.stream, large.acquireReq(held, "held", 0)); r.GetAcquire().GetGranted().GetToken() != token {
+		t.Errorf("resent acquire: got %v", r)
+	}
+	if f := large.release(held, "held", token).Failure; f != nil {
+		t.Errorf("release: %v", f)
+	}
+}
+
+func TestMigrationWaitsForMemory(t *testing.T) {
+	s := newSim(t, 4, 3, 2)
+	s.waitLeader(1)
+	s.lowOnMemory = map[NodeID]MemoryShortage{s.waitLeader(2).id%3 + 1: {}}
+	m := s.migrate(7, 1, 2, lowerHalf(s.owned(1)[0]))
+	before := s.leader(2).w.Machine(2).Generation()
+	if s.run(3 * second); s.leader(2).w.Machine(2).Generation() != before {
+		t.Fatal("the destination took part although a follower is low on memory")
+	}
+	s.lowOnMemory = nil
+	m.finish(20 * second)
+}
+
+func TestLargestAccounts(t *testing.T) {
+	a, b, c := shard.Account{Owner: 1}, shard.Account{Client: "b"}, shard.Account{Client: "c"}
+	bytes := map[shard.Account]int64{a: 600, b: 1000, c: 400}
+	for free, want := range map[int64][]string{
+		1000: nil, 999: {"b"}, 400: {"b", a.String()}, -1: {"b", a.String(), "c"},
+	} {
+		if got := LargestAccounts(bytes, free); !slices.Equal(got, want) {
+			t.Errorf("with %d bytes free: got %v, want %v", free, got, want)
+		}
+	}
+}
+
+func TestMemoryShortageRejectsOnlyCancelsThatAddState(t *testing.T) {
+	s := newSim(t, 4, 3, 1)
+	leader := s.waitLeader(1).id
+	c := s.client(1, 600_000)
+	c.mustAcquire("a")
+	s.lowOnMemory = map[NodeID]MemoryShortage{leader: {Accounts: []string{shard.AccountOf(c.session, "").String()}}}
+	for _, step := range []struct {
+		seq  uint64
+		want string
+	}{{c.seq + 1, reason.MemoryLow}, {c.seq, ""}, {c.seq, ""}} {
+		r := s.do(1, c.stream, &nodev1.Request{Op: &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{
+			Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.streamGen},
+			Id:     &nodev1.AcquireId{Seq: step.seq}, Name: "a",
+		}}})
+		if reason.Of(r.Failure) != step.want {
+			t.Errorf("cancel of seq %d: got %v, want reason %q", step.seq, r.Failure, step.want)
+		}
+	}
+}

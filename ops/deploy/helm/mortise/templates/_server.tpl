@@ -1,0 +1,116 @@
+{{/*
+The pod template of a server. The argument has the keys root (the chart's context), component (node, or the name of a
+kind of standalone gateway), resources, and optionally readyPath.
+*/}}
+{{- define "mortise.server" -}}
+{{- $node := eq .component "node" }}
+{{- $selector := include "mortise.componentSelector" . }}
+{{- $resources := .resources }}
+{{- $readyPath := default "/readyz" .readyPath }}
+{{- with .root }}
+{{- $name := include "mortise.fullname" . }}
+{{- $config := include (ternary "mortise.config" "mortise.gatewayConfig" $node) . }}
+{{- $host := printf "$(MORTISE_NAME).%s" (include "mortise.peers" .) }}
+{{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled -}}
+metadata:
+  labels: {{- merge ($selector | fromYaml) .Values.podLabels | toYaml | nindent 4 }}
+  annotations:
+    checksum/config: {{ $config | sha256sum | quote }}
+    {{- with .Values.podAnnotations }}{{ toYaml . | nindent 4 }}{{ end }}
+spec:
+  {{- include "mortise.pod" . | nindent 2 }}
+  # On SIGTERM a server moves its clients and leaders away, so it needs no preStop hook.
+  terminationGracePeriodSeconds: 30
+  {{- with .Values.affinity }}
+  affinity: {{- toYaml . | nindent 4 }}
+  {{- end }}
+  topologySpreadConstraints:
+    - topologyKey: topology.kubernetes.io/zone
+      maxSkew: 1
+      whenUnsatisfiable: {{ ternary .Values.zones.spread "ScheduleAnyway" $node }}
+      labelSelector:
+        matchLabels: {{- $selector | nindent 10 }}
+    - topologyKey: kubernetes.io/hostname
+      maxSkew: 1
+      whenUnsatisfiable: {{ ternary .Values.zones.hostSpread "ScheduleAnyway" $node }}
+      nodeTaintsPolicy: Honor
+      labelSelector:
+        matchLabels: {{- $selector | nindent 10 }}
+  containers:
+    - name: mortise
+      {{- include "mortise.container" . | nindent 6 }}
+      args: [server, run, --config, /etc/mortise/config/{{ ternary "mortise" "gateway" $node }}.yaml]
+      env:
+        - name: MORTISE_NAME
+          valueFrom: {fieldRef: {fieldPath: metadata.name}}
+        {{- if $node }}
+        - name: POD_IP
+          valueFrom: {fieldRef: {fieldPath: status.podIP}}
+        - name: MORTISE_ADVERTISE
+          value: {{ $host }}:7422
+        # Gossip resolves a name only once, when DNS may still have the address of the previous pod.
+        - name: MORTISE_GOSSIP_ADVERTISE
+          value: "[$(POD_IP)]:7423"
+        - name: MORTISE_GATEWAY_ADVERTISE
+          value: {{ $host }}:7420
+        - name: MORTISE_GATEWAY_HTTP_ADVERTISE
+          value: {{ $host }}:7421
+        {{- end }}
+        {{- if and (($resources).limits).memory (not ($config | fromYaml).memory_limit_mib) }}
+        # A sandboxed runtime may hide the container's cgroup.
+        - name: MORTISE_MEMORY_LIMIT_MIB
+          valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: 1Mi}}
+        {{- end }}
+        {{- if and $node .Values.zones.fromPodLabel }}
+        - name: MORTISE_ZONE
+          valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+        {{- end }}
+        {{- with .Values.extraEnv }}{{ toYaml . | nindent 8 }}{{ end }}
+      ports:
+        - {name: grpc, containerPort: 7420}
+        - {name: http, containerPort: 7421}
+        {{- if $node }}
+        - {name: peer, containerPort: 7422}
+        - {name: gossip-tcp, containerPort: 7423}
+        - {name: gossip-udp, containerPort: 7423, protocol: UDP}
+        {{- end }}
+        - {name: metrics, containerPort: 7424}
+      # The listener opens after the replicas have loaded their snapshots.
+      startupProbe:
+        httpGet: {path: /livez, port: metrics, scheme: {{ $scheme }}}
+        periodSeconds: 2
+        timeoutSeconds: 2
+        failureThreshold: 300
+      # Liveness does not depend on a quorum, which a restart could not restore.
+      livenessProbe:
+        httpGet: {path: /livez, port: metrics, scheme: {{ $scheme }}}
+        timeoutSeconds: 5
+        failureThreshold: 6
+      readinessProbe:
+        httpGet: {path: {{ $readyPath }}, port: metrics, scheme: {{ $scheme }}}
+        periodSeconds: 2
+        timeoutSeconds: {{ ternary 2 6 (eq $readyPath "/readyz") }}
+        failureThreshold: {{ ternary 5 1 (eq $readyPath "/readyz") }}
+      resources: {{- toYaml $resources | nindent 8 }}
+      volumeMounts:
+        {{- if $node }}
+        - {name: data, mountPath: /var/lib/mortise}
+        {{- end }}
+        - {name: config, mountPath: /etc/mortise/config, readOnly: true}
+        - {name: key, mountPath: /etc/mortise/key, readOnly: true}
+        {{- if .Values.tls.enabled }}
+        - {name: tls, mountPath: /etc/mortise/tls, readOnly: true}
+        {{- end }}
+        {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
+  volumes:
+    - name: config
+      configMap: {name: {{ $name }}}
+    - name: key
+      secret: {secretName: {{ default (printf "%s-key" $name) .Values.clusterKeySecret }}, defaultMode: 288} # 0440
+    {{- if .Values.tls.enabled }}
+    - name: tls
+      secret: {secretName: {{ include "mortise.tlsSecret" . }}, defaultMode: 288}
+    {{- end }}
+    {{- with .Values.extraVolumes }}{{ toYaml . | nindent 4 }}{{ end }}
+{{- end }}
+{{- end -}}

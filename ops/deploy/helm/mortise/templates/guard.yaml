@@ -1,0 +1,17 @@
+{{- include "mortise.fillValues" . -}}
+{{- if gt (int .Values.replicas) 1 }}
+{{- $guard := dict "root" . "component" "guard" "resources" .Values.guard.resources "readyPath" "/readyz/fault-tolerance" }}
+# The disruption budget counts this pod with the nodes. It serves no clients, and is ready only while every shard can
+# lose a voter. Kubernetes cannot know that, for example after the StatefulSet was scaled down.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ include "mortise.fullname" . }}-guard
+  labels: {{- include "mortise.labels" . | nindent 4 }}
+spec:
+  replicas: 1
+  selector:
+    matchLabels: {{- include "mortise.componentSelector" $guard | nindent 6 }}
+  template:
+    {{- include "mortise.server" $guard | nindent 4 }}
+{{- end }}

@@ -1,0 +1,16 @@
+{{- /*
+Hooks outlive the release, and are created anew each time. The init job of a later installation learns from them that
+clients may still hold the locks of an earlier cluster.
+*/ -}}
+{{- range $name, $hook := dict "installed" "pre-install,pre-upgrade" "uninstalled" "post-delete" }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "mortise.fullname" $ }}-{{ $name }}
+  labels: {{- include "mortise.labels" $ | nindent 4 }}
+  annotations:
+    helm.sh/hook: {{ $hook }}
+data:
+  note: Keeps a reinstallation from granting locks that old clients still hold. See docs/operate/kubernetes.md.
+{{- end }}

@@ -1,0 +1,226 @@
+package admincmd
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/placement/observe/health"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+)
+
+func newCluster(a app) *cobra.Command {
+	return cli.Group("cluster", "Check, upgrade and export the cluster", "admin", `
+		mortise cluster status
+		mortise cluster diagnose                     # the cause of a problem, and its remedy`,
+		newClusterStatus(a), newClusterDiagnose(a), newClusterVerify(a), newClusterUpgrade(a), newClusterExport(a),
+		newClusterRename(a))
+}
+
+func newClusterStatus(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "status",
+		Short: "Show the state of the cluster, its nodes and its balancer",
+		Long: cli.Example(`
+			mortise cluster status
+			mortise cluster status --wait 5m             # between the steps of a rolling restart`) +
+			`Reports the cluster's health. In JSON, state is one of:
+
+  healthy      every node is ready and every replica is up to date
+  degraded     all locks are served, but a node is down, not ready or full, a link
+               is down, or a shard is under-replicated or has a lagging replica
+  unavailable  the meta shard or a shard with locks has no leader or no quorum
+
+Unavailable exits with 69; degraded with 0, or after --wait with 3. A paused
+balancer is reported but does not change the state. Holds and waiters are counted
+only in shards with a leader; shards_without_leader lists the others.
+shards_without_quorum lists those with a leader but no quorum of up-to-date
+replicas.
+
+Regions and nodes are shown as seen from the queried gateway. Those that appear down
+may only be cut off from it; 'mortise cluster diagnose' names the cause.
+
+  STATE       up, draining, decommissioning, down, full (low disk space) or unready
+  LEADERS     shards that the node leads / replicas that it hosts
+  COMMANDS/S  the last minute's load as leader and follower; ACQUIRES/S as leader
+  CPU         100% is one core
+  NOTE        whether a drained node can stop without interrupting any shard
+
+Loads, the balancer and running operators need a leader of the meta shard.
+` + cli.ExitCodes(3, 69),
+	}
+	a.WaitFlag(c, "the cluster is healthy")
+	only := a.regionFlag(c, "list only the nodes of this region")
+	return a.Listing(c, func(ctx context.Context, _ []string) error {
+		var st *placementv1.ClusterStatusResponse
+		problem, err := a.Wait(ctx, func() (pending string, err error) {
+			if st, err = a.ClusterStatus(ctx); err != nil {
+				return cli.PendingIf(cli.Is(err, cli.Unreachable), err)
+			} else if st.Health.State != placementv1.HealthState_HEALTH_STATE_HEALTHY {
+				pending = st.Health.Summary
+			}
+			return pending, nil
+		})
+		if err == nil {
+			err = only.check(st.Map)
+		}
+		if err != nil {
+			return err
+		}
+		const next = "mortise cluster diagnose"
+		switch h, err := st.Health, a.printStatus(ctx, st, only); {
+		case err != nil:
+			return err
+		case h.State == placementv1.HealthState_HEALTH_STATE_UNAVAILABLE:
+			return cli.Errorf(cli.Unreachable, next, "%d of %d shards are unavailable",
+				len(h.ShardsWithoutLeader)+len(h.ShardsWithoutQuorum), h.Shards)
+		case a.Waits() && problem != "":
+			return cli.Errorf(cli.Degraded, next, "the cluster is still degraded after %v", a.WaitLimit())
+		}
+		return nil
+	})
+}
+
+// holdCounts formats the number of holds and waiters, which is known only for shards with a leader.
+func holdCounts(h *placementv1.Health) string {
+	leaderless := len(h.ShardsWithoutLeader)
+	if leaderless > 0 && leaderless == int(h.Shards) {
+		return "holds and waiters: unknown while no shard has a leader"
+	}
+	text := cli.Plural(int(h.Holds), "hold") + ", " + cli.Plural(int(h.Waits), "waiter")
+	if leaderless > 0 {
+		text += ", excluding " + cli.Plural(leaderless, "shard") + " without a leader"
+	}
+	return text
+}
+
+// driverTimeout bounds the optional calls of cluster status, which need the meta shard's leader.
+const driverTimeout = 2 * time.Second
+
+// clusterStatusResult is the result of cluster status.
+type clusterStatusResult struct {
+	ClusterID, Name string
+	MapGeneration   uint64
+	*placementv1.Health
+	Region   cli.Omit
+	Regions  []*placementv1.Health
+	Nodes    []statusNodeRow
+	Gateways []gatewayRow // only the standalone ones
+	// Placement is null while the meta shard has no leader.
+	Placement *placementRow
+}
+
+type placementRow struct {
+	*placementv1.PlacementStatusResponse
+	Events, Nodes cli.Omit
+}
+
+// statusNodeRow adds the placement driver's view to a node. Those fields are null while the meta shard has no leader.
+type statusNodeRow struct {
+	nodeRow
+	// Load is the mean of the last minute. Acquires and waits count only the shards that the node leads.
+	Load      *placementv1.Rates
+	Placement *placementv1.NodePlacement
+}
+
+// note explains the state of a node that an admin has taken out of service.
+func (n statusNodeRow) note() string {
+	switch {
+	case n.AdminState == "":
+		return ""
+	case n.State == health.Down:
+		return n.AdminState
+	case n.Placement.GetSafeToStop():
+		return "safe to stop"
+	}
+	return "not safe to stop" + cli.Parenthesize(n.Placement.GetUnsafeReason())
+}
+
+type gatewayRow struct {
+	*placementv1.GatewayStatus
+	// State is up, unready or down. The other fields are those of the last report.
+	State string
+}
+
+// driverView returns the placement driver's status and loads. Each is nil if the call fails.
+func (a app) driverView(
+	ctx context.Context, st *placementv1.ClusterStatusResponse,
+) (p *placementv1.PlacementStatusResponse, loads *placementv1.LoadsResponse) {
+	if len(st.Shards) == 0 || st.Shards[0].LeaderNode == 0 {
+		return nil, nil
+	}
+	_ = a.Try(ctx, func(ctx context.Context, cc *grpc.ClientConn) (err error) {
+		ctx, cancel := context.WithTimeout(ctx, driverTimeout)
+		defer cancel()
+		client := placementv1.NewPlacementServiceClient(cc)
+		if p, err = client.PlacementStatus(ctx, &placementv1.PlacementStatusRequest{}); err == nil {
+			loads, err = client.Loads(ctx, &placementv1.LoadsRequest{Names: 1})
+		}
+		return err
+	})
+	return p, loads
+}
+
+func (a app) printStatus(ctx context.Context, st *placementv1.ClusterStatusResponse, only *regionFilter) error {
+	r := clusterStatusResult{
+		ClusterID: st.Map.ClusterId, Name: st.Map.Settings.GetDisplay().GetName(), MapGeneration: st.Map.Generation,
+		Health: st.Health, Regions: st.Regions,
+	}
+	title := r.ClusterID
+	if r.Name != "" {
+		title = r.Name + cli.Parenthesize(r.ClusterID)
+	}
+	summary := fmt.Sprintf("cluster %s: %s\n%s, %s, map generation %d\n%s", title, r.Summary,
+		cli.Plural(r.Health.Nodes, "node"), cli.Plural(r.Shards, "shard"), r.MapGeneration, holdCounts(r.Health))
+
+	regions := cli.NewTable("REGION NODES SHARDS HOLDS WAITS HEALTH")
+	for _, h := range st.Regions {
+		if len(st.Regions) > 1 {
+			regions.Add(h.Region, h.Nodes, h.Shards, h.Holds, h.Waits, h.Summary)
+		}
+	}
+
+	driver, loads := a.driverView(ctx, st)
+	p, rates := placementState{driver, st.Map}, map[uint64]*placementv1.Rates{}
+	for _, l := range loads.GetNodes() {
+		rates[l.Node] = l.Minute
+	}
+	nodes := cli.NewTable(
+		"NODE STATE REGION ZONE GATEWAY LEADERS COMMANDS/S ACQUIRES/S CPU MEMORY FSYNC-P99 VERSION UPTIME NOTE")
+	for _, row := range nodeRows(st) {
+		if only.excludes(row.Region) {
+			continue
+		}
+		n, reported := statusNodeRow{row, rates[row.Id], p.node(row.Id)}, make([]any, 8)
+		if n.Reachable {
+			reported = []any{
+				fmt.Sprintf("%d/%d", n.Leaders, n.Replicas), n.Load.GetCommands(), n.Load.GetAcquires(),
+				cpu(n.Process), memory(n.Process), cli.Micros(n.FsyncP99Us), n.Version, uptime(n.UptimeMs),
+			}
+		}
+		nodes.Add(slices.Concat([]any{n.Name, n.State, n.Region, n.Zone, n.GatewayAddress}, reported,
+			[]any{n.note()})...)
+		r.Nodes = append(r.Nodes, n)
+	}
+
+	gateways := cli.NewTable("GATEWAY STATE REGION HOST ADDRESS STREAMS CPU MEMORY VERSION UPTIME")
+	for _, g := range st.Gateways {
+		if state := health.GatewayState(g); !g.Embedded {
+			r.Gateways = append(r.Gateways, gatewayRow{g, state})
+			gateways.Add(g.Name, state, g.Region, g.Host, g.Address, g.Streams, cpu(g.Process), memory(g.Process),
+				g.Version, uptime(g.UptimeMs))
+		}
+	}
+
+	sections := []any{summary, regions.IfAny(), nodes.IfAny(), gateways.IfAny()}
+	if driver != nil {
+		r.Placement = &placementRow{PlacementStatusResponse: driver}
+		balancer := describeBalance(driver.Balance) + "\nmeta shard leader: " + cli.NodeName(st.Map, driver.LeaderNode)
+		sections = append(sections, balancer+"\n"+formatNotes(driver.Notes), p.operatorTable().IfAny())
+	}
+	return a.Print(r, sections...)
+}

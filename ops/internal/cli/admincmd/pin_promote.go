@@ -1,0 +1,192 @@
+package admincmd
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// promotionRow is the result of pin promote.
+type promotionRow struct {
+	// Region is the prefix's new home region.
+	Prefix, Region string
+	DryRun         bool
+	// FromShards lose ownership of the names. FromRegions are their regions.
+	FromShards  []uint32
+	FromRegions []string
+	// UnreachableNodes lists the unreachable nodes in FromRegions. Nodes counts all nodes in those regions.
+	UnreachableNodes []string
+	Nodes            int
+}
+
+// ownersOutside returns the shards outside region that own, or are importing, names of the pin.
+func ownersOutside(m *placementv1.Map, prefix, region string) (ids []uint32) {
+	names, _ := placement.PinnedNames(m, prefix)
+	for _, s := range m.GetShards() {
+		if s.Id != 0 && s.Region != region && placement.OwnsOrMigrates(m, s, names) {
+			ids = append(ids, s.Id)
+		}
+	}
+	return ids
+}
+
+// planPromotion plans a promotion to region or, if that is empty, to the first reachable fallback. It fails if
+// the old home is still available, because a migration then avoids the data loss.
+func planPromotion(st *placementv1.ClusterStatusResponse, prefix, region string) (promotionRow, error) {
+	r := promotionRow{Prefix: prefix, Region: region}
+	p := placement.PinByPrefix(st.Map, prefix)
+	if p == nil {
+		return r, noPin(prefix)
+	}
+	nodes, all := nodeRows(st), shardRows(st)
+	reachable := func(region string) bool {
+		return slices.ContainsFunc(nodes, func(n nodeRow) bool { return n.Region == region && n.Reachable })
+	}
+	if i := slices.IndexFunc(p.Fallbacks, reachable); region == "" && i >= 0 {
+		r.Region = p.Fallbacks[i]
+	}
+	migrateInstead := func(from, to string) error {
+		return cli.Failf("mortise pin set "+cli.Operand(prefix)+" "+to,
+			"%s are in region %s, which is reachable; migrate them instead, without data loss", describePrefix(prefix),
+			from)
+	}
+	if r.Region == "" && reachable(p.Region) {
+		return r, migrateInstead(p.Region, "REGION")
+	}
+	if r.Region == "" {
+		return r, cli.Usagef("mortise pin promote "+cli.Operand(prefix)+" REGION",
+			"the pin for %s has no reachable fallback; specify a region", cli.Quote(prefix))
+	}
+	if err := checkRegion(st.Map, r.Region); err != nil {
+		return r, err
+	}
+	have := ownersOutside(st.Map, prefix, r.Region)
+	if len(have) == 0 {
+		return r, cli.Failf("mortise pin ls", "%s are already in region %s", describePrefix(prefix), r.Region)
+	}
+	if all[0].Leader == "" {
+		return r, cli.Errorf(cli.Unreachable, "mortise recover --shard 0",
+			"promotion requires the meta shard, which has no leader; if it has permanently lost "+
+				"quorum, recover it first")
+	}
+	available := map[string]bool{}
+	for _, s := range all[1:] {
+		available[s.Region] = available[s.Region] || s.Leader != ""
+	}
+	for _, s := range all {
+		if slices.Contains(have, s.ID) && !available[s.Region] {
+			r.FromShards = append(r.FromShards, s.ID)
+			if !slices.Contains(r.FromRegions, s.Region) {
+				r.FromRegions = append(r.FromRegions, s.Region)
+			}
+		}
+	}
+	if len(r.FromShards) == 0 {
+		i := slices.IndexFunc(all, func(s shardRow) bool { return slices.Contains(have, s.ID) })
+		return r, migrateInstead(all[i].Region, cli.Quote(r.Region))
+	}
+	for _, n := range nodes {
+		if slices.Contains(r.FromRegions, n.Region) {
+			r.Nodes++
+			if !n.Reachable {
+				r.UnreachableNodes = append(r.UnreachableNodes, n.Name)
+			}
+		}
+	}
+	return r, nil
+}
+
+// String returns the data loss warning.
+func (r promotionRow) String() string {
+	return fmt.Sprintf(`%s are in region %s, where %d of %d nodes are down: %s.
+If these nodes can be restarted or reconnected, do that instead: it loses no data.
+WARNING: promoting region %s discards all holders and waiters of these locks. A lock can
+have two holders until the old holder's lease expires, and waiters must retry. New fencing
+tokens exceed all old ones, so stores that check tokens will reject the old holders.`,
+		describePrefix(r.Prefix), cli.List(r.FromRegions), len(r.UnreachableNodes), r.Nodes,
+		strings.Join(r.UnreachableNodes, ", "), r.Region)
+}
+
+func newPinPromote(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "promote PREFIX [REGION]",
+		Short: "Fail over a pin after permanent loss of its home region (unsafe)",
+		Long: cli.Example(`
+			mortise pin promote ledger/ --dry-run        # preview the data loss
+			mortise pin promote ledger/ us --reason flood`) +
+			`Assigns a pin's locks to REGION, or to its first reachable fallback, after the home
+region is permanently lost. Locks are not replicated across regions, so all their
+holders and waiters are discarded. Each pin is promoted separately.
+
+Do not promote if the home region is only partitioned: it keeps serving its local
+clients, and a lock could have two holders. If the region is reachable, use 'mortise
+pin set', which loses nothing.
+
+Old holders may keep working until their leases expire. New fencing tokens exceed
+all old ones; if your stores do not check tokens, first wait for the longest session
+TTL in use. If the old region returns, it drops these locks before serving requests.
+
+Asks for confirmation and then for the cluster ID. In scripts, pass --yes and
+--cluster.
+` + cli.ExitCodes(66, 69),
+		Args: cli.RangeArgs(1, 2, "a prefix and an optional region"),
+	}
+	a.Complete(c, a.pinnedPrefixes, a.regions)
+	flags := cli.ChangeFlags{
+		Reason: pinFlags.Reason, DryRun: "preview the data loss without changing anything", Unsafe: true,
+	}
+	return a.Change(c, flags, func(ctx context.Context, args []string) error {
+		st, err := a.ClusterStatus(ctx)
+		if err != nil {
+			return err
+		}
+		r, err := planPromotion(st, args[0], strings.Join(args[1:], ""))
+		if err != nil {
+			return err
+		}
+		if r.DryRun = a.DryRun; r.DryRun {
+			return a.Print(r, r)
+		}
+		err = a.ConfirmDataLoss(r.String(), st.Map.ClusterId, "mortise pin promote --dry-run "+cli.Operand(r.Prefix))
+		if err != nil {
+			return err
+		}
+		done, err := onLostRegion(ctx, a, a.Driver.PromotePin,
+			&placementv1.PromotePinRequest{Prefix: r.Prefix, Region: r.Region})
+		if err != nil {
+			return err
+		}
+		r.Region, r.FromShards = done.Region, done.FromShards
+		return a.Printf(r, "%s are now served by region %s; their state on %s was discarded",
+			describePrefix(r.Prefix), r.Region, cli.Shards(r.FromShards))
+	})
+}
+
+// lostRegionRetryTimeout exceeds the time that a region must be down before the server considers it lost,
+// plus the time to create a shard.
+const lostRegionRetryTimeout = 30 * time.Second
+
+// onLostRegion sends a request, and retries while the server rejects it because the lost region's last report is too
+// recent.
+func onLostRegion[Q, R any](
+	ctx context.Context, a app, send func(context.Context, Q, ...grpc.CallOption) (R, error), q Q,
+) (r R, _ error) {
+	_, err := a.Poll(ctx, lostRegionRetryTimeout, func() (_ string, err error) {
+		if r, err = send(ctx, q); status.Code(err) == codes.FailedPrecondition {
+			return cli.RPCText(err), err
+		}
+		return "", err
+	})
+	return r, cli.WithHint(err, "mortise cluster status")
+}

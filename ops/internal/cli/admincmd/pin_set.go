@@ -1,0 +1,200 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/spf13/cobra"
+)
+
+// rehoming is the result of pin set and pin rm.
+type rehoming struct {
+	// Region is the prefix's new home region.
+	Prefix, Region string
+	*placementv1.Rehoming
+	// Moved is true if --wait saw the migration finish.
+	DryRun, Moved bool
+}
+
+// effect describes the migration that the pin change causes.
+func (r rehoming) effect() string {
+	uncounted := ""
+	if len(r.UncountedShards) > 0 {
+		uncounted = "\nnot counted (no response): " + cli.Shards(r.UncountedShards)
+	}
+	switch {
+	case r.Names == 0 && len(r.FromShards) > 0 && len(r.UncountedShards) == len(r.FromShards):
+		return "no response from " + cli.Shards(r.FromShards) +
+			"; the locks cannot migrate until their region is reachable.\n" +
+			"If the region is permanently lost, leave the pin unchanged and see 'mortise pin promote'"
+	case r.Names == 0:
+		return "no locks in use need to migrate" + uncounted
+	}
+	return fmt.Sprintf("to migrate: %s with %s and %s, from %s\nestimated pause per lock: %s%s",
+		cli.Plural(r.Names, "lock"), cli.Plural(r.Holds, "holder"), cli.Plural(r.Waits, "waiter"),
+		cli.Shards(r.FromShards), cmp.Or(cli.If(r.PauseMs > 0, cli.Millis(r.PauseMs)), "unknown"), uncounted)
+}
+
+var pinFlags = cli.ChangeFlags{
+	Reason: "shown in 'mortise pin ls'", Wait: "all locks have migrated",
+	DryRun: "preview the migration without changing anything",
+}
+
+// rehome previews the described pin change with a dry run, asks for confirmation, and applies it. send issues the RPC.
+func (a app) rehome(
+	ctx context.Context, plan, prefix, region string, send func(dryRun bool) (*placementv1.Rehoming, error),
+) error {
+	moves, err := send(true)
+	if err != nil {
+		return cli.WithHint(err, "mortise pin ls")
+	}
+	r := rehoming{prefix, region, cmp.Or(moves, new(placementv1.Rehoming)), a.DryRun, false}
+	if a.DryRun {
+		return a.Printf(r, "%s\n%s\ndry run: nothing was changed", plan, r.effect())
+	}
+	if err := a.Confirm("%s\n%s", plan, r.effect()); err != nil {
+		return err
+	}
+	if r.Rehoming, err = send(false); err != nil {
+		return cli.WithHint(err, "mortise pin ls")
+	}
+	if r.Moved = a.Waits(); r.Moved {
+		if err := a.waitMigrated(ctx, prefix); err != nil {
+			return err
+		}
+	}
+	if r.Moved || len(r.GetFromShards()) == 0 {
+		return a.Printf(r, "%s are in region %s", describePrefix(prefix), region)
+	}
+	return a.Printf(r, "%s are migrating to region %s; see 'mortise pin ls' for progress", describePrefix(prefix),
+		region)
+}
+
+// waitMigrated waits until all names with the prefix are in their home region. It reports each migration's step
+// only if progress stalls.
+func (a app) waitMigrated(ctx context.Context, prefix string) error {
+	previous, since := "", time.Time{}
+	last, err := a.waitFor(ctx, func(p placementState) string {
+		left := misplacedShards(p.Map, prefix)
+		if len(left) == 0 || placement.PinOf(p.Map, prefix).GetBlockedReason() != "" {
+			return ""
+		}
+		text := "locks remain on " + cli.Shards(left)
+		if text != previous {
+			previous, since = text, time.Now()
+		}
+		for _, c := range p.inProgress() {
+			if c.isMigration && time.Since(since) > stallThreshold && slices.Contains(left, c.shard) {
+				text += fmt.Sprintf("; shard %d: %s", c.shard, c.step)
+			}
+		}
+		return text
+	})
+	if err == nil && len(misplacedShards(last.Map, prefix)) > 0 {
+		return blockedError(placement.PinOf(last.Map, prefix))
+	}
+	return cli.WithHint(err, "mortise pin ls")
+}
+
+func newPinSet(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "set PREFIX REGION",
+		Short: "Set the home region of a prefix and migrate its locks",
+		Long: cli.Example(`
+			mortise pin set ledger/ us --dry-run
+			mortise pin set ledger/ us --wait --reason audit
+			mortise pin set ledger/ us --fallback eu,ap  # candidates for promotion
+			mortise pin set "" eu                        # change the default home region`) +
+			`Sets the home region of locks whose names start with PREFIX, and migrates them
+online. Holders keep their locks and fencing tokens, and waiters keep their queue
+positions. Before asking for confirmation, shows the number of locks and the
+estimated pause per lock. The old region serves each lock until it has migrated.
+
+Clients outside the home region pay an extra round trip; 'mortise pin suggest'
+estimates the net effect. Omitted flags keep their values, except --reason. If a
+fallback becomes the home, the old home takes its place among the fallbacks.
+
+Failover to a fallback is always manual; see 'mortise pin promote'. With
+--automatic, the cluster may move the home closer to its clients, at most once an
+hour.
+` + cli.ExitCodes(66, 69),
+		Args: cli.ExactArgs(2, "a prefix and a region"),
+	}
+	f := c.Flags()
+	fallbacks := f.StringSlice("fallback", nil,
+		"regions to promote if the home is permanently lost, in order of preference")
+	automatic := f.Bool("automatic", false, "let the cluster change the home region based on traffic")
+	a.Complete(c, a.activePrefixes, a.regions)
+	a.CompleteFlag(c, "fallback", a.regions)
+	return a.Change(c, pinFlags, func(ctx context.Context, args []string) error {
+		q := &placementv1.SetPinRequest{Prefix: args[0], Region: args[1]}
+		if err := checkPrefix(q.Prefix); err != nil {
+			return err
+		}
+		m, err := a.VisibleMap(ctx)
+		if err != nil {
+			return err
+		}
+		for _, r := range append([]string{q.Region}, *fallbacks...) {
+			if err := checkRegion(m, r); err != nil {
+				return err
+			}
+		}
+		plan := fmt.Sprintf("this will make region %s the home of %s", q.Region, describePrefix(q.Prefix))
+		if old := placement.PinByPrefix(m, q.Prefix); old != nil && old.Region != q.Region {
+			plan += ", replacing " + old.Region
+		}
+		if f.Changed("fallback") {
+			q.Fallbacks = &placementv1.Fallbacks{Regions: *fallbacks}
+			plan += "; fallbacks: " + cli.List(*fallbacks)
+		}
+		if f.Changed("automatic") {
+			q.Automatic = automatic
+			plan += fmt.Sprintf("; automatic: %t", *automatic)
+		}
+		return a.rehome(ctx, plan, q.Prefix, q.Region, func(dryRun bool) (*placementv1.Rehoming, error) {
+			q.DryRun = dryRun
+			r, err := a.Driver.SetPin(ctx, q)
+			return r.GetMoves(), err
+		})
+	})
+}
+
+func newPinRm(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "rm PREFIX",
+		Short: "Remove a pin",
+		Long: cli.Example("mortise pin rm ledger/ --dry-run") +
+			`Removes the pin for a prefix. Its locks migrate to the home region of the longest
+remaining pin that matches, as with 'mortise pin set'. The default pin, "", cannot
+be removed.
+` + cli.ExitCodes(66, 69),
+		Args: cli.ExactArgs(1, "one prefix"),
+	}
+	a.Complete(c, a.pinnedPrefixes)
+	return a.Change(c, pinFlags, func(ctx context.Context, args []string) error {
+		prefix := args[0]
+		m, err := a.VisibleMap(ctx)
+		switch {
+		case err != nil:
+			return err
+		case placement.PinByPrefix(m, prefix) == nil:
+			return noPin(prefix)
+		case prefix == "":
+			return cli.Usagef(`mortise pin set "" REGION`, `the default pin "" cannot be removed`)
+		}
+		next := placement.PinOf(m, prefix[:len(prefix)-1]) // the longest remaining pin that matches
+		plan := fmt.Sprintf("this will remove the pin for %s; its locks will inherit region %s from the pin for %s",
+			cli.Quote(prefix), next.Region, cli.Quote(next.Prefix))
+		return a.rehome(ctx, plan, prefix, next.Region, func(dryRun bool) (*placementv1.Rehoming, error) {
+			r, err := a.Driver.RemovePin(ctx, &placementv1.RemovePinRequest{Prefix: prefix, DryRun: dryRun})
+			return r.GetMoves(), err
+		})
+	})
+}

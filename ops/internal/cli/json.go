@@ -1,0 +1,127 @@
+package cli
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"math"
+	"reflect"
+	"regexp"
+	"strings"
+	"time"
+
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// An Object is a JSON object whose values are encoded like fields.
+type Object map[string]any
+
+// Omit is the type of a field that hides the field of the same name in an embedded message.
+type Omit struct{}
+
+// JSON encodes a message, an Object or a struct, which may embed a message and add derived fields. The document is on
+// one line if indent is empty. It differs from protojson, which quotes 64-bit integers, and from encoding/json:
+//
+//   - A key is the name in the .proto file or the json tag, or else the field's name in snake_case.
+//   - Every key is present. An unset message or optional field is null, and an empty list is [].
+//   - An enum is its lower-case name without the prefix, and "" if it is unspecified.
+//   - A time, X_unix_ms, becomes X_at in RFC 3339. A time.Duration becomes X_ms.
+//   - A node ID becomes the node's name in m.
+//   - A message XStatus has the keys of its field X in place of that field.
+//   - A 64-bit hash is 16 hexadecimal digits, because many JSON parsers would round it.
+func JSON(v any, m *placementv1.Map, indent string) []byte {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	e.SetIndent("", indent)
+	if err := e.Encode(jsonValue("", reflect.ValueOf(v), m)); err != nil {
+		panic(err) // only for a type that JSON cannot represent
+	}
+	return b.Bytes()
+}
+
+var (
+	wordStart = regexp.MustCompile(`([a-z0-9])([A-Z])|([A-Z])([A-Z][a-z])`)
+	nodeKey   = regexp.MustCompile(`(^|_)nodes?$|^(relay|replaced_by|reported_to|observer)$`)
+)
+
+// jsonValue converts the value of a key to maps, slices and scalars.
+func jsonValue(key string, v reflect.Value, m *placementv1.Map) any {
+	switch v.Kind() {
+	case reflect.Invalid:
+		return nil
+	case reflect.Pointer, reflect.Interface:
+		return jsonValue(key, v.Elem(), m)
+	case reflect.Slice:
+		list := make([]any, v.Len())
+		for i := range list {
+			list[i] = jsonValue(key, v.Index(i), m)
+		}
+		return list
+	case reflect.Struct:
+		return jsonObject(v, m)
+	}
+	switch x := v.Interface().(type) {
+	case Object:
+		object := map[string]any{}
+		for key, value := range x {
+			object[key] = jsonValue(key, reflect.ValueOf(value), m)
+		}
+		return object
+	case protoreflect.Enum:
+		return enumName(x)
+	case time.Duration:
+		return x.Milliseconds()
+	case fmt.Stringer:
+		return x.String()
+	case float64:
+		return If(!math.IsNaN(x) && !math.IsInf(x, 0), x)
+	case uint64:
+		if strings.HasPrefix(key, "hash") {
+			return fmt.Sprintf("%016x", x)
+		} else if nodeKey.MatchString(key) {
+			return NodeName(m, x)
+		}
+	}
+	if strings.HasSuffix(key, "unix_ms") {
+		return If(!v.IsZero(), Timestamp(v.Convert(reflect.TypeFor[uint64]()).Uint()))
+	}
+	return v.Interface()
+}
+
+func jsonObject(v reflect.Value, m *placementv1.Map) map[string]any {
+	object := map[string]any{}
+	for _, f := range reflect.VisibleFields(v.Type()) {
+		if f.Anonymous || !f.IsExported() || f.Type == reflect.TypeFor[Omit]() {
+			continue
+		}
+		key, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+		if key == "" {
+			key = strings.ToLower(wordStart.ReplaceAllString(f.Name, "${1}${3}_${2}${4}"))
+		}
+		field, _ := v.FieldByIndexErr(f.Index) // the fields of a nil embedded message are null
+		value := jsonValue(key, field, m)
+		if inner, ok := value.(map[string]any); ok && v.Type().Name() == f.Name+"Status" {
+			maps.Copy(object, inner)
+			continue
+		}
+		if event, ok := strings.CutSuffix(key, "unix_ms"); ok {
+			key = event + "at"
+		} else if f.Type == reflect.TypeFor[time.Duration]() {
+			key += "_ms"
+		}
+		object[key] = value
+	}
+	return object
+}
+
+// enumName returns the name of an enum value in lower case, without the prefix that all values share.
+func enumName(e protoreflect.Enum) string {
+	prefix := strings.TrimSuffix(string(e.Descriptor().Values().Get(0).Name()), "UNSPECIFIED")
+	if e.Number() == 0 {
+		return ""
+	}
+	return strings.ToLower(strings.TrimPrefix(fmt.Sprint(e), prefix))
+}

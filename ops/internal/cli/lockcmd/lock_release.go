@@ -1,0 +1,106 @@
+package lockcmd
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/mortise-lock/mortise/ops/internal/cli"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/spf13/cobra"
+)
+
+func newLockRelease(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "release --force --reason TEXT NAME",
+		Short: "Force-release a lock held by another client",
+		Long: cli.Example("mortise lock release --force --reason 'worker 17 is gone' invoice/7") +
+			`Lists the lock's current holds (at most 1,000), asks for confirmation, and releases
+them. With --token, releases only that hold. Holds granted in the meantime are not
+affected. It also ends a minimum hold, even after the holder has released the lock.
+
+The holder is notified but may keep running; only a store that checks fencing tokens
+will reject its writes. The gateway logs the release and its reason as a warning
+with audit=true.
+` + cli.ExitCodes(66, 69),
+		Args: cli.ExactArgs(1, "one name"),
+	}
+	a.Complete(c, a.LockNames)
+	c.Flags().Bool("force", false, "acknowledge that the holder may still be running")
+	token := c.Flags().Uint64("token", 0, "release only the hold with this fencing token")
+	flags := cli.ChangeFlags{Reason: cli.InAuditLog, NoResult: true}
+	a.Change(c, flags, func(ctx context.Context, args []string) error {
+		l, err := a.Locks.Describe(ctx, &lockv1.DescribeRequest{Name: args[0]})
+		if err != nil {
+			return err
+		}
+		if l.MinHoldToken != 0 && (*token == 0 || *token == l.MinHoldToken) {
+			return a.endMinHold(ctx, l)
+		}
+		return a.forceRelease(ctx, l, *token)
+	})
+	return cli.Require(c, "force", "reason")
+}
+
+// forceRelease ends the lock's hold with the given token, or all of its holds if that is 0.
+func (a app) forceRelease(ctx context.Context, l *lockv1.DescribeResponse, token uint64) error {
+	show, holders := cli.TierFlag{}.ShowCommand(l.Name), ""
+	var tokens []string
+	var targets []uint64
+	for _, h := range l.Holders {
+		tokens = append(tokens, fmt.Sprint(h.Token))
+		if token == 0 || token == h.Token {
+			targets = append(targets, h.Token)
+			holders += fmt.Sprintf(" %s (token %d, held for %s)", h.Client, h.Token, cli.Millis(h.HeldForMs))
+		}
+	}
+	switch {
+	case len(tokens) == 0:
+		return cli.Errorf(cli.NotFound, show,
+			"lock %s is not held in the strict tier; fast locks cannot be force-released", l.Name)
+	case len(targets) == 0:
+		return cli.Errorf(cli.NotFound, show, "no hold of %s has token %d; current tokens: %s",
+			l.Name, token, strings.Join(tokens, ", "))
+	}
+	err := a.Confirm("this will force-release %s, held by%s; the holder may still be running", l.Name, holders)
+	if err != nil {
+		return err
+	}
+	// Release by fencing token, so that a retry after a lost response cannot release the next holder's lock.
+	ended := 0
+	for _, t := range targets {
+		r, err := a.Locks.ForceRelease(ctx, &lockv1.ForceReleaseRequest{Name: l.Name, Token: &t})
+		switch {
+		case hasEnded(err) && token != 0 && !cli.Sent(err):
+			return cli.WithHint(err, show)
+		case err != nil && !hasEnded(err):
+			if ended > 0 {
+				a.Logf("released %s of %s before the failure", cli.Plural(ended, "hold"), l.Name)
+			}
+			return err
+		}
+		ended += int(r.GetHoldsReleased())
+	}
+	others := ""
+	if n := len(targets) - ended; n > 0 { // by the holder, or by an attempt whose response was lost
+		others = "; " + cli.Plural(n, "hold") + " had already ended"
+	}
+	a.Logf("released %s of %s%s", cli.Plural(ended, "hold"), l.Name, others)
+	return nil
+}
+
+func hasEnded(err error) bool { return reason.FromError(err) == reason.TokenNotCurrent }
+
+// endMinHold ends the minimum hold of a lock that has no holder.
+func (a app) endMinHold(ctx context.Context, l *lockv1.DescribeResponse) error {
+	err := a.Confirm("this will end the minimum hold of %s, which has %s left", l.Name, cli.Millis(l.DelayedMs))
+	if err == nil {
+		_, err = a.Locks.ForceRelease(ctx, &lockv1.ForceReleaseRequest{Name: l.Name, Token: &l.MinHoldToken})
+	}
+	if err != nil && !hasEnded(err) {
+		return err
+	}
+	a.Logf("the minimum hold of %s has ended", l.Name)
+	return nil
+}

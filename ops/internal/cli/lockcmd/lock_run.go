@@ -1,0 +1,215 @@
+package lockcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/ops/internal/config"
+	"github.com/mortise-lock/mortise/ops/internal/server"
+	"github.com/mortise-lock/mortise/ops/internal/supervise"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+func newLockRun(a app) *cobra.Command {
+	f := &acquireFlags{}
+	var grace, maxHold time.Duration
+	c := &cobra.Command{
+		Use:   "run [flags] NAME -- COMMAND [ARGUMENTS]",
+		Short: "Run a command while holding a lock",
+		Long: cli.Example(`
+			mortise lock run invoice/7 -- ./pay.sh
+			mortise lock run --try nightly -- ./backup.sh
+			mortise lock run --try --min-hold 30s -E 0 cron/report -- ./report.sh
+			mortise lock run --permits 2/10 gpu -- ./train
+			mortise lock run --tier fast --try cache/home -- ./rebuild.sh`) +
+			`Acquires the lock, runs the command without a shell, and releases the lock. As under
+flock(1), the command shares the caller's process group, terminal and open files.
+The exit code is the command's, or 128 + n if signal n killed it. The command's
+environment includes:
+
+  MORTISE_LOCK           the lock name
+  MORTISE_TOKEN          the fencing token; pass it to the protected store
+  MORTISE_SEQUENCER      the name, mode and token as one string
+  MORTISE_FENCED         true, or false with --tier fast
+  MORTISE_DEADLINE_FILE  a file whose modification time is the lease deadline
+
+If the lease cannot be renewed, the command and its descendants are stopped before
+the lock can be granted again: TERM at the deadline minus --grace, and KILL at the
+deadline. The exit code is then 80. They are also stopped in time if mortise is
+killed or suspended. Processes of other users (sudo) cannot be signalled; macOS may
+miss a daemon.
+
+To run a periodic job on one of many hosts, combine --try, -E 0 and --min-hold. The
+minimum hold must exceed the spread of the hosts' start times, and be shorter than
+the period minus that spread. Leave about 10s more for a failover.
+
+With --tier fast the lock is best effort: after a failover, a second command can
+start before this one is stopped. The token is then random and the sequencer empty,
+and waiters are not ordered. Use it only to avoid duplicate work.
+
+INT, TERM, HUP, QUIT, USR1, USR2 and WINCH are forwarded; HUP and INT stay ignored
+if the caller ignores them (nohup, & in a script). After one of the first four, or
+if a signal kills the command, the lock is held until every descendant has exited;
+those that outlive the command by --grace get TERM. Otherwise the lock is released
+when the command exits, as with flock -o, and mortise warns of remaining processes.
+A process that starts while a signal is being forwarded can miss it. The lock stays
+held while the command waits for that process; send the signal again.
+
+The deadline file is created in $TMPDIR or /tmp, and is left behind if mortise is
+killed. If it cannot be created, the command runs without the variable.
+
+If no gateway is reachable, mortise warns once and keeps retrying. With --timeout or
+--try it exits with 69 if the cluster is unreachable and 75 if the lock is busy. It
+exits with 1 if the lock is in use with an incompatible mode (counted versus not
+counted) or a different permit limit.
+` + cli.ExitCodes(69, 75, 77, 80, 125, 126, 127),
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(commandOf(cmd, args)) == 0 {
+				next := "mortise lock run NAME -- COMMAND"
+				if len(args) > 1 && cmd.ArgsLenAtDash() < 0 {
+					next = "mortise lock run " + args[0] + " -- " + strings.Join(args[1:], " ")
+				}
+				return cli.Usagef(next, "mortise lock run takes one name, then -- and a command")
+			}
+			return nil
+		},
+	}
+	c.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		if _, unknown := errors.AsType[*pflag.NotExistError](err); unknown {
+			next := "mortise lock run NAME -- COMMAND"
+			if args := cmd.Flags().Args(); len(args) > 1 { // the arguments before the unknown flag
+				next = "mortise lock run " + args[0] + " -- " + strings.Join(args[1:], " ") + " ..."
+			}
+			return cli.Usagef(next, "%v; put the command and its flags after --", err)
+		}
+		return cli.FlagError(cmd, err)
+	})
+	f.add(c)
+	a.Complete(c, a.LockNames)
+	c.Flags().DurationVar(&grace, "grace", 0,
+		"time between TERM and KILL when the lease ends (default: 2s, at most --ttl/4)")
+	cli.Bounded(c, &maxHold, "max-hold", 0, 0,
+		"stop the command with TERM, then KILL, after this time, such as 1h (default: no limit)")
+	c.RunE = func(cmd *cobra.Command, args []string) error {
+		r, err := f.request(cmd, args[0])
+		if !cmd.Flags().Changed("grace") {
+			grace = min(2*time.Second, f.ttl/4)
+		}
+		switch {
+		case err != nil:
+			return err
+		case grace < 0 || grace > f.ttl/2:
+			// Leases are renewed every TTL/3. A longer grace period could trigger SIGTERM before the next
+			// renewal.
+			return cli.Usagef("mortise lock run --grace 2s NAME -- COMMAND",
+				"--grace must be between 0 and half of --ttl (%v), got %v", f.ttl, grace)
+		}
+		return a.lockRun(cmd.Context(), f, r, commandOf(cmd, args), supervise.Options{Grace: grace, MaxHold: maxHold})
+	}
+	return c
+}
+
+// commandOf returns the command in the arguments "NAME -- COMMAND" or "-- NAME -- COMMAND", or nil.
+func commandOf(cmd *cobra.Command, args []string) []string {
+	switch dash := cmd.ArgsLenAtDash(); {
+	case dash == 1:
+		return args[1:]
+	case dash == 0 && len(args) > 1 && args[1] == "--":
+		return args[2:]
+	}
+	return nil
+}
+
+func (a app) lockRun(ctx context.Context, f *acquireFlags, r lockRequest, argv []string, o supervise.Options) error {
+	path, err := supervise.Find(argv[0])
+	if err != nil {
+		return startError(err)
+	}
+	cli.KeepIgnored(syscall.SIGINT)
+	// A full pipe or a paused terminal must delay neither stopping the command nor releasing the lock.
+	stderr, messages := asFile(a.Err), server.NewLogSink(config.Log{}, a.Err)
+	defer messages.Close()
+	env := *a.Env // copy, because the original belongs to the caller of Run
+	env.Err, a.Env = messages, &env
+	src, held, err := a.acquireUntilSignal(ctx, f, r)
+	if err != nil {
+		return err
+	}
+	defer a.releaseAndClose(src, held, f.ttl)
+	deadlines := a.deadlineFile()
+	if deadlines != "" {
+		defer os.Remove(deadlines)
+		o.Renewed = func(d time.Time) { _ = os.Chtimes(deadlines, d, d) }
+	}
+	cmd := exec.Command(path, argv[1:]...)
+	cmd.Args[0] = argv[0]
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = a.In, asFile(a.Out), stderr
+	cmd.Env = append(slices.DeleteFunc(slices.Clone(a.Environ), func(kv string) bool {
+		return strings.HasPrefix(kv, deadlineVariable)
+	}),
+		"MORTISE_LOCK="+r.name, fmt.Sprintf("MORTISE_TOKEN=%d", held.Token()), "MORTISE_SEQUENCER="+held.Sequencer(),
+		fmt.Sprintf("MORTISE_FENCED=%t", r.fastTTL == 0))
+	if deadlines != "" {
+		cmd.Env = append(cmd.Env, deadlineVariable+deadlines)
+	}
+	o.Signals = a.Signals
+	o.Logf = a.Logf
+	res, err := supervise.Run(held, cmd, o)
+	switch {
+	case err != nil:
+		return startError(err)
+	case res.Stop == supervise.HeldTooLong, res.Stop == supervise.NotStopped:
+		if res.Stop == supervise.HeldTooLong {
+			a.Logf("the command was stopped: %v", res.Stop)
+		}
+		return &cli.Error{Kind: cli.CommandStatus, Code: res.Code}
+	default:
+		cause := res.Cause
+		if cause == nil {
+			cause = errors.New(res.Stop.String())
+		}
+		return lostError(r.name, "was lost and the command stopped", cause, f.tier)
+	}
+}
+
+const deadlineVariable = "MORTISE_DEADLINE_FILE="
+
+// deadlineFile creates the file whose mtime tracks the lease deadline. Few commands use it, so on failure it
+// only warns and returns "".
+func (a app) deadlineFile() string {
+	f, err := os.CreateTemp("", "mortise-deadline-")
+	if err != nil {
+		a.Logf("running with no deadline file: %v; set TMPDIR to a writable directory", err)
+		return ""
+	}
+	f.Close()
+	return f.Name()
+}
+
+// asFile returns w as a file that a child can inherit, or nil if w is not a file.
+func asFile(w io.Writer) *os.File {
+	f, _ := w.(*os.File)
+	return f
+}
+
+func startError(err error) error {
+	e := &cli.Error{Kind: cli.NotStarted, Err: err}
+	var s *supervise.StartError
+	if errors.As(err, &s) {
+		e.Kind = cli.CantExecute
+		if s.NotFound {
+			e.Kind = cli.NoCommand
+		}
+	}
+	return e
+}

@@ -1,0 +1,192 @@
+package lockcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/cli"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
+)
+
+// lockTable has one row for each holder. With details it also shows their sessions, and any values. Values are quoted,
+// because they may contain control characters.
+func lockTable(details bool, locks ...*lockv1.DescribeResponse) *cli.Table {
+	header := []string{"NAME", "MODE", "PERMITS", "HOLDER", "TOKEN", "HELD", "WAITERS"}
+	if details {
+		header = append(header, "SESSION")
+		if slices.ContainsFunc(locks[0].Holders, func(h *lockv1.Holder) bool { return h.Value != "" }) {
+			header = append(header, "VALUE")
+		}
+	}
+	t := cli.NewTable(strings.Join(header, " "))
+	add := func(cells ...any) { t.Add(cells[:len(header)]...) }
+	for _, l := range locks {
+		for _, h := range l.Holders {
+			token := cli.If(h.Token != 0, h.Token) // not revealed in the fast tier
+			add(l.Name, h.Mode, permits(h.Permits, l.Limit), h.Client, token, cli.Millis(h.HeldForMs), l.Waiters,
+				h.Session, strconv.Quote(h.Value))
+		}
+		if len(l.Holders) == 0 {
+			delay := "(lock-delay: "
+			if l.MinHoldToken != 0 {
+				delay = "(minimum hold: "
+			}
+			holder := cli.If(l.DelayedMs > 0, delay+cli.Millis(l.DelayedMs)+" left)")
+			add(l.Name, l.Mode, nil, holder, nil, nil, l.Waiters, nil)
+		}
+	}
+	return t
+}
+
+// permits formats the permits of a counted lock in the syntax of --permits.
+func permits(n, limit uint32) any { return cli.If(limit > 0, fmt.Sprintf("%d/%d", n, limit)) }
+
+// checkInUse returns an error if the lock is free.
+func checkInUse(l *lockv1.DescribeResponse, tier mortise.Tier) error {
+	if len(l.Holders) == 0 && l.Waiters == 0 && l.DelayedMs == 0 {
+		return cli.Errorf(cli.NotFound, "", "lock %s is free in the %v tier", l.Name, tier)
+	}
+	return nil
+}
+
+const partialListHelp = `
+If only some shards respond, their rows are shown and the exit code is 0. The
+other shards are named on standard error, and in unreachable_shards of -o json.
+`
+
+// checkListing warns if a listing is incomplete, and returns a result that says so. limit describes where a truncated
+// listing ends, and the remedy.
+func (a app) checkListing(truncated bool, unreachable []uint32, limit string) cli.Object {
+	if truncated {
+		a.Logf("output truncated at %s", limit)
+	}
+	slices.Sort(unreachable)
+	if unreachable = slices.Compact(unreachable); len(unreachable) > 0 {
+		a.Logf("the list is incomplete; unreachable shards: %s (see mortise cluster status)",
+			strings.Trim(fmt.Sprint(unreachable), "[]"))
+	}
+	return cli.Object{"truncated": truncated, "unreachable_shards": unreachable}
+}
+
+// maxPage is the server's limit on one page of locks.
+const maxPage = 1000
+
+func newLockLs(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "ls [PREFIX]",
+		Short: "List the locks in use",
+		Long: cli.Example("mortise lock ls invoice/ -o json") +
+			`Lists strict locks that have a holder, a waiter, a lock-delay or a minimum hold,
+sorted by name. With PREFIX, lists only names that start with it.
+` +
+			partialListHelp + cli.ExitCodes(69),
+		Args: cli.RangeArgs(0, 1, "at most one prefix"),
+	}
+	a.Complete(c, a.LockNames)
+	limit := cli.Bounded(c, new(1000), "limit", 1, 0, "maximum number of locks to show")
+	return a.Listing(c, func(ctx context.Context, args []string) error {
+		q := &lockv1.ListRequest{Prefix: strings.Join(args, "")}
+		var locks []*lockv1.DescribeResponse
+		var unreachable []uint32
+		for more := true; more; more = q.PageToken != "" && len(locks) < *limit {
+			q.PageSize = new(uint32(min(*limit-len(locks), maxPage)))
+			r, err := a.Locks.List(ctx, q)
+			if err != nil {
+				return err
+			}
+			locks, unreachable = append(locks, r.Locks...), append(unreachable, r.UnreachableShards...)
+			q.PageToken = r.NextPageToken
+		}
+		remedy := fmt.Sprint(*limit, " locks; raise --limit or use a longer prefix")
+		r := a.checkListing(q.PageToken != "", unreachable, remedy)
+		r["locks"] = locks
+		return a.Print(r, lockTable(false, locks...))
+	})
+}
+
+func newLockShow(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "show NAME",
+		Short: "Show a lock's holders and waiters",
+		Long: cli.Example("mortise lock show invoice/7") +
+			`Shows the holders and waiters of a lock, using a linearizable read. The session IDs
+can be passed to 'mortise session revoke'. Exits with 66 if the lock is free.
+
+With --tier fast, shows the fast lock of that name. That read is not linearizable.
+` + cli.ExitCodes(66, 69),
+		Args: cli.ExactArgs(1, "one name"),
+	}
+	var tier cli.TierFlag
+	tier.Add(c)
+	a.Complete(c, a.LockNames)
+	return a.Query(c, func(ctx context.Context, args []string) error {
+		l, err := a.Locks.Describe(ctx, &lockv1.DescribeRequest{Name: args[0], Tier: tier.Proto()})
+		if err != nil {
+			return err
+		}
+		queue := cli.NewTable("POSITION WAITER MODE PERMITS WAITING SESSION")
+		for i, w := range l.Queue {
+			queue.Add(i, w.Client, w.Mode, permits(w.Permits, l.Limit), cli.Millis(w.WaitingMs), w.Session)
+		}
+		return cmp.Or(a.Print(l, lockTable(true, l), queue.IfAny()), checkInUse(l, tier.Tier))
+	})
+}
+
+func newLockWatch(a app) *cobra.Command {
+	c := &cobra.Command{
+		Use:   "watch NAME",
+		Short: "Show a lock whenever it changes",
+		Long: cli.Example("mortise lock watch invoice/7 -o json") +
+			`Prints a lock whenever its holders or waiters have changed, until interrupted. A
+change of holders is reported at once; waiters and fast locks are polled. Short-lived
+states can be missed. With -o json, prints one line per change, with a timestamp in
+"at".
+` + cli.ExitCodes(69),
+		Args: cli.ExactArgs(1, "one name"),
+	}
+	var tier cli.TierFlag
+	tier.Add(c)
+	a.Complete(c, a.LockNames)
+	interval := cli.Bounded(c, new(500*time.Millisecond), "interval", 100*time.Millisecond, 0,
+		"polling interval for waiters and fast locks, at least 100ms")
+	return a.Query(c, func(ctx context.Context, args []string) error {
+		q := &lockv1.DescribeRequest{Name: args[0], Tier: tier.Proto()}
+		for last := new(lockv1.DescribeResponse); ; {
+			l, err := a.Locks.Describe(ctx, q)
+			if now := withoutTimes(l); err == nil && !proto.Equal(now, last) {
+				last, err = now, a.PrintUpdate(l, lockTable(true, l))
+			}
+			if err == nil && l.Version == "" {
+				err = a.Sleep(ctx, *interval)
+			} else if err == nil { // the next call blocks while the holders are the same
+				q.Version, q.WaitMs = l.Version, new(uint64(min(*interval, 30*time.Second).Milliseconds()))
+			}
+			if cli.Is(err, cli.Interrupted) {
+				return nil
+			} else if err != nil {
+				return err
+			}
+		}
+	})
+}
+
+// withoutTimes returns a copy of the lock without elapsed times, for change detection.
+func withoutTimes(l *lockv1.DescribeResponse) *lockv1.DescribeResponse {
+	l = proto.CloneOf(cmp.Or(l, new(lockv1.DescribeResponse)))
+	for _, h := range l.Holders {
+		h.HeldForMs = 0
+	}
+	for _, w := range l.Queue {
+		w.WaitingMs = 0
+	}
+	l.DelayedMs = min(l.DelayedMs, 1)
+	return l
+}

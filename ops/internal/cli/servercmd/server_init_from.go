@@ -1,0 +1,99 @@
+package servercmd
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/cli"
+	"github.com/mortise-lock/mortise/ops/internal/cli/admincmd"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/shard"
+	"github.com/spf13/pflag"
+	"google.golang.org/protobuf/proto"
+)
+
+// predecessorProbeInterval is how often an init checks that the exported cluster is still stopped.
+const predecessorProbeInterval = 5 * time.Second
+
+// predecessor holds the flags with which server init replaces an earlier cluster.
+type predecessor struct {
+	file       string
+	stoppedAt  time.Time // zero if unknown
+	longestTTL time.Duration
+	exists     bool
+	export     *placementv1.ClusterExport // nil without --from
+}
+
+func (p *predecessor) add(f *pflag.FlagSet) {
+	f.StringVar(&p.file, "from", "", "inherit the configuration in this file from 'mortise cluster export'")
+	f.TimeVar(&p.stoppedAt, "stopped-at", time.Time{}, []string{time.RFC3339},
+		"when the last node of an earlier cluster stopped, in RFC 3339 (default now)")
+	f.DurationVar(&p.longestTTL, "longest-ttl", time.Duration(shard.MaxTTL+shard.MaxLockDelay),
+		"the longest TTL plus lock-delay of an earlier cluster's clients")
+}
+
+// load reads the export and validates the flags.
+func (p *predecessor) load(f *pflag.FlagSet, now time.Time) (err error) {
+	const next = "mortise server init --help"
+	p.exists = f.Changed("from") || f.Changed("stopped-at") || f.Changed("longest-ttl")
+	if f.Changed("from") {
+		if p.export, err = admincmd.ReadExport(p.file); err != nil {
+			return cli.Usagef(next, "--from: %v", err)
+		}
+	}
+	switch exported := time.UnixMilli(int64(p.export.GetExportedUnixMs())).Truncate(time.Second); {
+	case p.longestTTL < time.Duration(shard.MinTTL):
+		return cli.Usagef(next, "--longest-ttl must be at least %v, got %v", time.Duration(shard.MinTTL), p.longestTTL)
+	case p.stoppedAt.After(now):
+		return cli.Usagef(next, "--stopped-at must not be in the future")
+	case p.export != nil && !p.stoppedAt.IsZero() && p.stoppedAt.Before(exported):
+		return cli.Usagef(next, "--stopped-at must not precede the export, which the cluster served at %s",
+			cli.Timestamp(p.export.ExportedUnixMs))
+	}
+	return nil
+}
+
+// warning returns the text to append to the confirmation prompt.
+func (p *predecessor) warning() string {
+	if p.export == nil {
+		return ""
+	}
+	return fmt.Sprintf(`
+It replaces cluster %s, exported at %s with %s.
+WARNING: all nodes of that cluster must be stopped and must never start again. Otherwise
+each lock can have one holder in either cluster.`,
+		p.export.ClusterId, cli.Timestamp(p.export.ExportedUnixMs), admincmd.DescribeExport(p.export))
+}
+
+// leasesEnd returns when the last lease of the old cluster ends, given that it was found stopped at checked. The margin
+// covers the clock rates of the client and of this host.
+func (p *predecessor) leasesEnd(checked time.Time) time.Time {
+	stopped := p.stoppedAt
+	if stopped.IsZero() {
+		stopped = checked
+	}
+	return stopped.Add(p.longestTTL + p.longestTTL/50)
+}
+
+// awaitLeases returns once the leases of the earlier cluster have ended. Until then it repeats q as a dry run, which
+// fails if a node of an exported one is running, or if the new cluster already exists.
+func (p *predecessor) awaitLeases(ctx context.Context, a app, q *placementv1.InitRequest) error {
+	if !p.exists {
+		return nil
+	}
+	check := proto.CloneOf(q)
+	check.DryRun = true
+	_, err := a.initCluster(ctx, check)
+	end := p.leasesEnd(time.Now())
+	if err == nil && time.Until(end) > 0 {
+		a.Logf("waiting %v until the old cluster's leases have ended; see --stopped-at and --longest-ttl",
+			time.Until(end).Round(time.Second))
+	}
+	for err == nil && time.Until(end) > 0 {
+		if err = a.Sleep(ctx, min(time.Until(end), predecessorProbeInterval)); err == nil {
+			_, err = a.initCluster(ctx, check)
+		}
+	}
+	return err
+}

@@ -1,0 +1,117 @@
+package loadgen
+
+import (
+	"context"
+	"fmt"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+)
+
+// A Dialer opens a client other than the SDK. index is the client's number within its Fleet, from 0. The client may use
+// ctx until it is closed.
+type Dialer func(ctx context.Context, cfg Config, index int) (Client, error)
+
+// Client is one session of a lock service without tiers. It must be safe for concurrent use on distinct names.
+type Client interface {
+	// Lock acquires an exclusive lock. The Grant is nil if there is an error.
+	Lock(ctx context.Context, name string) (Grant, error)
+	Close(ctx context.Context) error
+}
+
+// Grant is a held lock.
+type Grant interface {
+	Release(ctx context.Context) error
+	// Err returns an error if the lock is known to be lost.
+	Err() error
+}
+
+func (g *generator) connectWith(ctx context.Context, dial Dialer, i int) error {
+	c, err := dial(ctx, g.Config, i*g.Processes+g.Index)
+	if err != nil {
+		return err
+	}
+	g.closers = append(g.closers, c.Close)
+	g.sessions = append(g.sessions, func(ctx context.Context, name string, _ mortise.Tier) (Grant, error) {
+		return c.Lock(ctx, name)
+	})
+	return nil
+}
+
+func (g *generator) connectSDK(ctx context.Context, i int) error {
+	endpoints := g.Endpoints
+	if g.Pinned {
+		endpoints = []string{endpoints[(i*g.Processes+g.Index)%len(endpoints)]}
+	}
+	c, err := mortise.Open(ctx, mortise.Config{
+		Endpoints:   endpoints,
+		TLSFiles:    g.TLSFiles,
+		Credentials: g.Token.Credentials(),
+		ClientName:  fmt.Sprintf("bench-%s-%d-%d", g.Run, g.Index, i),
+		SessionTTL:  g.TTL,
+		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(g.intercept)},
+	})
+	if err != nil {
+		return err
+	}
+	g.closers, g.sessions = append(g.closers, c.Close), append(g.sessions, sdkLockFunc(c))
+	for range g.Sessions - 1 {
+		s, err := c.NewSession(ctx)
+		if err != nil {
+			return err
+		}
+		g.sessions = append(g.sessions, sdkLockFunc(s))
+	}
+	return nil
+}
+
+// sdkSession is a session, or a client with its default session.
+type sdkSession interface {
+	Lock(ctx context.Context, name string, opts ...mortise.AcquireOption) (*mortise.Grant, error)
+}
+
+var tierOptions = [numTiers][]mortise.AcquireOption{mortise.Fast: {mortise.WithTier(mortise.Fast)}}
+
+func sdkLockFunc(s sdkSession) lockFunc {
+	return func(ctx context.Context, name string, tier mortise.Tier) (Grant, error) {
+		grant, err := s.Lock(ctx, name, tierOptions[tier]...)
+		if err != nil {
+			return nil, err
+		}
+		return grant, nil
+	}
+}
+
+// intercept counts rejections on the wire, because the SDK retries them without informing its caller.
+func (g *generator) intercept(
+	ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
+	opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	s, err := open(ctx, desc, cc, method, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return &countingStream{ClientStream: s, generator: g}, nil
+}
+
+type countingStream struct {
+	grpc.ClientStream
+	generator *generator
+}
+
+func (s *countingStream) RecvMsg(m any) error {
+	if err := s.ClientStream.RecvMsg(m); err != nil {
+		return err
+	}
+	response, _ := m.(*lockv1.SessionResponse)
+	for _, e := range response.GetEvents() {
+		if codes.Code(e.GetEnded().GetFailure().GetCode()) == codes.ResourceExhausted {
+			s.generator.rejections[mortise.Strict].Add(1)
+		} else if codes.Code(e.GetFast().GetFailure().GetCode()) == codes.ResourceExhausted {
+			s.generator.rejections[mortise.Fast].Add(1)
+		}
+	}
+	return nil
+}

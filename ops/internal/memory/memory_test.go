@@ -1,0 +1,25 @@
+package memory
+
+import (
+	"testing"
+
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+func TestPressure(t *testing.T) {
+	var level placementv1.MemoryPressure
+	for _, step := range []struct {
+		used uint64
+		want placementv1.MemoryPressure
+	}{
+		{55, 0}, {56, High}, {51, High}, {69, High}, {70, Critical}, {65, Critical}, {64, High}, {50, 0},
+		{90, Critical},
+	} {
+		if level = pressure(level, step.used, 100); level != step.want {
+			t.Fatalf("at %d%%: got %v, want %v", step.used, level, step.want)
+		}
+	}
+	if got := pressure(0, 1<<30, 0); got != 0 {
+		t.Errorf("without a limit: got %v", got)
+	}
+}

@@ -1,0 +1,89 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"os/exec"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/internal/loadgen"
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+)
+
+// arrivals returns clients that start at the same time, each with its own connection and ten locks.
+func arrivals(clients int) loadgen.Config {
+	cfg := loadgen.FleetConfig()
+	cfg.Processes, cfg.Clients, cfg.Locks, cfg.AtOnce = 4, clients, 10*clients, true
+	return cfg
+}
+
+// TestFleetStartAtOnce requires 10,000 clients that start together to obtain and keep their locks, and to recover
+// from an outage.
+func TestFleetStartAtOnce(t *testing.T) {
+	f := startFleetCluster(t, 3)
+	f.fill(t, arrivals(10_000))
+	f.checkNoLoss(t, f.offer(t, "idle", 0, fleetDuration(5*time.Minute)))
+
+	// All clients lose their locks and search for a gateway. Their handshakes must not keep the cluster overloaded.
+	f.Signal(syscall.SIGSTOP, f.nodes...)
+	time.Sleep(2 * f.cfg.TTL)
+	f.Signal(syscall.SIGCONT, f.nodes...)
+	resumed := time.Now()
+	cluster.Eventually(t, 3*time.Minute, "the clients to be served again", func() error {
+		r, err := f.fleet.Run(t.Context(), "recovering", loadgen.Load{Rate: 100, Duration: 5 * time.Second})
+		if err == nil && r.Completed < r.Offered {
+			err = fmt.Errorf("%v", r)
+		}
+		return err
+	})
+	figure(t, "the clients were served %v after a pause of all nodes", time.Since(resumed).Round(time.Second))
+}
+
+// TestFleetReconnectAtOnce requires 10,000 clients with a TTL of 30 s to keep their locks when a quarter of them lose
+// their gateway.
+func TestFleetReconnectAtOnce(t *testing.T) {
+	f := startFleetCluster(t, 3)
+	gateway := f.StartGateway("g1", cluster.FreeAddr(t))
+	cfg := arrivals(10_000)
+	cfg.TTL = 30 * time.Second
+	f.fill(t, cfg)
+	f.checkGatewayRestart(t, gateway, fleetDuration(time.Minute))
+}
+
+// TestFleetNewcomers starts more clients than three nodes with 0.11 cores each can serve. The newcomers may wait or be
+// rejected, but the established clients must lose nothing (P11).
+func TestFleetNewcomers(t *testing.T) {
+	f := startFleetCluster(t, 3)
+	f.fill(t, arrivals(200))
+	for _, n := range f.nodes {
+		limitCPU(t, n.Proc, 0.11)
+	}
+	f.checkNoLoss(t, f.offer(t, "limited", 0, f.cfg.TTL))
+
+	cfg := arrivals(scaled(6000))
+	cfg.Endpoints, cfg.TTL, cfg.Progress = f.cfg.Endpoints, f.cfg.TTL, f.cfg.Progress
+	newcomers, err := loadgen.Start(cfg, func() *exec.Cmd {
+		return exec.Command(cluster.Binary, "bench", "load-process")
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() {
+		if err := newcomers.Close(); err != nil {
+			t.Error(err)
+		}
+	}()
+	ctx, cancel := context.WithTimeout(t.Context(), fleetDuration(2*time.Minute))
+	defer cancel()
+	arrived, err := newcomers.Fill(ctx)
+	f.report(t, "newcomers", arrived, err)
+	if arrived.Lost > 0 {
+		t.Errorf("the newcomers lost %d locks after obtaining them", arrived.Lost)
+	}
+	// The servers' counts would include the newcomers' locks, so only the clients are asked.
+	if r := f.offer(t, "established", 0, f.cfg.TTL); r.Held != f.cfg.Locks {
+		t.Errorf("the established clients hold %d of %d locks", r.Held, f.cfg.Locks)
+	}
+}

@@ -1,0 +1,223 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	mortise "github.com/mortise-lock/mortise/sdk"
+)
+
+// TestTeams checks the metrics and log lines of teams on three nodes, which replicate every shard.
+func TestTeams(t *testing.T) {
+	parallelUnlessLong(t)
+	c := launchTenantCluster(t)
+	c.Init()
+	c.WaitReady(c.Servers...)
+	c.apply(t, cluster.Admin, c.policy)
+	c.cli(t, cluster.Admin, "quota set --yes prefix ledger/ --rate 0", 0, "")
+	c.cli(t, cluster.Admin, "quota set --yes prefix payouts/short/ --max-ttl 1s", 0, "")
+	c.wantSums(t, map[string]float64{`holds{scope="prefix",subject="payouts/short/"}`: 0})
+	t.Run("requests", c.teamRequests)
+	t.Run("losses", c.teamLosses)
+	t.Run("cardinality", c.teamCardinality)
+}
+
+// teamSums returns the sum of each mortise_team_* series over all servers, and the number of servers that export it.
+func (c *tenantCluster) teamSums(t *testing.T) (sums map[string]float64, servers map[string]int) {
+	sums, servers = map[string]float64{}, map[string]int{}
+	for _, s := range c.Servers {
+		_, body, err := c.Get(s.HTTP, "/metrics")
+		for _, m := range teamSeries.FindAllStringSubmatch(must(body, err)(t), -1) {
+			sums[m[1]] += must(strconv.ParseFloat(m[2], 64))(t)
+			servers[m[1]]++
+		}
+	}
+	return sums, servers
+}
+
+var teamSeries = regexp.MustCompile(`(?m)^mortise_team_(.*) (\S+)$`)
+
+func (c *tenantCluster) wantSums(t *testing.T, want map[string]float64) {
+	t.Helper()
+	cluster.Eventually(t, 20*time.Second, "the teams' metrics", func() (err error) {
+		sums, servers := c.teamSums(t)
+		for series, n := range want {
+			if sums[series] != n || servers[series] != len(c.Servers) {
+				err = errors.Join(err,
+					fmt.Errorf("%s is %v at %d servers, want %v", series, sums[series], servers[series], n))
+			}
+		}
+		return err
+	})
+}
+
+func (c *tenantCluster) teamRequests(t *testing.T) {
+	ctx, fastTier := t.Context(), mortise.WithTier(mortise.Fast)
+	holder := c.sdk(t, ledgerCert, nil, time.Minute)
+	held := lock(t, holder, "ledger/a", time.Minute)
+	must(holder.TryLock(ctx, "ledger/fast", fastTier))(t)
+	_, _ = holder.TryLock(ctx, "payouts/short/denied")
+
+	unary := c.locks(ledgerCert)
+	session := openUnarySession(t, unary)
+	must(unary.Acquire(ctx, &lockv1.AcquireRequest{SessionId: session, Name: "ledger/a"}))(t)
+	must(unary.Acquire(ctx, &lockv1.AcquireRequest{Name: "ledger/fast", Tier: lockv1.Tier_TIER_FAST}))(t)
+	_, _ = unary.Acquire(ctx, &lockv1.AcquireRequest{SessionId: session, Name: "payouts/short/denied"})
+	// The polls of one acquire are one wait.
+	poll := &lockv1.AcquireRequest{
+		SessionId: session, Name: "ledger/a", RequestId: strings.Repeat("a", 32), Poll: true, WaitMs: new(uint64(200)),
+	}
+	for range 2 {
+		must(unary.Acquire(ctx, poll))(t)
+	}
+	waitCtx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	waiter := c.sdk(t, "root", nil, time.Minute)
+	go func() { _, _ = waiter.Lock(waitCtx, "ledger/a") }()
+	c.wantSums(t, map[string]float64{
+		`holds{scope="client",subject="ledger"}`: 1, `holds{scope="prefix",subject="ledger/"}`: 1,
+		`holds{scope="client",subject="(other)"}`: 0, `waiters{scope="client",subject="ledger"}`: 1,
+		`waiters{scope="client",subject="root"}`: 1, `waiters{scope="prefix",subject="ledger/"}`: 2,
+	})
+	cancel()
+	release(t, held)
+	poll.WaitMs = new(uint64(10_000))
+	must(unary.Acquire(ctx, poll))(t)
+	_, _ = c.sdk(t, "payouts", nil, time.Minute).TryLock(ctx, "payouts/short/x", fastTier)
+
+	c.wantSums(t, map[string]float64{
+		`acquires_total{result="granted",scope="client",subject="ledger",tier="strict"}`:  2,
+		`acquires_total{result="granted",scope="prefix",subject="ledger/",tier="strict"}`: 2,
+		`acquires_total{result="granted",scope="client",subject="ledger",tier="fast"}`:    1,
+		`acquires_total{result="busy",scope="client",subject="ledger",tier="strict"}`:     1,
+		`acquires_total{result="busy",scope="client",subject="ledger",tier="fast"}`:       1,
+		`acquires_total{result="rejected",scope="client",subject="ledger",tier="strict"}`: 2,
+		`acquires_total{result="cancelled",scope="client",subject="root",tier="strict"}`:  1,
+		`rejections_total{cause="denied",scope="client",subject="ledger"}`:                2,
+		`rejections_total{cause="denied",scope="prefix",subject="payouts/short/"}`:        0,
+		`rejections_total{cause="quota",scope="client",subject="payouts"}`:                1,
+		`rejections_total{cause="quota",scope="prefix",subject="payouts/short/"}`:         1,
+		`wait_seconds_count{scope="client",subject="ledger"}`:                             1,
+		`wait_seconds_bucket{scope="client",subject="ledger",le="0.3"}`:                   0,
+		`wait_seconds_count{scope="prefix",subject="ledger/"}`:                            2,
+		`waiters{scope="prefix",subject="ledger/"}`:                                       0,
+	})
+}
+
+// logLines returns the matches of a pattern in the logs of all servers.
+func (c *tenantCluster) logLines(t *testing.T, pattern string) (matches [][]string) {
+	for _, s := range c.Servers {
+		text := string(must(os.ReadFile(s.Proc.Log))(t))
+		matches = append(matches, regexp.MustCompile(pattern).FindAllStringSubmatch(text, -1)...)
+	}
+	return matches
+}
+
+func (c *tenantCluster) teamLosses(t *testing.T) {
+	const many = 400
+	ctx := t.Context()
+	flood := c.sdk(t, "payouts", nil, time.Minute)
+	for i := range many {
+		lock(t, flood, fmt.Sprint("payouts/", i), time.Minute)
+	}
+	holder := must(c.locks("root").Describe(ctx, &lockv1.DescribeRequest{Name: "payouts/0"}))(t).Holders[0]
+	must(c.locks("root").RevokeSession(ctx, &lockv1.RevokeSessionRequest{Id: holder.Session, Reason: "test"}))(t)
+
+	ledger := c.locks(ledgerCert)
+	open := &lockv1.OpenSessionRequest{Client: `a "b"`, TtlMs: new(uint64(shortTTL.Milliseconds()))}
+	grant := must(ledger.Acquire(ctx, &lockv1.AcquireRequest{
+		SessionId: must(ledger.OpenSession(ctx, open))(t).SessionId, Name: "ledger/x y",
+	}))(t)
+	c.cli(t, "root", "lock release ledger/a --force --yes --reason stuck", 0, "")
+	_, _ = ledger.Extend(ctx, &lockv1.ExtendRequest{Name: "ledger/gone", Token: 1})
+	c.wantSums(t, map[string]float64{
+		`losses_total{loss="revoked",scope="client",subject="payouts"}`: many,
+		`losses_total{loss="expired",scope="client",subject="ledger"}`:  1,
+		`losses_total{loss="expired",scope="prefix",subject="ledger/"}`: 1,
+		`losses_total{loss="forced",scope="client",subject="ledger"}`:   1,
+		`losses_total{loss="dropped",scope="prefix",subject="ledger/"}`: 1,
+	})
+	cluster.Eventually(t, 20*time.Second, "a line or a count for each loss", func() error {
+		logged, suppressed := len(c.logLines(t, `msg="lock lost".*subject=payouts\n`)), 0
+		for _, m := range c.logLines(t, `suppressed=(\d+) .*subject=payouts\n`) {
+			suppressed += must(strconv.Atoi(m[1]))(t)
+		}
+		if suppressed == 0 || logged+suppressed != many {
+			return fmt.Errorf("%d were logged and %d suppressed", logged, suppressed)
+		}
+		return nil
+	})
+	for _, line := range []string{
+		fmt.Sprintf(`lock="ledger/x y" token=%d reason=expired .* client="a \\"b\\"" .*subject=ledger`, grant.Token),
+		`lock=ledger/a token=\d+ reason=forced .* actor=root comment="stuck`,
+		`lock=ledger/gone reason=dropped`,
+	} {
+		if n := len(c.logLines(t, line)); n != 1 {
+			t.Errorf("%d lines match %s, want 1", n, line)
+		}
+	}
+}
+
+func (c *tenantCluster) teamCardinality(t *testing.T) {
+	before, _ := c.teamSums(t)
+	for i := range 5 {
+		client := openWith(t, mortise.Config{
+			Endpoints: []string{c.GRPC}, TLSFiles: c.ClientFiles(""), ClientName: fmt.Sprint(`"} 1 `, i),
+			Credentials: mortise.BearerToken(c.jwt(fmt.Sprint("payouts:", i), time.Now().Add(time.Hour))),
+		})
+		lock(t, client, fmt.Sprint("shared/", i, "/x"), time.Minute)
+	}
+	c.wantSums(t, map[string]float64{`holds{scope="client",subject="payouts"}`: 5})
+	if after, _ := c.teamSums(t); len(after) != len(before) {
+		t.Errorf("the number of series changed from %d to %d", len(before), len(after))
+	}
+
+	c.apply(t, cluster.Admin, strings.Replace(c.policy, "name: payouts", "name: renamed", 1))
+	const granted = `acquires_total{result="granted",scope="client",subject="ledger",tier="strict"}`
+	c.wantSums(t, map[string]float64{`waiters{scope="client",subject="renamed"}`: 0, granted: before[granted]})
+	after, _ := c.teamSums(t)
+	removed := func(series string) bool { return strings.Contains(series, `subject="payouts"`) }
+	if len(after) != len(before) || slices.ContainsFunc(slices.Collect(maps.Keys(after)), removed) {
+		t.Errorf("after renaming an identity, there are %d series instead of %d, or old ones", len(after), len(before))
+	}
+}
+
+// A standalone gateway is not in the placement map, so its full resources reach the findings through the nodes.
+func TestFullResourceOfGateway(t *testing.T) {
+	parallelUnlessLong(t)
+	c := &tenantCluster{Cluster: cluster.Start(t, 1)}
+	g := c.StartGateway("g1", cluster.FreeAddr(t))
+	c.Kill(g)
+	g.Descriptors = 512
+	c.Restart(g)
+	for range 300 {
+		dialTCP(t, g.HTTP)
+	}
+	c.wantFull(t, g, "http_unidentified_connections", "127.0.0.1")
+}
+
+// wantFull checks that a finding, a metric and a log line report that an account fills a resource of a server.
+func (c *tenantCluster) wantFull(t *testing.T, s *cluster.Server, resource, account string) {
+	t.Helper()
+	finding := fmt.Sprintf(`The resource %s of %s [^:]*: "%s" uses`, resource, s.Name, regexp.QuoteMeta(account))
+	cluster.Eventually(t, 20*time.Second, finding, func() error {
+		out, errs, _ := cluster.CLI(t, c.ClientEnv(cluster.Admin), "cluster", "diagnose")
+		if _, metrics, err := c.Get(s.HTTP, "/metrics"); !regexp.MustCompile(finding).MatchString(out) ||
+			!strings.Contains(metrics, fmt.Sprintf("\nmortise_resource_full{resource=%q} 1\n", resource)) {
+			return fmt.Errorf("no finding or no metric (%v): %s%s", err, out, errs)
+		}
+		return nil
+	})
+	s.Proc.WaitLog(t, `a shared resource is full" resource=`+resource+` `, 10*time.Second)
+}

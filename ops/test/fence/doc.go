@@ -1,0 +1,2 @@
+// Package fence tests sdk/fence and the SQL of its guide against PostgreSQL, MariaDB and SQLite.
+package fence

@@ -1,0 +1,122 @@
+package fence_test
+
+import (
+	"database/sql"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/mortise-lock/mortise/sdk/fence"
+)
+
+var block = regexp.MustCompile("(?s)```(sql|sh|python)\n(.*?)```")
+
+// codeBlocks returns the code blocks of one language in docs/use/fencing.md, keyed by their first line without
+// the SQL comment marker.
+func codeBlocks(t *testing.T, language string) map[string]string {
+	t.Helper()
+	text, err := os.ReadFile("../../../docs/use/fencing.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	out := map[string]string{}
+	for _, m := range block.FindAllStringSubmatch(string(text), -1) {
+		if m[1] == language {
+			first, _, _ := strings.Cut(m[2], "\n")
+			out[strings.TrimPrefix(first, "-- ")] = m[2]
+		}
+	}
+	return out
+}
+
+// TestDocumentedSQL checks that the statements in docs/use/fencing.md work and use the same schema as Table.DDL.
+func TestDocumentedSQL(t *testing.T) {
+	all := codeBlocks(t, "sql")
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table fence.Table) {
+		store := strings.TrimPrefix(t.Name(), "TestDocumentedSQL/")
+		create, check := all[store+": the table, once"], all[store+": the check; no row affected means stale"]
+		if !strings.Contains(create, table.DDL()+"\n") {
+			t.Errorf("the documented schema differs from Table.DDL: %s", create)
+		}
+		mustExec(t, db, "DROP TABLE mortise_fence")
+		mustExec(t, db, create)
+		if table.Dialect == fence.MySQL {
+			testDocumentedMySQL(t, db, all["MySQL: the check; a higher result means stale"])
+			return
+		}
+		for _, step := range []struct{ token, rows int64 }{{10, 1}, {10, 1}, {9, 0}, {11, 1}, {10, 0}} {
+			r, err := db.Exec(check, "d", step.token)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if n, err := r.RowsAffected(); err != nil || n != step.rows {
+				t.Errorf("token %d: %d rows affected, want %d; %v", step.token, n, step.rows, err)
+			}
+		}
+	})
+}
+
+func testDocumentedMySQL(t *testing.T, db *sql.DB, check string) {
+	upsert, query, _ := strings.Cut(check, ";\n")
+	for _, step := range []struct{ token, want int64 }{{10, 10}, {10, 10}, {9, 10}, {11, 11}} {
+		mustExec(t, db, upsert, "d", step.token, step.token)
+		var got int64
+		if err := db.QueryRow(query, "d").Scan(&got); err != nil || got != step.want {
+			t.Errorf("token %d: got %d, want %d; %v", step.token, got, step.want, err)
+		}
+	}
+}
+
+// TestDocumentedScripts runs the shell and Python examples with current and stale tokens.
+func TestDocumentedScripts(t *testing.T) {
+	forEachDatabase(t, func(t *testing.T, db *sql.DB, table fence.Table) {
+		if table.Dialect == fence.MySQL {
+			return // has no script
+		}
+		var cmd func() *exec.Cmd
+		dir := t.TempDir()
+		if table.Dialect == fence.Postgres {
+			mustExec(t, db, "DROP TABLE IF EXISTS invoice")
+			script := codeBlocks(t, "sh")["#!/bin/sh"]
+			cmd = func() *exec.Cmd {
+				c := exec.Command("sh", "-c", script)
+				c.Env = append(os.Environ(), postgres.Env(t)...)
+				return c
+			}
+		} else {
+			python, err := exec.LookPath("python3")
+			if err != nil {
+				t.Skip("install python3 to enable:", err)
+			}
+			if db, err = sql.Open("sqlite", filepath.Join(dir, "invoices.db")); err != nil {
+				t.Fatal(err)
+			}
+			defer db.Close()
+			mustExec(t, db, table.DDL())
+			script := codeBlocks(t, "python")["import os, sqlite3, sys"]
+			cmd = func() *exec.Cmd { return exec.Command(python, "-c", script) }
+		}
+		mustExec(t, db, "CREATE TABLE invoice (id TEXT, paid INTEGER)")
+		mustExec(t, db, "INSERT INTO invoice VALUES ('INV-7', 0)")
+		for _, step := range []struct {
+			token string
+			ok    bool
+			paid  int
+		}{{"7", true, 1}, {"6", false, 1}, {"8", true, 2}} {
+			c := cmd()
+			if c.Env == nil {
+				c.Env = os.Environ()
+			}
+			c.Dir, c.Env = dir, append(c.Env, "MORTISE_LOCK=it's/INV-7", "MORTISE_TOKEN="+step.token)
+			out, err := c.CombinedOutput()
+			paid := 0
+			if e := db.QueryRow("SELECT paid FROM invoice").Scan(&paid); e != nil || (err == nil) != step.ok ||
+				paid != step.paid {
+				t.Errorf("token %s: %v, %v, paid %d times, want %d: %s", step.token, err, e, paid, step.paid, out)
+			}
+		}
+	})
+}

@@ -1,0 +1,118 @@
+package fence_test
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"os"
+	"os/exec"
+	"strconv"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/sdk/fence"
+)
+
+// stopInsideTx is the child process of TestStoppedHolderDoesNotBlockTheNext. It stops itself while
+// it has the fence row locked and has read only the first row of query.
+func stopInsideTx(t *testing.T, dialect fence.Dialect, url, query string) {
+	db, err := sql.Open(drivers[dialect], url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	// On a saturated machine, the transaction may time out before the process stops.
+	for remaining := time.Second; remaining < time.Minute; remaining *= 2 {
+		l := testLease{t.Context(), remaining}
+		err = fence.Table{Dialect: dialect}.Tx(t.Context(), db, grant{query, 1, l}, func(tx *sql.Tx) error {
+			rows, err := tx.Query(query)
+			if err != nil {
+				return err
+			}
+			defer rows.Close()
+			syscall.Kill(os.Getpid(), syscall.SIGSTOP)
+			<-time.After(time.Minute) // signal delivery is asynchronous
+			return nil
+		})
+	}
+	t.Fatal(err)
+}
+
+// stopQueries has a query for each state in which the server can be when its client stops.
+var stopQueries = map[fence.Dialect]map[string]string{
+	fence.Postgres: {
+		"idle":      "SELECT 1",
+		"executing": "SELECT repeat('x', 9000), pg_sleep(i / 3 * 600) FROM generate_series(1, 3) i",
+		"sending":   "SELECT repeat('x', 1000000) FROM generate_series(1, 1000)",
+	},
+	fence.MySQL: {
+		"idle":      "SELECT 1",
+		"executing": "SELECT repeat('x', 90000), sleep(seq DIV 3 * 600) FROM seq_1_to_3",
+		"sending":   "SELECT repeat('x', 1000000) FROM seq_1_to_1000",
+	},
+}
+
+func TestStoppedHolderDoesNotBlockTheNext(t *testing.T) {
+	if url := os.Getenv("FENCE_TEST_URL"); url != "" {
+		dialect, _ := strconv.Atoi(os.Getenv("FENCE_TEST_DIALECT"))
+		stopInsideTx(t, fence.Dialect(dialect), url, os.Getenv("FENCE_TEST_QUERY"))
+	}
+	self := "-test.run=^" + t.Name() + "$"
+	forEachServer(t, func(t *testing.T, db *sql.DB, table fence.Table) {
+		for state, query := range stopQueries[table.Dialect] {
+			t.Run(state, func(t *testing.T) {
+				t.Parallel()
+				holder := exec.Command(os.Args[0], self)
+				holder.Env = append(os.Environ(), "FENCE_TEST_URL="+dataSource(t, table.Dialect),
+					"FENCE_TEST_QUERY="+query, fmt.Sprint("FENCE_TEST_DIALECT=", table.Dialect))
+				holder.Stdout = os.Stderr
+				if err := holder.Start(); err != nil {
+					t.Fatal(err)
+				}
+				defer holder.Wait()
+				defer holder.Process.Kill()
+				var status syscall.WaitStatus
+				if _, err := syscall.Wait4(holder.Process.Pid, &status, syscall.WUNTRACED, nil); !status.Stopped() {
+					t.Fatalf("the holder did not stop: %v, %v", status, err)
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				if err := table.Tx(ctx, db, grant{query, 2, validLease}, write(ctx, 2)); err != nil {
+					t.Fatal(err)
+				}
+			})
+		}
+	})
+}
+
+func TestTimeoutsAreLocalAndOnlyLowered(t *testing.T) {
+	forEachServer(t, func(t *testing.T, db *sql.DB, table fence.Table) {
+		// The query returns a timeout that is stricter than the lease, and two that are not.
+		set, query := "SET statement_timeout = '1min'", "SELECT current_setting('statement_timeout'), "+
+			"current_setting('idle_in_transaction_session_timeout'), current_setting('tcp_user_timeout')"
+		if table.Dialect == fence.MySQL {
+			set = "SET net_write_timeout = 30"
+			query = "SELECT @@net_write_timeout, @@wait_timeout, @@max_statement_time"
+		}
+		db.SetMaxOpenConns(1)
+		mustExec(t, db, set)
+		read := func(row *sql.Row) (v [3]string) {
+			if err := row.Scan(&v[0], &v[1], &v[2]); err != nil {
+				t.Fatal(err)
+			}
+			return v
+		}
+		before := read(db.QueryRow(query))
+		for _, result := range []error{nil, sql.ErrNoRows} {
+			err := table.Tx(t.Context(), db, grant{"d", 1, validLease}, func(tx *sql.Tx) error {
+				if got := read(tx.QueryRow(query)); got[0] != before[0] || got[1] == before[1] || got[2] == before[2] {
+					t.Errorf("timeouts in the transaction: %q; before: %q", got, before)
+				}
+				return result
+			})
+			if after := read(db.QueryRow(query)); err != result || after != before {
+				t.Errorf("timeouts after the transaction: %q, want %q; error: %v", after, before, err)
+			}
+		}
+	})
+}

@@ -1,0 +1,74 @@
+package fence_test
+
+import (
+	"database/sql"
+	"path/filepath"
+	"testing"
+
+	_ "github.com/jackc/pgx/v5/stdlib"
+	"github.com/mortise-lock/mortise/ops/test/sqltest"
+	"github.com/mortise-lock/mortise/sdk/fence"
+	_ "github.com/ziutek/mymysql/godrv"
+	_ "modernc.org/sqlite"
+)
+
+var (
+	postgres sqltest.Postgres
+	mariadb  sqltest.MariaDB
+	drivers  = map[fence.Dialect]string{fence.Postgres: "pgx", fence.MySQL: "mymysql", fence.SQLite: "sqlite"}
+)
+
+func TestMain(m *testing.M) {
+	defer postgres.Stop()
+	defer mariadb.Stop()
+	m.Run()
+}
+
+func dataSource(t *testing.T, d fence.Dialect) string {
+	switch d {
+	case fence.Postgres:
+		return postgres.URL(t)
+	case fence.MySQL:
+		return "tcp:" + mariadb.Addr(t) + "*test/root/"
+	}
+	return "file:" + filepath.Join(t.TempDir(), "f.db") +
+		"?_pragma=busy_timeout(20000)&_pragma=journal_mode(WAL)&_txlock=immediate"
+}
+
+type databaseTest func(t *testing.T, db *sql.DB, table fence.Table)
+
+// forEachServer runs test against PostgreSQL and MariaDB.
+func forEachServer(t *testing.T, test databaseTest) {
+	t.Run("PostgreSQL", func(t *testing.T) { withTables(t, fence.Postgres, test) })
+	t.Run("MySQL", func(t *testing.T) { withTables(t, fence.MySQL, test) })
+}
+
+// forEachDatabase runs test against the servers and SQLite.
+func forEachDatabase(t *testing.T, test databaseTest) {
+	forEachServer(t, test)
+	t.Run("SQLite", func(t *testing.T) { withTables(t, fence.SQLite, test) })
+}
+
+// withTables runs test with an empty fence table, and a table doc that has the row 'd'.
+func withTables(t *testing.T, d fence.Dialect, test databaseTest) {
+	db, err := sql.Open(drivers[d], dataSource(t, d))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { db.Close() })
+	table := fence.Table{Dialect: d}
+	for _, stmt := range []string{
+		"DROP TABLE IF EXISTS mortise_fence", "DROP TABLE IF EXISTS doc", table.DDL(), table.DDL(),
+		"CREATE TABLE doc (id VARCHAR(8) PRIMARY KEY, token BIGINT, n BIGINT)", "INSERT INTO doc VALUES ('d', NULL, 0)",
+	} {
+		mustExec(t, db, stmt)
+	}
+	test(t, db, table)
+}
+
+func mustExec(t *testing.T, db *sql.DB, stmt string, args ...any) {
+	t.Helper()
+	if _, err := db.ExecContext(t.Context(), stmt, args...); err != nil {
+		t.Fatalf("%s: %v", stmt, err)
+	}
+}

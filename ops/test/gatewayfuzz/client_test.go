@@ -1,0 +1,322 @@
+package gatewayfuzz
+
+import (
+	"cmp"
+	"encoding/hex"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc/codes"
+)
+
+const ttlMS, waitMS = 4000, 1000
+
+// client is one process of a tenant. It uses a stream or unary calls, and opens a new session when it needs one.
+type client struct {
+	name   string
+	caller string
+	owner  shard.Owner
+	unary  bool
+	sess   *session
+	stream *stream // nil while disconnected
+}
+
+func newClients() []*client {
+	a, b := shard.OwnerOf("a"), shard.OwnerOf("b")
+	return []*client{
+		{name: "a1", caller: "a", owner: a}, {name: "a2", caller: "a", owner: a, unary: true},
+		{name: "a3", caller: "a", owner: a}, {name: "a4", caller: "a", owner: a, unary: true},
+		{name: "b1", caller: "b", owner: b}, {name: "b2", caller: "b", owner: b, unary: true},
+		{name: "c1", caller: "address"}, {name: "c2", caller: "address", unary: true},
+	}
+}
+
+func (c *client) account() string {
+	if c.owner != 0 {
+		return c.caller
+	}
+	return c.name
+}
+
+type session struct {
+	token     string // empty until it is open
+	streamGen uint64
+	renewals  uint64
+	known     [2]*lockv1.KnownEpoch // by shard
+	acquires  []*acquire
+	ended     bool // a close or revocation was sent
+}
+
+// acquire is what a client knows about an acquire. Its ID serves as seq, request ID and value.
+type acquire struct {
+	id       uint64
+	sess     *session
+	name     string
+	mode     lockv1.Mode
+	waitMS   uint64
+	poll     bool
+	oneShot  bool // the gateway generates the request ID
+	sentAt   time.Duration
+	sends    int
+	token    uint64
+	leaseEnd time.Duration
+	givenUp  bool // a cancel or release was sent
+	// voidSince is the step since which the client has been promised that the acquire holds nothing, or 0.
+	voidSince int
+	abandoned bool // the gateway must cancel it
+}
+
+func (a *acquire) requestID() string { return fmt.Sprintf("%032x", a.id) }
+
+type stream struct {
+	id    core.StreamID
+	c     *client
+	sess  *session
+	ended bool
+	// closing is set after Close or a half-close, which end the stream.
+	closing bool
+	// acquires has the seqs without a final event. The value is false if a cancel has made that event optional.
+	acquires map[uint64]bool
+	// upkeep counts the cancels, releases and fast operations without a response.
+	upkeep map[upkeepKey]int
+}
+
+type upkeepKey struct {
+	kind string
+	seq  uint64
+}
+
+var overQuota = &lockv1.Failure{
+	Code: int32(codes.ResourceExhausted), Detail: &lockv1.ErrorDetail{Reason: reason.QuotaExceeded},
+}
+
+// ready opens or resumes the client's session if necessary, and reports whether it can be used.
+func (w *world) ready(c *client) bool {
+	if c.sess == nil {
+		c.sess = new(session)
+	}
+	s := c.sess
+	if c.unary {
+		if s.token == "" {
+			w.call(c, &lockv1.OpenSessionRequest{Client: c.name, TtlMs: new(uint64(ttlMS))}, func(r any, _ *call) {
+				s.token = cmp.Or(s.token, r.(*lockv1.OpenSessionResponse).SessionId)
+			})
+			w.deliver()
+		}
+		return s.token != ""
+	}
+	if c.stream == nil {
+		w.connect(c)
+	}
+	return c.stream != nil && !c.stream.closing
+}
+
+// connect opens a stream. An earlier one of the client stays open.
+func (w *world) connect(c *client) {
+	s := c.sess
+	st := &stream{id: core.StreamID(len(w.streams)), c: c, sess: s,
+		acquires: map[uint64]bool{}, upkeep: map[upkeepKey]int{}}
+	w.streams, c.stream = append(w.streams, st), st
+	w.step(core.Input{Kind: core.StreamOpened, Stream: st.id, Caller: c.caller, Owner: c.owner})
+	if s.streamGen++; s.token == "" {
+		open := &lockv1.OpenOp{Client: c.name, TtlMs: new(uint64(ttlMS))}
+		w.send(st, nil, &lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: open}})
+	} else {
+		resume := &lockv1.ResumeOp{SessionId: s.token, StreamGen: s.streamGen}
+		w.send(st, nil, &lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: resume}}, s.renewOp())
+	}
+}
+
+// send sends a frame. rejection is the middleware's verdict on its first operation.
+func (w *world) send(st *stream, rejection *lockv1.Failure, ops ...*lockv1.SessionOp) {
+	w.step(core.Input{Kind: core.StreamFrame, Stream: st.id, Rejections: []*lockv1.Failure{rejection, nil},
+		Frame: &lockv1.SessionRequest{EchoMs: uint64(w.now.Milliseconds()), Ops: ops}})
+}
+
+func (s *session) renewOp() *lockv1.SessionOp {
+	s.renewals++
+	r := &lockv1.RenewOp{Number: s.renewals}
+	for _, k := range s.known {
+		if k != nil {
+			r.Known = append(r.Known, k)
+		}
+	}
+	return &lockv1.SessionOp{Op: &lockv1.SessionOp_Renew{Renew: r}}
+}
+
+func (w *world) acquire(c *client, x arg) {
+	a := &acquire{id: uint64(len(w.acquires) + 1), sess: c.sess, name: names[x.take(4)], sentAt: w.now,
+		waitMS: uint64(x.take(2) * waitMS), mode: lockv1.Mode_MODE_EXCLUSIVE}
+	if x.take(4) == 3 {
+		a.mode = lockv1.Mode_MODE_SHARED
+	}
+	variant := x.take(4)
+	a.oneShot, a.poll = c.unary && variant == 1, variant == 2
+	w.acquires, c.sess.acquires = append(w.acquires, a), append(c.sess.acquires, a)
+	w.sendAcquire(c, a, x.quota())
+}
+
+func (w *world) sendAcquire(c *client, a *acquire, rejection *lockv1.Failure) {
+	if a.oneShot && a.sends > 0 {
+		return
+	}
+	a.sends, a.voidSince = a.sends+1, 0
+	value := strconv.FormatUint(a.id, 10)
+	if !c.unary {
+		c.stream.acquires[a.id] = true
+		w.send(c.stream, rejection, &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{
+			Seq: a.id, Name: a.name, Mode: a.mode, WaitMs: &a.waitMS, Value: value, Resent: a.sends > 1,
+		}}})
+		return
+	}
+	req := &lockv1.AcquireRequest{SessionId: a.sess.token, RequestId: a.requestID(), Name: a.name, Mode: a.mode,
+		WaitMs: &a.waitMS, Poll: a.poll, Value: value}
+	w.start(c, core.Input{Request: req, GeneratedID: a.oneShot, OverQuota: rejection}, func(r any, cl *call) {
+		resp, _ := r.(*lockv1.AcquireResponse)
+		if a.abandoned = a.oneShot && !resp.GetGranted(); resp.GetGranted() {
+			w.granted(a, resp.Token, cl.sentAt+millis(resp.LeaseForMs))
+		}
+	})
+}
+
+// giveUp releases an acquire that has a token, and otherwise cancels it.
+func (w *world) giveUp(c *client, a *acquire, x arg) {
+	release := a.token != 0 && x.take(2) == 0
+	a.givenUp = true
+	var req any
+	switch {
+	case !c.unary && release:
+		c.stream.upkeep[upkeepKey{"release", a.id}]++
+		w.send(c.stream, x.quota(), &lockv1.SessionOp{Op: &lockv1.SessionOp_Release{
+			Release: &lockv1.ReleaseOp{Seq: a.id, Name: a.name, Token: a.token}}})
+		return
+	case !c.unary:
+		c.stream.upkeep[upkeepKey{"cancel", a.id}]++
+		w.send(c.stream, x.quota(), &lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{
+			Cancel: &lockv1.CancelOp{Seq: a.id, Name: a.name}}})
+		return
+	case release && x.take(2) == 0:
+		req = &lockv1.ReleaseRequest{SessionId: a.sess.token, RequestId: a.requestID(), Name: a.name, Token: a.token}
+	case release:
+		req = &lockv1.ReleaseRequest{Name: a.name, Token: a.token}
+	case a.oneShot && a.token != 0:
+		a.abandoned = true
+		w.undelivered++
+		w.step(core.Input{Kind: core.CallUndelivered, Caller: c.caller, Owner: c.owner,
+			Request: &lockv1.AcquireRequest{SessionId: a.sess.token, RequestId: a.requestID(), Name: a.name}})
+		return
+	default:
+		req = &lockv1.CancelRequest{SessionId: a.sess.token, RequestId: a.requestID(), Name: a.name}
+	}
+	w.start(c, core.Input{Request: req, OverQuota: x.quota()}, func(r any, _ *call) {
+		if r != nil {
+			w.void(a)
+		}
+	})
+}
+
+func (w *world) renew(c *client, x arg) {
+	if !c.unary {
+		w.send(c.stream, x.quota(), c.sess.renewOp())
+		return
+	}
+	req := &lockv1.KeepAliveRequest{SessionId: c.sess.token, FindOrphans: x.take(2) == 1}
+	var named []*acquire
+	for _, a := range c.sess.acquires {
+		if a.token != 0 && !a.givenUp {
+			named, req.Holds = append(named, a), append(req.Holds, &lockv1.HoldRef{Name: a.name, Token: a.token})
+		}
+	}
+	w.call(c, req, func(r any, cl *call) {
+		resp := r.(*lockv1.KeepAliveResponse)
+		for i, h := range resp.Holds {
+			if h.State == lockv1.HoldState_HOLD_STATE_HELD {
+				w.granted(named[i], h.Token, cl.sentAt+millis(resp.LeaseForMs))
+			}
+		}
+	})
+}
+
+// endSession closes or revokes the client's session. The client may keep using it.
+func (w *world) endSession(c *client, x arg) {
+	s := c.sess
+	switch s.ended = true; {
+	case x.take(2) == 1:
+		id, _ := w.tokens.Verify(s.token)
+		w.call(c, &lockv1.RevokeSessionRequest{Id: hex.EncodeToString(id.Session[:])}, nil)
+	case c.unary:
+		w.call(c, &lockv1.CloseSessionRequest{SessionId: s.token}, nil)
+	default:
+		c.stream.closing = true
+		w.send(c.stream, nil, &lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
+	}
+	if x.take(2) == 0 {
+		c.sess, c.stream = nil, nil
+	}
+}
+
+func (w *world) read(c *client, x arg) {
+	switch name := names[x.take(4)]; x.take(8) {
+	case 0, 1:
+		w.call(c, &lockv1.DescribeRequest{Name: name}, w.checkRead)
+	case 2, 3:
+		req := &lockv1.DescribeRequest{Name: name, Version: cmp.Or(w.versions[name], "0"), WaitMs: new(uint64(waitMS))}
+		w.call(c, req, w.checkRead)
+	case 4:
+		w.call(c, &lockv1.ListRequest{PageSize: new(uint32(1 + x.take(4)))}, nil)
+	case 5:
+		w.call(c, &lockv1.ListSessionsRequest{}, nil)
+	default:
+		if c.unary {
+			w.call(c, &lockv1.CheckTokenRequest{Name: name, Token: 1}, nil)
+		} else {
+			w.send(c.stream, nil, &lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}})
+		}
+	}
+}
+
+func (w *world) useFastTier(c *client, x arg) {
+	name, verb := names[x.take(4)], fast.Acquire+fast.Verb(x.take(4))
+	switch {
+	case !c.unary:
+		c.stream.upkeep[upkeepKey{"fast", 0}]++
+		w.send(c.stream, nil, &lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{
+			Fast: &lockv1.FastOp{Verb: verb, Name: name, Token: uint64(1 + x.take(2))}}})
+	case verb == fast.Acquire:
+		w.start(c, core.Input{GeneratedID: x.take(2) == 1, Request: &lockv1.AcquireRequest{Name: name,
+			Tier: lockv1.Tier_TIER_FAST, RequestId: fmt.Sprintf("%032x", w.steps), WaitMs: new(uint64(waitMS))}}, nil)
+	case verb == fast.Extend:
+		w.call(c, &lockv1.ExtendRequest{Name: name, Token: 1}, nil)
+	default:
+		w.call(c, &lockv1.ReleaseRequest{Name: name, Token: 1, Tier: lockv1.Tier_TIER_FAST}, nil)
+	}
+}
+
+// disconnect abandons the client's oldest call, or ends or replaces its stream.
+func (w *world) disconnect(c *client, x arg) {
+	switch st, variant := c.stream, x.take(4); {
+	case c.unary || variant == 0:
+		for id, cl := range w.calls {
+			if cl.c == c && !cl.done {
+				w.step(core.Input{Kind: core.CallDisconnected, Call: core.CallID(id)})
+				return
+			}
+		}
+	case variant == 1:
+		st.ended, c.stream = true, nil
+		w.step(core.Input{Kind: core.StreamClosed, Stream: st.id})
+	case variant == 2:
+		c.stream = nil
+		w.step(core.Input{Kind: core.StreamHalfClosed, Stream: st.id})
+	default:
+		w.connect(c)
+	}
+}
+
+func millis(ms uint64) time.Duration { return time.Duration(ms) * time.Millisecond }

@@ -1,0 +1,2 @@
+// Package release tests the artifacts that `make release` has written to dist. `make release-test` runs it.
+package release

@@ -1,0 +1,124 @@
+package diagnosis
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mortise-lock/mortise/placement/observe/health"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// slowSync is the median fsync latency from which a disk is reported.
+const slowSync = 100 * time.Millisecond
+
+// eachNode returns a rule that applies check to every node.
+func eachNode(check func(*State, node) *Finding) func(*State) []Finding {
+	return func(s *State) (found []Finding) {
+		for _, n := range s.nodes(anyNode) {
+			if f := check(s, n); f != nil {
+				f.Object, f.Nodes = n.Name, []string{n.Name}
+				found = append(found, *f)
+			}
+		}
+		return found
+	}
+}
+
+func writesFailing(_ *State, n node) *Finding {
+	if n.status.GetWriteError() == "" {
+		return nil
+	}
+	return &Finding{
+		Severity: Critical,
+		Cause:    fmt.Sprintf("Writes to the data directory of node %s fail: %s.", n.Name, n.status.WriteError),
+		Advice: "Make the directory writable again, without deleting anything in it. Until then the node cannot " +
+			"compact its log, and it exits if a write to the log fails.",
+		Commands: []string{command("node show", "", n.Name)},
+	}
+}
+
+func diskFull(_ *State, n node) *Finding {
+	if !n.status.GetLowOnSpace() {
+		return nil
+	}
+	f := &Finding{
+		Severity: Warning,
+		Cause:    fmt.Sprintf("The disk of node %s is nearly full (%d MiB free)", n.Name, n.status.DiskFreeBytes>>20),
+		Advice:   "Free some space or grow the volume. Delete no file in the data directory.",
+		Commands: []string{command("node show", "", n.Name)},
+	}
+	if slices.ContainsFunc(n.status.Replicas, func(r *placementv1.ReplicaStatus) bool { return r.Role == "LEADER" }) {
+		f.Severity = Critical
+		f.Cause += ", and no other node has taken over its shards, which reject new locks."
+	} else {
+		f.Cause += ", so it leads no shard, and exits if a write fails."
+	}
+	return f
+}
+
+func nodeNotReady(s *State, n node) *Finding {
+	if why := n.status.GetNotReady(); why == "" || why == health.OldCopy || s.unavailable() || s.hasLinkFailure() ||
+		len(wrongKeys(s)) > 0 {
+		return nil
+	}
+	return &Finding{
+		Severity: Warning, Cause: fmt.Sprintf("Node %s is not ready: %s.", n.Name, n.status.NotReady),
+		Advice:   "Read the node's log, unless it is just starting or stopping.",
+		Commands: []string{command("node show", "", n.Name)},
+	}
+}
+
+func slowDisk(_ *State, n node) *Finding {
+	median := time.Duration(n.status.GetFsyncP50Us()) * time.Microsecond
+	if median < slowSync {
+		return nil
+	}
+	return &Finding{
+		Severity: Warning,
+		Cause: fmt.Sprintf("The disk of node %s is slow: the median fsync takes %v.",
+			n.Name, median.Round(time.Millisecond)),
+		Advice:   "Drain the node if it still leads shards, then find the process or the fault that slows its disk.",
+		Commands: []string{command("node drain", "--wait", n.Name)},
+	}
+}
+
+func versionSkew(s *State) []Finding {
+	nodes := make(map[string]int)
+	for _, st := range s.Cluster.Nodes {
+		if st.Reachable {
+			nodes[st.Version]++
+		}
+	}
+	if len(nodes) < 2 {
+		return nil
+	}
+	var parts []string
+	for _, v := range slices.Sorted(maps.Keys(nodes)) {
+		parts = append(parts, v+" on "+plural(nodes[v], "node"))
+	}
+	return []Finding{{
+		Severity: Warning, Cause: "The nodes run different versions: " + strings.Join(parts, ", ") + ".",
+		Advice: "Finish the upgrade or roll it back.", Commands: []string{command("cluster status", "")},
+	}}
+}
+
+// formatLong formats a duration in days, hours or minutes, rounded down.
+func formatLong(d time.Duration) string {
+	switch hours := int(d.Hours()); {
+	case hours >= 48:
+		return plural(hours/24, "day")
+	case hours >= 2:
+		return plural(hours, "hour")
+	}
+	return plural(int(d.Minutes()), "minute")
+}
+
+func plural(n int, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprint(n, " ", noun)
+}

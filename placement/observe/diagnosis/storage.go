@@ -1,0 +1,88 @@
+package diagnosis
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/mortise-lock/mortise/placement/observe/health"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// storageFault reports whether nodeExited or dataLost explains why a node does not respond.
+func storageFault(n node) bool {
+	return n.State != placementv1.NodeState_NODE_STATE_DECOMMISSIONING &&
+		(n.status.GetExitReason() != "" || n.status.GetEmptyDirectory())
+}
+
+func nodeExited(s *State, n node) *Finding {
+	if !storageFault(n) || n.status.ExitReason == "" {
+		return nil
+	}
+	f := &Finding{
+		Severity: Warning,
+		Cause:    fmt.Sprintf("Node %s has exited: %s.", n.Name, strings.ReplaceAll(n.status.ExitReason, "\n", "; ")),
+		Advice: "Correct what the error names, and restart the node. If it then reports a damaged data directory, " +
+			"rename the directory and start it again. Keep the directory until the cluster is healthy.",
+	}
+	if s.unavailable() {
+		f.Severity = Critical
+	}
+	return f
+}
+
+// dataLost reports a node that has started without its data, and waits to rejoin.
+func dataLost(s *State, n node) *Finding {
+	if !storageFault(n) || !n.status.EmptyDirectory {
+		return nil
+	}
+	f := &Finding{
+		Severity: Warning, Cause: fmt.Sprintf("Node %s has started with an empty data directory.", n.Name),
+		Advice:   "Wait: it rejoins, and its replicas are rebuilt. Its log says if it cannot.",
+		Commands: []string{command("cluster status", "--wait 5m")},
+	}
+	if q := n.status.Quarantine; q != nil {
+		f.Cause = fmt.Sprintf("Node %s has moved its data to %s: %s.", n.Name, q.Path, q.Reason)
+	}
+	if s.unavailable() {
+		f.Severity, f.Commands = Critical, []string{command("recover", "--unsafe")}
+		f.Advice = "It cannot rejoin until its shards have a quorum. If its original volume still exists, restart it " +
+			"with that. Otherwise start all other nodes, and recover the shards from their newest replicas."
+	}
+	return f
+}
+
+// quarantined reports the files that a node has set aside before it rejoined.
+func quarantined(_ *State, n node) *Finding {
+	q := n.status.GetQuarantine()
+	if q == nil || !n.status.Reachable {
+		return nil
+	}
+	return &Finding{
+		Severity: Warning,
+		Cause:    fmt.Sprintf("Node %s has rejoined without the data that is now in %s: %s.", n.Name, q.Path, q.Reason),
+		Advice: "Find out what restored a data directory or lost its writes. Then move that subdirectory to your " +
+			"archive, which ends this finding.",
+	}
+}
+
+// oldCopies reports the nodes that were restored to a state that no peer can disprove. They keep their leaders on
+// purpose: a peer that knows nothing newer may be as old, and would repeat tokens.
+func oldCopies(s *State) []Finding {
+	old := s.nodes(func(n node) bool { return n.status.GetNotReady() == health.OldCopy })
+	if len(old) == 0 {
+		return nil
+	}
+	p := s.placeOf(old)
+	f := Finding{
+		Severity: Critical, Object: p.name, Nodes: names(old),
+		Cause: fmt.Sprintf("The data directory of %v is an old copy, so the shards that it leads grant no locks.", p),
+		Advice: "If several nodes were restored, fencing tokens could repeat. Export the configuration, stop all " +
+			"nodes, rename their data directories, start them, and run mortise server init --from cluster.json.",
+		Commands: []string{command("cluster export", "", "cluster.json")},
+	}
+	if len(old) == 1 && len(s.Cluster.Map.Nodes) > 1 {
+		f.Advice = "If no other node was restored, stop this one, rename its data directory and start it; it then " +
+			"rejoins. " + f.Advice
+	}
+	return []Finding{f}
+}

@@ -1,0 +1,48 @@
+package diagnosis
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/mortise-lock/mortise/placement"
+)
+
+// noFaultTolerance reports the shards that the next failure would stop.
+func noFaultTolerance(s *State) []Finding {
+	h, m := s.Cluster.Health, s.Cluster.Map
+	if len(h.ShardsAtRisk) == 0 {
+		return nil
+	}
+	var missing []string
+	shrinks := false
+	for _, sh := range s.Cluster.Shards {
+		if _, atRisk := slices.BinarySearch(h.ShardsAtRisk, sh.Shard); !atRisk {
+			continue
+		}
+		shrinks = shrinks || len(sh.DownNodes) > 1
+		for _, id := range slices.Concat(sh.DownNodes, sh.LaggingNodes) {
+			if name := placement.NodeName(m, id); !slices.Contains(missing, name) {
+				missing = append(missing, name)
+			}
+		}
+	}
+	slices.Sort(missing)
+	f := Finding{
+		Severity: Critical,
+		Cause: fmt.Sprintf("One more failure would stop %s, because the replicas on %s are down or behind.",
+			listShards(h.ShardsAtRisk, h.Shards), strings.Join(missing, ", ")),
+		Advice:   "Stop no other node. Resolve the findings for those nodes, or add new ones.",
+		Commands: []string{command("cluster status", "")},
+	}
+	if len(missing) == 0 {
+		f.Cause = fmt.Sprintf("One more failure could stop %s, because only one node relays for a failed link.",
+			listShards(h.ShardsAtRisk, h.Shards))
+		f.Advice = "Stop no node until the link is repaired."
+	}
+	if shrinks && placement.PausedBy(m) == "" {
+		f.Advice += fmt.Sprintf(" The shards drop the replicas of a node that has been down for %v.",
+			placement.ReplaceAfter(m))
+	}
+	return []Finding{f}
+}

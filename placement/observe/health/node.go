@@ -1,0 +1,47 @@
+package health
+
+import (
+	"github.com/mortise-lock/mortise/placement"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+)
+
+// The states of a node, other than "draining" and "decommissioning". The CLI and the console use no other words.
+const (
+	Up      = "up"
+	Down    = "down"    // does not respond to the node that evaluates the cluster
+	Full    = "full"    // low on disk space
+	Unready = "unready" // fails its readiness check
+)
+
+// NodeState returns the state of a node in one word. s may be nil.
+func NodeState(n *placementv1.Node, s *placementv1.NodeStatus) string {
+	switch {
+	case !s.GetReachable():
+		return Down
+	case s.LowOnSpace:
+		return Full
+	case s.NotReady != "":
+		return Unready
+	}
+	return placement.StateName(n)
+}
+
+// OtherNodeAtAddress is the NodeStatus.error of a node at whose address another one responds.
+const OtherNodeAtAddress = "a different node is running at its address"
+
+// OldCopy is the NodeStatus.not_ready of a node whose data directory is older than its lease file.
+const OldCopy = "its data directory is an old copy, so it could repeat fencing tokens"
+
+// gatewaySilenceMS allows a gateway to miss a few reports while it changes nodes.
+const gatewaySilenceMS = 10_000
+
+// GatewayState returns Up, Down or Unready.
+func GatewayState(g *placementv1.GatewayStatus) string {
+	switch {
+	case g.AgeMs >= gatewaySilenceMS:
+		return Down
+	case g.NotReady != "":
+		return Unready
+	}
+	return Up
+}

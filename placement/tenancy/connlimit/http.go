@@ -1,0 +1,115 @@
+package connlimit
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"net"
+	"net/http"
+
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// headerFieldBytes is the memory of a parsed header, besides its name and value.
+	headerFieldBytes = 64
+	// encodingWeight is the memory of a response while it is encoded, as a multiple of its length as a protocol buffer.
+	encodingWeight = 4
+)
+
+// ConfigureHTTP makes an HTTP/1 server, whose listener must come from a Limiter, account for its requests. It wraps the
+// handler and sets the connection hooks.
+func ConfigureHTTP(s *http.Server) {
+	s.Protocols = new(http.Protocols)
+	s.Protocols.SetHTTP1(true) // a connection then has one request at a time
+	s.ConnContext = func(ctx context.Context, accepted net.Conn) context.Context {
+		c := unwrap(accepted)
+		limitUnsent(c.Conn)
+		return context.WithValue(ctx, requestKey{}, httpRequest{c})
+	}
+	s.ConnState = func(c net.Conn, state http.ConnState) {
+		if state == http.StateIdle {
+			unwrap(c).reset(0, headerWeight)
+		}
+	}
+	next := s.Handler
+	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		c := r.Context().Value(requestKey{}).(httpRequest)
+		c.stage.Store(established)
+		c.reset(headerBytes(r.Header)+bodyWeight*int64(len(r.RequestURI)+len(r.Host)), bodyWeight)
+		next.ServeHTTP(responseWriter{w, c}, r)
+	})
+}
+
+func unwrap(c net.Conn) *conn {
+	if t, ok := c.(*tls.Conn); ok {
+		c = t.NetConn()
+	}
+	return c.(*conn)
+}
+
+func headerBytes(headers map[string][]string) (n int64) {
+	for name, values := range headers {
+		for _, v := range values {
+			n += int64(headerFieldBytes + len(name) + len(v))
+		}
+	}
+	return n
+}
+
+// httpRequest is the current request of a connection. Its charges last until the connection is idle.
+type httpRequest struct{ *conn }
+
+func (r httpRequest) connection() *conn { return r.conn }
+
+func (httpRequest) admitted() {} // the goroutine is that of the connection
+
+func (r httpRequest) reserve(response proto.Message) { r.hold(encodingWeight * proto.Size(response)) }
+
+func (r httpRequest) hold(bytes int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.add(int64(bytes))
+}
+
+// responseWriter charges for a buffer while the handler waits to write it.
+type responseWriter struct {
+	http.ResponseWriter
+	request httpRequest
+}
+
+func (w responseWriter) Write(b []byte) (int, error) {
+	w.request.hold(cap(b))
+	defer w.request.hold(-cap(b))
+	return w.ResponseWriter.Write(b)
+}
+
+// Unwrap serves http.ResponseController.
+func (w responseWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// Buffered runs a handler for one request at a time, and writes the body only after it has returned. It suits one that
+// needs much memory and CPU time but never blocks, such as that of Prometheus: a client that does not read then keeps
+// only the body, which is charged.
+func Buffered(h http.Handler) http.Handler {
+	turn := make(chan struct{}, 1)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case turn <- struct{}{}:
+		case <-r.Context().Done():
+			return
+		}
+		b := &bufferedWriter{ResponseWriter: w}
+		func() {
+			defer func() { <-turn }()
+			h.ServeHTTP(b, r)
+		}()
+		_, _ = w.Write(b.body.Bytes()) // fails only if the client has gone
+	})
+}
+
+type bufferedWriter struct {
+	http.ResponseWriter
+	body bytes.Buffer
+}
+
+func (w *bufferedWriter) Write(b []byte) (int, error) { return w.body.Write(b) }

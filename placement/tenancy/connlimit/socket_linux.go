@@ -1,0 +1,41 @@
+package connlimit
+
+import (
+	"net"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// maxUnsentBytes bounds what the kernel queues beyond the peer's window. By default it takes megabytes for each
+// connection whose client does not read, which count against the container's memory.
+const maxUnsentBytes = 64 << 10
+
+func limitUnsent(c net.Conn) { setOption(c, unix.TCP_NOTSENT_LOWAT, maxUnsentBytes) }
+
+// limitAckTime makes the kernel close a connection whose data stays unacknowledged for d.
+func limitAckTime(c net.Conn, d time.Duration) {
+	setOption(c, unix.TCP_USER_TIMEOUT, int(d.Milliseconds()))
+}
+
+// setOption ignores errors: the connection has been closed, or works without the option.
+func setOption(c net.Conn, option, value int) {
+	control(c, func(fd int) { _ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, option, value) })
+}
+
+// closedByPeer reports whether the peer has ended its side of the connection, even if its data is still unread.
+func closedByPeer(c net.Conn) (closed bool) {
+	control(c, func(fd int) {
+		n, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
+		closed = n > 0
+	})
+	return closed
+}
+
+func control(c net.Conn, f func(fd int)) {
+	if tcp, ok := c.(*net.TCPConn); ok {
+		if raw, err := tcp.SyscallConn(); err == nil {
+			_ = raw.Control(func(fd uintptr) { f(int(fd)) })
+		}
+	}
+}

@@ -1,0 +1,132 @@
+package share
+
+import (
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/proto/indexheap"
+)
+
+// maxRest bounds a rest, so that a process pause is not mistaken for the duration of an item.
+const maxRest = 2 * time.Second
+
+// Queue divides work equally among the accounts that have items queued, and serves each account's items in FIFO order.
+// This is start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996), which needs an item's work only after the item
+// has been served. The zero value is ready to use. A Queue is not safe for concurrent use.
+type Queue[T any] struct {
+	// LongWork, if not 0, is the work from which an item makes its account rest. The rest lasts as long as the time
+	// until the next call of Serve, so items that cannot be divided take at most half of the server's time. It also
+	// lasts at least RestPerWork for each unit of the item's work.
+	LongWork    int
+	RestPerWork time.Duration
+	// MinWork is the work that each call of Serve grants to every account, less the account's excess from earlier
+	// calls, even if the sum exceeds the budget.
+	MinWork int
+
+	flows   map[string]*flow[T]
+	ready   indexheap.Heap[*flow[T]]
+	resting []*flow[T]
+	clock   int64 // flow.served of the flow that was served last
+	turns   uint64
+	len     int
+}
+
+// flow holds the items of one account. An empty flow remains until its turn, so that its account repays its work.
+type flow[T any] struct {
+	indexheap.Slot
+	account string
+	items   []T
+	served  int64
+	turn    uint64 // breaks ties in round-robin order
+	// restUntil is 0 until the first call of Serve after restFrom.
+	restFrom, restUntil, minRest time.Duration
+}
+
+// Len returns the number of queued items.
+func (q *Queue[T]) Len() int { return q.len }
+
+// Push appends an item to those of an account.
+func (q *Queue[T]) Push(account string, item T) {
+	f := q.flows[account]
+	if f == nil {
+		if q.flows == nil {
+			q.flows = make(map[string]*flow[T])
+		}
+		f = &flow[T]{account: account}
+		q.flows[account] = f
+		q.schedule(f)
+	}
+	f.items = append(f.items, item)
+	q.len++
+}
+
+func (q *Queue[T]) schedule(f *flow[T]) {
+	q.turns++
+	f.served, f.turn = max(f.served, q.clock), q.turns
+	q.ready.Set(f)
+}
+
+// Serve calls serve on items until their work reaches the budget or no item is ready. An item stays first among those
+// of its account until serve reports that it is done. serve must not modify the queue. now is a monotonic clock, which
+// matters only with LongWork. MinWork can extend the budget.
+func (q *Queue[T]) Serve(now time.Duration, budget int, serve func(*T) (work int, done bool)) {
+	q.resting = slices.DeleteFunc(q.resting, func(f *flow[T]) bool {
+		if f.restUntil == 0 {
+			f.restUntil = now + min(max(now-f.restFrom, f.minRest), maxRest)
+		}
+		if f.restUntil <= now {
+			q.schedule(f)
+		}
+		return f.restUntil <= now
+	})
+	for until := q.clock + int64(q.MinWork); len(q.ready) > 0 && (budget > 0 || q.ready[0].served < until); {
+		f := q.ready[0]
+		if q.clock = f.served; len(f.items) == 0 {
+			q.ready.Remove(f)
+			delete(q.flows, f.account)
+			continue
+		}
+		work, done := serve(&f.items[0])
+		if done {
+			clear(f.items[:1])
+			f.items = f.items[1:]
+			q.len--
+		}
+		q.turns++
+		budget, f.served, f.turn = budget-work, f.served+int64(work), q.turns
+		if q.LongWork == 0 || work < q.LongWork {
+			q.ready.Set(f)
+			continue
+		}
+		q.ready.Remove(f)
+		f.restFrom, f.restUntil, f.minRest = now, 0, time.Duration(work)*q.RestPerWork
+		q.resting = append(q.resting, f)
+	}
+}
+
+// Next returns the time, not before now, at which Serve must be called next. ok is false if there is no need.
+func (q *Queue[T]) Next(now time.Duration) (at time.Duration, ok bool) {
+	ready := q.len
+	for _, f := range q.resting {
+		if ready -= len(f.items); !ok || f.restUntil < at {
+			at, ok = f.restUntil, true
+		}
+	}
+	if ready > 0 {
+		return now, true
+	}
+	return max(at, now), ok
+}
+
+// DeleteFunc removes the items for which del returns true. The order of its calls depends only on the queue's history.
+func (q *Queue[T]) DeleteFunc(del func(*T) bool) {
+	for _, f := range slices.Concat(q.ready, q.resting) {
+		q.len -= len(f.items)
+		f.items = slices.DeleteFunc(f.items, func(item T) bool { return del(&item) })
+		q.len += len(f.items)
+	}
+}
+
+func (f *flow[T]) Before(g *flow[T]) bool {
+	return f.served < g.served || f.served == g.served && f.turn < g.turn
+}

@@ -1,0 +1,191 @@
+package io.github.mortiselock;
+
+import io.github.mortiselock.core.Core;
+import io.github.mortiselock.core.Route;
+import io.github.mortiselock.http.Engine;
+import io.github.mortiselock.http.Tls;
+import java.io.IOException;
+import java.io.UncheckedIOException;
+import java.net.InetAddress;
+import java.net.URI;
+import java.net.UnknownHostException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.List;
+import java.util.Objects;
+import java.util.function.Consumer;
+import java.util.function.Supplier;
+import javax.net.ssl.SSLContext;
+
+/** The settings of a {@link MortiseClient}. A later call replaces an earlier one. It is not thread-safe. */
+public final class ClientBuilder {
+    private static final String LOOPBACK = "(?i)localhost|127(\\.[0-9]+){3}|\\[::1]";
+
+    private List<String> endpoints;
+    private String name;
+    private String clusterId = "";
+    private Duration ttl = Duration.ofSeconds(10);
+    private Duration requestTimeout = Duration.ofSeconds(10);
+    private Supplier<String> token;
+    private SSLContext sslContext;
+    private Path caFile;
+    private Path certFile;
+    private Path keyFile;
+
+    ClientBuilder() {}
+
+    /**
+     * Applies those of these environment variables that are set: {@code MORTISE_HTTP_ENDPOINTS} (URLs, separated by
+     * commas), {@code MORTISE_CA_FILE}, {@code MORTISE_CERT_FILE}, {@code MORTISE_KEY_FILE},
+     * {@code MORTISE_CLUSTER_ID}, and {@code MORTISE_AUTH_TOKEN_FILE} or else {@code MORTISE_AUTH_TOKEN}.
+     */
+    public ClientBuilder fromEnv() {
+        env("HTTP_ENDPOINTS", value -> endpoints(value.split("[,\\s]+")));
+        env("CA_FILE", value -> caFile = Path.of(value));
+        env("CERT_FILE", value -> certFile = Path.of(value));
+        env("KEY_FILE", value -> keyFile = Path.of(value));
+        env("CLUSTER_ID", this::clusterId);
+        env("AUTH_TOKEN", this::token);
+        env("AUTH_TOKEN_FILE", value -> tokenFile(Path.of(value)));
+        return this;
+    }
+
+    private static void env(String suffix, Consumer<String> set) {
+        String value = System.getenv("MORTISE_" + suffix);
+        if (value != null && !value.isBlank()) {
+            set.accept(value.strip());
+        }
+    }
+
+    /**
+     * Sets the URLs of the gateways' HTTP ports, such as {@code https://gw1:7421}. Every address of a host counts as a
+     * gateway. The default is port 7421 of 127.0.0.1.
+     */
+    public ClientBuilder endpoints(String... urls) {
+        endpoints = List.of(urls);
+        return this;
+    }
+
+    /** Sets the name that admins and waiters see. The default is "hostname/pid". */
+    public ClientBuilder name(String name) {
+        this.name = Arguments.text("name", name);
+        return this;
+    }
+
+    /**
+     * Sets the lease of strict locks, 1 second to 10 minutes; the default is 10 seconds. A crashed client's locks stay
+     * held for about this long, and a pause of more than 60% of it, such as a garbage collection, can lose them.
+     */
+    public ClientBuilder ttl(Duration ttl) {
+        long millis = Arguments.millis("ttl", ttl);
+        Arguments.require(millis >= 1000 && millis <= 600_000, "ttl must be 1 second to 10 minutes", ttl);
+        this.ttl = Duration.ofMillis(millis);
+        return this;
+    }
+
+    /** Sets how long a call that does not wait for a lock is retried. The default is 10 seconds. */
+    public ClientBuilder requestTimeout(Duration timeout) {
+        requestTimeout = Duration.ofNanos(Arguments.positiveNanos("requestTimeout", timeout));
+        return this;
+    }
+
+    /** Sets the expected cluster. The default is the first one that responds. */
+    public ClientBuilder clusterId(String id) {
+        clusterId = Objects.requireNonNull(id, "id");
+        return this;
+    }
+
+    /** Sets a bearer token. It is sent only over TLS or to loopback. */
+    public ClientBuilder token(String token) {
+        Objects.requireNonNull(token, "token");
+        return token(() -> token);
+    }
+
+    /** Sets a thread-safe source of bearer tokens, which is called for every request. */
+    public ClientBuilder token(Supplier<String> source) {
+        token = Objects.requireNonNull(source, "source");
+        return this;
+    }
+
+    /** Sets a file with a bearer token, which is read for every request. */
+    public ClientBuilder tokenFile(Path file) {
+        Objects.requireNonNull(file, "file");
+        return token(() -> {
+            try {
+                return Files.readString(file);
+            } catch (IOException e) {
+                throw new UncheckedIOException(e);
+            }
+        });
+    }
+
+    /** Sets a PEM file of the CAs to trust, which is read for every new connection. The default is the JVM's CAs. */
+    public ClientBuilder caFile(Path file) {
+        caFile = Objects.requireNonNull(file, "file");
+        return this;
+    }
+
+    /** Sets the PEM files of a client certificate and its unencrypted key, which are read for every new connection. */
+    public ClientBuilder certificate(Path certFile, Path keyFile) {
+        this.certFile = Objects.requireNonNull(certFile, "certFile");
+        this.keyFile = Objects.requireNonNull(keyFile, "keyFile");
+        return this;
+    }
+
+    /** Sets the trust and key material, as an alternative to PEM files. */
+    public ClientBuilder sslContext(SSLContext context) {
+        sslContext = Objects.requireNonNull(context, "context");
+        return this;
+    }
+
+    /**
+     * Returns a client, which has not connected yet.
+     *
+     * @throws IllegalArgumentException if the settings are inconsistent, or a TLS file cannot be loaded
+     */
+    public MortiseClient build() {
+        boolean files = caFile != null || certFile != null;
+        Arguments.require((certFile == null) == (keyFile == null), "a certificate and its key must both be set",
+                certFile + " and " + keyFile);
+        Arguments.require(!files || sslContext == null, "an SSLContext excludes PEM files", sslContext);
+        boolean tls = files || sslContext != null;
+        List<String> urls = endpoints != null ? endpoints : List.of((tls ? "https" : "http") + "://127.0.0.1:7421");
+        Arguments.require(!urls.isEmpty(), "endpoints must have at least one URL", urls);
+        List<Route> routes = new ArrayList<>(urls.stream().map(url -> route(url, tls)).distinct().toList());
+        Collections.shuffle(routes);
+        Core.Config config = new Core.Config(
+                List.copyOf(routes), clusterId, name != null ? name : defaultName(), ttl.toNanos(),
+                requestTimeout.toNanos());
+        return new MortiseClient(new Engine(config, new Tls(sslContext, caFile, certFile, keyFile), token));
+    }
+
+    private Route route(String url, boolean tls) {
+        String rule = "an endpoint must be a URL such as http://127.0.0.1:7421";
+        Arguments.require(url.matches("https?://[^/?#@\\s]+/?"), rule, url);
+        URI uri = URI.create(url);
+        Arguments.require(uri.getHost() != null && uri.getPort() <= 65535, rule, url);
+        if (uri.getScheme().equals("http")) {
+            Arguments.require(!tls, "TLS settings require an https endpoint", url);
+            Arguments.require(token == null || uri.getHost().matches(LOOPBACK),
+                    "a bearer token requires an endpoint that is https or on loopback", url);
+        }
+        return new Route(uri, uri.getHost());
+    }
+
+    private static String defaultName() {
+        String host;
+        try {
+            host = Files.readString(Path.of("/proc/sys/kernel/hostname")).strip(); // getLocalHost would wait for DNS
+        } catch (IOException notLinux) {
+            try {
+                host = InetAddress.getLocalHost().getHostName();
+            } catch (UnknownHostException e) {
+                host = "unknown";
+            }
+        }
+        return host + "/" + ProcessHandle.current().pid();
+    }
+}

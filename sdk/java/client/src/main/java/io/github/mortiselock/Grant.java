@@ -1,0 +1,182 @@
+package io.github.mortiselock;
+
+import io.github.mortiselock.core.Hold;
+import io.github.mortiselock.http.Engine;
+import java.time.Duration;
+import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.TimeUnit;
+import java.util.function.Consumer;
+
+/**
+ * One period of holding a lock. The client renews it until it is released or lost. It is thread-safe, and belongs to no
+ * thread.
+ *
+ * <p>If no renewal succeeds in time, the grant ends before the service can grant the lock again. A forced release or a
+ * revocation takes effect first, and the client learns of it within a third of the TTL. A process can also pause
+ * between a check and a write, so only a resource that checks the {@link #token} is safe; see {@link Fence}.
+ *
+ * <p>Listeners run on threads of the client. They may block, and may run concurrently.
+ */
+public final class Grant implements AutoCloseable {
+    /** The registration of a listener. */
+    public interface Subscription extends AutoCloseable {
+        /** Removes the listener. A call that is already due may still run. */
+        @Override
+        void close();
+    }
+
+    private final Engine engine;
+    private final Hold hold;
+    private final LockOptions options;
+
+    Grant(Engine engine, Hold hold, LockOptions options) {
+        this.engine = engine;
+        this.hold = hold;
+        this.options = options;
+    }
+
+    /** Returns the lock's name. */
+    public String name() {
+        return hold.name();
+    }
+
+    /** Returns the fencing token. In the strict tier it exceeds all earlier tokens of the lock. */
+    public long token() {
+        return hold.token();
+    }
+
+    /** Returns the mode of the hold. */
+    public Mode mode() {
+        return options.mode();
+    }
+
+    /** Returns the lock's tier. */
+    public Tier tier() {
+        return options.tier();
+    }
+
+    /** Returns the time for which the lock is held without another renewal, or zero once the grant has ended. */
+    public Duration remaining() {
+        return Duration.ofNanos(engine.get(core -> hold.remaining()));
+    }
+
+    /**
+     * Reports whether the lock is still held. It compares the clock, so it is right even directly after a pause. Once
+     * false, it stays false.
+     */
+    public boolean isValid() {
+        return !remaining().isZero();
+    }
+
+    /**
+     * Returns if the lock is still held.
+     *
+     * @throws LockLostException if the grant has ended
+     */
+    public void check() {
+        LockLostException cause = engine.get(core -> hold.cause());
+        if (cause != null) {
+            throw cause;
+        }
+    }
+
+    /** Calls a listener once if the grant ends other than by its release, also if it has already done so. */
+    public Subscription onLost(Consumer<? super LockLostException> listener) {
+        Objects.requireNonNull(listener, "listener");
+        return listen(new Hold.Listener() {
+            @Override
+            public void ended(LockLostException cause) {
+                if (cause.lossReason() != LossReason.RELEASED) {
+                    listener.accept(cause);
+                }
+            }
+        });
+    }
+
+    /**
+     * Calls a listener when renewals are late, and less than half of the TTL {@linkplain #remaining remains}. It is
+     * called again if they recover and then fall behind. After a pause, the grant can be lost without this warning.
+     */
+    public Subscription onSuspect(Runnable listener) {
+        Objects.requireNonNull(listener, "listener");
+        return listen(new Hold.Listener() {
+            @Override
+            public void suspect() {
+                listener.run();
+            }
+        });
+    }
+
+    private Subscription listen(Hold.Listener listener) {
+        engine.run(core -> hold.listen(listener));
+        return () -> engine.run(core -> hold.unlisten(listener));
+    }
+
+    /** Waits until the grant is released or lost, or the timeout passes, and reports whether the grant has ended. */
+    public boolean awaitEnd(Duration timeout) throws InterruptedException {
+        CountDownLatch latch = new CountDownLatch(1);
+        Hold.Listener listener = new Hold.Listener() {
+            @Override
+            public void ended(LockLostException cause) {
+                latch.countDown();
+            }
+        };
+        try (Subscription subscription = listen(listener)) {
+            return latch.await(Arguments.nanos("timeout", timeout), TimeUnit.NANOSECONDS) || !isValid();
+        }
+    }
+
+    /**
+     * Replaces the {@linkplain LockOptions#withMaxHold maximum hold} with a positive duration from now.
+     *
+     * @throws LockLostException if the grant has ended
+     */
+    public void resetMaxHold(Duration maxHold) {
+        long nanos = Arguments.positiveNanos("maxHold", maxHold);
+        engine.run(core -> hold.setMaxHold(nanos));
+        check();
+    }
+
+    /**
+     * Ends the grant at once, and releases the lock. An unconfirmed release continues in the background.
+     *
+     * @return whether the service confirmed the release in this call, which takes at most the request timeout. The
+     *     future fails with a {@link LockLostException} if the lock was lost earlier.
+     */
+    public CompletableFuture<Boolean> releaseAsync() {
+        CompletableFuture<Boolean> result = new CompletableFuture<>();
+        engine.run(core -> hold.release(result::complete, result::completeExceptionally));
+        return result;
+    }
+
+    /**
+     * Is like {@link #releaseAsync}, but waits. An interrupt neither ends the wait nor is cleared.
+     *
+     * @throws LockLostException if the lock was lost earlier
+     */
+    public boolean release() {
+        try {
+            return releaseAsync().join();
+        } catch (CompletionException e) {
+            throw (LockLostException) e.getCause().fillInStackTrace();
+        }
+    }
+
+    /**
+     * Calls {@link #release}. Closing a released grant has no effect.
+     *
+     * @throws LockLostException if the lock was lost, so that a try block cannot succeed without it
+     */
+    @Override
+    public void close() {
+        release();
+    }
+
+    @Override
+    public String toString() {
+        return "Grant[name=" + name() + ", token=" + token() + "]";
+    }
+}

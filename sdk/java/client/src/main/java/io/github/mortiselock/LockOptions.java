@@ -1,0 +1,128 @@
+package io.github.mortiselock;
+
+import io.github.mortiselock.core.Core;
+import io.github.mortiselock.core.Request;
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.Locale;
+import java.util.Map;
+
+/**
+ * The options of an acquire. They are immutable: each {@code with} method returns a copy.
+ *
+ * <p>A negative duration causes an {@link IllegalArgumentException}. A value beyond a limit of the service makes the
+ * acquire fail with an {@link InvalidRequestException}.
+ */
+public final class LockOptions {
+    private static final long UNSET = -1;
+
+    private final Mode mode;
+    private final Map<String, Object> fields;
+    private final long timeout;
+    private final long maxHold;
+
+    private LockOptions(Mode mode, Map<String, Object> fields, long timeout, long maxHold) {
+        this.mode = mode;
+        this.fields = fields;
+        this.timeout = timeout;
+        this.maxHold = maxHold;
+    }
+
+    private static LockOptions of(Mode mode) {
+        return new LockOptions(mode, Map.of("mode", mode.name().toLowerCase(Locale.ROOT)), UNSET, Core.FOREVER);
+    }
+
+    /** Returns the options of a strict lock with one holder. */
+    public static LockOptions exclusive() {
+        return of(Mode.EXCLUSIVE);
+    }
+
+    /** Returns the options of a strict lock that readers share. It excludes an exclusive hold of the same name. */
+    public static LockOptions shared() {
+        return of(Mode.SHARED);
+    }
+
+    /**
+     * Returns the options of a semaphore.
+     *
+     * @param permits the permits to take, at least 1
+     * @param limit the semaphore's capacity, on which all its users must agree
+     */
+    public static LockOptions counted(int permits, int limit) {
+        Arguments.require(permits >= 1 && permits <= limit, "permits must be 1 to the limit of " + limit, permits);
+        return of(Mode.COUNTED).with("permits", permits).with("limit", limit);
+    }
+
+    /**
+     * Returns the options of an exclusive lock in the {@linkplain Tier#FAST fast tier}. It has no queue, lock-delay,
+     * minimum hold or value.
+     *
+     * @param ttl the lock's own lease, 100 ms to 10 minutes
+     */
+    public static LockOptions fast(Duration ttl) {
+        Arguments.positiveNanos("ttl", ttl);
+        return exclusive().with("tier", "fast").with("ttl_ms", Arguments.millis("ttl", ttl));
+    }
+
+    /**
+     * Limits the wait for a busy lock. Zero does not queue. If no gateway responds, the call lasts at least the
+     * client's request timeout. By default {@code lock} waits without limit, also through an outage, and
+     * {@code tryLock} does not wait.
+     */
+    public LockOptions withTimeout(Duration timeout) {
+        return new LockOptions(mode, fields, Arguments.nanos("timeout", timeout), maxHold);
+    }
+
+    /**
+     * Ends the grant with {@link LossReason#MAX_HOLD} once it has been held for a positive duration, and then frees the
+     * lock. The client enforces the limit; if the process is paused, the lock stays held until the lease expires.
+     */
+    public LockOptions withMaxHold(Duration maxHold) {
+        return new LockOptions(mode, fields, timeout, Arguments.positiveNanos("maxHold", maxHold));
+    }
+
+    /**
+     * Keeps an exclusive lock unavailable until this long after the grant, even if it is released or lost earlier. With
+     * {@code tryLock}, many hosts can start a short periodic job, and only one runs it. The limit is seven days.
+     */
+    public LockOptions withMinHold(Duration minHold) {
+        return with("min_hold_ms", Arguments.millis("minHold", minHold));
+    }
+
+    /**
+     * Keeps the lock unavailable for up to a minute after the grant is lost, so that writes in flight can drain from a
+     * resource that cannot check fencing tokens. Closing the client can skip the delay.
+     */
+    public LockOptions withLockDelay(Duration lockDelay) {
+        return with("lock_delay_ms", Arguments.millis("lockDelay", lockDelay));
+    }
+
+    /** Attaches up to 1,024 bytes of text to the hold, such as the holder's address. Other clients can read it. */
+    public LockOptions withValue(String value) {
+        return with("value", Arguments.text("value", value));
+    }
+
+    private LockOptions with(String field, Object value) {
+        Map<String, Object> copy = new HashMap<>(fields);
+        copy.put(field, value);
+        return new LockOptions(mode, Map.copyOf(copy), timeout, maxHold);
+    }
+
+    Mode mode() {
+        return mode;
+    }
+
+    Tier tier() {
+        return fields.containsKey("tier") ? Tier.FAST : Tier.STRICT;
+    }
+
+    Request request(String name, long defaultTimeout) {
+        Map<String, Object> all = with("name", Arguments.text("name", name)).fields;
+        long wait = timeout == UNSET ? defaultTimeout : timeout;
+        return new Request(name, all, nanos("ttl_ms"), wait, nanos("lock_delay_ms"), maxHold);
+    }
+
+    private long nanos(String field) {
+        return (Long) fields.getOrDefault(field, 0L) * 1_000_000;
+    }
+}

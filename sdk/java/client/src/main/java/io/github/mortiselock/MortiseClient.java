@@ -1,0 +1,210 @@
+package io.github.mortiselock;
+
+import io.github.mortiselock.core.Core;
+import io.github.mortiselock.core.Json;
+import io.github.mortiselock.core.Request;
+import io.github.mortiselock.http.Engine;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.function.BiFunction;
+import java.util.function.Function;
+
+/**
+ * A client of one cluster. It is thread-safe, connects on first use, and is meant to be shared by a whole process.
+ *
+ * <p>Locks are not reentrant, and are granted in FIFO order. Calls are retried at other gateways, and fail with a
+ * {@link MortiseException}. An acquire that fails, is interrupted or is cancelled leaves no hold and no wait. Blocking
+ * calls do not pin virtual threads. Futures complete on threads of the client, which may be blocked.
+ */
+public final class MortiseClient implements AutoCloseable {
+    private static final long WATCH_WAIT_MILLIS = 10_000;
+
+    private final Engine engine;
+
+    MortiseClient(Engine engine) {
+        this.engine = engine;
+    }
+
+    /** Returns a builder with the default settings. */
+    public static ClientBuilder builder() {
+        return new ClientBuilder();
+    }
+
+    /** Acquires an exclusive lock. It waits without limit, also through an outage. */
+    public Grant lock(String name) throws InterruptedException {
+        return lock(name, LockOptions.exclusive());
+    }
+
+    /**
+     * Acquires a lock.
+     *
+     * @param name 1 to 512 bytes of UTF-8 without control characters
+     * @throws LockHeldException if the lock was busy until the {@linkplain LockOptions#withTimeout timeout}
+     */
+    public Grant lock(String name, LockOptions options) throws InterruptedException {
+        checkInterrupt();
+        return await(acquire(name, options, Core.FOREVER));
+    }
+
+    /** Acquires an exclusive lock if it is free. */
+    public Optional<Grant> tryLock(String name) throws InterruptedException {
+        return tryLock(name, LockOptions.exclusive());
+    }
+
+    /** Acquires a lock if it is free, or becomes so within the {@linkplain LockOptions#withTimeout timeout}. */
+    public Optional<Grant> tryLock(String name, LockOptions options) throws InterruptedException {
+        checkInterrupt();
+        try {
+            return Optional.of(await(acquire(name, options, 0)));
+        } catch (LockHeldException e) {
+            return Optional.empty();
+        }
+    }
+
+    /** Acquires an exclusive lock, as {@link #lockAsync(String, LockOptions)} does. */
+    public CompletableFuture<Grant> lockAsync(String name) {
+        return lockAsync(name, LockOptions.exclusive());
+    }
+
+    /**
+     * Is like {@link #lock(String, LockOptions)}, but does not block.
+     *
+     * <p>Cancelling or completing the future, or a stage derived from it, withdraws an acquire that is still waiting.
+     * If {@code cancel} returns false, the grant may have arrived and must be released. A stage that is cancelled just
+     * as the grant arrives can skip its action, so prefer {@link LockOptions#withTimeout} to {@code orTimeout} on one.
+     */
+    public CompletableFuture<Grant> lockAsync(String name, LockOptions options) {
+        return acquire(name, options, Core.FOREVER);
+    }
+
+    private CallFuture<Grant> acquire(String name, LockOptions options, long defaultTimeout) {
+        Request request = options.request(name, defaultTimeout);
+        return start((core, future) ->
+                core.acquire(request, hold -> future.deliver(new Grant(engine, hold, options)), future::fail));
+    }
+
+    /** Joins an election without a value, as {@link #campaign(String, LockOptions, Election.Leader)} does. */
+    public Election campaign(String name, Election.Leader leader) {
+        return campaign(name, LockOptions.exclusive(), leader);
+    }
+
+    /**
+     * Joins an election, whose leader is the holder of a lock, and returns at once. Other clients find the leader and
+     * its {@linkplain LockOptions#withValue value} with {@link #describe} and {@link #awaitChange}.
+     *
+     * @param options the options of each term's acquire, which must be exclusive and strict
+     */
+    public Election campaign(String name, LockOptions options, Election.Leader leader) {
+        return Election.start(this, name, options, leader);
+    }
+
+    /** Returns the state of a strict lock. The read is linearizable. */
+    public LockInfo describe(String name) throws InterruptedException {
+        return describe(name, Tier.STRICT);
+    }
+
+    /** Returns the state of a lock. */
+    public LockInfo describe(String name, Tier tier) throws InterruptedException {
+        return await(startDescribe(name, tier));
+    }
+
+    /** Is like {@link #describe(String, Tier)}, but does not block. */
+    public CompletableFuture<LockInfo> describeAsync(String name, Tier tier) {
+        return startDescribe(name, tier);
+    }
+
+    private CallFuture<LockInfo> startDescribe(String name, Tier tier) {
+        Map<String, Object> query =
+                Map.of("name", Arguments.text("name", name), "tier", tier.name().toLowerCase(Locale.ROOT));
+        return read("Describe", query, json -> LockInfo.of(name, json));
+    }
+
+    /**
+     * Waits, also through an outage, until the holders of a strict lock differ from those of an earlier result. Brief
+     * holds may be skipped.
+     */
+    public LockInfo awaitChange(LockInfo seen) throws InterruptedException {
+        Arguments.require(!seen.version().isEmpty(), "the lock must be in the strict tier", seen.name());
+        Map<String, Object> query =
+                Map.of("name", seen.name(), "version", seen.version(), "wait_ms", WATCH_WAIT_MILLIS);
+        while (true) {
+            LockInfo info = await(read("Describe", query, json -> LockInfo.of(seen.name(), json)));
+            if (!info.version().equals(seen.version())) {
+                return info;
+            }
+        }
+    }
+
+    /**
+     * Returns the strict locks in use whose names have a prefix, sorted by name. The result is not a snapshot.
+     *
+     * @param limit the maximum number of locks to return
+     * @throws UnavailableException if a shard did not respond, so that the list would be incomplete
+     */
+    public List<ListedLock> list(String prefix, int limit) throws InterruptedException {
+        Arguments.require(limit > 0, "limit must be positive", limit);
+        List<ListedLock> locks = new ArrayList<>();
+        String pageToken = "";
+        do {
+            int size = Math.min(limit - locks.size(), 1000);
+            Map<String, Object> query =
+                    Map.of("prefix", Arguments.text("prefix", prefix), "page_token", pageToken, "page_size", size);
+            Json page = await(read("List", query, Function.identity()));
+            if (!page.list("unreachable_shards").isEmpty()) {
+                throw new UnavailableException("the list is incomplete, because a shard did not respond");
+            }
+            page.list("locks").forEach(lock -> locks.add(ListedLock.of(lock)));
+            pageToken = page.string("next_page_token");
+        } while (!pageToken.isEmpty() && locks.size() < limit);
+        return locks;
+    }
+
+    private <T> CallFuture<T> read(String method, Map<String, Object> query, Function<Json, T> convert) {
+        return start((core, future) -> core.read(method, query, json -> {
+            try {
+                future.deliver(convert.apply(json));
+            } catch (IllegalArgumentException e) {
+                future.fail(new MortiseException("unexpected response to " + method + ": " + e, "", Duration.ZERO));
+            }
+        }, future::fail));
+    }
+
+    private <T> CallFuture<T> start(BiFunction<Core, CallFuture<T>, Core.Operation> call) {
+        CallFuture<T> future = new CallFuture<>();
+        Core.Operation operation = engine.get(core -> call.apply(core, future));
+        future.withdraw = () -> engine.run(core -> operation.withdraw());
+        return future;
+    }
+
+    private static void checkInterrupt() throws InterruptedException {
+        if (Thread.interrupted()) {
+            throw new InterruptedException();
+        }
+    }
+
+    private static <T> T await(CallFuture<T> future) throws InterruptedException {
+        try {
+            return future.get();
+        } catch (InterruptedException e) {
+            future.withdraw.run(); // also if the result has just arrived
+            throw e;
+        } catch (ExecutionException e) {
+            throw (MortiseException) e.getCause().fillInStackTrace();
+        }
+    }
+
+    /**
+     * Ends all grants, waits and elections, and frees their locks, so stop the work that depends on them first. Locks
+     * that cannot be released within the request timeout expire instead, as do those of a client that is never closed.
+     */
+    @Override
+    public void close() {
+        engine.close();
+    }
+}

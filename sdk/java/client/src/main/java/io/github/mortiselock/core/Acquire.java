@@ -1,0 +1,169 @@
+package io.github.mortiselock.core;
+
+import static io.github.mortiselock.core.Loop.MILLISECOND;
+import static io.github.mortiselock.core.Loop.SECOND;
+
+import io.github.mortiselock.LockHeldException;
+import io.github.mortiselock.MortiseException;
+import io.github.mortiselock.UnavailableException;
+import io.github.mortiselock.core.Transport.Result;
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.HexFormat;
+import java.util.Map;
+import java.util.function.Consumer;
+
+/** One call for a lock, from its start to its grant or failure. It may use several request IDs and sessions (H7). */
+final class Acquire implements Core.Operation {
+    /** The reason with which an acquire leaves its session (H10). It does not reach the application. */
+    private static final String STALLED = "SESSION_STALLED";
+
+    private final Core core;
+    private final Loop loop;
+    private final Request request;
+    private final Consumer<Hold> granted;
+    private final Consumer<MortiseException> failed;
+    private final long waitUntil;
+    private final long until; // the end of all retries
+    private final boolean poll;
+    private final Loop.Timer sessionTimeout;
+
+    private String requestId;
+    private Lease lease; // set while the service may have a hold or wait that no Hold represents
+    private Transport.Call call;
+    private boolean queued; // the acquire has a position to lose
+    private boolean justBusy;
+    private long staleUntil;
+    private Hold hold;
+
+    Acquire(Core core, Request request, Consumer<Hold> granted, Consumer<MortiseException> failed) {
+        this.core = core;
+        this.request = request;
+        this.granted = granted;
+        this.failed = failed;
+        loop = core.loop;
+        waitUntil = loop.now + request.timeout();
+        until = Math.max(waitUntil + SECOND, loop.now + core.transport.requestTimeout);
+        poll = request.fastTtl() == 0 && request.timeout() > 0;
+        sessionTimeout = loop.new Timer(() -> fail(core.openFailure()));
+    }
+
+    /** Starts with a new request ID. */
+    void start() {
+        leave();
+        requestId = HexFormat.of().toHexDigits(loop.random.nextLong())
+                + HexFormat.of().toHexDigits(loop.random.nextLong());
+        queued = false;
+        staleUntil = Core.FOREVER;
+        lease = request.fastTtl() > 0 ? new FastLease(core, request.fastTtl()) : core.admit(request.name(), requestId);
+        if (lease != null) {
+            send();
+        } else {
+            sessionTimeout.set(until);
+            core.awaitSession(this);
+        }
+    }
+
+    private void send() {
+        call = core.transport.call("Acquire", this::body, until, this::onResult);
+    }
+
+    private Map<String, Object> body() {
+        if (lease instanceof Session session && session.stalled() && !queued) {
+            throw new MortiseException("the session's root shard is unavailable", STALLED, Duration.ZERO);
+        }
+        // A wait hides a gateway that does not respond, so only one that has just responded is asked to wait (H7).
+        long wait = justBusy ? Math.min(waitUntil - loop.now, Math.min(core.config.ttl() / 3, 10 * SECOND)) : 0;
+        justBusy = false;
+        Map<String, Object> body = new HashMap<>(request.fields());
+        body.put("request_id", requestId);
+        body.put("poll", poll);
+        body.put("wait_ms", Math.max((wait + MILLISECOND - 1) / MILLISECOND, poll ? 1 : 0));
+        return lease.sign(body);
+    }
+
+    private void onResult(Result result) {
+        boolean unusable = result.failedWith("SESSION_ENDED");
+        if (lease instanceof Session session) { // H10
+            session.worked |= result.error() == null;
+            unusable |= session.worked && result.failedWith("SESSION_INVALID", "SESSION_FOREIGN");
+            session.retired |= unusable;
+        }
+        if (result.error() == null && result.body().bool("granted")) {
+            onGrant(result);
+        } else if (result.error() == null) {
+            onBusy(result.body());
+        } else if (unusable || result.failedWith(STALLED, "HOLD_ENDED")) {
+            start();
+        } else {
+            fail(result.error());
+        }
+    }
+
+    private void onGrant(Result result) {
+        long deadline = Lease.leaseEnd(result);
+        queued = false;
+        staleUntil = core.transport.soon(staleUntil);
+        if (lease.stopped) {
+            start();
+        } else if (deadline - loop.now > lease.ttl / 3) { // H6
+            Hold created = new Hold(lease, request, requestId, result.body().number("token"), deadline);
+            hold = created;
+            lease = null;
+            core.operations.remove(this);
+            loop.notify(() -> granted.accept(created));
+        } else if (loop.now < staleUntil) {
+            send();
+        } else {
+            fail(new UnavailableException("every grant arrived with too little of its lease left; raise the TTL"));
+        }
+    }
+
+    private void onBusy(Json response) {
+        queued = response.bool("queued");
+        justBusy = true;
+        if (!queued) {
+            lease.forget(requestId);
+            lease = null;
+        }
+        if (loop.now >= waitUntil) {
+            String holder = response.string("holder");
+            String message = "the lock " + request.name() + " is held" + (holder.isEmpty() ? "" : " by " + holder);
+            fail(new LockHeldException(message, holder, response.string("value")));
+        } else if (queued) {
+            send();
+        } else {
+            start();
+        }
+    }
+
+    /** Ends the current request ID (H8). */
+    private void leave() {
+        sessionTimeout.stop();
+        core.sessionWaiters.remove(this);
+        if (call != null) {
+            call.cancel();
+        }
+        if (lease != null) {
+            lease.discard(request, requestId, 0, 0);
+            lease = null;
+        }
+    }
+
+    @Override
+    public void fail(MortiseException error) {
+        if (core.operations.contains(this)) {
+            withdraw();
+            loop.notify(() -> failed.accept(error));
+        }
+    }
+
+    @Override
+    public void withdraw() {
+        core.operations.remove(this);
+        leave();
+        if (hold != null) {
+            hold.abandon();
+        }
+    }
+}

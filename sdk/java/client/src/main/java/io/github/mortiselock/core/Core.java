@@ -1,0 +1,207 @@
+package io.github.mortiselock.core;
+
+import io.github.mortiselock.MortiseException;
+import io.github.mortiselock.UnavailableException;
+import java.lang.System.Logger.Level;
+import java.time.Duration;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Queue;
+import java.util.Set;
+import java.util.function.Consumer;
+import java.util.random.RandomGenerator;
+
+/** The state of a client. Call {@link #advance} before and after every other input, also those of its holds. */
+public final class Core {
+    /** A duration of 100 years, which leaves room for additions. */
+    public static final long FOREVER = Duration.ofDays(36_500).toNanos();
+
+    /** The settings of a client. The cluster ID may be empty. */
+    public record Config(List<Route> routes, String clusterId, String name, long ttl, long requestTimeout) {}
+
+    /** A call of the application. */
+    public interface Operation {
+        /** Ends the call without a callback, and undoes a result that the application has not seen. */
+        void withdraw();
+
+        /** Ends the call with an error, unless it has ended. */
+        void fail(MortiseException error);
+    }
+
+    final Config config;
+    final Loop loop;
+    final Transport transport;
+    final Set<Lease> leases = new LinkedHashSet<>();
+    final Set<Operation> operations = new LinkedHashSet<>();
+    final Set<Acquire> sessionWaiters = new LinkedHashSet<>();
+
+    private final Set<Session> sessions = new LinkedHashSet<>(); // the leases without those of the fast tier
+    private Transport.Call opening;
+    private MortiseException openFailure;
+    private boolean openDelayed; // an overloaded gateway's retry delay is running
+    private boolean closed;
+
+    public Core(Config config, RandomGenerator random) {
+        this.config = config;
+        loop = new Loop(random);
+        transport = new Transport(loop, config);
+    }
+
+    /** Sets the time, and runs the timers that are due. */
+    public void advance(long now) {
+        loop.advance(now);
+    }
+
+    /** Returns the time of the next timer, or Long.MAX_VALUE. */
+    public long nextTimer() {
+        return loop.nextTimer();
+    }
+
+    /** Returns the pending effects. The caller removes those that it has performed. */
+    public Queue<Effect> effects() {
+        return loop.effects;
+    }
+
+    /** Replaces the routes, which must not be empty. */
+    public void setRoutes(List<Route> routes) {
+        transport.setRoutes(routes);
+    }
+
+    /** Reports the response to a Send. The cluster ID is empty if the response has none. */
+    public void onResponse(long id, int status, String clusterId, Json body) {
+        transport.onResponse(id, status, clusterId, body);
+    }
+
+    /** Reports that a Send has no response from a gateway. */
+    public void onFailure(long id, MortiseException error) {
+        transport.onFailure(id, error);
+    }
+
+    /** Starts an acquire. */
+    public Operation acquire(Request request, Consumer<Hold> granted, Consumer<MortiseException> failed) {
+        Acquire acquire = new Acquire(this, request, granted, failed);
+        if (register(acquire)) {
+            acquire.start();
+        }
+        return acquire;
+    }
+
+    /** Starts a Describe or List. One that waits for a change is retried through an outage. */
+    public Operation read(
+            String method, Map<String, Object> query, Consumer<Json> done, Consumer<MortiseException> failed) {
+        long until = query.containsKey("wait_ms") ? FOREVER : transport.soon(FOREVER);
+        Operation read = new Operation() {
+            private final Transport.Call call = transport.call(method, () -> query, until, result -> {
+                if (result.error() != null) {
+                    fail(result.error());
+                } else {
+                    withdraw();
+                    loop.notify(() -> done.accept(result.body()));
+                }
+            });
+
+            @Override
+            public void withdraw() {
+                operations.remove(this);
+                call.cancel();
+            }
+
+            @Override
+            public void fail(MortiseException error) {
+                if (operations.contains(this)) {
+                    withdraw();
+                    loop.notify(() -> failed.accept(error));
+                }
+            }
+        };
+        register(read);
+        return read;
+    }
+
+    private boolean register(Operation operation) {
+        operations.add(operation);
+        if (closed) {
+            operation.fail(closedError());
+        }
+        return !closed;
+    }
+
+    private static MortiseException closedError() {
+        return new MortiseException("the client is closed", "CLIENT_CLOSED", Duration.ZERO);
+    }
+
+    /** Returns a session that has admitted an acquire, or null. */
+    Session admit(String name, String requestId) {
+        sessions.removeIf(session -> session.stopped);
+        for (Session session : sessions) {
+            if (session.admit(name, requestId)) {
+                return session;
+            }
+        }
+        return null;
+    }
+
+    /** Starts an acquire again once a new session is open. */
+    void awaitSession(Acquire acquire) {
+        sessionWaiters.add(acquire);
+        if (opening == null && !openDelayed) {
+            openSession();
+        }
+    }
+
+    private void openSession() {
+        Map<String, Object> body = Map.of("client", config.name(), "ttl_ms", config.ttl() / Loop.MILLISECOND);
+        opening = transport.call("OpenSession", () -> body, transport.soon(FOREVER), result -> {
+            opening = null;
+            openFailure = result.error();
+            if (openFailure == null) {
+                loop.log(Level.DEBUG, "opened a session");
+                sessions.add(new Session(this, config.ttl(), result));
+            }
+            if (openFailure != null && openFailure.reason().equals("OVERLOADED")) { // H11
+                openDelayed = true;
+                loop.new Timer(this::retryOpen).set(loop.now + openFailure.retryAfter().toNanos());
+                return;
+            }
+            for (Acquire waiter : List.copyOf(sessionWaiters)) {
+                if (openFailure == null || openFailure instanceof UnavailableException && transport.connected) {
+                    waiter.start();
+                } else {
+                    waiter.fail(openFailure);
+                }
+            }
+        });
+    }
+
+    private void retryOpen() {
+        openDelayed = false;
+        if (!sessionWaiters.isEmpty()) {
+            openSession();
+        }
+    }
+
+    /** Returns the error for an acquire that got no session in time. */
+    MortiseException openFailure() {
+        return openFailure != null ? openFailure : new UnavailableException("OpenSession timed out");
+    }
+
+    /** Ends all operations and holds, and starts freeing their locks. That takes at most the request timeout. */
+    public void close() {
+        if (closed) {
+            return;
+        }
+        closed = true;
+        List.copyOf(operations).forEach(operation -> operation.fail(closedError()));
+        List.copyOf(leases).forEach(Lease::close);
+        if (opening != null) {
+            opening.cancel();
+        }
+        loop.new Timer(() -> transport.failAll(closedError())).set(transport.soon(FOREVER));
+    }
+
+    /** Reports whether the core is closed and has no calls left. */
+    public boolean finished() {
+        return closed && transport.idle();
+    }
+}

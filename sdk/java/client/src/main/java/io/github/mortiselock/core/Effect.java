@@ -1,0 +1,25 @@
+package io.github.mortiselock.core;
+
+import java.net.URI;
+import java.util.Map;
+
+/** An action that the core's caller must perform, in order. */
+public sealed interface Effect {
+    /** Send a request, and report its result with the ID. The cluster ID is empty if it is not known yet. */
+    record Send(long id, Route route, String method, Map<String, Object> body, String clusterId) implements Effect {}
+
+    /** Stop waiting for a response, and close its connection. */
+    record Abort(long id) implements Effect {}
+
+    /** Use new connections for later requests on a route. */
+    record Reconnect(Route route) implements Effect {}
+
+    /** Look the addresses of an endpoint up, and report the routes if they have changed. */
+    record LookUp(URI endpoint) implements Effect {}
+
+    /** Run application code, which may block. */
+    record Notify(Runnable task) implements Effect {}
+
+    /** Log a message. */
+    record Log(System.Logger.Level level, String message) implements Effect {}
+}

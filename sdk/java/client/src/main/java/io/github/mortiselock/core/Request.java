@@ -1,0 +1,10 @@
+package io.github.mortiselock.core;
+
+import java.util.Map;
+
+/**
+ * The parameters of an acquire. The fields are sent as they are. The TTL is 0 in the strict tier, and the timeout and
+ * the maximum hold may be {@link Core#FOREVER}.
+ */
+public record Request(
+        String name, Map<String, Object> fields, long fastTtl, long timeout, long lockDelay, long maxHold) {}

@@ -1,0 +1,11 @@
+package io.github.mortiselock.core;
+
+import java.net.URI;
+
+/** A way to reach a gateway: an endpoint, and either its host or one of that host's addresses, as in a URL. */
+public record Route(URI endpoint, String host) {
+    @Override
+    public String toString() {
+        return host.equals(endpoint.getHost()) ? endpoint.toString() : endpoint + " (" + host + ")";
+    }
+}

@@ -1,0 +1,152 @@
+package io.github.mortiselock.http;
+
+import io.github.mortiselock.core.Core;
+import io.github.mortiselock.core.Effect;
+import java.lang.System.Logger.Level;
+import java.security.SecureRandom;
+import java.util.concurrent.Executor;
+import java.util.concurrent.SynchronousQueue;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.Condition;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.Consumer;
+import java.util.function.Function;
+import java.util.function.Supplier;
+
+/**
+ * Runs a {@link Core} under one lock. It is thread-safe.
+ *
+ * <p>Nothing blocks under that lock: network calls, logging and application code run on a pool of threads, so that none
+ * of them can delay the signal of a loss (H3). The lock is not a monitor, which would pin virtual threads.
+ */
+public final class Engine {
+    /** The logger of the SDK. */
+    public static final System.Logger LOG = System.getLogger("io.github.mortiselock");
+
+    /** Timers stop during suspend, so the timer thread reads the clock at least this often. */
+    private static final long MAX_SLEEP = TimeUnit.MILLISECONDS.toNanos(100);
+
+    private final ReentrantLock lock = new ReentrantLock();
+    private final Condition timerChanged = lock.newCondition();
+    private final Condition finished = lock.newCondition();
+    private final Clock clock = new Clock();
+    private final Executor pool = new ThreadPoolExecutor(
+            0, Integer.MAX_VALUE, 5, TimeUnit.SECONDS, new SynchronousQueue<>(), task -> thread("mortise-io", task));
+    private final Core core;
+    private final Network network;
+    private long wakeAt = Long.MAX_VALUE; // of the timer thread
+    private boolean timerRunning;
+
+    /** Creates an engine. The token supplier may be null. */
+    public Engine(Core.Config config, Tls tls, Supplier<String> token) {
+        core = new Core(config, new SecureRandom());
+        network = new Network(this, pool, config.routes(), tls, token);
+    }
+
+    /** Returns a daemon thread that inherits no thread-local values. */
+    public static Thread thread(String name, Runnable task) {
+        Thread thread = new Thread(null, task, name, 0, false);
+        thread.setDaemon(true);
+        return thread;
+    }
+
+    /** Applies an input to the core or one of its holds, and returns its result. */
+    public <T> T get(Function<Core, T> input) {
+        lock.lock();
+        try {
+            long now = clock.now();
+            core.advance(now);
+            T result = input.apply(core);
+            core.advance(now);
+            dispatch();
+            return result;
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    /** Applies an input to the core or one of its holds. */
+    public void run(Consumer<Core> input) {
+        get(core -> {
+            input.accept(core);
+            return null;
+        });
+    }
+
+    private void dispatch() {
+        try {
+            if (!timerRunning && !core.finished() && core.nextTimer() < Long.MAX_VALUE) {
+                thread("mortise-timer", this::runTimers).start();
+                timerRunning = true;
+            }
+            for (Effect effect; (effect = core.effects().peek()) != null; core.effects().remove()) {
+                perform(effect);
+            }
+        } catch (OutOfMemoryError e) {
+            // The process is at its thread limit. The effect stays pending, and the timer thread retries it.
+        }
+        if (core.finished()) {
+            finished.signalAll();
+        }
+        if (core.finished() || core.nextTimer() < wakeAt) {
+            timerChanged.signal();
+        }
+    }
+
+    private void perform(Effect effect) {
+        if (effect instanceof Effect.Send send) {
+            network.send(send);
+        } else if (effect instanceof Effect.Abort abort) {
+            network.abort(abort.id());
+        } else if (effect instanceof Effect.Reconnect reconnect) {
+            network.reconnect(reconnect.route());
+        } else if (effect instanceof Effect.LookUp lookUp) {
+            network.lookUp(lookUp.endpoint());
+        } else if (effect instanceof Effect.Log log) {
+            pool.execute(() -> LOG.log(log.level(), log.message()));
+        } else if (effect instanceof Effect.Notify notify) {
+            pool.execute(() -> {
+                try {
+                    notify.task().run();
+                } catch (RuntimeException e) {
+                    LOG.log(Level.ERROR, "a listener failed", e);
+                }
+            });
+        }
+    }
+
+    /** Runs until the core is finished or has no timers, so that an unused client has no thread. */
+    private void runTimers() {
+        lock.lock();
+        try {
+            while (!core.effects().isEmpty() || !core.finished() && core.nextTimer() < Long.MAX_VALUE) {
+                long now = clock.now();
+                wakeAt = Math.min(core.nextTimer(), now + MAX_SLEEP);
+                try {
+                    timerChanged.awaitNanos(wakeAt - now);
+                } catch (InterruptedException e) {
+                    // Losses must be signalled for as long as there are holds.
+                }
+                run(core -> {});
+            }
+        } finally {
+            timerRunning = false;
+            lock.unlock();
+        }
+    }
+
+    /** Closes the core, and waits for its last calls, which end within the request timeout. */
+    public void close() {
+        lock.lock();
+        try {
+            run(Core::close);
+            while (!core.finished()) {
+                finished.awaitUninterruptibly();
+            }
+            network.close();
+        } finally {
+            lock.unlock();
+        }
+    }
+}

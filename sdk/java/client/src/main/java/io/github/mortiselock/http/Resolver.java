@@ -1,0 +1,88 @@
+package io.github.mortiselock.http;
+
+import io.github.mortiselock.core.Route;
+import java.net.Inet6Address;
+import java.net.InetAddress;
+import java.net.URI;
+import java.net.UnknownHostException;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.HashSet;
+import java.util.LinkedHashMap;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.Executor;
+import java.util.function.Consumer;
+
+/**
+ * Gives the core a route for each address of each endpoint. The engine's lock guards it.
+ *
+ * <p>The JDK's HTTP client tries only the first address of a name, and looks the name up for every request. With routes
+ * by address, neither a gateway nor a name server that hangs can stop renewals.
+ */
+final class Resolver {
+    private final Engine engine;
+    private final Executor executor;
+    private final List<Route> byName;
+    private final Consumer<List<Route>> changed;
+    private final Map<URI, List<Route>> byAddress = new LinkedHashMap<>();
+    private final Set<URI> resolving = new HashSet<>();
+    private boolean started;
+
+    Resolver(Engine engine, Executor executor, List<Route> byName, Consumer<List<Route>> changed) {
+        this.engine = engine;
+        this.executor = executor;
+        this.byName = byName;
+        this.changed = changed;
+    }
+
+    /** Looks all endpoints up once, ahead of any failover. */
+    void start() {
+        if (!started) {
+            byName.forEach(route -> refresh(route.endpoint()));
+            started = true;
+        }
+    }
+
+    /** Looks an endpoint up in the background. */
+    void refresh(URI endpoint) {
+        if (!resolving.contains(endpoint)) {
+            executor.execute(() -> update(endpoint, lookUp(endpoint)));
+            resolving.add(endpoint);
+        }
+    }
+
+    private static List<Route> lookUp(URI endpoint) {
+        List<Route> routes = new ArrayList<>();
+        if (endpoint.getHost().startsWith("[")) {
+            return routes;
+        }
+        try {
+            for (InetAddress address : InetAddress.getAllByName(endpoint.getHost())) {
+                String text = address.getHostAddress();
+                routes.add(new Route(endpoint, address instanceof Inet6Address ? "[" + text + "]" : text));
+            }
+        } catch (UnknownHostException e) {
+            // The route by name reports the error, and the last known addresses remain.
+        }
+        Collections.rotate(routes, -1); // the route by name has already tried the first address
+        return routes;
+    }
+
+    private void update(URI endpoint, List<Route> found) {
+        engine.run(core -> {
+            resolving.remove(endpoint);
+            // A name server that rotates its answer must not reorder the routes during a search.
+            List<Route> known = byAddress.getOrDefault(endpoint, List.of());
+            if (!found.isEmpty() && !Set.copyOf(found).equals(Set.copyOf(known))) {
+                byAddress.put(endpoint, found);
+                Set<Route> routes = new LinkedHashSet<>(byName);
+                byName.forEach(route -> routes.addAll(byAddress.getOrDefault(route.endpoint(), List.of())));
+                core.setRoutes(List.copyOf(routes));
+                changed.accept(List.copyOf(routes));
+            }
+        });
+    }
+}

@@ -1,0 +1,113 @@
+package conformance;
+
+import io.github.mortiselock.ClientBuilder;
+import io.github.mortiselock.Grant;
+import io.github.mortiselock.LockHeldException;
+import io.github.mortiselock.LockLostException;
+import io.github.mortiselock.LockOptions;
+import io.github.mortiselock.LossReason;
+import io.github.mortiselock.MortiseClient;
+import io.github.mortiselock.UnavailableException;
+import io.github.mortiselock.core.Json;
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.nio.charset.StandardCharsets;
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.locks.LockSupport;
+
+/** The conformance driver. ops/test/conformance/doc.go defines its protocol. */
+public final class Driver {
+    private final Json command;
+    private final CompletableFuture<Void> stop = new CompletableFuture<>();
+
+    private Driver(Json command) {
+        this.command = command;
+    }
+
+    public static void main(String[] args) throws IOException {
+        Duration ttl = Duration.ofMillis(Long.parseLong(args[1]));
+        BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
+        Map<Long, Driver> acquires = new HashMap<>();
+        // A JVM's first TLS request takes seconds of CPU time, and the tests start many JVMs.
+        ClientBuilder builder = MortiseClient.builder().fromEnv().requestTimeout(Duration.ofSeconds(20));
+        try (MortiseClient client = builder.name(args[0]).ttl(ttl).build()) {
+            new Driver(Json.parse("{}")).emit("started", now(), Map.of());
+            for (String line; (line = in.readLine()) != null; ) {
+                Driver acquire = new Driver(Json.parse(line));
+                if (acquire.command.string("op").equals("acquire")) {
+                    acquires.put(acquire.command.number("id"), acquire);
+                    Thread thread = new Thread(() -> acquire.hold(client));
+                    thread.start();
+                    acquire.stop.thenRun(thread::interrupt);
+                } else {
+                    acquires.remove(acquire.command.number("id")).stop.complete(null);
+                }
+            }
+        }
+    }
+
+    private static long now() {
+        return System.nanoTime() / 1000; // CLOCK_MONOTONIC
+    }
+
+    private void emit(String event, long at, Map<String, Object> fields) {
+        Map<String, Object> all = new HashMap<>(fields);
+        all.putAll(Map.of("id", command.number("id"), "event", event, "at_us", at));
+        System.out.println(Json.encode(all));
+    }
+
+    private LockOptions options() {
+        LockOptions options = switch (command.string("mode")) {
+            case "shared" -> LockOptions.shared();
+            case "counted" -> LockOptions.counted(1, (int) command.number("limit"));
+            default -> LockOptions.exclusive();
+        };
+        if (command.number("max_hold_ms") > 0) {
+            options = options.withMaxHold(Duration.ofMillis(command.number("max_hold_ms")));
+        }
+        return options.withTimeout(Duration.ofMillis(command.bool("try") ? 0 : command.number("timeout_ms")));
+    }
+
+    private void hold(MortiseClient client) {
+        Grant grant;
+        try {
+            grant = client.lock(command.string("name"), options());
+        } catch (InterruptedException | LockHeldException | UnavailableException e) {
+            emit("abandoned", now(), Map.of());
+            return;
+        } catch (RuntimeException e) {
+            emit("abandoned", now(), Map.of("error", e.toString()));
+            return;
+        }
+        long heldUntil = now();
+        emit("granted", heldUntil, Map.of("token", grant.token()));
+        grant.onSuspect(() -> emit("suspect", now(), Map.of()));
+        if (command.bool("signal")) {
+            grant.onLost(cause -> stop.complete(null));
+            stop.thenRun(() -> release(grant, now()));
+            return;
+        }
+        for (long checked = now(); grant.isValid(); checked = now()) {
+            heldUntil = checked;
+            if (stop.isDone()) {
+                break;
+            }
+            LockSupport.parkNanos(10_000_000);
+        }
+        release(grant, heldUntil);
+    }
+
+    private void release(Grant grant, long heldUntil) {
+        emit("ended", heldUntil, Map.of());
+        grant.releaseAsync().whenComplete((confirmed, error) -> {
+            boolean forced = error instanceof LockLostException e && e.lossReason() == LossReason.FORCED;
+            emit("released", now(), error == null
+                    ? Map.of("confirmed", confirmed)
+                    : Map.of("lost", true, "error", forced ? error.toString() : ""));
+        });
+    }
+}

@@ -1,0 +1,35 @@
+package io.github.mortiselock;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
+
+class SettingsTest {
+    @Test
+    void idempotencyKeyEqualsThatOfTheOtherSdks() {
+        assertEquals("0a8db23c-c495-8c20-b410-0383668c7dee", IdempotencyKey.of("payout", "INV-7"));
+        assertEquals("590b99c5-701e-8ff6-a398-592a31614138", IdempotencyKey.of("payé", "🔒", ""));
+    }
+
+    @Test
+    void rejectsInvalidSettings() {
+        List<Executable> invalid = List.of(
+                () -> MortiseClient.builder().endpoints().build(),
+                () -> MortiseClient.builder().endpoints("gw1:7421").build(),
+                () -> MortiseClient.builder().endpoints("http://127.0.0.1.example.com").token("secret").build(),
+                () -> MortiseClient.builder().endpoints("http://gw1").caFile(Path.of("ca.pem")).build(),
+                () -> MortiseClient.builder().caFile(Path.of("missing.pem")).build(),
+                () -> MortiseClient.builder().ttl(Duration.ofMillis(999)),
+                () -> MortiseClient.builder().build().lockAsync("\ud800"),
+                () -> MortiseClient.builder().build().campaign("leader", LockOptions.shared(), term -> {}),
+                () -> LockOptions.counted(3, 2),
+                () -> LockOptions.exclusive().withTimeout(Duration.ofSeconds(-1)),
+                () -> new Fence(Fence.Dialect.POSTGRES, "fence; DROP TABLE invoice"));
+        invalid.forEach(call -> assertThrows(IllegalArgumentException.class, call));
+    }
+}

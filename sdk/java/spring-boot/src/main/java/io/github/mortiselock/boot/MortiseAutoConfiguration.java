@@ -1,0 +1,73 @@
+package io.github.mortiselock.boot;
+
+import io.github.mortiselock.ClientBuilder;
+import io.github.mortiselock.MortiseClient;
+import io.github.mortiselock.integration.MortiseLockRegistry;
+import io.github.mortiselock.shedlock.MortiseLockProvider;
+import java.nio.file.Path;
+import java.util.Objects;
+import java.util.function.Consumer;
+import net.javacrumbs.shedlock.core.LockProvider;
+import org.springframework.boot.autoconfigure.AutoConfiguration;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Configuration;
+import org.springframework.integration.support.locks.LockRegistry;
+import org.springframework.util.ObjectUtils;
+
+/**
+ * Defines a {@link MortiseClient} from the {@link MortiseProperties}, and an adapter for each of ShedLock and Spring
+ * Integration that is on the class path. An application's own bean of the same type takes precedence.
+ */
+@AutoConfiguration
+@EnableConfigurationProperties(MortiseProperties.class)
+public class MortiseAutoConfiguration {
+    @Bean
+    @ConditionalOnMissingBean
+    MortiseClient mortiseClient(MortiseProperties properties) {
+        ClientBuilder builder = MortiseClient.builder();
+        apply(properties.httpEndpoints(), urls -> builder.endpoints(urls.toArray(new String[0])));
+        apply(properties.clientName(), builder::name);
+        apply(properties.ttl(), builder::ttl);
+        apply(properties.requestTimeout(), builder::requestTimeout);
+        apply(properties.clusterId(), builder::clusterId);
+        apply(properties.caFile(), file -> builder.caFile(Path.of(file)));
+        if (ObjectUtils.isEmpty(properties.certFile()) != ObjectUtils.isEmpty(properties.keyFile())) {
+            throw new IllegalArgumentException("mortise.cert-file and mortise.key-file must both be set");
+        }
+        apply(properties.certFile(), file -> builder.certificate(Path.of(file), Path.of(properties.keyFile())));
+        apply(properties.authToken(), builder::token);
+        apply(properties.authTokenFile(), file -> builder.tokenFile(Path.of(file)));
+        return builder.build();
+    }
+
+    private static <T> void apply(T value, Consumer<T> setter) {
+        if (!ObjectUtils.isEmpty(value)) {
+            setter.accept(value);
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(LockProvider.class)
+    static class ShedLockConfiguration {
+        @Bean
+        @ConditionalOnMissingBean(LockProvider.class)
+        MortiseLockProvider mortiseLockProvider(MortiseClient client, MortiseProperties properties) {
+            String prefix = Objects.requireNonNullElse(properties.shedlockPrefix(), MortiseLockProvider.DEFAULT_PREFIX);
+            return new MortiseLockProvider(client, prefix);
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(LockRegistry.class)
+    static class LockRegistryConfiguration {
+        @Bean
+        @ConditionalOnMissingBean(LockRegistry.class)
+        MortiseLockRegistry mortiseLockRegistry(MortiseClient client, MortiseProperties properties) {
+            String prefix = properties.lockRegistryPrefix();
+            return new MortiseLockRegistry(client, prefix != null ? prefix : MortiseLockRegistry.DEFAULT_PREFIX);
+        }
+    }
+}

@@ -1,0 +1,161 @@
+"""The parts of the API that do not wait, and are therefore the same with and without asyncio."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Self, Unpack
+
+from . import _clock, _network, _options
+from ._core.lease import Hold
+from ._core.transport import Json
+from ._errors import InvalidError, UnavailableError
+from ._options import ClientOptions, LockOptions, Mode
+
+
+@dataclass(frozen=True)
+class Holder:
+    """One hold of a lock. token is 0 in the fast tier."""
+
+    client: str
+    token: int
+    mode: Mode
+    permits: int
+    held_for: float
+    value: str
+
+
+@dataclass(frozen=True)
+class LockInfo:
+    """The state of a lock. delayed is the remaining lock-delay or minimum hold of an ended hold."""
+
+    holders: tuple[Holder, ...]
+    waiters: int
+    limit: int
+    delayed: float
+
+
+@dataclass(frozen=True)
+class ListedLock:
+    """A lock in use. client, token and held_for describe its first hold; mode is None if it has none."""
+
+    name: str
+    mode: Mode | None
+    client: str
+    token: int
+    held_for: float
+    waiters: int
+
+
+def lock_info(r: Json) -> LockInfo:
+    holders = tuple(
+        Holder(h["holder"], h["token"], h["mode"], h["permits"], h["held_for_ms"] / 1000, h.get("value", ""))
+        for h in r["holders"]
+    )
+    return LockInfo(holders, r["waiters"], r["limit"], r["delayed_ms"] / 1000)
+
+
+class Watch:
+    """The queries of a watch."""
+
+    def __init__(self, name: str) -> None:
+        self.query: Json = {"name": _options.text("name", name)}
+
+    def advance(self, response: Json) -> Iterator[LockInfo]:
+        if response["version"] != self.query.get("version"):
+            self.query = {**self.query, "version": response["version"], "wait_ms": 10_000}
+            yield lock_info(response)
+
+
+class Listing:
+    """The queries of a list."""
+
+    def __init__(self, prefix: str) -> None:
+        self.query: Json = {"prefix": _options.text("prefix", prefix), "page_size": 1000}
+        self.done = False
+        self._unreachable: set[int] = set()
+
+    def advance(self, page: Json) -> Iterator[ListedLock]:
+        self.query, self.done = {**self.query, "page_token": page["next_page_token"]}, not page["next_page_token"]
+        self._unreachable.update(page["unreachable_shards"])
+        for k in page["locks"]:
+            yield ListedLock(
+                k["name"], k["mode"] or None, k["holder"], k["token"], k["held_for_ms"] / 1000, k["waiters"]
+            )
+        if self.done and self._unreachable:
+            raise UnavailableError(f"the list lacks the locks of shards {sorted(self._unreachable)}")
+
+
+def check_election(lead: object, options: LockOptions) -> None:
+    _options.function("lead", lead)
+    if options.get("tier") == "fast" or options.get("mode") in ("shared", "counted"):
+        raise InvalidError("an election requires an exclusive lock of the strict tier")
+
+
+class BaseClient:
+    def __init__(self, endpoints: Sequence[str], **options: Unpack[ClientOptions]) -> None:
+        self._config = config = _options.config(endpoints, options)
+        self._tls = _network.TLSFiles(config)
+        self._drivers: dict[int, Any] = {}  # by process ID
+        if config.ca_file or config.cert_file:
+            try:
+                self._tls.context()
+            except OSError as e:
+                raise InvalidError(f"cannot load ca_file, cert_file or key_file: {e}") from e
+
+    @classmethod
+    def from_env(cls, endpoints: Sequence[str] | None = None, **options: Unpack[ClientOptions]) -> Self:
+        """Return a client configured by the environment. The arguments take precedence.
+
+        MORTISE_HTTP_ENDPOINTS lists URLs, separated by commas; the default is port 7421 of 127.0.0.1. The other
+        variables are MORTISE_CA_FILE, MORTISE_CERT_FILE, MORTISE_KEY_FILE, MORTISE_CLUSTER_ID, and
+        MORTISE_AUTH_TOKEN_FILE (read for every request) or MORTISE_AUTH_TOKEN.
+        """
+        env = os.environ.get
+        found: Json = {key: env(f"MORTISE_{key.upper()}") or None for key in ("ca_file", "cert_file", "key_file")}
+        if endpoints is None:
+            local = "https://127.0.0.1:7421" if any(found.values()) else "http://127.0.0.1:7421"
+            endpoints = (env("MORTISE_HTTP_ENDPOINTS") or local).replace(",", " ").split()
+        found["cluster_id"] = env("MORTISE_CLUSTER_ID")
+        token_file = env("MORTISE_AUTH_TOKEN_FILE")
+        found["token"] = Path(token_file).read_text if token_file else env("MORTISE_AUTH_TOKEN")
+        found.update(options)
+        return cls(endpoints, **found)
+
+
+class BaseGrant:
+    name: str
+    token: int
+    """The fencing token. It exceeds all earlier tokens of the lock if fenced is true, and is random otherwise."""
+    fenced: bool
+    mode: Mode
+
+    def __init__(self, hold: Hold) -> None:
+        self.name, self.token, self.fenced = hold.name, hold.token, hold.request["tier"] == "strict"
+        self.mode = hold.options.get("mode", "exclusive")
+        self._hold, self._pid = hold, os.getpid()
+
+    def _check_process(self) -> None:
+        if os.getpid() != self._pid:  # the child would not see the parent's release
+            raise InvalidError("a grant cannot be used after fork; the parent process holds the lock")
+
+    @property
+    def remaining(self) -> float:
+        """Seconds for which the lock is held without another renewal; 0 once the grant has ended."""
+        self._check_process()
+        return self._hold.remaining(_clock.now())
+
+    @property
+    def valid(self) -> bool:
+        """Whether the lock is still held. Once false, it stays false."""
+        return self.remaining > 0
+
+    def check(self) -> None:
+        """Raise LostError unless the lock is still held."""
+        if not self.valid:
+            raise self._hold.error()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r}{f' token={self.token}' if self.fenced else ''}>"

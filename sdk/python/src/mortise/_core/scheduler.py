@@ -1,0 +1,153 @@
+"""Coroutines that wait only for flags and for the time that a driver supplies."""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+import logging
+import math
+import traceback
+import types
+from collections import deque
+from collections.abc import Callable, Coroutine, Generator
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar, cast
+
+from .._errors import MortiseError
+
+T = TypeVar("T")
+_Wait = tuple[float, tuple["Flag", ...]]
+
+
+@dataclass(frozen=True)
+class Log:
+    """The effect of writing a log record."""
+
+    level: int
+    message: str
+    args: tuple[object, ...]
+
+
+@dataclass(frozen=True)
+class Callback:
+    """The effect of calling the application."""
+
+    function: Callable[[Any], object]
+    argument: object
+
+
+class Flag:
+    """A condition for which tasks can wait."""
+
+    def __init__(self) -> None:
+        self.is_set = False
+        self.waiters: dict[Task[Any], None] = {}  # an ordered set
+
+    def set(self) -> None:
+        self.is_set = True
+        for task in list(self.waiters):
+            task.wake()
+
+
+class Task(Generic[T]):
+    """A running coroutine."""
+
+    def __init__(self, scheduler: Scheduler, coroutine: Coroutine[Any, Any, T]) -> None:
+        self.done = Flag()
+        self.value: T | None = None
+        self.error: Exception | None = None
+        self.on_done: Callable[[Task[T]], object] | None = None
+        self.waiting: _Wait | None = None
+        self._scheduler, self._coroutine = scheduler, coroutine
+        self._cancellation: MortiseError | None = None
+
+    def result(self) -> T:
+        """Return the value or raise the error of a task that is done."""
+        if self.error:
+            raise self.error
+        return cast(T, self.value)
+
+    def cancel(self, error: MortiseError) -> None:
+        """End the task with an error at its current or next wait. Its handlers of MortiseError do not run."""
+        self._cancellation = error
+        self.wake()
+
+    def wake(self) -> None:
+        if self.waiting:
+            for flag in self.waiting[1]:
+                del flag.waiters[self]
+            self.waiting = None
+            self._scheduler.ready.append(self)
+
+    def step(self) -> None:
+        try:
+            wait = self._coroutine.throw(_Cancelled()) if self._cancellation else self._coroutine.send(None)
+        except StopIteration as e:
+            self.value = e.value
+        except _Cancelled:
+            self.error = self._cancellation
+        except Exception as e:
+            self.error = e
+            if not isinstance(e, MortiseError):
+                self._scheduler.log(logging.ERROR, "internal error:\n%s", traceback.format_exc())
+        else:
+            until, flags = self.waiting = wait
+            for flag in flags:
+                flag.waiters[self] = None
+            self._scheduler.set_timer(until, self)
+            if self._cancellation or any(flag.is_set for flag in flags):
+                self.wake()
+            return
+        del self._scheduler.tasks[self]
+        self.done.set()
+        if self.on_done:
+            self.on_done(self)
+
+
+class _Cancelled(Exception):
+    pass
+
+
+class Scheduler:
+    """Runs tasks, and collects their effects."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.effects: deque[object] = deque()
+        self.tasks: dict[Task[Any], None] = {}
+        self.ready: deque[Task[Any]] = deque()
+        self._timers: list[tuple[float, int, Task[Any], _Wait | None]] = []  # a heap, which includes ended waits
+        self._sequence = itertools.count()
+
+    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> Task[T]:
+        task = Task(self, coroutine)
+        self.tasks[task] = None
+        self.ready.append(task)
+        return task
+
+    @types.coroutine
+    def wait(self, until: float, *flags: Flag) -> Generator[_Wait, None, None]:
+        """Suspend the current task until a time, or until one of the flags is set."""
+        yield until, flags
+
+    def set_timer(self, at: float, task: Task[Any]) -> None:
+        if len(self._timers) > 2 * len(self.tasks) + 64:
+            self._timers = sorted(timer for timer in self._timers if timer[2].waiting is timer[3])
+        heapq.heappush(self._timers, (at, next(self._sequence), task, task.waiting))
+
+    def log(self, level: int, message: str, *args: object) -> None:
+        self.effects.append(Log(level, message, args))
+
+    def run(self) -> float:
+        """Run tasks until all of them wait, and return the time of the next timer."""
+        while True:
+            while self.ready:
+                self.ready.popleft().step()
+            if not self._timers:
+                return math.inf
+            at, _, task, wait = self._timers[0]
+            if task.waiting is wait:
+                if at > self.now:
+                    return at
+                task.wake()
+            heapq.heappop(self._timers)

@@ -1,0 +1,217 @@
+"""The arguments of clients and acquires, and their validation."""
+
+from __future__ import annotations
+
+import ipaddress
+import math
+import numbers
+import os
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Literal, TypedDict, cast, get_args
+from urllib.parse import urlsplit
+
+from ._errors import InvalidError, InvalidTypeError, LostError
+
+Mode = Literal["exclusive", "shared", "counted"]
+Tier = Literal["strict", "fast"]
+Token = str | Callable[[], str | Awaitable[str]]
+
+
+class ClientOptions(TypedDict, total=False):
+    """The keyword arguments of Client and AsyncClient. None selects the default.
+
+    name: Shown to admins and waiters. Default: "hostname/pid".
+    ttl: The lease of strict locks, 1 to 600. A crashed client's locks stay held for about this long. Default: 10.
+    request_timeout: How long a call that does not wait for a lock is retried. Default: 10.
+    token: A bearer token, or a function that is called for every request. Client calls it on other threads.
+        AsyncClient calls it on the event loop, and accepts a coroutine function.
+    ca_file: The CAs to trust for https. Default: those of the system.
+    cert_file, key_file: A client certificate. New connections use the files' current contents.
+    cluster_id: The expected cluster. Default: the first one that responds.
+    """
+
+    name: str | None
+    ttl: float | None
+    request_timeout: float | None
+    token: Token | None
+    ca_file: str | os.PathLike[str] | None
+    cert_file: str | os.PathLike[str] | None
+    key_file: str | os.PathLike[str] | None
+    cluster_id: str | None
+
+
+class LockOptions(TypedDict, total=False):
+    """The keyword arguments of lock and campaign.
+
+    timeout: How long to wait for a busy lock. 0 does not queue. The default waits without limit, also through an
+        outage. If no gateway responds, the call lasts at least request_timeout.
+    mode: Default: "exclusive".
+    permits, limit: For mode "counted": the permits to take (default 1), and the semaphore's capacity.
+    tier: A "fast" lock is exclusive and not fenced, and can have two holders after a failover. Default: "strict".
+    ttl: The lease of a fast lock, 0.1 to 600. Default: 8.
+    lock_delay: How long the lock stays unavailable if its lease is lost or max_hold is reached, at most 60.
+    min_hold: How long after the grant the lock stays unavailable, even if it is released. At most seven days.
+    max_hold: The grant is lost once it has been held for this long.
+    value: Up to 1,024 bytes that describe and HeldError show to other clients.
+    on_suspect: Called with the grant when renewals are so late that less than half a TTL remains.
+    on_lost: Called with a LostError if the grant ends other than by release.
+
+    Client runs each callback on a new thread. AsyncClient runs it on the event loop, and accepts a coroutine function.
+    """
+
+    timeout: float | None
+    mode: Mode
+    permits: int | None
+    limit: int | None
+    tier: Tier
+    ttl: float | None
+    lock_delay: float | None
+    min_hold: float | None
+    max_hold: float | None
+    value: str | None
+    on_suspect: Callable[[Any], object] | None
+    on_lost: Callable[[LostError], object] | None
+
+
+def _require(valid: bool, argument: str, expected: str, value: object) -> None:
+    if not valid:
+        raise InvalidTypeError(f"{argument} must be {expected}, not {type(value).__name__}")
+
+
+def text(argument: str, value: Any) -> str:
+    _require(isinstance(value, str), argument, "a str", value)
+    try:
+        return str.encode(value).decode()  # a subclass, such as an enum, may format differently
+    except UnicodeError:
+        raise InvalidError(f"{argument} must not contain surrogates") from None
+
+
+def function(argument: str, value: Any) -> Any:
+    _require(callable(value), argument, "callable", value)
+    return value
+
+
+def seconds(low: float = 0, high: float = math.inf) -> Callable[[str, Any], float]:
+    def check(argument: str, value: Any) -> float:
+        _require(isinstance(value, numbers.Real) and not isinstance(value, bool), argument, "seconds", value)
+        if not low <= value <= high:
+            bounds = f"at least {low}" if high == math.inf else f"{low} to {high}"
+            raise InvalidError(f"{argument} must be {bounds} seconds (is {value})")
+        return float(value)
+
+    return check
+
+
+def _integer(argument: str, value: Any) -> int:
+    _require(isinstance(value, numbers.Integral) and not isinstance(value, bool), argument, "an int", value)
+    return int(value)
+
+
+def one_of(literal: object) -> Callable[[str, Any], str]:
+    def check(argument: str, value: Any) -> str:
+        if text(argument, value) not in get_args(literal):
+            raise InvalidError(f"{argument} must be one of {get_args(literal)} (is {value!r})")
+        return text(argument, value)
+
+    return check
+
+
+def _path(argument: str, value: Any) -> str:
+    _require(isinstance(value, str | os.PathLike), argument, "a path", value)
+    return os.fsdecode(value)
+
+
+def _token(argument: str, value: Any) -> Any:
+    _require(isinstance(value, str) or callable(value), argument, "a str or callable", value)
+    return value
+
+
+_Checks = Mapping[str, Callable[[str, Any], object]]
+_CLIENT_CHECKS: _Checks = {
+    "name": text,
+    "ttl": seconds(1, 600),
+    "request_timeout": seconds(0.001),
+    "token": _token,
+    "ca_file": _path,
+    "cert_file": _path,
+    "key_file": _path,
+    "cluster_id": text,
+}
+_LOCK_CHECKS: _Checks = {
+    "timeout": seconds(),
+    "mode": one_of(Mode),
+    "permits": _integer,
+    "limit": _integer,
+    "tier": one_of(Tier),
+    "ttl": seconds(0.1, 600),
+    "lock_delay": seconds(0, 60),
+    "min_hold": seconds(0, 7 * 24 * 3600),
+    "max_hold": seconds(0.001),
+    "value": text,
+    "on_suspect": function,
+    "on_lost": function,
+}
+
+
+def _check(options: Mapping[str, object], checks: _Checks) -> dict[str, Any]:
+    for key in options.keys() - checks.keys():
+        raise InvalidTypeError(f"unexpected keyword argument {key!r}; expected one of {', '.join(checks)}")
+    return {key: checks[key](key, value) for key, value in options.items() if value is not None}
+
+
+def lock_options(options: LockOptions) -> LockOptions:
+    """Return the options in their plain types and without None, or raise InvalidError."""
+    return cast(LockOptions, _check(options, _LOCK_CHECKS))
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    url: str
+    host: str
+    port: int
+    tls: bool
+    is_address: bool  # host needs no lookup
+
+
+@dataclass(frozen=True)
+class Config:
+    endpoints: tuple[Endpoint, ...]
+    name: str = ""
+    ttl: float = 10
+    request_timeout: float = 10
+    token: Token = field(default="", repr=False)
+    ca_file: str = ""
+    cert_file: str = ""
+    key_file: str = ""
+    cluster_id: str = ""
+
+
+def _endpoint(url: str, options: dict[str, Any]) -> Endpoint:
+    try:
+        parts = urlsplit(url)
+        tls, host, port = parts.scheme == "https", (parts.hostname or "").encode("idna").decode(), parts.port
+        valid = parts.scheme in ("http", "https") and host and not parts.path.strip("/")
+    except ValueError:
+        valid = False
+    if not valid:
+        raise InvalidError(f"an endpoint must be a URL such as http://127.0.0.1:7421 (is {url!r})")
+    try:
+        loopback, is_address = ipaddress.ip_address(host).is_loopback, True
+    except ValueError:
+        loopback, is_address = host == "localhost", False
+    if not tls and (options.get("ca_file") or options.get("cert_file")):
+        raise InvalidError(f"ca_file and cert_file require https endpoints (got {url})")
+    if not tls and options.get("token") and not loopback:
+        raise InvalidError(f"a bearer token requires https, unless the endpoint is on loopback (got {url})")
+    return Endpoint(url, host, port or (443 if tls else 80), tls, is_address)
+
+
+def config(endpoints: Sequence[str], options: ClientOptions) -> Config:
+    """Return the configuration of a client, or raise InvalidError."""
+    is_list = isinstance(endpoints, Sequence) and not isinstance(endpoints, str)
+    _require(is_list, "endpoints", "a list of URLs", endpoints)
+    if not endpoints:
+        raise InvalidError("endpoints must have at least one URL")
+    checked = _check(options, _CLIENT_CHECKS)
+    return Config(tuple(_endpoint(text("an endpoint", url), checked) for url in endpoints), **checked)

@@ -1,0 +1,173 @@
+// The addresses of the endpoints, the choice among them (H11), and their connections.
+
+import { lookup } from "node:dns/promises";
+import { readFileSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+import { isIP } from "node:net";
+import tls from "node:tls";
+import { now } from "./clock.js";
+import { InvalidError, UnavailableError } from "./errors.js";
+import type { ClientOptions, Log } from "./options.js";
+
+const minLookupIntervalMs = 1000;
+
+/** One request. `sent` is a time before it was sent (H2). */
+export interface Attempt {
+  gateway: Gateway;
+  sent: number;
+}
+
+function parseEndpoint(endpoint: string, options: ClientOptions): URL {
+  const url = URL.canParse(endpoint) ? new URL(endpoint) : undefined;
+  if (!url || !/^https?:$/.test(url.protocol) || url.pathname !== "/") {
+    throw new InvalidError(`an endpoint must be a URL such as http://127.0.0.1:7421 (is "${endpoint}")`);
+  }
+  if (url.protocol === "http:" && (options.caFile || options.certFile)) {
+    throw new InvalidError(`caFile and certFile require https endpoints (got ${endpoint})`);
+  }
+  if (url.protocol === "http:" && options.token && !/^(localhost|127(\.\d+){3}|\[::1\])$/.test(url.hostname)) {
+    throw new InvalidError(`a bearer token requires https, unless the endpoint is on loopback (got ${endpoint})`);
+  }
+  return url;
+}
+
+/** Returns a function that reads the TLS files, and parses them if they have changed. */
+function tlsFiles({ caFile, certFile, keyFile }: ClientOptions): () => tls.SecureContext {
+  let cached: [string, tls.SecureContext] | undefined;
+  return () => {
+    const [ca, cert, key] = [caFile, certFile, keyFile].map((file) => (file ? readFileSync(file, "utf8") : undefined));
+    const contents = [ca, cert, key].join();
+    if (cached?.[0] !== contents) cached = [contents, tls.createSecureContext({ ca, cert, key })];
+    return cached[1];
+  };
+}
+
+function shuffled<T>(items: Iterable<T>): T[] {
+  const result: T[] = [];
+  for (const item of items) result.splice(Math.floor(Math.random() * (result.length + 1)), 0, item);
+  return result;
+}
+
+/** One address of an endpoint. */
+export class Gateway {
+  private readonly protocol: typeof http | typeof https;
+  private readonly agent: http.Agent;
+  private readonly idleSince = new WeakMap<object, number>(); // by socket
+
+  constructor(
+    private readonly url: URL,
+    readonly address: string,
+    context: () => tls.SecureContext,
+  ) {
+    this.protocol = url.protocol === "https:" ? https : http;
+    this.agent = new this.protocol.Agent({ keepAlive: true, maxFreeSockets: 8 });
+    this.agent.on("free", (socket) => this.idleSince.set(socket, now()));
+    if (this.protocol === https) {
+      const createConnection = (o: tls.ConnectionOptions) => tls.connect({ ...o, secureContext: context() });
+      Object.assign(this.agent, { createConnection });
+    }
+  }
+
+  /** The Host header also supplies the name that the certificate must have. */
+  request(options: http.RequestOptions, body?: string): Promise<http.IncomingMessage> {
+    const { agent, address: hostname, url } = this;
+    const headers = { ...options.headers, host: url.host };
+    return new Promise((resolve, reject) => {
+      this.protocol.request(url, { ...options, agent, hostname, headers }, resolve).on("error", reject).end(body);
+    });
+  }
+
+  /** Closes the connections that have been idle since before a time. */
+  closeIdle(before: number): void {
+    for (const socket of Object.values(this.agent.freeSockets).flat()) {
+      if (socket && (this.idleSince.get(socket) ?? 0) <= before) socket.destroy();
+    }
+  }
+
+  close(): void {
+    this.agent.destroy();
+  }
+
+  toString(): string {
+    return this.url.host.includes(this.address) ? this.url.origin : `${this.url.origin} (${this.address})`;
+  }
+}
+
+interface Endpoint {
+  url: URL;
+  gateways: Gateway[];
+  nextLookup: number;
+}
+
+/** The gateways of a client. */
+export class Gateways {
+  private readonly endpoints: Endpoint[];
+  private readonly context: () => tls.SecureContext;
+  private lookupError = "the lookup of the endpoints has not finished";
+  private preferred?: Gateway;
+
+  constructor(
+    options: ClientOptions,
+    private readonly log: Log,
+  ) {
+    this.context = tlsFiles(options);
+    try {
+      if (options.caFile || options.certFile) this.context();
+    } catch (e) {
+      throw new InvalidError(`cannot load caFile, certFile or keyFile: ${e}`);
+    }
+    this.endpoints = shuffled(options.endpoints).map((endpoint) => {
+      const url = parseEndpoint(endpoint, options);
+      const host = url.hostname.replace(/^\[|\]$/g, "");
+      if (isIP(host)) return { url, gateways: [new Gateway(url, host, this.context)], nextLookup: Infinity };
+      return { url, gateways: [], nextLookup: 0 };
+    });
+  }
+
+  get count(): number {
+    return this.endpoints.reduce((n, { gateways }) => n + gateways.length, 0);
+  }
+
+  /** Alternates between the endpoints, because the addresses of one may fail together. */
+  private all(): Gateway[] {
+    const ranked = this.endpoints.flatMap(({ gateways }) => [...gateways.entries()]);
+    return ranked.sort(([a], [b]) => a - b).map(([, gateway]) => gateway);
+  }
+
+  /** Refreshes the addresses of an endpoint. A failure keeps the cached ones. */
+  private async lookUp(endpoint: Endpoint): Promise<void> {
+    endpoint.nextLookup = Infinity;
+    try {
+      const added = new Set((await lookup(endpoint.url.hostname, { all: true })).map(({ address }) => address));
+      const kept = endpoint.gateways.filter((gateway) => added.delete(gateway.address) || gateway.closeIdle(Infinity));
+      endpoint.gateways = [...kept, ...shuffled(added).map((a) => new Gateway(endpoint.url, a, this.context))];
+    } catch (e) {
+      this.lookupError = `cannot resolve ${endpoint.url.hostname}: ${e}`;
+    }
+    endpoint.nextLookup = now() + minLookupIntervalMs;
+  }
+
+  /** Returns the gateway for a first attempt, or for the one after an attempt that failed or is late. */
+  choose(failed?: Attempt): Gateway | UnavailableError {
+    failed?.gateway.closeIdle(failed.sent);
+    if (failed || !this.preferred) {
+      for (const endpoint of this.endpoints) if (endpoint.nextLookup <= now()) void this.lookUp(endpoint);
+    }
+    const all = this.all();
+    if (all.length === 0) return new UnavailableError(this.lookupError);
+    if (!this.preferred || !all.includes(this.preferred)) this.preferred = all[0];
+    const index = failed ? all.indexOf(failed.gateway) : -1;
+    return index < 0 ? this.preferred : all[(index + 1) % all.length];
+  }
+
+  /** Starts later calls and renewals at a gateway that has succeeded where another did not. */
+  prefer(gateway: Gateway): void {
+    if (gateway !== this.preferred) this.log("info", `switched to the gateway ${gateway}`);
+    this.preferred = gateway;
+  }
+
+  close(): void {
+    for (const gateway of this.all()) gateway.close();
+  }
+}

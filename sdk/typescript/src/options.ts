@@ -1,0 +1,150 @@
+// The options of clients and acquires, and their validation.
+
+import { debuglog, inspect } from "node:util";
+import type { Mode, Tier } from "./api.js";
+import { InvalidError } from "./errors.js";
+import type { Grant } from "./grant.js";
+
+/** `console`, and the loggers of pino and winston, fit this interface. */
+export interface Logger {
+  /** Grants, releases and failed requests. */
+  debug(message: string): unknown;
+  /** Changes of the gateway. */
+  info(message: string): unknown;
+  /** Late renewals and lost locks. */
+  warn(message: string): unknown;
+}
+
+export interface ClientOptions {
+  /** URLs of the gateways' HTTP ports. */
+  endpoints: readonly string[];
+  /** Shown to admins and waiters. Default: "hostname/pid". */
+  name?: string;
+  /** The lease of strict locks, 1,000 to 600,000. A crashed client's locks stay held for about this long. */
+  ttlMs?: number;
+  /** How long a call that does not wait for a lock is retried. Default: 10,000. */
+  requestTimeoutMs?: number;
+  /** A bearer token, or a function that is called for every request. */
+  token?: string | (() => string | Promise<string>);
+  /** The CAs to trust for https. Default: those of Node.js. */
+  caFile?: string;
+  /** A client certificate. The files are read again for every new connection. */
+  certFile?: string;
+  keyFile?: string;
+  /** The expected cluster. Default: the first one that responds. */
+  clusterId?: string;
+  /** Default: stderr if the variable NODE_DEBUG includes "mortise". */
+  logger?: Logger;
+}
+
+export interface LockOptions {
+  /**
+   * How long to wait for a busy lock. 0 does not queue. The default waits without limit, also through an outage. If no
+   * gateway responds, the call lasts at least requestTimeoutMs.
+   */
+  timeoutMs?: number;
+  /** Cancels the acquire, which then rejects with the signal's reason. It has no effect on a returned grant. */
+  signal?: AbortSignal;
+  /** Default: "exclusive". */
+  mode?: Mode;
+  /** For mode "counted": the permits to take. Default: 1. */
+  permits?: number;
+  /** For mode "counted": the semaphore's capacity. */
+  limit?: number;
+  /** A "fast" lock is exclusive and not fenced, and can have two holders after a failover. Default: "strict". */
+  tier?: Tier;
+  /** The lease of a fast lock, 100 to 600,000. Default: 8,000. */
+  ttlMs?: number;
+  /** How long the lock stays unavailable if its lease is lost or maxHoldMs is reached, at most 60,000. */
+  lockDelayMs?: number;
+  /** How long after the grant the lock stays unavailable, even if it is released. At most seven days. */
+  minHoldMs?: number;
+  /** Up to 1,024 bytes that `describe` and HeldError show to other clients. */
+  value?: string;
+  /** The grant is lost once it has been held for this long. */
+  maxHoldMs?: number;
+  /** Called when renewals are so late that less than half a TTL of the lease remains. */
+  onSuspect?: (grant: Grant) => unknown;
+}
+
+/** @internal */
+export type Log = (level: keyof Logger, message: string) => void;
+
+/** @internal Runs a callback in a microtask. A failure must not end the process, so it becomes a process warning. */
+export function notify(callback: () => unknown): void {
+  Promise.resolve()
+    .then(callback)
+    .catch((e) => process.emitWarning(`a callback of mortise-lock failed: ${inspect(e)}`));
+}
+
+/** @internal */
+export function logTo(logger?: Logger): Log {
+  const debug = debuglog("mortise");
+  return (level, message) => (logger ? notify(() => logger[level](message)) : debug("%s", message));
+}
+
+/** A description of the valid values, and the test for them. */
+type Rule = [string, (value: any) => boolean];
+
+const whole = (min: number, max: number): Rule => [
+  `a whole number, ${min} to ${max}`,
+  (v) => Number.isInteger(v) && v >= min && v <= max,
+];
+const atLeast = (min: number): Rule => [`a number, at least ${min}`, (v) => typeof v === "number" && v >= min];
+const oneOf = (...values: string[]): Rule => [`one of ${values.join(", ")}`, (v) => values.includes(v)];
+const string: Rule = ["a string without lone surrogates", (v) => typeof v === "string" && !/\p{Surrogate}/u.test(v)];
+const callable: Rule = ["a function", (v) => typeof v === "function"];
+
+const clientRules: Record<keyof ClientOptions, Rule> = {
+  endpoints: ["an array of at least one URL", (v) => Array.isArray(v) && v.length > 0],
+  name: string,
+  ttlMs: whole(1000, 600_000),
+  requestTimeoutMs: atLeast(1),
+  token: ["a string or a function", (v) => string[1](v) || callable[1](v)],
+  caFile: string,
+  certFile: string,
+  keyFile: string,
+  clusterId: string,
+  logger: ["an object with debug, info and warn", (v) => [v?.debug, v?.info, v?.warn].every(callable[1])],
+};
+
+const lockRules: Record<keyof LockOptions, Rule> = {
+  timeoutMs: atLeast(0),
+  signal: ["an AbortSignal", (v) => callable[1](v?.throwIfAborted)],
+  mode: oneOf("exclusive", "shared", "counted"),
+  permits: whole(1, 2 ** 20),
+  limit: whole(1, 2 ** 20),
+  tier: oneOf("strict", "fast"),
+  ttlMs: whole(100, 600_000),
+  lockDelayMs: whole(0, 60_000),
+  minHoldMs: whole(0, 7 * 24 * 3_600_000),
+  maxHoldMs: atLeast(1),
+  value: string,
+  onSuspect: callable,
+};
+
+/** @internal Throws InvalidError unless an argument follows a rule, by default that of a string. */
+export function check(argument: string, value: unknown, [expected, valid]: Rule = string): void {
+  const shown = () => (argument === "token" ? typeof value : inspect(value, { depth: 0 }));
+  if (!valid(value)) throw new InvalidError(`${argument} must be ${expected} (is ${shown()})`);
+}
+
+function checkOptions(options: object, rules: Record<string, Rule>): void {
+  check("options", options, ["an object", (v) => typeof v === "object" && v !== null]);
+  for (const [key, value] of Object.entries(options)) {
+    check("an option", key, oneOf(...Object.keys(rules)));
+    if (value !== undefined) check(key, value, rules[key]);
+  }
+}
+
+/** @internal */
+export function checkClientOptions(options: ClientOptions): void {
+  checkOptions(options, clientRules);
+  check("endpoints", options.endpoints, clientRules.endpoints);
+}
+
+/** @internal */
+export function checkLockOptions(name: string, options: LockOptions): void {
+  check("name", name);
+  checkOptions(options, lockRules);
+}

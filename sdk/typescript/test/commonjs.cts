@@ -1,0 +1,17 @@
+// Uses the packed SDK from CommonJS. The conformance suite compiles it with `--module commonjs` and runs it in Jest.
+
+import { Client, HeldError } from "mortise-lock";
+
+declare function test(name: string, body: () => Promise<void>, timeoutMs: number): void;
+declare function expect(value: unknown): any;
+
+test(
+  "lock in Jest",
+  async () => {
+    await using client = Client.fromEnv();
+    await using grant = await client.lock("typescript/jest");
+    expect(grant.signal.aborted).toBe(false);
+    await expect(client.lock(grant.name, { timeoutMs: 0 })).rejects.toBeInstanceOf(HeldError);
+  },
+  60_000,
+);

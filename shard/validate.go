@@ -1,0 +1,82 @@
+package shard
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+)
+
+// Validate returns a *RuleError if a client's command is malformed. The state machine rejects such a command with
+// StatusInvalid. A leader calls Validate first, to keep the command out of the log.
+func (c *Command) Validate() error {
+	switch c.Kind {
+	case KindRegister:
+		return c.validateSession()
+	case KindUpdateLinks:
+		unknown := func(u LinkUpdate) bool { return u.Op < LinkAdd || u.Op > LinkRemove }
+		return require(!slices.ContainsFunc(c.Links, unknown), "op", "must be add, activate, deactivate or remove")
+	case KindAcquire:
+		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire),
+			require(!c.Poll || c.Acquire.Seq == 0, "poll", "needs a request_id"),
+			require(validModeArgs(c), "mode", "must be exclusive, shared, or counted with 1 to limit permits"),
+			inRange("wait_ms", c.Wait, 0, MaxWait), inRange("lock_delay_ms", c.LockDelay, 0, MaxLockDelay),
+			acquireOptions{c.Value, c.MinHold}.validate(c.Mode))
+	case KindCancel:
+		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire))
+	case KindRelease:
+		if c.Acquire == (AcquireID{}) {
+			return ValidateName(c.Name)
+		}
+		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire),
+			require(c.Registration != 0, "registration", "must not be 0"))
+	case KindClose:
+		if c.Registration == 0 && c.Session != (SessionID{}) {
+			return cmp.Or(c.validateAudit(), c.validateSession())
+		}
+		return c.validateAudit()
+	case KindForceRelease:
+		return cmp.Or(ValidateName(c.Name), c.validateAudit())
+	case KindSetLimit:
+		return cmp.Or(ValidateName(c.Name), require(c.Limit != 0, "limit", "must not be 0"))
+	}
+	return nil
+}
+
+func (c *Command) validateSession() error {
+	return cmp.Or(require(c.Session != SessionID{}, "session_id", "must not be all zero"), ValidateClient(c.Client),
+		inRange("ttl_ms", c.TTL, MinTTL, MaxTTL))
+}
+
+func (c *Command) validateAudit() error {
+	return cmp.Or(atMost("actor", c.Actor, MaxText), atMost("reason", c.Comment, MaxText))
+}
+
+// validID reports whether exactly one of Seq and RequestID is set.
+func validID(id AcquireID) bool { return (id.Seq != 0) != (id.RequestID != [16]byte{}) }
+
+func validateID(id AcquireID) error {
+	return require(validID(id), "id", "must have either seq or request_id")
+}
+
+func require(ok bool, field, rule string) error {
+	if ok {
+		return nil
+	}
+	return &RuleError{Field: field, Rule: rule, Got: "an invalid value"}
+}
+
+// inRange checks a duration in nanoseconds, and reports it in milliseconds.
+func inRange(field string, d, least, most int64) error {
+	if d >= least && d <= most {
+		return nil
+	}
+	rule := fmt.Sprintf("must be %d to %d", least/millisecond, most/millisecond)
+	return &RuleError{Field: field, Rule: rule, Got: fmt.Sprint(d / millisecond)}
+}
+
+func atMost(field, s string, limit int) error {
+	if len(s) <= limit {
+		return nil
+	}
+	return &RuleError{Field: field, Rule: fmt.Sprintf("must have at most %d bytes", limit), Got: fmt.Sprint(len(s))}
+}
