@@ -14,7 +14,7 @@ VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 export GOFLAGS := -buildvcs=false
 # The race detector needs cgo, which also builds zstd from C; -O0 cuts that build to a third.
 # Without a C compiler the tests run without the detector, which `make deps` reports.
-RACE = $(if $(shell command -v gcc),CGO_ENABLED=1 CGO_CFLAGS=-O0 go test -race,go test) -parallel 4
+RACE = $(if $(shell command -v gcc),CGO_ENABLED=1 CGO_CFLAGS=-O0 go test -race,go test) -json -parallel 4 -p 2 -timeout $(UNIT_TIMEOUT)
 # buf must find the pinned plugins first.
 export PATH := $(BIN):$(PATH)
 
@@ -31,6 +31,10 @@ UNITS = $$(go list $(MODULE)/... | grep -vE '/ops/test/($(subst $() ,|,$(PROCESS
 # The race detector would add minutes to these packages. They are single-threaded, except ops/test/crash, whose node code
 # is race-tested in node/host.
 SERIAL := gateway/core node/worker ops/test/checker ops/test/crash ops/test/gatewayfuzz ops/test/placementsim sdk/core shard
+# $(call RACED,) lists the other packages that use testing/synctest, and $(call RACED,-v) those that do not. The former get one
+# CPU: the race detector can crash when two threads run the timers of one bubble (golang/go#78156).
+RACED = $$(go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' $(UNITS) | grep $(1) testing/synctest | \
+  cut -d ' ' -f 1 | grep -vE 'mortise/($(subst $() ,|,$(SERIAL)))$$')
 # Duration of fault injection in `make chaos`.
 DURATION := 5m
 # Property tests draw a random seed unless this is set.
@@ -105,8 +109,8 @@ test: build ## Run the unit tests, 20 simulated clusters and one real one; needs
 .PHONY: test-all
 test-all: test deps tools ## Also run the linters, the race detector and all system tests; as root, install what they need
 	( failed=0; export MORTISE_BIN=$(CURDIR)/bin/mortise; \
-	  $(subst go test,go test -json,$(RACE)) -timeout $(UNIT_TIMEOUT) -p 2 ./ops/test/fence \
-	    $$(echo "$(UNITS)" | grep -vE 'mortise/($(subst $() ,|,$(SERIAL)))$$') || failed=1; \
+	  $(RACE) -cpu 1 $(call RACED,) || failed=1; \
+	  $(RACE) ./ops/test/fence $(call RACED,-v) || failed=1; \
 	  go test -json -count=1 -timeout $(E2E_TIMEOUT) -skip '^TestScale' ./ops/test/sim -args -seeds 200 > $(BIN)/sim.json & sim=$$!; \
 	  go test -json -count=1 -timeout 30m -run '^TestTool' ./ops/test/lint || failed=1; \
 	  go test -json -count=1 -timeout 30m $(addprefix ./ops/test/,mutants model modules) || failed=1; \
