@@ -42,20 +42,44 @@ type admission struct {
 // admitSession returns the rejection of an account's new session, or nil. A new stream session must be bound already.
 func (c *Core) admitSession(account string) *lockv1.Failure {
 	a, streams := &c.admission, len(c.streams.bySession)
-	if streams+len(c.unary.sessions) < route.MinInFlight { // too few to be the cause of queueing
+	if !c.manySessions() {
 		return nil
 	}
-	if c.routes.RenewalsSlow() {
-		a.pause(c.now())
-	}
-	full := c.now() < a.pausedUntil
+	full := c.admissionPaused()
 	congested := c.streams.renewals.loaded() &&
 		slices.ContainsFunc(c.routes.Shards, func(s *route.Shard) bool { return s.Local && s.Congested() })
 	a.advance(c.now(), streams, full || congested)
 	if !full && streams <= a.maxStreams && a.window.Take(account, 1) {
 		return nil
 	}
-	delay := a.retryDelay(c.now(), c.cfg.Random())
+	return c.rejectSession()
+}
+
+// admitIdleSession returns the rejection of an acquire by a stream session without a registration, or nil. Such a
+// session has caused no renewal at any node, so its admission says nothing about the cluster's capacity.
+func (c *Core) admitIdleSession() *lockv1.Failure {
+	if !c.manySessions() || !c.admissionPaused() {
+		return nil
+	}
+	c.admission.advance(c.now(), len(c.streams.bySession), true)
+	return c.rejectSession()
+}
+
+// manySessions reports whether the gateway has enough sessions to be the cause of queueing.
+func (c *Core) manySessions() bool {
+	return len(c.streams.bySession)+len(c.unary.sessions) >= route.MinInFlight
+}
+
+// admissionPaused reports whether admission is paused, after extending the pause if renewals are slow.
+func (c *Core) admissionPaused() bool {
+	if c.routes.RenewalsSlow() {
+		c.admission.pause(c.now())
+	}
+	return c.now() < c.admission.pausedUntil
+}
+
+func (c *Core) rejectSession() *lockv1.Failure {
+	delay := c.admission.retryDelay(c.now(), c.cfg.Random())
 	return &lockv1.Failure{
 		Code:    int32(codes.ResourceExhausted),
 		Message: "new sessions arrive faster than the cluster can serve them; retry later",

@@ -115,10 +115,13 @@ func TestAdmissionConverges(t *testing.T) {
 	}
 }
 
-// Slow renewals stop new sessions of both kinds, but not resumed ones.
+// Slow renewals stop new sessions of both kinds and the first acquires of idle ones, but not resumed sessions or
+// further acquires.
 func TestNoAdmissionWhileRenewalsAreSlow(t *testing.T) {
 	a := newArrivals(t)
 	w := a.w
+	a.last++
+	idle := w.tryOpen(StreamID(a.last))
 	for _, c := range a.holders {
 		c.acquire(fmt.Sprint("lock/", c.id), 0)
 	}
@@ -134,6 +137,14 @@ func TestNoAdmissionWhileRenewalsAreSlow(t *testing.T) {
 	if a.open() == 0 || a.openUnary("new") == 0 {
 		t.Error("a session was admitted while renewals were slow")
 	}
+	idle.poll()
+	idle.acquire("early", 0)
+	if events := idle.poll(); len(events) != 1 {
+		t.Errorf("the first acquire of an idle session got %v, want a rejection", events)
+	} else {
+		a.delay(events[0].GetEnded().GetFailure())
+	}
+	a.holders[1].hold(t, "further")
 	a.last++
 	if w.resume(StreamID(a.last), a.holders[0]); w.events[StreamID(a.last)][0].GetResumed() == nil {
 		t.Errorf("the resume got %v", w.events[StreamID(a.last)][0])
@@ -142,6 +153,7 @@ func TestNoAdmissionWhileRenewalsAreSlow(t *testing.T) {
 	if a.open() != 0 || a.openUnary("new") != 0 {
 		t.Error("a session was rejected after the renewals had recovered")
 	}
+	idle.hold(t, "late")
 	if !w.core.Backlogged() {
 		t.Error("the gateway reports no backlog")
 	}

@@ -35,6 +35,8 @@ type env struct {
 	shed func(account, name string) *lockv1.Failure
 	// admitOpen returns the rejection of a new session, or nil.
 	admitOpen func(account string) *lockv1.Failure
+	// admitIdle returns the rejection of a new acquire by a stream session without a registration, or nil.
+	admitIdle func() *lockv1.Failure
 }
 
 func (e *env) now() Time { return e.timers.Now }
@@ -61,7 +63,7 @@ func New(cfg Config) *Core {
 		}
 		return e.routes.Shed(account, name)
 	}
-	e.admitOpen = c.admitSession
+	e.admitOpen, e.admitIdle = c.admitSession, c.admitIdleSession
 	return c
 }
 

@@ -49,7 +49,9 @@ func (st *stream) acquire(a *lockv1.AcquireOp, rejection *lockv1.Failure) {
 	case rejection != nil && !isOverQuota(rejection):
 		f = ambiguousAcquire(rejection)
 	case !a.Resent:
-		f = st.shed(st.account, params.name)
+		if f = st.shed(st.account, params.name); len(st.sess.regs) == 0 {
+			f = cmp.Or(st.admitIdle(), f)
+		}
 	}
 	if f != nil {
 		st.emit(completionEvent(opAcquire, a.Seq, f))
