@@ -28,6 +28,7 @@ import (
 	"github.com/mortise-lock/mortise/placement/observe/monitor"
 	"github.com/mortise-lock/mortise/placement/relay"
 	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
+	"github.com/mortise-lock/mortise/placement/tenancy/cpuquota"
 	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -120,6 +121,7 @@ type Gateway struct {
 	service api.Service // shared by the gRPC and HTTP servers
 	guard   *access.Guard
 	quotas  *quota.Enforcer
+	cpu     cpuquota.Watcher
 	lastID  atomic.Uint64 // allocates stream and call IDs
 	clients clientTable
 	calls   callTable
@@ -163,6 +165,7 @@ func New(cfg Config) (*Gateway, error) {
 		Random: secureRandom(),
 		Limits: cfg.Limits,
 		Region: cfg.Region,
+		Cores:  g.cpu.Cores,
 
 		ExternalFast: cfg.FastBackend != nil,
 	})
@@ -183,7 +186,7 @@ func New(cfg Config) (*Gateway, error) {
 	limiter := func(name string, maxConns int) *connlimit.Limiter {
 		return connlimit.New(connlimit.Config{
 			Name: name, MaxConns: maxConns, BufferBytes: cfg.BufferBytes, Logger: g.log, Registry: cfg.Registry,
-			FreeMemory: cfg.FreeMemory,
+			FreeMemory: cfg.FreeMemory, Throttled: g.cpu.Throttled,
 			Backlogged: func() bool { return g.ctx.Err() == nil && g.state.Load().backlogged },
 		})
 	}
@@ -316,6 +319,7 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	g.work.Go(func() { g.conns.Run(g.ctx) })
 	g.work.Go(func() { g.cfg.Monitor.Watch(g.ctx, g.resources...) })
 	g.work.Go(g.reportStatus)
+	g.work.Go(func() { g.cpu.Run(g.ctx) })
 	g.work.Go(func() { g.clients.disconnectSlowReaders(g.ctx) })
 	if g.lis != nil {
 		go func() { errs <- g.server.Serve(g.lis) }()

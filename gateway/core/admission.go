@@ -1,6 +1,7 @@
 package core
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -18,6 +19,9 @@ const (
 	minAdmissions = 16
 	// maxAdmissions is the initial window, which is no limit in practice.
 	maxAdmissions = 1 << 20
+	// sessionsPerCore limits the stream sessions under a CPU quota. Renewals stay fast up to about twice as many, but
+	// then the pause of a garbage collection, or the sessions of a failed gateway, would cost leases.
+	sessionsPerCore = 5000
 	// The retries of rejected sessions are spread over at most the age of the backlog, within these bounds.
 	minRetrySpread, maxRetrySpread = 8 * time.Second, 30 * time.Second
 )
@@ -35,6 +39,7 @@ type admission struct {
 	congested   bool               // at some time in this round
 	roundEnd    Time
 	pausedUntil Time
+	fullUntil   Time // the end of the latest pause, or the latest rejection for the CPU quota
 	// The sessions that were rejected since backlogStart will have retried by backlogEnd.
 	backlogStart, backlogEnd Time
 }
@@ -45,6 +50,12 @@ func (c *Core) admitSession(account string) *lockv1.Failure {
 	if !c.manySessions() {
 		return nil
 	}
+	if limit := c.sessionLimit(); limit > 0 && !c.pools.streams.within(limit, account) {
+		a.advance(c.now(), streams, true)
+		a.fullUntil = max(a.fullUntil, c.now())
+		return c.rejectSession(fmt.Sprintf("%q has its share of the %d sessions that this gateway's CPU limit allows",
+			account, limit))
+	}
 	full := c.admissionPaused()
 	congested := c.streams.renewals.loaded() &&
 		slices.ContainsFunc(c.routes.Shards, func(s *route.Shard) bool { return s.Local && s.Congested() })
@@ -52,7 +63,7 @@ func (c *Core) admitSession(account string) *lockv1.Failure {
 	if !full && streams <= a.maxStreams && a.window.Take(account, 1) {
 		return nil
 	}
-	return c.rejectSession()
+	return c.rejectSession(tooFast)
 }
 
 // admitIdleSession returns the rejection of an acquire by a stream session without a registration, or nil. Such a
@@ -62,7 +73,15 @@ func (c *Core) admitIdleSession() *lockv1.Failure {
 		return nil
 	}
 	c.admission.advance(c.now(), len(c.streams.bySession), true)
-	return c.rejectSession()
+	return c.rejectSession(tooFast)
+}
+
+// sessionLimit returns the number of stream sessions that the CPU quota allows, or 0 if there is no quota.
+func (c *Core) sessionLimit() int64 {
+	if c.cfg.Cores == nil {
+		return 0
+	}
+	return int64(c.cfg.Cores() * sessionsPerCore)
 }
 
 // manySessions reports whether the gateway has enough sessions to be the cause of queueing.
@@ -78,18 +97,20 @@ func (c *Core) admissionPaused() bool {
 	return c.now() < c.admission.pausedUntil
 }
 
-func (c *Core) rejectSession() *lockv1.Failure {
+const tooFast = "new sessions arrive faster than the cluster can serve them"
+
+func (c *Core) rejectSession(cause string) *lockv1.Failure {
 	delay := c.admission.retryDelay(c.now(), c.cfg.Random())
 	return &lockv1.Failure{
 		Code:    int32(codes.ResourceExhausted),
-		Message: "new sessions arrive faster than the cluster can serve them; retry later",
+		Message: cause + "; retry later",
 		Detail:  &lockv1.ErrorDetail{Reason: reason.Overloaded, RetryAfterMs: millis(delay)},
 	}
 }
 
-// Backlogged reports whether the gateway has recently rejected new sessions because renewals were slow.
+// Backlogged reports whether the gateway has recently rejected new sessions because it had no capacity left.
 func (c *Core) Backlogged() bool {
-	return c.admission.pausedUntil != 0 && c.now() < c.admission.pausedUntil+maxRetrySpread
+	return c.admission.fullUntil != 0 && c.now() < c.admission.fullUntil+maxRetrySpread
 }
 
 // advance starts a round if one is due, and sizes the window for the current state of the cluster.
@@ -117,7 +138,7 @@ func (a *admission) pause(now Time) {
 	if now < a.backlogEnd+admissionRound {
 		d = min(max(d, (now-a.backlogStart)/3), maxRetrySpread)
 	}
-	a.pausedUntil = now + d
+	a.pausedUntil, a.fullUntil = now+d, now+d
 }
 
 // retryDelay spreads the retries so that about twice as many arrive as can be admitted. A rejection costs as much as

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 )
@@ -160,6 +161,40 @@ func TestNoAdmissionWhileRenewalsAreSlow(t *testing.T) {
 	w.now += 2 * maxRetrySpread
 	if w.step(Input{Kind: Tick}); w.core.Backlogged() {
 		t.Error("the gateway still reports a backlog")
+	}
+}
+
+// A CPU quota limits the sessions however fast renewals are. It is divided among accounts, and spares resumed sessions.
+func TestCPUQuotaLimitsSessions(t *testing.T) {
+	const limit = 500
+	a := newArrivals(t)
+	w := a.w
+	w.core.cfg.Cores = func() float64 { return float64(limit) / sessionsPerCore }
+	fill := func(client func() string) int {
+		for range limit {
+			w.now += 20 * time.Millisecond
+			a.last++
+			w.step(Input{Kind: StreamOpened, Stream: StreamID(a.last)})
+			open := &lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: client()}}}
+			frame := &lockv1.SessionRequest{Ops: []*lockv1.SessionOp{open}}
+			w.step(Input{Kind: StreamFrame, Stream: StreamID(a.last), Frame: frame})
+		}
+		return w.core.Stats().Streams
+	}
+	want := route.MinInFlight + (limit-route.MinInFlight)*share.Ratio/(share.Ratio+1)
+	if n := fill(func() string { return "greedy" }); n != want {
+		t.Errorf("got %d sessions after those of one account, want %d", n, want)
+	}
+	if n := fill(func() string { return fmt.Sprint("modest-", a.last) }); n != limit {
+		t.Errorf("got %d sessions after those of many accounts, want %d", n, limit)
+	}
+	if !w.core.Backlogged() {
+		t.Error("the gateway reports no backlog")
+	}
+	a.holders[1].hold(t, "first")
+	a.last++
+	if w.resume(StreamID(a.last), a.holders[0]); w.events[StreamID(a.last)][0].GetResumed() == nil {
+		t.Errorf("the resume got %v", w.events[StreamID(a.last)][0])
 	}
 }
 

@@ -204,6 +204,8 @@ type Config struct {
 	Retention shard.Retention
 	// Region is the gateway's region. If it has no shards, all shards count as local.
 	Region string
+	// Cores, if set, returns the CPU quota of the process in cores, or 0 if it has none.
+	Cores func() float64
 	// ExternalFast passes fast operations to Output.Fast instead of the shards' leaders.
 	ExternalFast bool
 }

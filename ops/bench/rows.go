@@ -107,7 +107,7 @@ var rows = []row{
 	{
 		name: "clients", title: "clients of three CPU-limited nodes", variable: "clients", rounds: 1, alone: true,
 		optional: true, columns: []metric{held, lost, serverCPU, memory},
-		trials: sweep([]*system{mortise, etcd}, []int{2000, 4000, 8000}, func(t *trial) {
+		trials: sweep([]*system{mortise, etcd}, []int{1500, 4000, 8000}, func(t *trial) {
 			t.nodes, t.clients, t.locks, t.overload = members, t.x, t.x, true
 			if t.system == mortise { // as in the sessions row
 				t.locks *= 10

@@ -44,6 +44,8 @@ type Config struct {
 	// Backlogged, if set, reports whether the server is rejecting new clients. If the process is also short of CPU, the
 	// listener then accepts connections only with a fraction of it. It must not block.
 	Backlogged func() bool
+	// Throttled, if set, reports whether the process has just used up its CPU quota. It must not block.
+	Throttled func() bool
 	// Logger and Registry are optional.
 	Logger   *slog.Logger
 	Registry prometheus.Registerer
@@ -274,7 +276,7 @@ func (l *Limiter) Listen(address string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &listener{lis, l, newPacer(l.cfg.Backlogged)}, nil
+	return &listener{lis, l, newPacer(l.cfg.Backlogged, l.cfg.Throttled)}, nil
 }
 
 type listener struct {

@@ -10,6 +10,7 @@ const (
 	// acceptBatch is the number of connections that a listener accepts before the other goroutines have a turn.
 	acceptBatch = 16
 	// starvedDelay is the scheduling delay above which the process counts as short of CPU, for the next starvedTime.
+	// So does a process that its CPU quota throttles, which may cause only short delays.
 	starvedDelay, starvedTime = 50 * time.Millisecond, 3 * time.Second
 	// cpuPerConn is the process's CPU time per accepted connection while it is paced. A connection and its rejected
 	// sessions take about a quarter of that.
@@ -19,7 +20,7 @@ const (
 // pacer leaves new connections in the kernel's queue while the process lacks the CPU to serve them. Even a rejection
 // needs a handshake, so only a client that waits there costs nothing. It is not safe for concurrent use.
 type pacer struct {
-	backlogged func() bool
+	backlogged, throttled func() bool
 	// These are replaced in tests.
 	cpuTime func() time.Duration
 	sleep   func(time.Duration) (late time.Duration)
@@ -29,8 +30,8 @@ type pacer struct {
 	starvedUntil time.Time
 }
 
-func newPacer(backlogged func() bool) pacer {
-	return pacer{backlogged: backlogged, cpuTime: cpuTime, sleep: sleep}
+func newPacer(backlogged, throttled func() bool) pacer {
+	return pacer{backlogged: backlogged, throttled: throttled, cpuTime: cpuTime, sleep: sleep}
 }
 
 // active reports whether connections are being paced.
@@ -42,7 +43,7 @@ func (p *pacer) wait() {
 		return
 	}
 	for pause := time.Duration(0); ; pause = starvedDelay {
-		if p.sleep(pause) > starvedDelay {
+		if p.sleep(pause) > starvedDelay || p.throttled != nil && p.throttled() {
 			p.starvedUntil = time.Now().Add(starvedTime)
 		}
 		cpu := p.cpuTime()

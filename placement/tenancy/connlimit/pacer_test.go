@@ -10,14 +10,18 @@ import (
 func TestPacer(t *testing.T) {
 	const conns, cores = 100 * acceptBatch, 0.5
 	for _, c := range []struct {
-		backlogged bool
-		late       time.Duration
-		paced      bool
-	}{{true, 2 * starvedDelay, true}, {false, 2 * starvedDelay, false}, {true, starvedDelay / 2, false}} {
+		backlogged, throttled bool
+		late                  time.Duration
+		paced                 bool
+	}{
+		{true, false, 2 * starvedDelay, true}, {true, true, starvedDelay / 2, true},
+		{true, false, starvedDelay / 2, false}, {false, true, 2 * starvedDelay, false},
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			start, pauses := time.Now(), 0
 			p := pacer{
 				backlogged: func() bool { return c.backlogged },
+				throttled:  func() bool { return c.throttled },
 				cpuTime:    func() time.Duration { return time.Duration(cores * float64(time.Since(start))) },
 				sleep: func(d time.Duration) time.Duration {
 					if d > 0 {
