@@ -57,11 +57,6 @@ type pool struct {
 	limit string // the value of ErrorDetail.limit_name
 }
 
-// within reports whether the unit that an account has just taken would also have fitted a pool of a lower capacity.
-func (p *pool) within(capacity int64, account string) bool {
-	return share.Admits(p.UsedBy(account)-1, 1, capacity-p.Used()+1)
-}
-
 // take charges units to an account, or returns the rejection of a request that would exceed the account's share. No
 // request is charged more than half of the pool, so that a small limit does not exclude large requests altogether.
 func (p *pool) take(account string, units int) (charge, *lockv1.Failure) {

@@ -44,17 +44,26 @@ type admission struct {
 	backlogStart, backlogEnd Time
 }
 
-// admitSession returns the rejection of an account's new session, or nil. A new stream session must be bound already.
+// admitStream returns the rejection of an account's new stream session, which must be bound already, or nil.
+func (c *Core) admitStream(account string) *lockv1.Failure {
+	a, streams, limit := &c.admission, len(c.streams.bySession), c.sessionLimit()
+	if limit == 0 || share.Admits(c.pools.streams.UsedBy(account)-1, 1, int64(limit-streams+1)) {
+		return c.admitSession(account)
+	}
+	a.fullUntil = max(a.fullUntil, c.now())
+	cause := fmt.Sprintf("the %d sessions that this gateway's CPU limit allows", limit)
+	if streams <= limit { // the other accounts are not delayed
+		return overloaded(fmt.Sprintf("%q has its share of %s", account, cause), c.jitter(maxRetrySpread))
+	}
+	a.advance(c.now(), streams, true)
+	return overloaded(cause+" are in use", a.retryDelay(c.now(), c.cfg.Random()))
+}
+
+// admitSession returns the rejection of an account's new session of either kind, or nil.
 func (c *Core) admitSession(account string) *lockv1.Failure {
 	a, streams := &c.admission, len(c.streams.bySession)
 	if !c.manySessions() {
 		return nil
-	}
-	if limit := c.sessionLimit(); limit > 0 && !c.pools.streams.within(limit, account) {
-		a.advance(c.now(), streams, true)
-		a.fullUntil = max(a.fullUntil, c.now())
-		return c.rejectSession(fmt.Sprintf("%q has its share of the %d sessions that this gateway's CPU limit allows",
-			account, limit))
 	}
 	full := c.admissionPaused()
 	congested := c.streams.renewals.loaded() &&
@@ -63,25 +72,25 @@ func (c *Core) admitSession(account string) *lockv1.Failure {
 	if !full && streams <= a.maxStreams && a.window.Take(account, 1) {
 		return nil
 	}
-	return c.rejectSession(tooFast)
+	return overloaded(tooFast, a.retryDelay(c.now(), c.cfg.Random()))
 }
 
-// admitIdleSession returns the rejection of an acquire by a stream session without a registration, or nil. Such a
-// session has caused no renewal at any node, so its admission says nothing about the cluster's capacity.
+// admitIdleSession returns the rejection of an acquire by a new stream session without a registration, or nil. Such a
+// session has caused no renewal at any node, so its admission says nothing about the cluster's capacity. It does not
+// join the backlog, which a loop of acquires could otherwise prolong.
 func (c *Core) admitIdleSession() *lockv1.Failure {
 	if !c.manySessions() || !c.admissionPaused() {
 		return nil
 	}
-	c.admission.advance(c.now(), len(c.streams.bySession), true)
-	return c.rejectSession(tooFast)
+	return overloaded(tooFast, c.admission.pausedUntil-c.now()+c.jitter(minRetrySpread))
 }
 
 // sessionLimit returns the number of stream sessions that the CPU quota allows, or 0 if there is no quota.
-func (c *Core) sessionLimit() int64 {
+func (c *Core) sessionLimit() int {
 	if c.cfg.Cores == nil {
 		return 0
 	}
-	return int64(c.cfg.Cores() * sessionsPerCore)
+	return int(c.cfg.Cores() * sessionsPerCore)
 }
 
 // manySessions reports whether the gateway has enough sessions to be the cause of queueing.
@@ -99,8 +108,11 @@ func (c *Core) admissionPaused() bool {
 
 const tooFast = "new sessions arrive faster than the cluster can serve them"
 
-func (c *Core) rejectSession(cause string) *lockv1.Failure {
-	delay := c.admission.retryDelay(c.now(), c.cfg.Random())
+func (c *Core) jitter(limit time.Duration) time.Duration {
+	return time.Millisecond + time.Duration(c.cfg.Random()%uint64(limit))
+}
+
+func overloaded(cause string, delay time.Duration) *lockv1.Failure {
 	return &lockv1.Failure{
 		Code:    int32(codes.ResourceExhausted),
 		Message: cause + "; retry later",

@@ -123,6 +123,8 @@ func TestNoAdmissionWhileRenewalsAreSlow(t *testing.T) {
 	w := a.w
 	a.last++
 	idle := w.tryOpen(StreamID(a.last))
+	a.last++
+	late := w.tryOpen(StreamID(a.last))
 	for _, c := range a.holders {
 		c.acquire(fmt.Sprint("lock/", c.id), 0)
 	}
@@ -150,11 +152,13 @@ func TestNoAdmissionWhileRenewalsAreSlow(t *testing.T) {
 	if w.resume(StreamID(a.last), a.holders[0]); w.events[StreamID(a.last)][0].GetResumed() == nil {
 		t.Errorf("the resume got %v", w.events[StreamID(a.last)][0])
 	}
+	a.last++
+	w.resume(StreamID(a.last), idle).hold(t, "resumed")
 	w.now += 10 * time.Second
 	if a.open() != 0 || a.openUnary("new") != 0 {
 		t.Error("a session was rejected after the renewals had recovered")
 	}
-	idle.hold(t, "late")
+	late.hold(t, "late")
 	if !w.core.Backlogged() {
 		t.Error("the gateway reports no backlog")
 	}
@@ -179,11 +183,18 @@ func TestCPUQuotaLimitsSessions(t *testing.T) {
 			frame := &lockv1.SessionRequest{Ops: []*lockv1.SessionOp{open}}
 			w.step(Input{Kind: StreamFrame, Stream: StreamID(a.last), Frame: frame})
 		}
-		return w.core.Stats().Streams
+		return len(w.core.streams.bySession)
 	}
 	want := route.MinInFlight + (limit-route.MinInFlight)*share.Ratio/(share.Ratio+1)
 	if n := fill(func() string { return "greedy" }); n != want {
 		t.Errorf("got %d sessions after those of one account, want %d", n, want)
+	}
+	if w.core.admission.congested || w.core.admission.backlogEnd > w.now {
+		t.Error("the rejections of one account delay the others")
+	}
+	for range limit { // streams without a session take no room
+		a.last++
+		w.step(Input{Kind: StreamOpened, Stream: StreamID(a.last), Caller: "silent"})
 	}
 	if n := fill(func() string { return fmt.Sprint("modest-", a.last) }); n != limit {
 		t.Errorf("got %d sessions after those of many accounts, want %d", n, limit)

@@ -33,10 +33,12 @@ type env struct {
 	stopping bool
 	// shed returns the rejection of a new acquire under overload, or nil.
 	shed func(account, name string) *lockv1.Failure
-	// admitOpen returns the rejection of a new session, or nil.
-	admitOpen func(account string) *lockv1.Failure
-	// admitIdle returns the rejection of a new acquire by a stream session without a registration, or nil.
-	admitIdle func() *lockv1.Failure
+	// admitter returns the rejections of new sessions.
+	admitter interface {
+		admitStream(account string) *lockv1.Failure
+		admitSession(account string) *lockv1.Failure
+		admitIdleSession() *lockv1.Failure
+	}
 }
 
 func (e *env) now() Time { return e.timers.Now }
@@ -63,7 +65,7 @@ func New(cfg Config) *Core {
 		}
 		return e.routes.Shed(account, name)
 	}
-	e.admitOpen, e.admitIdle = c.admitSession, c.admitIdleSession
+	e.admitter = c
 	return c
 }
 

@@ -267,7 +267,7 @@ func (st *stream) handleFirstOp(first *lockv1.SessionOp, following []*lockv1.Ses
 			f = st.bind(id, 1)
 		}
 		if f == nil {
-			f = st.admitOpen(st.account)
+			f = st.admitter.admitStream(st.account)
 		}
 		if f == nil {
 			st.token = st.cfg.Tokens.Mint(id)

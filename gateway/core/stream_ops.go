@@ -49,8 +49,9 @@ func (st *stream) acquire(a *lockv1.AcquireOp, rejection *lockv1.Failure) {
 	case rejection != nil && !isOverQuota(rejection):
 		f = ambiguousAcquire(rejection)
 	case !a.Resent:
-		if f = st.shed(st.account, params.name); len(st.sess.regs) == 0 {
-			f = cmp.Or(st.admitIdle(), f)
+		// A resumed session may have registrations that this gateway does not know.
+		if f = st.shed(st.account, params.name); st.sess.streamGen == 1 && len(st.sess.regs) == 0 {
+			f = cmp.Or(st.admitter.admitIdleSession(), f)
 		}
 	}
 	if f != nil {

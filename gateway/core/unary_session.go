@@ -55,7 +55,7 @@ type unarySession struct {
 func (t *unaryTable) open(cl *call, r *lockv1.OpenSessionRequest) *lockv1.Failure {
 	id, f := t.newIdentity(cl.owner, r.Client, r.TtlMs)
 	if f == nil {
-		f = t.admitOpen(cl.account)
+		f = t.admitter.admitSession(cl.account)
 	}
 	if f != nil {
 		return f
