@@ -20,7 +20,7 @@ const (
 	// maxAdmissions is the initial window, which is no limit in practice.
 	maxAdmissions = 1 << 20
 	// sessionsPerCore limits the stream sessions under a CPU quota. Renewals stay fast up to about twice as many, but
-	// then the pause of a garbage collection, or the sessions of a failed gateway, would cost leases.
+	// then the pause of a garbage collection would cost leases.
 	sessionsPerCore = 5000
 	// The retries of rejected sessions are spread over at most the age of the backlog, within these bounds.
 	minRetrySpread, maxRetrySpread = 8 * time.Second, 30 * time.Second

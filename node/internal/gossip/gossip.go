@@ -6,7 +6,6 @@ package gossip
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -250,7 +249,9 @@ func (g *Gossip) Close() error {
 	case <-time.After(closeTimeout):
 		// The pending join attempt is harmless and ends with its connect timeout.
 	}
-	return errors.Join(g.list.Leave(500*time.Millisecond), g.list.Shutdown())
+	// The broadcast times out if the peers are leaving too. A peer that misses it finds out by its probes.
+	_ = g.list.Leave(500 * time.Millisecond)
+	return g.list.Shutdown()
 }
 
 // NodeMeta implements memberlist.Delegate.

@@ -1,11 +1,13 @@
 package gossip
 
 import (
+	"errors"
 	"fmt"
-	"github.com/mortise-lock/mortise/placement/clusterkey"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mortise-lock/mortise/placement/clusterkey"
 )
 
 // eventually polls a condition for up to 20 s, since gossip has no convergence signal.
@@ -58,6 +60,18 @@ func TestMembersFindEachOther(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "c left", func() bool { return names(a) == "a/a/0 b/a/0" })
+}
+
+// When a whole cluster stops, the peers leave before a node has told them.
+func TestCloseAtOnce(t *testing.T) {
+	a := start(t, "a")
+	b := start(t, "b", a.Addr())
+	eventually(t, "two members", func() bool { return names(a) == "a/a/0 b/a/0" && names(b) == names(a) })
+	errs := make(chan error)
+	go func() { errs <- a.Close() }()
+	if err := errors.Join(b.Close(), <-errs); err != nil {
+		t.Error(err)
+	}
 }
 
 func TestMetadataIsBounded(t *testing.T) {
