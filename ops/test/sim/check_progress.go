@@ -128,6 +128,11 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 			peer = shard.ID(m.FromShard+m.ToShard) - owner
 			concerned = append(concerned, peer)
 		}
+		for _, g := range s.c.gws { // an SDK cannot tell which of its endpoints has the newest map
+			if s.isCall && a.reachOf(e, s.c.p)&g.p.server != 0 {
+				concerned = append(concerned, a.route(e, g, s.name))
+			}
+		}
 		if s.name == "" {
 			for _, o := range e.placement.Shards[1:] {
 				concerned = append(concerned, shard.ID(o.Id))
@@ -168,8 +173,7 @@ func (pc *progressChecker) unusableEndpoints(e *environment, s *subject, shards 
 	a := pc.w.availability
 	for _, g := range s.c.gws {
 		lacksQuorum := func(id shard.ID) bool { return !a.reachesQuorum(e, g.p, id) }
-		if a.reachOf(e, s.c.p)&g.p.server == 0 || slices.ContainsFunc(shards, lacksQuorum) ||
-			s.isCall && lacksQuorum(a.route(e, g, s.name)) {
+		if a.reachOf(e, s.c.p)&g.p.server == 0 || slices.ContainsFunc(shards, lacksQuorum) {
 			n++
 		}
 	}
@@ -341,6 +345,11 @@ func (pc *progressChecker) explain(s *subject, r *interruptions) string {
 	}
 	if s.stream != nil && s.stream.cur != nil {
 		parts = append(parts, "the stream ends at "+s.stream.cur.c.b.name)
+	}
+	for _, g := range s.c.gws {
+		if g.generation != w.maps.newest.Generation {
+			parts = append(parts, fmt.Sprintf("%s has the old map %d", g.p.name, g.generation))
+		}
 	}
 	log := w.availability.log
 	return strings.Join(append(parts, "failed now: "+w.availability.describe(log[len(log)-1], s.c)), ", ")
