@@ -26,8 +26,9 @@ type leak struct {
 	waits bool
 }
 
-// run leaks through the sessions until the cluster keeps rejecting them, and returns the count and a rejection.
-func (l leak) run(t *testing.T, prefix string, limitMiB int, sessions []*mortise.Client) (int64, error) {
+// start returns a function that leaks through the sessions until the cluster rejects them, and returns the total count
+// and a rejection. Each call continues the leak.
+func (l leak) start(t *testing.T, prefix string, limitMiB int, sessions []*mortise.Client) func() (int64, error) {
 	var next, leaked atomic.Int64
 	var rejection atomic.Pointer[error]
 	name := func(i int64) string { return fmt.Sprintf("%s%0*d", prefix, l.nameBytes-len(prefix), i) }
@@ -55,36 +56,39 @@ func (l leak) run(t *testing.T, prefix string, limitMiB int, sessions []*mortise
 		}
 		sessions = sessions[1:]
 	}
-	var wg sync.WaitGroup
-	for i := range 240 {
-		wg.Go(func() {
-			for !t.Failed() {
-				switch err := acquire(sessions[i%len(sessions)]); {
-				case err == nil && leaked.Add(1) > int64(limitMiB)<<20/int64(l.nameBytes+l.valueBytes):
-					t.Error("the acquires exceed the memory limit, and none was rejected")
-				case err == nil, mortise.Reason(err) == reason.Overloaded:
-				case errors.Is(err, mortise.ErrQuota):
-					rejection.Store(&err)
-					return
-				default:
-					t.Errorf("after %d acquires: %v", leaked.Load(), err)
+	return func() (int64, error) {
+		var wg sync.WaitGroup
+		for i := range 240 {
+			wg.Go(func() {
+				for !t.Failed() {
+					switch err := acquire(sessions[i%len(sessions)]); {
+					case err == nil && leaked.Add(1) > int64(limitMiB)<<20/int64(l.nameBytes+l.valueBytes):
+						t.Error("the acquires exceed the memory limit, and none was rejected")
+					case err == nil, mortise.Reason(err) == reason.Overloaded:
+					case errors.Is(err, mortise.ErrQuota):
+						rejection.Store(&err)
+						return
+					default:
+						t.Errorf("after %d acquires: %v", leaked.Load(), err)
+					}
 				}
-			}
-		})
+			})
+		}
+		if wg.Wait(); t.Failed() {
+			t.FailNow()
+		}
+		return leaked.Load(), *rejection.Load()
 	}
-	if wg.Wait(); t.Failed() {
-		t.FailNow()
-	}
-	return leaked.Load(), *rejection.Load()
 }
 
 // leakLocks is the attack on the memory of a node with a limit of 128 MiB.
 func (c *isolationCluster) leakLocks(t *testing.T) {
 	sessions := []*mortise.Client{c.sdk(t, "hostile", nil, time.Minute)}
-	if _, err := (leak{nameBytes: 500}).run(t, "hostile/", 128, sessions); mortise.Reason(err) != reason.MemoryLow {
+	fill := leak{nameBytes: 500}.start(t, "hostile/", 128, sessions)
+	if _, err := fill(); mortise.Reason(err) != reason.MemoryLow {
 		t.Errorf("got %v, want %s", err, reason.MemoryLow)
 	}
-	awaitMemoryFinding(t, c.Cluster, cluster.Admin, "hostile")
+	awaitMemoryFinding(t, c.Cluster, cluster.Admin, "hostile", fill)
 }
 
 // leakCachedResults cancels acquires that it has never sent. The shards remember each cancel for minutes.
@@ -117,11 +121,14 @@ func (c *isolationCluster) leakCachedResults(t *testing.T) {
 	t.Error("no cancel was rejected")
 }
 
-func awaitMemoryFinding(t *testing.T, c *cluster.Cluster, admin, client string) {
+// awaitMemoryFinding continues the leak between its attempts: the requests in flight count as used memory, so the
+// pressure can end when the client pauses.
+func awaitMemoryFinding(t *testing.T, c *cluster.Cluster, admin, client string, fill func() (int64, error)) {
 	cluster.Eventually(t, time.Minute, "a finding that names the client", func() error {
 		out, _, _ := cluster.CLI(t, c.ClientEnv(admin), "cluster", "diagnose")
 		if !strings.Contains(out, "memory-low") || !strings.Contains(out, client) {
-			return errors.New(out)
+			_, rejection := fill()
+			return fmt.Errorf("%s; the client gets: %w", out, rejection)
 		}
 		return nil
 	})
@@ -206,10 +213,11 @@ func testMemoryLimit(t *testing.T, limitMiB int, l leak, onlyFollower bool) {
 		sessions = append(sessions, connect("leaker", i))
 	}
 	own, started := lock(t, sessions[0], "own", time.Minute), time.Now()
-	count, rejection := l.run(t, "leak/", limitMiB, sessions)
+	fill := l.start(t, "leak/", limitMiB, sessions)
+	count, rejection := fill()
 	figure(t, "rejected after %d acquires and %v: %v", count, time.Since(started).Round(time.Second), rejection)
 	if mortise.Reason(rejection) == reason.MemoryLow {
-		awaitMemoryFinding(t, c, "", "leaker")
+		awaitMemoryFinding(t, c, "", "leaker", fill)
 	}
 	for i, client := range []*mortise.Client{neighbor, connect("newcomer", 1)} {
 		for k := range 100 {
