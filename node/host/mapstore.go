@@ -17,6 +17,9 @@ type mapStore struct {
 
 	mu      sync.Mutex    // serializes updates
 	changed chan struct{} // closed and replaced when the map changes
+
+	saveMu sync.Mutex       // serializes writes
+	saved  *placementv1.Map // the last map that this process has written
 }
 
 // get returns the current map, or nil until the node belongs to a cluster.
@@ -43,12 +46,22 @@ func (s *mapStore) watch() (*placementv1.Map, <-chan struct{}) {
 	return s.current.Load(), s.changed
 }
 
-// save writes m to disk. It does not change the current map. It fails if this build does not support m.
+// save writes m to disk, unless it has written a newer map. It does not change the current map. It fails if this build
+// does not support m.
 func (s *mapStore) save(m *placementv1.Map) error {
 	if err := placement.CheckVersion(m); err != nil {
 		return err
 	}
-	return s.storage.put(metaMap, m)
+	s.saveMu.Lock()
+	defer s.saveMu.Unlock()
+	if s.saved.GetClusterId() == m.ClusterId && s.saved.GetGeneration() > m.Generation {
+		return nil
+	}
+	err := s.storage.put(metaMap, m)
+	if err == nil {
+		s.saved = m
+	}
+	return err
 }
 
 // load reads the map from disk.

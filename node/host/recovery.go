@@ -138,6 +138,10 @@ func (a placementService) recoverMeta(
 	n.proc.log.Warn("meta shard lost its quorum; recovering it from the local replica",
 		"audit", true, "actor", q.Actor, "reason", q.Reason,
 		"replica", replica, "map_generation", newest.Generation, "next_generation", next.Generation)
+	// No log has this map. If it were served and then lost in a crash, the next recovery would reuse its generation.
+	if err := n.maps.save(next); err != nil {
+		return nil, status.Errorf(codes.Internal, "the recovered placement map cannot be stored: %v", err)
+	}
 	n.maps.set(next)
 	for !n.leaders.get(0).Ready {
 		if !await.Sleep(ctx, leaderPollInterval) {

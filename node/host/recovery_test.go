@@ -56,6 +56,14 @@ func TestRecoveryFromSingleSurvivor(t *testing.T) {
 		t.Fatal("a shard that had a leader a moment ago was recovered")
 	}
 	was := n.maps.get()
+	// A recovered map is in no log. If it were served and then lost, the next recovery would reuse its generation.
+	n.maps.mu.Lock()
+	n.proc.cfg.OnPolicy = func(*placementv1.Policy) {
+		if stored, err := n.maps.load(); err != nil || stored.Generation <= was.Generation {
+			t.Errorf("the recovered map is served while generation %d is stored (%v)", stored.GetGeneration(), err)
+		}
+	}
+	n.maps.mu.Unlock()
 	c.eventually("the meta shard is recovered", func() bool { return recoverMeta() == nil })
 	m = n.maps.get()
 	if s := m.Shards[0]; len(s.Replicas) != 1 || s.Replicas[0].Id <= was.NextReplicaId || s.Replicas[0].Node != 1 ||

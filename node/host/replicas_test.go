@@ -195,17 +195,14 @@ func TestCrashAfterPersistingMap(t *testing.T) {
 	i := slices.IndexFunc(c.nodes, func(n *Node) bool { return hosted(n, 1) == "" })
 	restart := func(m *placementv1.Map) {
 		t.Helper()
-		// Retry, because a newly started node persists its current map again and may overwrite m.
-		for again := true; again; again = c.nodes[i].maps.get().Generation < m.Generation {
-			if err := c.nodes[i].maps.save(m); err != nil {
-				t.Fatal(err)
-			}
-			if err := c.nodes[i].Kill(); err != nil {
-				t.Fatal(err)
-			}
-			c.start(i)
-			c.eventually("the node is ready", c.nodes[i].Ready)
+		if err := c.nodes[i].maps.save(m); err != nil {
+			t.Fatal(err)
 		}
+		if err := c.nodes[i].Kill(); err != nil {
+			t.Fatal(err)
+		}
+		c.start(i)
+		c.eventually("the node is ready", c.nodes[i].Ready)
 	}
 	add := &placementv1.Replica{Id: m.NextReplicaId, Node: uint64(i + 1), Learner: true}
 	listed := withReplicas(m, 1, func(rs []*placementv1.Replica) []*placementv1.Replica { return append(rs, add) })

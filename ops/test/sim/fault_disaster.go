@@ -357,6 +357,7 @@ func (d *disaster) recoverMeta() {
 		w.cover(pathStaleMap)
 		d.lostMaps = true
 	}
+	n.storedMap = next
 	n.setMap(next)
 }
 
