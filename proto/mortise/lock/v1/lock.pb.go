@@ -579,7 +579,7 @@ type Holder struct {
 	Mode   Mode   `protobuf:"varint,3,opt,name=mode,proto3,enum=mortise.lock.v1.Mode" json:"mode,omitempty"`
 	// Permits taken; 1 unless counted.
 	Permits uint32 `protobuf:"varint,4,opt,name=permits,proto3" json:"permits,omitempty"`
-	// Time since the grant, on the shard's monotonic clock.
+	// Time since the grant, on the shard's monotonic clock. A new leader omits the time since the shard's last write.
 	HeldForMs uint64 `protobuf:"varint,5,opt,name=held_for_ms,json=heldForMs,proto3" json:"held_for_ms,omitempty"`
 	// The granting leader's wall clock, for display only.
 	GrantedUnixMs int64 `protobuf:"varint,6,opt,name=granted_unix_ms,json=grantedUnixMs,proto3" json:"granted_unix_ms,omitempty"`
