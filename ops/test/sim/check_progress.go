@@ -267,6 +267,27 @@ func (pc *progressChecker) judgeLoss(s subject, heldFor Time) {
 	w.stats.ExcusedLosses[why]++
 }
 
+// checkExpired reports a violation if a session is told of the expiry of a hold that its shard still has. No
+// interruption excuses that.
+func (pc *progressChecker) checkExpired(s *Session, hold heldToken) {
+	w, id := pc.w, pc.w.shardOf(hold.name)
+	isHold := func(h shard.HolderView) bool { return h.Session == s.id && uint64(h.Token) == hold.token }
+	for _, n := range w.replicaNodes(id) { // a leader with a slow disk applies later than its followers
+		if !n.running() || w.rolledBack(hold.name) {
+			continue
+		}
+		m := n.loopOf(id).w.Machine(id)
+		if m == nil || m.Applied() < w.ownership.get(id).applied {
+			continue
+		}
+		if at, _ := m.Locate(hold.name); at == shard.LocationLocal &&
+			slices.ContainsFunc(m.Describe(hold.name).Holders, isHold) {
+			w.violate("P12", fmt.Sprintf("session %s gave up %s as expired, but still holds it", s.Name, hold.name))
+			return
+		}
+	}
+}
+
 // countSurvivor counts a hold that is being released if it has outlasted a failure by a whole lease.
 func (pc *progressChecker) countSurvivor(s subject, heldFor Time) {
 	if now := pc.w.now; pc.enabled() && heldFor > s.ttl && pc.measure(&s, now-heldFor, now-s.ttl).total > 0 {

@@ -152,6 +152,9 @@ func (s *Session) handleResult(r *core.Result) {
 	case core.ResultLost:
 		g.Lost = r.Lost
 		s.w.stats.LostBy[r.Lost]++
+		if r.Lost == core.LostExpired {
+			s.w.progress.checkExpired(s, heldToken{g.Req.Name, g.Token})
+		}
 		if r.Lost == core.LostDeadline || r.Lost == core.LostExpired || r.Lost == core.LostSession {
 			g.lapse()
 		}
