@@ -28,7 +28,8 @@ type Limits struct {
 	// rejected ("cached_results_per_registration"). Those rejections, and cancels that precede their acquire, are
 	// cached up to twice the limit. Results of holds and waits are always cached.
 	ResultsPerRegistration uint32
-	// EventsPerRegistration bounds a registration's epoch events. The oldest are evicted.
+	// EventsPerRegistration bounds a registration's epoch events. The oldest are evicted, but none within
+	// Retention.Redirects.
 	EventsPerRegistration uint32
 	// Tombstones bounds the tombstones of ended registrations, and LostHolds the holds listed in all
 	// of them. The oldest tombstones of the owner that has most are evicted.

@@ -151,35 +151,19 @@ func (m *Machine) MovedTo(r Registration) []ID {
 	return slices.Compact(out)
 }
 
-// MigrationTargets is like MovedTo, but includes the destinations of outgoing spans in which r has a hold or wait.
+// MigrationTargets is like MovedTo, but includes FrozenTo.
 func (m *Machine) MigrationTargets(r Registration) []ID {
-	out := append(m.MovedTo(r), m.frozenTo(r)...)
+	out := append(m.MovedTo(r), m.FrozenTo(r)...)
 	slices.Sort(out)
 	return slices.Compact(out)
 }
 
-func (m *Machine) frozenTo(r Registration) (out []ID) {
+// FrozenTo returns the destinations of the outgoing spans in which r has a hold or wait.
+func (m *Machine) FrozenTo(r Registration) (out []ID) {
 	for i := range m.frozen {
 		if f := &m.frozen[i]; !f.incoming && len(f.membersOf(r)) > 0 {
 			out = append(out, f.peer)
 		}
 	}
 	return out
-}
-
-// Destinations returns the shards to which holds or waits of a registration, live or ended, have migrated recently, and
-// those to which a migration is in flight.
-func (m *Machine) Destinations(r Registration) (moved, frozen []ID) {
-	moved = m.MovedTo(r)
-	slot, live := m.regByNumber[r]
-	if live && len(m.moved) == int(m.limits.MovedSpans) && m.movedRecently(&m.moved[0]) {
-		// Limits.MovedSpans may have evicted recent redirects, so consult the epoch events as well.
-		for _, e := range m.regs.At(slot).events {
-			if e.Change == ChangeMoved {
-				moved = append(moved, e.Shard)
-			}
-		}
-	}
-	slices.Sort(moved)
-	return slices.Compact(moved), m.frozenTo(r)
 }

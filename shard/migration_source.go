@@ -251,10 +251,11 @@ func (m *Machine) disownSpan(f *frozenSpan) {
 	}
 	m.removeAll(f)
 	m.moved = append(slices.Clone(m.moved), v)
-	if n := len(m.moved) - int(m.limits.MovedSpans); n > 0 {
+	// A client that misses a recent redirect would take its migrated hold for lost.
+	for len(m.moved) > int(m.limits.MovedSpans) && !m.movedRecently(&m.moved[0]) {
 		m.discards[DiscardEvictedRedirect]++
-		m.moved = m.moved[n:]
-		m.movedTrimmed = max(m.movedTrimmed-n, 0)
+		m.moved = m.moved[1:]
+		m.movedTrimmed = max(m.movedTrimmed-1, 0)
 	}
 	m.notifyMembers(f, ChangeMoved, nil)
 }

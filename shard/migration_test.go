@@ -170,14 +170,16 @@ func TestListable(t *testing.T) {
 func TestMovedTo(t *testing.T) {
 	p := newPair(t, Limits{MovedSpans: 2})
 	ann, ben := p.src.register(1), p.src.register(2)
-	for i := range 3 {
-		name := fmt.Sprintf("%d/", i)
-		p.src.apply(Command{
-			Kind: KindAcquire, Registration: ann, Acquire: AcquireID{Seq: uint64(i + 1)}, Name: name, Mode: Exclusive,
-		})
-		h := Migration{ID: 1, Span: uint32(i + 1), Peer: 2, Selector: Selector{Prefix: name, HashLast: maxHash}}
+	p.src.apply(Command{
+		Kind: KindAcquire, Registration: ann, Acquire: AcquireID{Seq: 1}, Name: "0/", Mode: Exclusive,
+	})
+	migrate := func(i uint32) {
+		h := Migration{ID: 1, Span: i + 1, Peer: 2, Selector: Selector{Prefix: fmt.Sprint(i, "/"), HashLast: maxHash}}
 		p.src.step(KindFreeze, h)
 		p.src.step(KindPurge, h)
+	}
+	for i := range uint32(3) { // more than MovedSpans
+		migrate(i)
 		if got := p.src.m.MovedTo(ann); !slices.Equal(got, []ID{2}) || p.src.m.MovedTo(ben) != nil {
 			t.Fatal(got, p.src.m.MovedTo(ben))
 		}
@@ -186,11 +188,13 @@ func TestMovedTo(t *testing.T) {
 	for range 5 {
 		p.src.apply(Command{Kind: KindEndLockDelay, Name: "none"})
 	}
-	if got := p.src.m.MovedTo(ann); got != nil || p.src.m.movedTrimmed != 2 {
+	if got := p.src.m.MovedTo(ann); got != nil || p.src.m.movedTrimmed != 3 {
 		t.Error(got, p.src.m.movedTrimmed)
 	}
+	migrate(3)
 	for name, want := range map[string]Location{
-		"0/a": LocationUnknown, "1/a": LocationMoved, "2/a": LocationMoved, "3/a": LocationLocal,
+		"0/a": LocationUnknown, "1/a": LocationUnknown, "2/a": LocationMoved, "3/a": LocationMoved,
+		"4/a": LocationLocal,
 	} {
 		if got, _ := p.src.m.Locate(name); got != want {
 			t.Errorf("%s: %d, want %d", name, got, want)

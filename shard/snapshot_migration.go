@@ -141,8 +141,7 @@ func (l *loader) migrationRecord(k recordKind, c *coder) error {
 		var v movedSpan
 		c.movedRecord(&v)
 		if c.err == nil && (!v.sel.isCanonical() || v.at < 0 || v.at > m.time ||
-			len(m.moved) > 0 && m.moved[len(m.moved)-1].at > v.at ||
-			len(m.moved) >= int(m.limits.MovedSpans) || !slices.IsSorted(v.regs)) {
+			len(m.moved) > 0 && m.moved[len(m.moved)-1].at > v.at || !slices.IsSorted(v.regs)) {
 			err = errMigrations
 		}
 		v.sel = v.sel.clone()

@@ -60,8 +60,7 @@ func (r *shardEnv) inventoryParts(
 	reg shard.Registration, delta *shard.Delta, isDelta bool,
 ) (parts []*lockv1.InventoryEvent) {
 	r.workLeft -= len(delta.Holds) + len(delta.Waits) + len(delta.Scope)
-	moved, _ := r.m.Destinations(reg)
-	movedTo := shardIDs(moved)
+	movedTo := shardIDs(r.m.MovedTo(reg))
 	var inv *lockv1.InventoryEvent
 	size := 0
 	startPart := func() {

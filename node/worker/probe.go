@@ -85,8 +85,8 @@ func (ls *lessor) serveProbe(q *nodev1.Probe, regAtArrival shard.Registration, r
 		}
 	}
 	for _, reg := range []shard.Registration{v.Registration, e.Registration} {
-		moved, frozen := ls.m.Destinations(reg)
-		res.MovedTo, res.FrozenTo = append(res.MovedTo, shardIDs(moved)...), append(res.FrozenTo, shardIDs(frozen)...)
+		res.MovedTo = append(res.MovedTo, shardIDs(ls.m.MovedTo(reg))...)
+		res.FrozenTo = append(res.FrozenTo, shardIDs(ls.m.FrozenTo(reg))...)
 	}
 	for _, l := range ls.m.Links(session) {
 		res.Links = append(res.Links, &nodev1.Link{Shard: uint32(l.Shard), Version: l.Version, Active: l.Active,
