@@ -28,8 +28,7 @@ type Limits struct {
 	// rejected ("cached_results_per_registration"). Those rejections, and cancels that precede their acquire, are
 	// cached up to twice the limit. Results of holds and waits are always cached.
 	ResultsPerRegistration uint32
-	// EventsPerRegistration bounds a registration's epoch events. The oldest are evicted, but none within
-	// Retention.Redirects.
+	// EventsPerRegistration bounds a registration's epoch events. The oldest are evicted.
 	EventsPerRegistration uint32
 	// Tombstones bounds the tombstones of ended registrations, and LostHolds the holds listed in all
 	// of them. The oldest tombstones of the owner that has most are evicted.
@@ -48,7 +47,8 @@ type Limits struct {
 	StagedBytes uint32
 	// Selectors bounds the number of selectors that the shard owns ("selectors").
 	Selectors uint32
-	// MovedSpans bounds the redirects kept for migrated spans. The oldest are evicted.
+	// MovedSpans bounds the redirects kept for migrated spans. The oldest are evicted, but none within
+	// Retention.Redirects.
 	MovedSpans uint32
 	// ValueBytes and ValueBytesPerRegistration bound the total size of the values of holds and waits ("value_bytes",
 	// "value_bytes_per_registration"). ValueBytes should be well below StagedBytes, since one span may have all values.

@@ -128,8 +128,8 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 			peer = shard.ID(m.FromShard+m.ToShard) - owner
 			concerned = append(concerned, peer)
 		}
-		for _, g := range s.c.gws { // an SDK cannot tell which of its endpoints has the newest map
-			if s.isCall && a.reachOf(e, s.c.p)&g.p.server != 0 {
+		for _, g := range s.c.gws { // a stream cannot tell that another endpoint has a newer map
+			if s.isCall && s.stream != nil && s.stream.cur != nil && s.stream.cur.c.b == g.p {
 				concerned = append(concerned, a.route(e, g, s.name))
 			}
 		}
@@ -173,7 +173,8 @@ func (pc *progressChecker) unusableEndpoints(e *environment, s *subject, shards 
 	a := pc.w.availability
 	for _, g := range s.c.gws {
 		lacksQuorum := func(id shard.ID) bool { return !a.reachesQuorum(e, g.p, id) }
-		if a.reachOf(e, s.c.p)&g.p.server == 0 || slices.ContainsFunc(shards, lacksQuorum) {
+		if a.reachOf(e, s.c.p)&g.p.server == 0 || slices.ContainsFunc(shards, lacksQuorum) ||
+			s.isCall && lacksQuorum(a.route(e, g, s.name)) {
 			n++
 		}
 	}
