@@ -107,7 +107,7 @@ func (u *unarySession) keepAlive(g *gateway, byName bool, done func()) {
 func (h *unaryHold) extend(sent, until Time) {
 	if h.actsAsHolder && h.u.c.p.local() < h.until {
 		h.checkExtension(sent, until)
-		h.until = max(h.until, until)
+		h.until, h.stale = max(h.until, until), false
 	}
 }
 

@@ -50,6 +50,7 @@ type unaryHold struct {
 	token        uint64
 	until        Time // lease deadline, on the client's clock
 	grantedAt    Time // in world time
+	stale        bool // an SDK would not have returned the grant (H6), and no renewal has extended it
 	endpoint     int  // of the first Release or Cancel; each retry uses the next
 	endedBy      Time // when the hold was first seen to have ended in its shard, on the client's clock; or 0
 	polls        int  // polls remaining until the client abandons the wait without a Cancel
@@ -185,6 +186,7 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 		}
 		h.token, h.grantedAt = r.Token, u.w.now
 		h.until = sent + Time(r.LeaseForMs)*ms - u.margin()
+		h.stale = h.until-u.c.p.local() <= u.ttl/3
 		h.finish(history.OK)
 		u.w.stats.Grants++
 		if u.w.tracing() {
@@ -388,7 +390,7 @@ func (b unaryDeadline) fire(inc uint64) {
 
 // lapse ends a hold that the application still wants, and judges the loss.
 func (h *unaryHold) lapse() {
-	if h.actsAsHolder {
+	if h.actsAsHolder && !h.stale {
 		h.u.w.progress.judgeLoss(h.u.subject(h.req.Name), h.u.w.now-h.grantedAt)
 	}
 	h.endBelief()
