@@ -2,6 +2,7 @@ package planner
 
 import (
 	"math"
+	"slices"
 	"testing"
 	"time"
 
@@ -193,5 +194,22 @@ func TestMerge(t *testing.T) {
 	p.ColdSince = map[uint32]time.Duration{4: 0}
 	if plan := Make(p); len(plan.Migrations) > 0 {
 		t.Errorf("merged into a busy shard: %s", describe(plan))
+	}
+}
+
+// A canceled migration cannot end once its source is lost. Its destination must still grow for a promotion.
+func TestUpReplicateForPromotion(t *testing.T) {
+	c := cluster{nodes: 6, shards: 1}
+	m := c.state(t, 0).Map
+	m = c.state(t, 0, &placementv1.BeginMigrationCommand{
+		Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, FromShard: 1, Names: m.Shards[1].Owns, BootstrapNode: 4,
+	}).Map
+	m.Migrations[0].CancelReason, m.Shards[2].Region = "the pin has changed", "us"
+	for _, n := range m.Nodes[3:] {
+		n.Region = "us"
+	}
+	plan := Make(c.watch(t, m, time.Minute))
+	if !slices.ContainsFunc(plan.Moves, func(x Move) bool { return x.Shard == 2 && len(x.Join) == 2 }) {
+		t.Errorf("planned: %s", describe(plan))
 	}
 }

@@ -27,10 +27,11 @@ func (ps *planState) upReplicate() {
 		}
 		ps.plan.Moves[len(ps.plan.Moves)-1].Actor = mig.Actor
 	}
-	// A promotion waits for the first shard of its region. The resize rule would wait a minute for the lost nodes.
+	// A promotion waits for the first shard of its region. The resize rule would wait a minute for the lost nodes, and
+	// forever for the end of a canceled migration from a lost shard.
 	for i := 1; i < len(ps.shards) && ps.settings.PausedBy == ""; i++ {
 		s := &ps.shards[i]
-		if len(s.Owns) == 0 && len(s.Replicas) < 3 && !s.busy && !s.migrating && s.leader >= 0 &&
+		if len(s.Owns) == 0 && len(s.Replicas) < 3 && !s.busy && s.Assignment == nil && s.leader >= 0 &&
 			!placement.ReadyForPromotion(ps.Map, s.Region) && ps.canStartOperator(true) {
 			ps.grow(s, 3, Explanation{Reason: "the first shard of region " + s.Region + " needs 3 replicas"})
 		}

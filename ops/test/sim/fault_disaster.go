@@ -420,6 +420,7 @@ func (d *disaster) promote(m *placementv1.Map) {
 				}
 				return
 			}
+			w.note(nil, fmt.Sprint("the promotion failed: ", p.Err))
 			for _, mig := range m.Migrations { // a blocked migration may occupy all shards of the region
 				if placement.ShardByID(m, mig.FromShard).Region == c.Request.Region {
 					w.propose(&placementv1.CancelOperatorRequest{Operator: mig.Id, Reason: "canceled by simadmin"}, nil)
