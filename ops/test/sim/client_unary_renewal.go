@@ -48,6 +48,11 @@ func (u *unarySession) renewIfDue() {
 		r.gateway++
 	}
 	r.attempted, r.pending = now, true
+	u.c.p.later(u.ttl/3, func() { // an early renewal is out of phase with the ticks
+		if u.live() && !r.pending && r.attempted == now {
+			u.renewIfDue()
+		}
+	})
 	if u.lastReleased != "" {
 		u.c.p.later(u.w.upTo(10*ms), u.reacquire)
 	}
