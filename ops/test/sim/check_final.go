@@ -135,8 +135,9 @@ func (fc *finalChecker) checkShutdown() {
 	if !w.Until(10*second, fc.replicasEqual) {
 		w.violateIfFirst("P9", "replicas did not converge on one applied index: "+w.clusterStatus())
 	}
-	if !w.Until(10*second, fc.mapsEqual) {
-		w.violateIfFirst("P9", "placement maps did not converge: "+fc.staleMap())
+	upTo := w.maps.newest.Generation // a repair that has waited for lost nodes may begin meanwhile
+	if !w.Until(10*second, func() bool { return fc.staleMap(upTo) == "" }) {
+		w.violateIfFirst("P9", "placement maps did not converge: "+fc.staleMap(upTo))
 	}
 	fc.recordBaseline()
 }

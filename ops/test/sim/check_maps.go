@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/mortise-lock/mortise/node/worker"
@@ -57,10 +58,10 @@ func (w *World) observeMapProposal(p *worker.CallResult) {
 
 // mapsEqual reports whether all nodes and gateways use the newest map, and that map includes all acknowledged
 // changes.
-func (fc *finalChecker) mapsEqual() bool { return fc.staleMap() == "" }
+func (fc *finalChecker) mapsEqual() bool { return fc.staleMap(math.MaxUint64) == "" }
 
-// staleMap describes why mapsEqual is false, or returns "".
-func (fc *finalChecker) staleMap() string {
+// staleMap describes why mapsEqual is false, or returns "". It does not require generations above upTo.
+func (fc *finalChecker) staleMap(upTo uint64) string {
 	l := fc.w.leader(0)
 	if l == nil {
 		return "the meta shard has no leader"
@@ -70,14 +71,15 @@ func (fc *finalChecker) staleMap() string {
 		return fmt.Sprintf("node %d, which leads the meta shard, has generation %d of the map; %d was acknowledged",
 			l.id, newest, fc.w.maps.acked)
 	}
+	stale := func(generation uint64) bool { return generation < min(newest, upTo) || generation > newest }
 	for _, n := range fc.w.nodes {
-		if n.running() && n.currentMap.Generation != newest {
+		if n.running() && stale(n.currentMap.Generation) {
 			return fmt.Sprintf("node %d uses generation %d of the map, node %d has %d",
 				n.id, n.currentMap.Generation, l.id, newest)
 		}
 	}
 	for _, g := range fc.w.gws {
-		if g.core != nil && g.generation != newest {
+		if g.core != nil && stale(g.generation) {
 			return fmt.Sprintf("gateway %d uses generation %d of the map, node %d has %d",
 				g.idx+1, g.generation, l.id, newest)
 		}

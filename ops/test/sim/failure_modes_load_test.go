@@ -36,7 +36,7 @@ func TestMapOutlivesItsLeader(t *testing.T) {
 			w.Run(w.upTo(second))
 			w.Restart(l)
 			if !w.Until(10*second, w.final.mapsEqual) {
-				t.Fatalf("seed %d, round %d: %s", seed, round, w.final.staleMap())
+				t.Fatalf("seed %d, round %d: %s", seed, round, w.final.staleMap(w.maps.newest.Generation))
 			}
 			if w.maps.acked < uint64(20*(round+1)) {
 				t.Fatalf("seed %d, round %d: generation %d after 20 changes a round", seed, round, w.maps.acked)
