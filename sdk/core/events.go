@@ -42,6 +42,13 @@ func (s *Session) showsProgress(e *lockv1.SessionEvent) bool {
 		return awaitsResponse(e.Granted.Seq)
 	case *lockv1.SessionEvent_Ended:
 		return awaitsResponse(e.Ended.Seq)
+	case *lockv1.SessionEvent_Waiting:
+		return awaitsResponse(e.Waiting.Seq)
+	case *lockv1.SessionEvent_Inventory:
+		r := s.shards[e.Inventory.Shard]
+		return r != nil && r.inventoryPending
+	case *lockv1.SessionEvent_Renewed: // a gateway repeats the last renewal at the destination of a migration
+		return e.Renewed.Stale || e.Renewed.Number > s.conn.cur.acked
 	case *lockv1.SessionEvent_Lost, *lockv1.SessionEvent_RegistrationEnded, *lockv1.SessionEvent_SessionToken:
 		return false
 	case *lockv1.SessionEvent_Fast:

@@ -300,3 +300,23 @@ func TestFastResponsesAndFailover(t *testing.T) {
 		})
 	}
 }
+
+// A gateway sends these events when it follows a migration, even if it no longer hears the client.
+func TestUnaskedEventsDoNotPostponeFailover(t *testing.T) {
+	for name, e := range map[string]*lockv1.SessionEvent{
+		"inventory": {Event: &lockv1.SessionEvent_Inventory{
+			Inventory: &lockv1.InventoryEvent{Shard: 2, Registration: 1, Epoch: 1},
+		}},
+		"waiting":      {Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: 1, Shard: 2}}},
+		"repeated ack": {Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: 1}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newHarness(t)
+			r.renewed(1, nil)
+			r.tick(ttl/3, "renew 2")
+			r.now += time.Second
+			r.event(e)
+			r.tick(ttl/3-time.Second, "dial 1", "renew 3")
+		})
+	}
+}
