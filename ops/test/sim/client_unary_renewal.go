@@ -17,15 +17,26 @@ type unaryRenewal struct {
 	gateway   int
 	attempted Time // start of the latest attempt, on the client's clock
 	pending   bool // that attempt has not reached all shards
+	ticks     int  // the number of the only scheduled tick that is valid
 }
 
-// tick starts an attempt to renew the session if one is due. It runs every ninth of the TTL.
+// tick starts an attempt to renew the session if one is due. It runs every ninth of the TTL after the last attempt.
 func (u *unarySession) tick() {
-	if !u.live() {
-		return
+	if u.live() {
+		u.scheduleTick()
+		u.renewIfDue()
 	}
-	u.c.p.later(u.ttl/9, u.tick)
-	u.renewIfDue()
+}
+
+// scheduleTick replaces the next tick.
+func (u *unarySession) scheduleTick() {
+	u.renewal.ticks++
+	n := u.renewal.ticks
+	u.c.p.later(u.ttl/9, func() {
+		if u.renewal.ticks == n {
+			u.tick()
+		}
+	})
 }
 
 // renewEarly schedules a renewal for the time at which a new grant would have 60% of the TTL left.
@@ -48,11 +59,7 @@ func (u *unarySession) renewIfDue() {
 		r.gateway++
 	}
 	r.attempted, r.pending = now, true
-	u.c.p.later(u.ttl/3, func() { // an early renewal is out of phase with the ticks
-		if u.live() && !r.pending && r.attempted == now {
-			u.renewIfDue()
-		}
-	})
+	u.scheduleTick()
 	if u.lastReleased != "" {
 		u.c.p.later(u.w.upTo(10*ms), u.reacquire)
 	}
