@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -236,9 +238,9 @@ func (f *leaseFile) write(m *placementv1.Map, until time.Time) {
 		Node: id.NodeID, Position: f.witness.Position(),
 	}
 	b, _ := json.Marshal(f.record)
-	err := os.MkdirAll(filepath.Dir(path), 0o700)
+	err := disk.MakeDir(vfs.Default, filepath.Dir(path))
 	if err == nil {
-		err = pki.WriteFile(path, b, 0o600)
+		err = errors.Join(pki.WriteFile(path, b, 0o600), disk.SyncDir(vfs.Default, filepath.Dir(path)))
 	}
 	if err != nil && !f.failed {
 		f.proc.log.Info("cannot write lease_file; a reinstallation will need server init --longest-ttl", "error", err)

@@ -7,9 +7,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// makeDir is a durable MkdirAll. It syncs the parent of each new directory, since a file survives power loss
+// MakeDir is a durable MkdirAll. It syncs the parent of each new directory, since a file survives power loss
 // only if its whole path does.
-func makeDir(fsys vfs.FS, dir string) error {
+func MakeDir(fsys vfs.FS, dir string) error {
 	var missing []string
 	for d := dir; ; d = fsys.PathDir(d) {
 		if _, err := fsys.Stat(d); err == nil {

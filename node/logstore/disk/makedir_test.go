@@ -12,7 +12,7 @@ func TestNewDirectoriesSurvive(t *testing.T) {
 	for _, created := range []string{"", "a", "a/b", "a/b/c"} {
 		fs := vfs.NewCrashableMem()
 		if created != "" {
-			if err := makeDir(fs, created); err != nil {
+			if err := MakeDir(fs, created); err != nil {
 				t.Fatal(err)
 			}
 		}

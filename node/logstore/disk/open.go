@@ -181,7 +181,7 @@ func Open(o Options) (*Store, error) {
 // block forever on a failed disk.
 func (s *Store) open() error {
 	o := &s.opts
-	if err := makeDir(s.timed, o.Dir); err != nil {
+	if err := MakeDir(s.timed, o.Dir); err != nil {
 		return err
 	}
 	var err error
