@@ -195,7 +195,7 @@ func (t *fastTable) serveStream(st *stream, op *lockv1.FastOp, rejection *lockv1
 				st.frame().FastMisses++
 			}
 			if id := result.Failure.GetDetail().GetShard(); id != 0 {
-				if sh := t.routes.Shard(shard.ID(id)); sh != nil && sh.CutOff() {
+				if sh := t.routes.Shard(shard.ID(id)); sh != nil && sh.CutOff() && st.renewal.unreported(id) {
 					st.reportUnreachable(id)
 				}
 			}

@@ -226,7 +226,8 @@ func (st *stream) handleFrame(frame *lockv1.SessionRequest, rejections []*lockv1
 			st.renewal.number = max(st.renewal.number, frame.Ops[i].GetRenew().GetNumber())
 		}
 	}
-	if st.closer != nil && !st.dropped {
+	if (st.closer != nil || st.renewal.reportDue) && !st.dropped {
+		st.renewal.reportDue = false
 		st.reportUnreachable()
 	}
 	if f != nil {

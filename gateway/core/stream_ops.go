@@ -83,7 +83,7 @@ func (st *stream) accept(o *streamOp, name string, f *lockv1.Failure) {
 	}
 	o.stream, o.Owner, o.Name = st, o, name
 	if o.submit(); o.kind != opCancel && o.reg != nil && o.reg.shard.CutOff() {
-		st.reportUnreachable()
+		st.renewal.reportDue = st.renewal.reportDue || st.renewal.unreported(uint32(o.reg.shard.ID))
 	}
 }
 

@@ -41,8 +41,11 @@ type renewal struct {
 	pending []renewTarget        // not acknowledged yet, sorted by shard
 	lists   []nodeLists
 	queued  bool // the stream is in renewals.streams
-	// reported is the number of the last renewal that an UnreachableEvent followed.
-	reported uint64
+	// reported has the shards that UnreachableEvents have named since the renewal with the number reportedFor.
+	reported    map[uint32]bool
+	reportedFor uint64
+	// reportDue is set if an operation of the current frame waits for a shard that is cut off.
+	reportDue bool
 	// needsTargets is set until computeTargets has filled h.pending for this renewal.
 	needsTargets bool
 	nextCompute  Time // until then, new renewals leave computeTargets to the batch timer

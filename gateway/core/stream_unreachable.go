@@ -8,12 +8,13 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// reportUnreachable tells the client, once per renewal, which of the shards that it waits for are cut off from this
-// gateway. The client cannot tell that from overload or an election, in which a failover would only do harm.
+// reportUnreachable tells the client which of the shards that it waits for are cut off from this gateway, unless all
+// were reported since its last renewal. The client cannot tell that from overload or an election, in which a failover
+// would only do harm.
 // shards are reported in addition to those of renewals, strict operations and a close.
 func (st *stream) reportUnreachable(shards ...uint32) {
 	h := &st.renewal
-	if !st.routes.Impaired() || h.reported == h.number {
+	if !st.routes.Impaired() {
 		return
 	}
 	for _, t := range h.pending {
@@ -33,13 +34,21 @@ func (st *stream) reportUnreachable(shards ...uint32) {
 			}
 		}
 	}
-	if len(shards) > 0 {
+	if slices.ContainsFunc(shards, h.unreported) {
 		slices.Sort(shards)
-		h.reported = h.number
+		shards = slices.Compact(shards)
+		if h.reported == nil || h.reportedFor != h.number {
+			h.reported, h.reportedFor = map[uint32]bool{}, h.number
+		}
+		for _, id := range shards {
+			h.reported[id] = true
+		}
 		st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Unreachable{
-			Unreachable: &lockv1.UnreachableEvent{Shards: slices.Compact(shards), Number: h.number}}})
+			Unreachable: &lockv1.UnreachableEvent{Shards: shards, Number: h.number}}})
 	}
 }
+
+func (h *renewal) unreported(shard uint32) bool { return h.reportedFor != h.number || !h.reported[shard] }
 
 // clientAwaits reports whether r is, or delays, an acquire or a release. A cancel is not worth a failover: what it
 // would end expires without renewals.

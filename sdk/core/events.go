@@ -49,6 +49,8 @@ func (s *Session) showsProgress(e *lockv1.SessionEvent) bool {
 		return r != nil && r.inventoryPending
 	case *lockv1.SessionEvent_Renewed: // a gateway repeats the last renewal at the destination of a migration
 		return e.Renewed.Stale || e.Renewed.Number > s.conn.cur.acked
+	case *lockv1.SessionEvent_Unreachable:
+		return e.Unreachable.Number > s.conn.cur.acked
 	case *lockv1.SessionEvent_Lost, *lockv1.SessionEvent_RegistrationEnded, *lockv1.SessionEvent_SessionToken:
 		return false
 	case *lockv1.SessionEvent_Fast:

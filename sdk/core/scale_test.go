@@ -301,14 +301,15 @@ func TestFastResponsesAndFailover(t *testing.T) {
 	}
 }
 
-// A gateway sends these events when it follows a migration, even if it no longer hears the client.
+// A gateway sends these events when it follows a migration or loses a shard, even if it no longer hears the client.
 func TestUnaskedEventsDoNotPostponeFailover(t *testing.T) {
 	for name, e := range map[string]*lockv1.SessionEvent{
 		"inventory": {Event: &lockv1.SessionEvent_Inventory{
 			Inventory: &lockv1.InventoryEvent{Shard: 2, Registration: 1, Epoch: 1},
 		}},
-		"waiting":      {Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: 1, Shard: 2}}},
-		"repeated ack": {Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: 1}}},
+		"waiting":         {Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: 1, Shard: 2}}},
+		"repeated report": {Event: &lockv1.SessionEvent_Unreachable{Unreachable: &lockv1.UnreachableEvent{Number: 1}}},
+		"repeated ack":    {Event: &lockv1.SessionEvent_Renewed{Renewed: &lockv1.RenewedEvent{Number: 1}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newHarness(t)

@@ -3467,8 +3467,8 @@ func (*GoAwayEvent) Descriptor() ([]byte, []int) {
 }
 
 // UnreachableEvent reports that a renewal or an operation waits for shards of which the gateway reaches neither the
-// leader nor a quorum. It is sent at most once per RenewOp, and the gateway keeps trying. The client should try the
-// other gateways, but back off: the shards may have no quorum at all.
+// leader nor a quorum. Each shard causes at most one such event per RenewOp, and the gateway keeps trying. The client
+// should try the other gateways, but back off: the shards may have no quorum at all.
 type UnreachableEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// In ascending order.
