@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/node/lifecycle"
-	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement/load"
+	"github.com/mortise-lock/mortise/placement/relay/paths"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -18,7 +18,7 @@ type fitness struct {
 	impairment load.Impairment
 	cause      string
 	lowOnSpace bool
-	slowPeers  []worker.NodeID
+	delays     paths.Delays
 }
 
 // sampleFitness measures the node's resources and links for the workers.
@@ -31,11 +31,8 @@ func (n *Node) sampleFitness() {
 			return c.File == "cert_file" && c.NotAfterUnixMs < time.Now().UnixMilli()
 		}),
 	}
-	f := &fitness{lowOnSpace: r.LowOnSpace}
+	f := &fitness{lowOnSpace: r.LowOnSpace, delays: n.peers.conns.Delays()}
 	f.impairment, f.cause = r.Impairment()
-	for _, id := range n.peers.conns.Slow() {
-		f.slowPeers = append(f.slowPeers, worker.NodeID(id))
-	}
 	switch previous := n.proc.fitness.Swap(f); {
 	case f.cause == previous.cause:
 	case f.cause == "":

@@ -5,6 +5,7 @@ import (
 
 	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/placement/load"
+	"github.com/mortise-lock/mortise/placement/relay/paths"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -21,8 +22,8 @@ const (
 	// A new leader collects reports for settleTicks. The pause after a failed handover starts at twice that time, and
 	// doubles up to maxHandoverDoublings times, because each attempt suspends the shard's proposals.
 	settleTicks, maxHandoverDoublings = 5, 7
-	// An isolated leader waits isolatedTicks for the reports of followers that are isolated too.
-	isolatedTicks = 10
+	// An isolated or relayed leader waits linkTicks for the reports of followers that the same failure affects.
+	linkTicks = 10
 	// slowCandidateTicks is the time without a leader for which a voter ignores candidates behind slow links.
 	slowCandidateTicks = 50
 	// A drain gives up on a shard after drainAttemptsPerPeer transfers per replica or after maxDrainTicks.
@@ -32,18 +33,19 @@ const (
 // condition is what a worker knows about the fitness of its own node and of others.
 type condition struct {
 	impairment  load.Impairment
-	recoveredAt uint64   // tick from which a past impairment no longer counts
-	slowPeers   []NodeID // Input.SlowPeers
-	drained     []NodeID // Placement.Drained
-	handingOver bool     // a transfer was in progress in the last step
+	recoveredAt uint64       // tick from which a past impairment no longer counts
+	delays      paths.Delays // Input.Delays
+	drained     []NodeID     // Placement.Drained
+	handingOver bool         // a transfer was in progress in the last step
 }
 
 // handover is a leader's state for handing over its shard.
 type handover struct {
-	reports     map[NodeID]impairmentReport
-	attempts    int
-	notBefore   uint64 // tick
-	isolatedFor int    // ticks
+	reports   map[NodeID]impairmentReport
+	attempts  int
+	notBefore uint64 // tick
+	// The ticks for which the leader has been isolated, and isolated or relayed.
+	isolatedFor, relayedFor int
 }
 
 type impairmentReport struct {
@@ -51,9 +53,13 @@ type impairmentReport struct {
 	until      uint64 // tick
 }
 
+func (c *condition) slow(n NodeID) bool { return slices.Contains(c.delays.Slow, uint64(n)) }
+
+func (c *condition) anyDelay() bool { return len(c.delays.Slow)+len(c.delays.Relayed) > 0 }
+
 func (w *Worker) observeCondition(in *Input) {
 	c := &w.condition
-	if c.impairment, c.slowPeers = in.Impairment, in.SlowPeers; in.Draining || in.DiskStalled {
+	if c.impairment, c.delays = in.Impairment, in.Delays; in.Draining || in.DiskStalled {
 		c.impairment = load.Stopping
 	}
 	if c.impairment != load.Unimpaired {
@@ -77,43 +83,51 @@ func (w *Worker) reportedImpairment() load.Impairment {
 }
 
 func (r *shardEnv) impairment() load.Impairment {
-	switch {
-	case r.diskStalled():
+	if r.diskStalled() {
 		return load.Stopping
-	case r.isolated():
-		return max(r.condition.impairment, load.Isolated)
 	}
-	return r.condition.impairment
+	return max(r.condition.impairment, r.linkImpairment())
 }
 
 func (r *shardEnv) diskStalled() bool {
 	return r.in.DiskStalled || r.group.SyncDelay() >= r.cfg.DiskStall
 }
 
-// isolated reports whether the voters that this replica reaches in time are no majority.
-func (r *shardEnv) isolated() bool {
-	if len(r.condition.slowPeers) == 0 {
-		return false
+// linkImpairment returns Isolated if the voters that this replica reaches in time are no majority, and Relayed if those
+// that it reaches directly are none.
+func (r *shardEnv) linkImpairment() load.Impairment {
+	if !r.condition.anyDelay() {
+		return load.Unimpaired
 	}
-	slow := 0
+	slow, relayed := 0, 0
 	for _, p := range r.group.Peers {
-		if r.group.IsIncomingVoter(p.Replica) && slices.Contains(r.condition.slowPeers, p.Node) {
+		switch {
+		case !r.group.IsIncomingVoter(p.Replica):
+		case r.condition.slow(p.Node):
 			slow++
+		case slices.Contains(r.condition.delays.Relayed, uint64(p.Node)):
+			relayed++
 		}
 	}
-	return slow > 0 && 2*slow >= len(r.group.Log.Conf.Voters)
+	switch half := max(len(r.group.Log.Conf.Voters)+1, 2) / 2; {
+	case slow >= half:
+		return load.Isolated
+	case slow+relayed >= half:
+		return load.Relayed
+	}
+	return load.Unimpaired
 }
 
 // ignoresCandidate reports whether to drop a PreVote from a node. A candidate behind slow links would raise the term,
 // and so depose the leader that the other voters elect meanwhile. The time limit lets it win if no other voter can.
 func (r *replica) ignoresCandidate(from NodeID) bool {
-	return slices.Contains(r.condition.slowPeers, from) && !r.isolated() && r.leaderlessTicks < slowCandidateTicks
+	return r.condition.slow(from) && r.linkImpairment() != load.Isolated && r.leaderlessTicks < slowCandidateTicks
 }
 
 // reportImpairments tells the leaders of all impaired followers. It runs once per heartbeat interval.
 func (w *Worker) reportImpairments() {
 	least := w.reportedImpairment()
-	if least == load.Unimpaired && len(w.condition.slowPeers) == 0 {
+	if least == load.Unimpaired && !w.condition.anyDelay() {
 		return
 	}
 	var byImpairment [load.Stopping + 1]beatOutbox
@@ -155,7 +169,8 @@ func (l *leader) reportOf(n NodeID) load.Impairment {
 func (l *leader) successor(limit load.Impairment, attempt int) uint64 {
 	for level := range limit {
 		to := l.raft.BestTransferee(attempt, func(p Peer) bool {
-			return l.reportOf(p.Node) <= level &&
+			// A mild impairment is not worth a transfer over a slow link, which would probably time out.
+			return l.reportOf(p.Node) <= level && (limit > load.Relayed || !l.condition.slow(p.Node)) &&
 				(level >= load.Drained || !slices.Contains(l.condition.drained, p.Node))
 		})
 		if to != 0 {
@@ -176,13 +191,17 @@ func (l *leader) alone() bool {
 
 // unfitTarget reports whether a requested transfer must be refused, because the target would hand the shard over again.
 func (l *leader) unfitTarget(to NodeID) bool {
-	return l.reportOf(to) >= load.Rejecting && l.successor(l.reportOf(to), 0) != 0
+	own, target := l.impairment(), l.reportOf(to)
+	if slices.Contains(l.condition.drained, l.cfg.Node) {
+		own = max(own, load.Drained)
+	}
+	return target >= load.Relayed && (own < target || l.successor(target, 0) != 0)
 }
 
-// handOver starts the transfers of an impaired node, at most Limits.Transfers at a time.
+// handOver starts the transfers of impaired leaders, at most Limits.Transfers at a time.
 func (w *Worker) handOver() {
 	c := &w.condition
-	if c.impairment == load.Unimpaired || w.in.Ticks == 0 && !w.draining && !c.handingOver {
+	if c.impairment == load.Unimpaired && !c.anyDelay() || w.in.Ticks == 0 && !w.draining && !c.handingOver {
 		return
 	}
 	active := 0
@@ -205,8 +224,13 @@ func (w *Worker) handOver() {
 		if active >= w.cfg.Limits.Transfers || !l.ready || l.transferBusy() || waits {
 			continue
 		}
-		if to := l.successor(c.impairment, *attempts); to != 0 {
+		limit := c.impairment
+		if l.handover.relayedFor >= linkTicks {
+			limit = max(limit, load.Relayed)
+		}
+		if to := l.successor(limit, *attempts); to != 0 {
 			*attempts++
+			c.recoveredAt = w.ticks + recoveryTicks
 			l.handover.notBefore = w.ticks + uint64(w.cfg.ElectionTick) +
 				settleTicks<<min(*attempts, maxHandoverDoublings)
 			if l.startTransfer(0, to) == nil {
@@ -220,13 +244,16 @@ func (w *Worker) handOver() {
 // maybeResign gives up leadership without a planned transfer, which needs a working disk and timely responses. It must
 // be called on every tick.
 func (l *leader) maybeResign() {
-	h := &l.handover
-	if h.isolatedFor++; !l.isolated() {
+	h, links := &l.handover, l.linkImpairment()
+	if h.isolatedFor++; links < load.Isolated {
 		h.isolatedFor = 0
+	}
+	if h.relayedFor++; links < load.Relayed {
+		h.relayedFor = 0
 	}
 	// Followers stop responding to a leader that is resigning, so its successor then no longer looks available.
 	stalled := l.diskStalled() && !l.alone()
-	if !stalled && (h.isolatedFor < isolatedTicks || !l.raft.Resigning() && l.successor(load.Isolated, 0) == 0) {
+	if !stalled && (h.isolatedFor < linkTicks || !l.raft.Resigning() && l.successor(load.Isolated, 0) == 0) {
 		l.raft.CancelResign()
 		return
 	}

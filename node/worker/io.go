@@ -7,6 +7,7 @@ import (
 	"github.com/mortise-lock/mortise/node/raftgroup"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/load"
+	"github.com/mortise-lock/mortise/placement/relay/paths"
 	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -180,8 +181,8 @@ type Input struct {
 	DiskStalled bool
 	// Impairment is the reason, other than those two, for which the node should not lead.
 	Impairment load.Impairment
-	// SlowPeers are the nodes that currently respond late or not at all. The slice must not be modified afterwards.
-	SlowPeers []NodeID
+	// Delays has the nodes that currently respond late or not at all. Its slices must not be modified afterwards.
+	Delays paths.Delays
 	// LowOnSpace is set while this node's disk is nearly full. LowOnMemory has the nodes under memory pressure, which
 	// may include this one; the worker does not modify it. Both make leaders reject new locks.
 	LowOnSpace  bool

@@ -9,6 +9,8 @@ const (
 	Unimpaired Impairment = iota
 	// Slowed means that the node's disk is slow or its memory short, or that another impairment has ended recently.
 	Slowed
+	// Relayed means that the replica reaches a majority of its shard's voters in time only through relays.
+	Relayed
 	// Rejecting means that the node rejects new locks or connections: it lacks disk space or a valid certificate.
 	Rejecting
 	// Drained means that an admin has drained the node, or is decommissioning it.

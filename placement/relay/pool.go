@@ -224,11 +224,11 @@ func (p *Pool) Stats() Stats {
 	return s
 }
 
-// Slow returns the IDs of the nodes that respond late or not at all; see [paths.Table.Slow].
-func (p *Pool) Slow() []uint64 {
+// Delays returns the nodes that respond late or not at all.
+func (p *Pool) Delays() paths.Delays {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.table.Slow()
+	return p.table.Delays()
 }
 
 // Relayed reports whether calls to address currently pass through a relay.

@@ -133,6 +133,29 @@ func TestIntermittentImpairment(t *testing.T) {
 	}
 }
 
+// TestIntermittentRelay repeatedly cuts a leader's links to the other voters, whose disks are slow.
+func TestIntermittentRelay(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Nodes: 4, Replicas: 3})
+	w.Run(2 * second)
+	leader := w.Leader(1)
+	others := slices.DeleteFunc(w.nodesOf(1), func(n int) bool { return n == leader })
+	for _, n := range others {
+		impairments[1].inject(w, n)
+	}
+	w.Run(5 * second)
+	before := w.term(1)
+	for range 3 {
+		a, b := w.CutLink(w.Node(leader), w.Node(others[0])), w.CutLink(w.Node(leader), w.Node(others[1]))
+		w.Run(5 * second)
+		a()
+		b()
+		w.Run(4 * second)
+	}
+	if got := w.term(1) - before; got != 1 {
+		t.Errorf("%d leader changes, want 1", got)
+	}
+}
+
 // TestHandoverAvoidsDrainedNode also checks that acquires succeed from the moment at which the disk is full.
 func TestHandoverAvoidsDrainedNode(t *testing.T) {
 	w := leaderPerNode(t, Config{Seed: 1, Nodes: 3})

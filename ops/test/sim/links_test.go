@@ -143,6 +143,53 @@ func TestOneFailedLink(t *testing.T) {
 	}
 }
 
+// TestManyFailedLinks fails each link among the nodes with a probability of one half. Each gateway has clients that know
+// no other endpoint, and the check of P12 judges the holds that they lose.
+func TestManyFailedLinks(t *testing.T) {
+	faults := append(slices.Clone(linkFaults), linkFault{"late", func(w *World, a, b int) func() {
+		return w.Slow(a, b, 400*ms+w.upTo(second))
+	}})
+	for _, c := range []Config{{Nodes: 4, Replicas: 3}, {Nodes: 5, Replicas: 3}, {Nodes: 6, Replicas: 5}} {
+		for seed := range uint64(64) {
+			t.Run(fmt.Sprintf("%d nodes/%d", c.Nodes, seed), func(t *testing.T) {
+				c.Seed, c.Shards, c.Embedded = seed, c.Nodes, true
+				w := scenario(t, c)
+				w.Run(second)
+				for i, g := range w.gws {
+					for _, id := range w.lockShards() {
+						w.Lock(w.clientOf(g).Open(10*second), exclusive(w.NameIn(id, i), 0), 5*second)
+					}
+				}
+				w.Run(w.upTo(4 * second))
+				for i := 1; i <= c.Nodes; i++ {
+					for j := 1; j < i; j++ {
+						if w.rng.IntN(2) == 0 {
+							faults[w.rng.IntN(len(faults))].inject(w, w.Node(i), w.Node(j))
+						}
+					}
+				}
+				w.Run(15 * second)
+				a, terms := w.availability, map[shard.ID]uint64{}
+				for _, id := range w.allShards() {
+					hasQuorum := func(n *node) bool { return a.reachesQuorum(a.log[len(a.log)-1], n.p, id) }
+					if slices.ContainsFunc(w.nodes, hasQuorum) {
+						terms[id] = w.term(id)
+					}
+				}
+				w.Run(10 * second)
+				for id, term := range terms {
+					if w.term(id) != term {
+						t.Errorf("the leader of shard %d still changes", id)
+					}
+				}
+				if len(w.problems) > 0 {
+					t.Error(w.problems[0])
+				}
+			})
+		}
+	}
+}
+
 func TestNoGatewayReachesEveryLeader(t *testing.T) {
 	w := leaderPerNode(t, Config{Seed: 1, Nodes: 3})
 	expectLinksMasked(t, w, func() func() {
@@ -340,6 +387,32 @@ func TestLeaderlessShardCausesFewReconnects(t *testing.T) {
 		t.Error("the acquire did not complete after the quorum returned")
 	}
 	end(t, w)
+}
+
+// TestEachUnreachableShardIsReported checks that the report of one shard, for which a client may be backing off, does
+// not delay that of another.
+func TestEachUnreachableShardIsReported(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Shards: 2, Gateways: 1})
+	s := w.AddClient().Open(60 * second)
+	w.Lock(s, exclusive("x", 0), 5*second)
+	w.Run(25 * second)
+	for _, n := range w.nodes {
+		w.CutLink(w.Gateway(1), n.p.id)
+	}
+	w.Run(3 * second)
+	var reported []uint32
+	w.onFrame = func(frame any) {
+		r, _ := frame.(*lockv1.SessionResponse)
+		for _, e := range r.GetEvents() {
+			reported = append(reported, e.GetUnreachable().GetShards()...)
+		}
+	}
+	for _, id := range w.lockShards() {
+		s.Acquire(exclusive(w.NameIn(id, 0), Wait))
+		if w.Run(100 * ms); !slices.Contains(reported, uint32(id)) {
+			t.Errorf("shard %d is not among the reported shards %v", id, reported)
+		}
+	}
 }
 
 // TestClientLinkFails impairs the link between a client and its gateway, which still sends it some frames: responses

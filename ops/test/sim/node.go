@@ -181,10 +181,7 @@ func (l *loop) step() {
 	in.Draining = n.draining
 	in.DiskStalled = n.disk.pendingFor() > diskStallThreshold
 	in.Impairment, _ = lifecycle.Resources{SyncLatency: n.disk.extra, LowOnSpace: n.disk.low}.Impairment()
-	in.LowOnSpace = n.disk.low
-	for _, id := range n.router.table.Slow() {
-		in.SlowPeers = append(in.SlowPeers, worker.NodeID(id))
-	}
+	in.LowOnSpace, in.Delays = n.disk.low, n.router.table.Delays()
 	out := &l.out
 	before := l.w.Counters()
 	n.w.fast.beforeStep(l, in)

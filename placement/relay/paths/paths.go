@@ -62,7 +62,8 @@ type target struct {
 	challenger, challengedAt uint64
 	nextRelay                int // position in the rotation of relays
 	steady                   int // consecutive rounds in which the direct path kept up with the relay
-	missed                   int // consecutive rounds that the path in use did not answer in time
+	// The consecutive rounds that were not answered in time on the path in use, and on the direct path.
+	missed, missedDirect int
 }
 
 // New returns an empty table. Its methods call onChange whenever a node's path changes; onChange must not call them.
@@ -101,15 +102,23 @@ func (t *Table) Path(id uint64) Path {
 	return Path{}
 }
 
-// Slow returns the IDs of the nodes whose RTT has exceeded ProbeInterval for several rounds, even with a relay. That
-// includes the nodes that do not answer.
-func (t *Table) Slow() (ids []uint64) {
+// Delays lists the nodes whose RTT has exceeded ProbeInterval for several rounds, which includes those that do not
+// answer. The lists are disjoint.
+type Delays struct {
+	// Slow has the nodes that are late on the path in use, and Relayed those that are late only on the direct path.
+	Slow, Relayed []uint64
+}
+
+// Delays returns the current delays, in new slices.
+func (t *Table) Delays() (d Delays) {
 	for _, n := range t.targets {
 		if n.missed >= slowRounds && n.current < t.round {
-			ids = append(ids, n.ID)
+			d.Slow = append(d.Slow, n.ID)
+		} else if n.missedDirect >= slowRounds && n.direct < t.round {
+			d.Relayed = append(d.Relayed, n.ID)
 		}
 	}
-	return ids
+	return d
 }
 
 // Tick starts a round and returns its probes.
@@ -119,6 +128,9 @@ func (t *Table) Tick() []Probe {
 	for _, n := range t.targets {
 		if n.missed++; n.current+1 >= t.round {
 			n.missed = 0
+		}
+		if n.missedDirect++; n.direct+1 >= t.round {
+			n.missedDirect = 0
 		}
 		if n.steady++; n.Via == 0 || n.direct < n.current || !t.recent(n.direct) {
 			n.steady = 0
