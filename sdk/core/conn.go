@@ -25,6 +25,7 @@ type connManager struct {
 	dialDeferred bool  // an idle session is delaying its reconnect
 	failedDials  int   // consecutive dials that produced no established stream
 	flaps        int   // consecutive established streams that were replaced before any renewal ack
+	closesResent int   // resumed streams on which a close was sent
 	rejectedBy   []int // endpoints that rejected the session since the last established stream
 	deniedAt     Time  // the first denial since the last established stream, or 0
 	rebalancer   rebalancer
@@ -95,7 +96,9 @@ func (m *connManager) ackDeadline() Time {
 		}
 		timeout = max(timeout, extended)
 	}
-	return m.withGrace(since + timeout)
+	// A gateway acknowledges no renewal during a close, which each failover starts again. To let a slow one complete,
+	// the timeout doubles with each pass over the endpoints.
+	return m.withGrace(since + timeout<<min(m.closesResent/m.cfg.Endpoints, 4))
 }
 
 // minStall is the lateness of a timer from which the process counts as having stalled.

@@ -321,3 +321,22 @@ func TestUnaskedEventsDoNotPostponeFailover(t *testing.T) {
 		})
 	}
 }
+
+// A gateway acknowledges no renewal during a close, and each failover starts the close again.
+func TestSlowCloseGetsMoreTime(t *testing.T) {
+	r := newHarness(t)
+	r.renewed(1, nil)
+	r.step(func() { r.s.Close(r.now, &r.out) }, "close")
+	for start, resumedAt := r.now, r.now; r.now-resumedAt < 2*ttl; {
+		if r.now += 100 * time.Millisecond; r.now-start > 10*ttl {
+			t.Fatalf("none of %d streams lasted for %v", r.id, 2*ttl)
+		}
+		r.out.Reset()
+		if r.s.Tick(r.now, &r.out); len(r.out.Dial) > 0 {
+			r.id, resumedAt = r.out.Dial[0].Stream, r.now
+			r.s.Connected(r.now, r.id, &r.out)
+			r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{}}})
+			r.renewed(r.s.renewals.last, nil)
+		}
+	}
+}
