@@ -143,21 +143,24 @@ func TestOneFailedLink(t *testing.T) {
 	}
 }
 
-// TestManyFailedLinks fails each link among the nodes with a probability of one half. Each gateway has clients that know
-// no other endpoint, and the check of P12 judges the holds that they lose.
+// TestManyFailedLinks fails each link among the nodes with a probability of one half. Some clients know all gateways and
+// others only one. The check of P12 judges the holds that they lose.
 func TestManyFailedLinks(t *testing.T) {
 	faults := append(slices.Clone(linkFaults), linkFault{"late", func(w *World, a, b int) func() {
-		return w.Slow(a, b, 400*ms+w.upTo(second))
+		return w.Slow(a, b, 400*ms+w.upTo(3*second))
 	}})
-	for _, c := range []Config{{Nodes: 4, Replicas: 3}, {Nodes: 5, Replicas: 3}, {Nodes: 6, Replicas: 5}} {
+	for _, c := range []Config{
+		{Nodes: 3, Replicas: 3}, {Nodes: 4, Replicas: 3}, {Nodes: 5, Replicas: 3}, {Nodes: 5, Replicas: 5},
+	} {
 		for seed := range uint64(64) {
-			t.Run(fmt.Sprintf("%d nodes/%d", c.Nodes, seed), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%d nodes/%d voters/%d", c.Nodes, c.Replicas, seed), func(t *testing.T) {
 				c.Seed, c.Shards, c.Embedded = seed, c.Nodes, true
 				w := scenario(t, c)
 				w.Run(second)
 				for i, g := range w.gws {
 					for _, id := range w.lockShards() {
-						w.Lock(w.clientOf(g).Open(10*second), exclusive(w.NameIn(id, i), 0), 5*second)
+						w.Lock(w.clientOf(g).Open(10*second), exclusive(w.NameIn(id, 2*i), 0), 5*second)
+						w.Lock(w.clientOf(w.gws...).Open(10*second), exclusive(w.NameIn(id, 2*i+1), 0), 5*second)
 					}
 				}
 				w.Run(w.upTo(4 * second))
@@ -387,6 +390,30 @@ func TestLeaderlessShardCausesFewReconnects(t *testing.T) {
 		t.Error("the acquire did not complete after the quorum returned")
 	}
 	end(t, w)
+}
+
+// TestFailoverFromSlowQuorum cuts a gateway off from a leader, and slows its link to the only possible relay. Other
+// sessions keep responses arriving over that link.
+func TestFailoverFromSlowQuorum(t *testing.T) {
+	for _, d := range []Time{600 * ms, 1200 * ms, 1900 * ms, 2200 * ms, 3 * second, 4 * second} {
+		t.Run(d.String(), func(t *testing.T) {
+			w := leaderPerNode(t, Config{Seed: 1, Nodes: 3, Embedded: true})
+			for i := range 30 {
+				w.Lock(w.clientOf(w.gws[2]).Open(10*second), exclusive(w.NameIn(1, i), 0), 5*second)
+				w.Run(100 * ms)
+			}
+			w.CutLink(w.Node(2), w.Node(3))
+			w.Slow(w.Node(1), w.Node(3), d)
+			w.Run(10 * second)
+			for i := range 6 {
+				s := w.AddClient().Open(30 * second)
+				w.Lock(s, exclusive(w.NameIn(1, 30+i), 0), 15*second) // so that its renewals are acknowledged
+				if g := w.Lock(s, exclusive(w.NameIn(2, i), 0), 15*second); g.State != Held {
+					t.Errorf("the acquire of %s is in state %d", s.Name, g.State)
+				}
+			}
+		})
+	}
 }
 
 // TestEachUnreachableShardIsReported checks that the report of one shard, for which a client may be backing off, does

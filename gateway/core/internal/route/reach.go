@@ -20,14 +20,15 @@ func (d *Dispatcher) silent(node uint64) bool {
 
 // CutOff reports whether another gateway may serve the shard although this one cannot: it reaches no leader, and no
 // quorum of the voters directly. A gateway that does reach a quorum has a relay to any leader, because quorums
-// intersect. Elections and overload therefore do not count.
+// intersect. An election therefore does not count, nor does overload while the leader responds.
 func (s *Shard) CutOff() bool {
 	if !s.d.Impaired() || s.LeaderID != 0 && !s.d.silent(s.LeaderID) {
 		return false
 	}
 	direct := 0
 	for _, node := range s.Voters {
-		if s.d.impaired[node].Via == 0 && !s.d.silent(node) {
+		// Responses do not count here: a node that is too slow for probes is never chosen as a relay.
+		if s.d.impaired[node] == (paths.Path{}) {
 			direct++
 		}
 	}
