@@ -172,6 +172,42 @@ func TestCloseWithoutARegion(t *testing.T) {
 	w.open(3).hold(t, nameIn(w, 1)) // the close released it
 }
 
+// TestCloseWithRemovedShard removes a lost shard in which the session is registered, before or during the close.
+func TestCloseWithRemovedShard(t *testing.T) {
+	for _, c := range []struct{ resumed, during bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
+		w := newSim(4, 2, 2)
+		for i := range 2 {
+			w.m.Shards[i+1].Replicas = []*placementv1.Replica{{Id: uint64(i + 1), Node: uint64(i + 1)}}
+		}
+		w.boot()
+		a := w.open(1)
+		a.hold(t, nameIn(w, 1))
+		a.hold(t, nameIn(w, 2))
+		w.down(w.nodes[1])
+		if c.resumed {
+			a = w.resume(2, a)
+		}
+		steps := []func(){
+			func() {
+				m := proto.CloneOf(w.m)
+				m.Generation, m.Shards, m.NextShardId = m.Generation+1, m.Shards[:2], 3
+				w.step(Input{Kind: MapUpdate, Map: m, Router: hashRouter(1)})
+			},
+			func() { a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}}) },
+		}
+		if c.during {
+			slices.Reverse(steps)
+		}
+		for _, step := range steps {
+			step()
+			w.run(time.Second)
+		}
+		if !w.streamEnded[a.id] {
+			t.Errorf("%+v: the close still waits", c)
+		}
+	}
+}
+
 // TestListWithoutARegion checks that an unreachable region affects only listings whose prefix it may own.
 func TestListWithoutARegion(t *testing.T) {
 	w := newSim(4, 2, 2)

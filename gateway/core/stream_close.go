@@ -87,8 +87,10 @@ func (x *streamCloser) advance() {
 		return
 	}
 	st := x.stream
-	for _, g := range st.sess.regs {
-		if g.state == regLive || g.state == regSyncing {
+	for _, g := range slices.Clone(st.sess.regs) {
+		if st.routes.Removed(g.shard.ID) {
+			g.remove()
+		} else if g.state == regLive || g.state == regSyncing {
 			x.closeRegistration(g)
 		}
 	}
@@ -113,7 +115,7 @@ func (x *streamCloser) closeRegistration(g *registration) {
 	r := &route.Request{Group: &g.sess.requests, Owner: route.OwnerFunc(func(resp *nodev1.Response) {
 		if f := resp.Failure; isOldStreamGen(f) {
 			x.finish(superseded())
-		} else if f != nil && !isRegistrationGone(f) {
+		} else if f != nil && !isRegistrationGone(f) && !x.stream.routes.Removed(g.shard.ID) {
 			x.finish(f)
 		} else {
 			g.remove()

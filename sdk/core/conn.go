@@ -25,7 +25,7 @@ type connManager struct {
 	dialDeferred bool  // an idle session is delaying its reconnect
 	failedDials  int   // consecutive dials that produced no established stream
 	flaps        int   // consecutive established streams that were replaced before any renewal ack
-	closesResent int   // resumed streams on which a close was sent
+	slowCloses   int   // established streams that were replaced because a close timed out
 	rejectedBy   []int // endpoints that rejected the session since the last established stream
 	deniedAt     Time  // the first denial since the last established stream, or 0
 	rebalancer   rebalancer
@@ -56,6 +56,7 @@ type stream struct {
 	acked        uint64 // number of the newest renewal that is acknowledged or predates this stream
 	renewed      bool   // a renewal was acknowledged on this stream
 	ready        bool   // operations may be sent
+	closing      bool   // the stream was resumed to close the session
 
 	// The last full lists sent in a RenewOp and received in a RenewedEvent. A message with Unchanged set
 	// omits its list and refers to these.
@@ -98,7 +99,7 @@ func (m *connManager) ackDeadline() Time {
 	}
 	// A gateway acknowledges no renewal during a close, which each failover starts again. To let a slow one complete,
 	// the timeout doubles with each pass over the endpoints.
-	return m.withGrace(since + timeout<<min(m.closesResent/m.cfg.Endpoints, 4))
+	return m.withGrace(since + timeout<<min(m.slowCloses/m.cfg.Endpoints, 4))
 }
 
 // minStall is the lateness of a timer from which the process counts as having stalled.
@@ -243,6 +244,9 @@ func (m *connManager) connected(id StreamID, now Time, out *Output) bool {
 				m.failedDials++
 			case !m.cur.renewed:
 				m.flaps++
+			}
+			if m.cur.closing && m.cur.established && m.cur.leaveAt == 0 {
+				m.slowCloses++
 			}
 		}
 		m.cur, m.dialing = m.dialing, nil

@@ -39,8 +39,7 @@ func (s *Session) openOrResume(now Time, out *Output) {
 	})
 	s.renew(now, out)
 	c.ready = true
-	if s.closing {
-		s.conn.closesResent++
+	if c.closing = s.closing; c.closing {
 		out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
 		return
 	}

@@ -144,6 +144,11 @@ func (d *Dispatcher) UpdateMap(m *placementv1.Map, router Router) {
 		}
 	}
 	d.reroute()
+	for _, s := range previous {
+		if d.shards[s.ID] == nil {
+			s.failRequests()
+		}
+	}
 	d.WakeLocates()
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -185,6 +186,20 @@ func (s *Shard) notifyAssignment() {
 		next = r.next
 		if o, ok := r.Owner.(AssignmentObserver); ok {
 			o.OnAssignment(s)
+		}
+	}
+}
+
+// failRequests fails the requests of sessions that only the removed shard s could serve. They have no timeout.
+func (s *Shard) failRequests() {
+	var requests []*Request
+	for r := s.requests.first; r != nil; r = r.next {
+		requests = append(requests, r)
+	}
+	for _, r := range requests { // a response can stop other requests
+		if _, ok := r.Owner.(Rerouter); !ok && r.Group != nil && r.Shard == s {
+			r.Stop()
+			r.Owner.OnResponse(&nodev1.Response{Failure: s.d.Unreachable(s.ID)})
 		}
 	}
 }
