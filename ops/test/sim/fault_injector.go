@@ -176,7 +176,12 @@ func (in *injector) randomNode() *node {
 	return pick(in.w, in.w.nodes)
 }
 
-// randomReplicaNode picks a node that has a replica of the shard in the newest map.
+// randomReplicaNode picks a node that has a replica of the shard in the newest map, or any node if the shard has been
+// removed since a fault was scheduled.
 func (in *injector) randomReplicaNode(id shard.ID) *node {
-	return in.w.byID[worker.NodeID(pick(in.w, placement.ShardByID(in.w.maps.newest, uint32(id)).Replicas).Node)]
+	s := placement.ShardByID(in.w.maps.newest, uint32(id))
+	if s == nil {
+		return pick(in.w, in.w.nodes)
+	}
+	return in.w.byID[worker.NodeID(pick(in.w, s.Replicas).Node)]
 }
