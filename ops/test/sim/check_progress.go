@@ -249,7 +249,11 @@ func (pc *progressChecker) judgeLoss(s subject, heldFor Time) {
 	forcedAt, forced := pc.adminCalls[s.name]
 	var why Exception
 	// A grant that arrives late has only the rest of its lease, and its first renewal may take a tenth of the TTL.
-	switch exhausted := r.total > 0 && r.total >= min(pc.slack(s.ttl), heldFor-s.ttl/10); {
+	slack := min(pc.slack(s.ttl), heldFor-s.ttl/10)
+	if s.stream == nil && heldFor < s.ttl*9/10 { // H5 asks for that renewal only when 60% of the TTL is left
+		slack = min(slack, s.ttl*6/10)
+	}
+	switch exhausted := r.total > 0 && r.total >= slack; {
 	case revoked || forced && w.now-forcedAt < 2*s.ttl || w.rolledBack(s.name):
 		why = EndedByAdmin
 	case exhausted && r.paused:
