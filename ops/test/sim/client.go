@@ -61,7 +61,10 @@ type Session struct {
 
 // renewedLease is the deadline, on the client's clock, to which renewals have extended the holds of one
 // registration.
-type renewedLease struct{ deadline Time }
+type renewedLease struct {
+	deadline Time
+	lapsed   bool // a renewal was acknowledged only after an earlier deadline
+}
 
 type clientStream struct {
 	s       *Session
@@ -109,7 +112,8 @@ func (s *Session) dispatch() {
 		}
 	}
 	for _, c := range out.Extensions {
-		s.leaseOf(c.Registration).deadline = c.Deadline
+		l := s.leaseOf(c.Registration)
+		l.deadline, l.lapsed = c.Deadline, l.lapsed || l.deadline != 0 && l.deadline <= s.c.p.local()
 	}
 	for i := range out.Results {
 		s.handleResult(&out.Results[i])
