@@ -24,8 +24,8 @@ type ledgerEntry struct {
 	// forgottenAt, if set, is when the shard may drop the result of a unary acquire of which a copy is in flight. That
 	// copy is then granted, and the client cancels it after its next KeepAlive.
 	forgottenAt Time
-	// leftBehind is set if the client left a gateway that had one of the acquires.
-	leftBehind bool
+	// leftBy is the session, if it left a gateway that had one of the acquires.
+	leftBy *Session
 }
 
 // trackAcquire adds an acquire to the ledger. id must be unique within the session.
@@ -140,7 +140,7 @@ func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder)
 		entry := w.ledger[ledgerKey{h.Client, name}]
 		if entry != nil && len(entry.open) == 0 && entry.last < sentAt &&
 			(entry.forgottenAt == 0 || w.now < entry.forgottenAt) && !w.restored(name, h.Client) &&
-			(!entry.leftBehind || !w.migratedSince(name, entry.last)) {
+			(entry.leftBy == nil || !w.migratedSince(name, entry.last) && !w.mayHaveForgotten(entry.leftBy, name)) {
 			w.violate("P6", fmt.Sprintf("Describe of %s sent at %v shows holder %s with token %d, but all its "+
 				"acquires had completed by %v",
 				name, sentAt, h.Client, h.Token, entry.last))
@@ -154,6 +154,15 @@ func (w *World) migratedSince(name string, t Time) bool {
 	return slices.ContainsFunc(w.availability.since(t), func(e *environment) bool {
 		owner, _ := e.owner(name)
 		return owner != w.shardOf(name)
+	})
+}
+
+// mayHaveForgotten reports whether the shard of a name may have evicted the tombstone of a closed session.
+func (w *World) mayHaveForgotten(s *Session, name string) bool {
+	id := w.shardOf(name)
+	return s.closeCall != 0 && slices.ContainsFunc(w.replicaNodes(id), func(n *node) bool {
+		return n.running() && n.loopOf(id).w.Machine(id) != nil &&
+			n.loopOf(id).w.Machine(id).Discards()[shard.DiscardEvictedTombstone] > 0
 	})
 }
 

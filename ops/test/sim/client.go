@@ -172,7 +172,7 @@ func (s *Session) forget(st *clientStream) {
 	if s.cur == st {
 		s.cur, s.left, s.leftAt = nil, st.c.b, s.w.now
 		for _, entry := range s.openAcquires {
-			entry.leftBehind = true
+			entry.leftBy = s
 		}
 	}
 }
