@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/mortise-lock/mortise/node/lifecycle"
@@ -446,7 +447,12 @@ func (d *disaster) promote(m *placementv1.Map) {
 		d.region = ""
 	case d.returns:
 	case slices.ContainsFunc(m.Shards, lost):
-		w.propose(&placementv1.RemoveRegionRequest{Region: d.region}, nil)
+		w.propose(&placementv1.RemoveRegionRequest{Region: d.region}, func(p worker.CallResult) {
+			joining := slices.ContainsFunc(w.nodes, func(n *node) bool { return n.id == 0 && !n.dead })
+			if l := w.leader(0); l != nil && !joining && strings.Contains(fmt.Sprint(p.Err), "add nodes first") {
+				w.addNode(l.p.region)
+			}
+		})
 	default:
 		w.cover(pathRegionRemoval)
 		for _, n := range d.victims {
