@@ -504,6 +504,28 @@ func TestRegistrationRestoredByRecovery(t *testing.T) {
 	r.granted(2, 8, ttl, 5, "granted #1")
 }
 
+// A cancel outlives the expiry of its registration, and does not become a member when a recovery restores that.
+func TestCancelOutlivesRestoredRegistration(t *testing.T) {
+	r := newHarness(t)
+	r.acquire("acquire 1")
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{
+		Waiting: &lockv1.WaitingEvent{Seq: 1, Shard: 1, Registration: 5}}}, "queued #1")
+	r.step(func() { r.s.Cancel(r.now, 1, &r.out) }, "cancel 1")
+	r.event(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_RegistrationEnded{
+		RegistrationEnded: &lockv1.RegistrationEndedEvent{
+			Shard: 1, Registration: 5, Reason: lockv1.LostReason_LOST_REASON_EXPIRED,
+		}}})
+	next := r.s.renewals.last + 1
+	r.tick(r.s.renewAt-r.now, fmt.Sprint("renew ", next))
+	r.event(ackEvent(next, 1, 5, 50, false), "inventory 1")
+	r.acquire("acquire 2")
+	r.granted(2, 8, ttl, 5, "granted #2")
+	r.event(cancelledEvent(1))
+	if got := r.s.shards[1].members; len(got) != 1 || got[0].seq != 2 {
+		t.Errorf("the registration has %d members, want only the new hold", len(got))
+	}
+}
+
 // The survivor of a recovery can also hold a registration that precedes the one that the session knows as live.
 func TestEarlierRegistrationRestoredByRecovery(t *testing.T) {
 	r := newHarness(t)

@@ -86,9 +86,10 @@ func (s *Session) shard(id uint32) *registration {
 	return r
 }
 
-// registrationOf returns the live registration that the acquire belongs to, or nil.
+// registrationOf returns the live registration that the acquire belongs to, or nil. The number does not suffice: an
+// acquire can outlive its registration, which a recovery can restore.
 func (s *Session) registrationOf(a *acquire) *registration {
-	if r := s.shards[a.reg.Shard]; r != nil && r.number != 0 && r.number == a.reg.Number {
+	if r := s.shards[a.reg.Shard]; r != nil && int(a.memberIndex) < len(r.members) && r.members[a.memberIndex] == a {
 		return r
 	}
 	return nil
@@ -103,7 +104,7 @@ func (s *Session) setRegistration(a *acquire, reg Registration) {
 		r.checksum -= a.seq
 	}
 	a.reg = reg
-	if r := s.registrationOf(a); r != nil {
+	if r := s.shards[reg.Shard]; r != nil && r.number != 0 && r.number == reg.Number {
 		a.memberIndex, r.members = int32(len(r.members)), append(r.members, a)
 		r.checksum += a.seq
 		r.used, s.lastShard = true, reg.Shard
