@@ -48,7 +48,9 @@ func (st *stream) reportUnreachable(shards ...uint32) {
 	}
 }
 
-func (h *renewal) unreported(shard uint32) bool { return h.reportedFor != h.number || !h.reported[shard] }
+func (h *renewal) unreported(shard uint32) bool {
+	return h.reportedFor != h.number || !h.reported[shard]
+}
 
 // clientAwaits reports whether r is, or delays, an acquire or a release. A cancel is not worth a failover: what it
 // would end expires without renewals.
