@@ -174,15 +174,21 @@ func TestCloseWithoutARegion(t *testing.T) {
 
 // TestCloseWithRemovedShard removes a lost shard in which the session is registered, before or during the close.
 func TestCloseWithRemovedShard(t *testing.T) {
-	for _, c := range []struct{ resumed, during bool }{{false, false}, {false, true}, {true, false}, {true, true}} {
+	for i := range 8 {
+		c := struct{ resumed, during, destination bool }{i&1 != 0, i&2 != 0, i&4 != 0}
 		w := newSim(4, 2, 2)
 		for i := range 2 {
 			w.m.Shards[i+1].Replicas = []*placementv1.Replica{{Id: uint64(i + 1), Node: uint64(i + 1)}}
 		}
+		mv := w.enableMigrations()
 		w.boot()
 		a := w.open(1)
 		a.hold(t, nameIn(w, 1))
 		a.hold(t, nameIn(w, 2))
+		if c.destination {
+			mv.freeze([]string{nameIn(w, 1)}, w.shards[1])
+			mv.finish()
+		}
 		w.down(w.nodes[1])
 		if c.resumed {
 			a = w.resume(2, a)

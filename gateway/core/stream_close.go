@@ -97,7 +97,7 @@ func (x *streamCloser) advance() {
 	if len(st.sess.regs) > 0 || x.search != nil || st.dropped {
 		return
 	}
-	if len(x.destinations) > 0 {
+	if x.destinations = slices.DeleteFunc(x.destinations, st.routes.Removed); len(x.destinations) > 0 {
 		x.registerInDestinations()
 	} else {
 		x.finish(nil)
@@ -141,7 +141,7 @@ func (x *streamCloser) registerInDestinations() {
 	for _, id := range destinations {
 		if sh := st.routes.Shard(id); sh != nil {
 			st.register(st.sess.findOrAdd(sh))
-		} else if !st.routes.Removed(id) {
+		} else {
 			x.destinations = append(x.destinations, id)
 			st.awaitShard(id)
 		}

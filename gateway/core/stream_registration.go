@@ -187,7 +187,7 @@ func (st *stream) resync(r *lockv1.InventoryOp) {
 		if len(since) > 0 && since[0].Shard == id {
 			known, since = since[0], since[1:]
 		}
-		if g := st.sess.find(shard.ID(id)); g != nil && g.state == regLive {
+		if g := st.sess.find(shard.ID(id)); g != nil && g.state == regLive && !st.routes.Removed(g.shard.ID) {
 			if known.GetRegistration() != g.num {
 				g.sinceEpoch = 0
 			} else if !g.inventoryAgain { // otherwise keep the earlier epoch of the follow-up that is already queued
