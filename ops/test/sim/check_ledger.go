@@ -112,7 +112,7 @@ func (s *Session) trackGrant(e *lockv1.GrantedEvent) {
 	if !waited || was == (core.Registration{Shard: e.Shard, Number: e.Registration}) {
 		return
 	}
-	if c := s.leases[was]; c == nil || c.lapsed || c.deadline <= s.c.p.local() {
+	if c := s.leases[was]; c == nil || e.Seq < c.lapsedBelow || c.deadline <= s.c.p.local() {
 		s.markRequeued()
 	}
 }

@@ -63,7 +63,8 @@ type Session struct {
 // registration.
 type renewedLease struct {
 	deadline Time
-	lapsed   bool // a renewal was acknowledged only after an earlier deadline
+	// lapsedBelow bounds the seqs that may have been waiting when a renewal was acknowledged only after the deadline.
+	lapsedBelow uint64
 }
 
 type clientStream struct {
@@ -113,7 +114,12 @@ func (s *Session) dispatch() {
 	}
 	for _, c := range out.Extensions {
 		l := s.leaseOf(c.Registration)
-		l.deadline, l.lapsed = c.Deadline, l.lapsed || l.deadline != 0 && l.deadline <= s.c.p.local()
+		if l.deadline != 0 && l.deadline <= s.c.p.local() {
+			for seq := range s.waits {
+				l.lapsedBelow = max(l.lapsedBelow, seq+1)
+			}
+		}
+		l.deadline = c.Deadline
 	}
 	for i := range out.Results {
 		s.handleResult(&out.Results[i])
