@@ -143,8 +143,8 @@ func TestOneFailedLink(t *testing.T) {
 	}
 }
 
-// TestManyFailedLinks fails each link among the nodes with a probability of one half. Some clients know all gateways and
-// others only one. The check of P12 judges the holds that they lose.
+// TestManyFailedLinks fails each link among the nodes with a probability of one half. Some clients know all gateways
+// and others only one. The check of P12 judges the holds that they lose.
 func TestManyFailedLinks(t *testing.T) {
 	faults := append(slices.Clone(linkFaults), linkFault{"late", func(w *World, a, b int) func() {
 		return w.Slow(a, b, 400*ms+w.upTo(3*second))
