@@ -28,9 +28,13 @@ func SpareOf(m *placementv1.Map, region string) *placementv1.Shard {
 }
 
 // DestinationVoters returns the number of voters that a migration's destination has and the number it needs
-// before receiving names: the source's count, capped by the target count of the destination's region.
+// before receiving names: the source's count, capped by the target count of the destination's region, or one if
+// that sufficed at the start.
 func DestinationVoters(m *placementv1.Map, mig *placementv1.Migration) (has, wants int) {
 	from, to := ShardByID(m, mig.FromShard), ShardByID(m, mig.ToShard)
+	if mig.SingleVoter {
+		return voters(to), 1
+	}
 	wants = voters(from) | 1 // round up to odd: a canceled operator may have left an even count
 	if n := SpreadOf(m, to.Region, false).Replicas; n != 0 {
 		wants = min(wants, n)
@@ -85,6 +89,8 @@ func (m *mutableMap) beginMigration(c *placementv1.BeginMigrationCommand) (bool,
 		Id: max(1, m.NextOperatorId), Kind: c.Kind, FromShard: c.FromShard, ToShard: to, Names: EncodeSelectors(names),
 		Reason: c.Reason, Actor: c.Actor, StartedUnixMs: c.StartedUnixMs,
 	}
+	_, wants := DestinationVoters(m.Map, mig)
+	mig.SingleVoter = wants <= 1
 	m.Migrations = append(m.Migrations, mig)
 	m.NextOperatorId = mig.Id + 1
 	return true, nil

@@ -185,6 +185,22 @@ func TestUnusedShardIsDropped(t *testing.T) {
 	}
 }
 
+// TestDestinationOutlivesGrowthOfSource recovers a source that had one voter when its migration began. Names may
+// already be at the destination, although the source has since gained voters.
+func TestDestinationOutlivesGrowthOfSource(t *testing.T) {
+	m := testMachine(t)
+	from := m.Map().Shards[1].Replicas[0]
+	others := slices.DeleteFunc([]uint64{1, 2, 3}, func(n uint64) bool { return n == from.Node })
+	must(t, m, &placementv1.RecoverShardCommand{Shard: 1, Replica: from.Id},
+		&placementv1.BeginMigrationCommand{
+			Kind: split, FromShard: 1, Names: m.Map().Shards[1].Owns, BootstrapNode: from.Node,
+		}, &placementv1.BeginMoveCommand{Shard: 1, Join: others}, &placementv1.EndMoveCommand{Operator: 2})
+	must(t, m, &placementv1.RecoverShardCommand{Shard: 1, Replica: m.Map().Shards[1].Replicas[1].Id})
+	if ShardByID(m.Map(), 5) == nil {
+		t.Errorf("dropped a shard that may have names: %v", m.Map().Shards)
+	}
+}
+
 func TestMigrationRejected(t *testing.T) {
 	whole := Selectors(testMachine(t).Map().Shards[1])
 	half := slices.Clone(whole)

@@ -1073,8 +1073,11 @@ type Migration struct {
 	// from_shard or to_shard, if that shard lost its quorum and an admin has recovered it; otherwise 0. The other shard
 	// then ends the migration alone, and the recovering shard restarts with the names that it leaves.
 	RecoveringShard uint32 `protobuf:"varint,10,opt,name=recovering_shard,json=recoveringShard,proto3" json:"recovering_shard,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Set if one voter at the destination sufficed at the start, as after a recovery of the source. That then holds to the
+	// end, because names may have moved by the time that the source has more.
+	SingleVoter   bool `protobuf:"varint,11,opt,name=single_voter,json=singleVoter,proto3" json:"single_voter,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Migration) Reset() {
@@ -1175,6 +1178,13 @@ func (x *Migration) GetRecoveringShard() uint32 {
 		return x.RecoveringShard
 	}
 	return 0
+}
+
+func (x *Migration) GetSingleVoter() bool {
+	if x != nil {
+		return x.SingleVoter
+	}
+	return false
 }
 
 // Balance holds the balancer's settings. Zero values select the defaults.
@@ -7004,7 +7014,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x06reason\x18\x06 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05actor\x18\a \x01(\tR\x05actor\x12&\n" +
 	"\x0fstarted_unix_ms\x18\b \x01(\x04R\rstartedUnixMs\x12#\n" +
-	"\rcancel_reason\x18\t \x01(\tR\fcancelReason\"\xea\x02\n" +
+	"\rcancel_reason\x18\t \x01(\tR\fcancelReason\"\x8d\x03\n" +
 	"\tMigration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x127\n" +
 	"\x04kind\x18\x02 \x01(\x0e2#.mortise.placement.v1.MigrationKindR\x04kind\x12\x1d\n" +
@@ -7017,7 +7027,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\x0fstarted_unix_ms\x18\b \x01(\x04R\rstartedUnixMs\x12#\n" +
 	"\rcancel_reason\x18\t \x01(\tR\fcancelReason\x12)\n" +
 	"\x10recovering_shard\x18\n" +
-	" \x01(\rR\x0frecoveringShard\"\xe7\x01\n" +
+	" \x01(\rR\x0frecoveringShard\x12!\n" +
+	"\fsingle_voter\x18\v \x01(\bR\vsingleVoter\"\xe7\x01\n" +
 	"\aBalance\x12\x1b\n" +
 	"\tpaused_by\x18\x01 \x01(\tR\bpausedBy\x12!\n" +
 	"\fpause_reason\x18\x02 \x01(\tR\vpauseReason\x12(\n" +
