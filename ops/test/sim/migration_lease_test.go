@@ -247,3 +247,30 @@ func TestMigrationStallOutlastsRetention(t *testing.T) {
 		})
 	}
 }
+
+// TestWaitSurvivesExpiryAtSource pauses a waiter while its migration is stalled after the import. Its registration at
+// the source expires, but the wait continues at the destination, ahead of a later one.
+func TestWaitSurvivesExpiryAtSource(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true})
+	w.Run(second)
+	name, paused := w.NameIn(1, 0), w.AddClient()
+	holder := w.Lock(w.AddClient().Open(20*second), exclusive(name, 0), 5*second)
+	first := w.Lock(paused.Open(3*second), exclusive(name, Wait), second)
+	next := w.Lock(w.AddClient().Open(20*second), exclusive(name, Wait), second)
+	w.faults.dropStepResults[1] = true
+	w.merge(1, 2)
+	if !w.Until(10*second, func() bool { return len(w.ownership.get(2).incoming) > 0 }) {
+		t.Fatal("nothing was imported")
+	}
+	paused.Pause()
+	w.Run(4 * second)
+	paused.Resume()
+	w.Run(second)
+	delete(w.faults.dropStepResults, 1)
+	w.Run(10 * second)
+	w.expectMerged(t, 1)
+	if holder.Release(); !w.Until(5*second, first.Protected) {
+		t.Errorf("the first waiter is in state %d, the next in state %d", first.State, next.State)
+	}
+	end(t, w)
+}
