@@ -1073,8 +1073,8 @@ type Migration struct {
 	// from_shard or to_shard, if that shard lost its quorum and an admin has recovered it; otherwise 0. The other shard
 	// then ends the migration alone, and the recovering shard restarts with the names that it leaves.
 	RecoveringShard uint32 `protobuf:"varint,10,opt,name=recovering_shard,json=recoveringShard,proto3" json:"recovering_shard,omitempty"`
-	// Set if one voter at the destination sufficed at the start, as after a recovery of the source. That then holds to the
-	// end, because names may have moved by the time that the source has more.
+	// Set if one voter at the destination sufficed at the start, as after a recovery of the source. That then holds to
+	// the end, because names may have moved by the time that the source has more.
 	SingleVoter   bool `protobuf:"varint,11,opt,name=single_voter,json=singleVoter,proto3" json:"single_voter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
