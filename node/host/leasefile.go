@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -240,7 +239,7 @@ func (f *leaseFile) write(m *placementv1.Map, until time.Time) {
 	b, _ := json.Marshal(f.record)
 	err := disk.MakeDir(vfs.Default, filepath.Dir(path))
 	if err == nil {
-		err = errors.Join(pki.WriteFile(path, b, 0o600), disk.SyncDir(vfs.Default, filepath.Dir(path)))
+		err = pki.WriteFile(path, b, 0o600)
 	}
 	if err != nil && !f.failed {
 		f.proc.log.Info("cannot write lease_file; a reinstallation will need server init --longest-ttl", "error", err)

@@ -25,7 +25,7 @@ func (p Pair) Write(certFile, keyFile string) error {
 	return WriteFile(certFile, p.Cert, 0o644)
 }
 
-// WriteFile replaces a file by renaming, so that a process that polls it never reads a partial write.
+// WriteFile replaces a file durably and by renaming, so that a process that polls it never reads a partial write.
 func WriteFile(path string, data []byte, mode os.FileMode) error {
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
 	if err != nil {
@@ -36,5 +36,12 @@ func WriteFile(path string, data []byte, mode os.FileMode) error {
 	if err := errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err != nil {
 		return err
 	}
-	return os.Rename(f.Name(), path)
+	if err := os.Rename(f.Name(), path); err != nil {
+		return err
+	}
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
 }
