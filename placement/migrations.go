@@ -28,18 +28,22 @@ func SpareOf(m *placementv1.Map, region string) *placementv1.Shard {
 }
 
 // DestinationVoters returns the number of voters that a migration's destination has and the number it needs
-// before receiving names: the source's count, capped by the target count of the destination's region, or one if
-// that sufficed at the start.
+// before receiving names. One is enough only if it was at the start, on which dropUnusedDestination relies.
 func DestinationVoters(m *placementv1.Map, mig *placementv1.Migration) (has, wants int) {
-	from, to := ShardByID(m, mig.FromShard), ShardByID(m, mig.ToShard)
-	if mig.SingleVoter {
-		return voters(to), 1
+	wants = matchingVoters(m, mig)
+	if !mig.SingleVoter {
+		wants = max(wants, 3)
 	}
-	wants = voters(from) | 1 // round up to odd: a canceled operator may have left an even count
-	if n := SpreadOf(m, to.Region, false).Replicas; n != 0 {
-		wants = min(wants, n)
+	return voters(ShardByID(m, mig.ToShard)), wants
+}
+
+// matchingVoters returns the source's number of voters, capped by the target count of the destination's region.
+func matchingVoters(m *placementv1.Map, mig *placementv1.Migration) int {
+	n := voters(ShardByID(m, mig.FromShard)) | 1 // round up to odd: a canceled operator may have left an even count
+	if target := SpreadOf(m, ShardByID(m, mig.ToShard).Region, false).Replicas; target != 0 {
+		return min(n, target)
 	}
-	return voters(to), wants
+	return n
 }
 
 func voters(s *placementv1.Shard) (n int) {
@@ -89,8 +93,7 @@ func (m *mutableMap) beginMigration(c *placementv1.BeginMigrationCommand) (bool,
 		Id: max(1, m.NextOperatorId), Kind: c.Kind, FromShard: c.FromShard, ToShard: to, Names: EncodeSelectors(names),
 		Reason: c.Reason, Actor: c.Actor, StartedUnixMs: c.StartedUnixMs,
 	}
-	_, wants := DestinationVoters(m.Map, mig)
-	mig.SingleVoter = wants <= 1
+	mig.SingleVoter = matchingVoters(m.Map, mig) == 1
 	m.Migrations = append(m.Migrations, mig)
 	m.NextOperatorId = mig.Id + 1
 	return true, nil
@@ -244,8 +247,7 @@ func (m *mutableMap) endMigration(mig *placementv1.Migration) {
 func (m *mutableMap) dropUnusedDestination(mig *placementv1.Migration) bool {
 	s := ShardByID(m.Map, mig.ToShard)
 	bootstrap := ReplicaByID(s, s.BootstrapReplica)
-	has, wants := DestinationVoters(m.Map, mig)
-	if len(s.Owns) > 0 || has != 1 || wants <= 1 || bootstrap == nil || bootstrap.Learner {
+	if len(s.Owns) > 0 || voters(s) != 1 || mig.SingleVoter || bootstrap == nil || bootstrap.Learner {
 		return false
 	}
 	m.Shards = slices.DeleteFunc(m.Shards, func(o *placementv1.Shard) bool { return o.Id == s.Id })

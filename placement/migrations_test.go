@@ -195,9 +195,26 @@ func TestDestinationOutlivesGrowthOfSource(t *testing.T) {
 		&placementv1.BeginMigrationCommand{
 			Kind: split, FromShard: 1, Names: m.Map().Shards[1].Owns, BootstrapNode: from.Node,
 		}, &placementv1.BeginMoveCommand{Shard: 1, Join: others}, &placementv1.EndMoveCommand{Operator: 2})
+	if _, wants := DestinationVoters(m.Map(), m.Map().Migrations[0]); wants != 3 {
+		t.Errorf("the destination wants %d voters, want the source's 3", wants)
+	}
 	must(t, m, &placementv1.RecoverShardCommand{Shard: 1, Replica: m.Map().Shards[1].Replicas[1].Id})
 	if ShardByID(m.Map(), 5) == nil {
 		t.Errorf("dropped a shard that may have names: %v", m.Map().Shards)
+	}
+}
+
+// TestDestinationWaitsInShrunkenRegion checks that a destination that may be dropped as unused receives no names, even
+// if its region has since shrunk to one node.
+func TestDestinationWaitsInShrunkenRegion(t *testing.T) {
+	m := testMachine(t)
+	must(t, m, &placementv1.BeginMigrationCommand{
+		Kind: split, FromShard: 1, Names: m.Map().Shards[1].Owns, BootstrapNode: 1,
+	})
+	shrunken := proto.CloneOf(m.Map())
+	shrunken.Nodes = shrunken.Nodes[:1]
+	if has, wants := DestinationVoters(shrunken, shrunken.Migrations[0]); has != 1 || wants != 3 {
+		t.Errorf("the destination has %d of %d voters, want 1 of 3", has, wants)
 	}
 }
 

@@ -178,8 +178,7 @@ func (in *injector) survivable(victims []*node, lostRegion string) bool {
 
 // unused reports whether s is a new destination that is still waiting for its replicas.
 func unused(m *placementv1.Map, s *placementv1.Shard) bool {
-	_, wants := placement.DestinationVoters(m, placement.MigrationOf(m, s.Id))
-	return wants > 1 && placement.ShouldBootstrap(s, s.Replicas[0])
+	return !placement.MigrationOf(m, s.Id).SingleVoter && placement.ShouldBootstrap(s, s.Replicas[0])
 }
 
 // keepsState reports whether r is a voter that no operator is removing.
