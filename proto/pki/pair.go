@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"syscall"
 )
 
 // PeerName is the DNS name that marks a certificate as that of a node or gateway. It is never resolved.
@@ -40,8 +41,12 @@ func WriteFile(path string, data []byte, mode os.FileMode) error {
 		return err
 	}
 	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
+	if err == nil {
+		err = errors.Join(dir.Sync(), dir.Close())
 	}
-	return errors.Join(dir.Sync(), dir.Close())
+	// The file has been replaced. A write-only directory cannot be opened, and some file systems sync no directory.
+	if errors.Is(err, os.ErrPermission) || errors.Is(err, errors.ErrUnsupported) || errors.Is(err, syscall.EINVAL) {
+		return nil
+	}
+	return err
 }
