@@ -59,19 +59,30 @@ func TestArtifactsTakeLocks(t *testing.T) {
 		"jar": `
 			cp "$DIST/mortise-client-$VERSION.jar" client.jar
 			example java >Main.java && java -cp client.jar Main.java`,
+		"shedlock":           adapterScript("shedlock"),
+		"spring-integration": adapterScript("spring-integration"),
+		"spring-boot":        adapterScript("spring-boot"),
 	} {
 		t.Run(name, func(t *testing.T) { shell(t, env, script, `(?m)^token [1-9]\d+$`) })
 	}
 }
 
-// TestAdapterJars checks only that the jars are complete. `make adapters` takes locks with the same sources.
-func TestAdapterJars(t *testing.T) {
-	for _, module := range []string{"shedlock", "spring-integration", "spring-boot"} {
-		shell(t, []string{"MODULE=" + module}, `
-			jar -xf "$DIST/mortise-$MODULE-$VERSION.jar"
-			cmp META-INF/maven/*/*/pom.xml "$DIST/mortise-$MODULE-$VERSION.pom"
-			find io`, `\.class\n`)
-	}
+// adapterScript runs the program in testdata/MODULE with the released jars. The released POMs form a Maven project
+// without sources, so that Maven finds the other libraries and installs nothing of Mortise in the user's repository.
+func adapterScript(module string) string {
+	return "module=" + module + `
+		cp "$DIST/mortise-parent-$VERSION.pom" pom.xml
+		for m in client shedlock spring-integration spring-boot; do
+			install -D "$DIST/mortise-$m-$VERSION.pom" $m/pom.xml
+		done
+		mvn --batch-mode --quiet -pl $module -am compile dependency:build-classpath \
+			-DexcludeGroupIds=io.github.mortise-lock -Dmdep.outputFile=classpath
+		mkdir lib
+		cp "$DIST"/mortise-{client,$module}-"$VERSION.jar" lib
+		if [ $module = spring-boot ]; then cp "$DIST"/mortise-{shedlock,spring-integration}-"$VERSION.jar" lib; fi
+		export CLASSPATH="classes:lib/*:$(<$module/classpath)"
+		javac -d classes "$REPOSITORY/ops/test/release/testdata/$module/Main.java"
+		java example.Main`
 }
 
 // TestChartUsesTheImage leaves the installation on Kubernetes to `make deploy-check`.
