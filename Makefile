@@ -8,7 +8,7 @@ MAKEFLAGS += --no-builtin-rules
 
 # Tools are pinned in the modules under ops/tools.
 BIN := $(CURDIR)/.cache/bin
-VERSION := $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
+VERSION := $(shell git describe --tags --match 'v[0-9]*' --always --dirty 2>/dev/null || echo unknown)
 # The version comes from -ldflags: the go command's own stamping fails in a
 # checkout that belongs to another user.
 export GOFLAGS := -buildvcs=false
@@ -74,8 +74,8 @@ release-test: release ## Install the artifacts of `make release` and take locks 
 	  go test -count=1 -v -timeout 30m ./ops/test/release
 
 .PHONY: baselines
-baselines: ## Rewrite the list of the Go API and the data directory with which later builds must be compatible
-	go test -count=1 ./ops/test/lint -run '^TestGoAPI$$' -args -baselines
+baselines: tools ## Rewrite the protocols, the Go API and the data directory with which later builds must be compatible
+	go test -count=1 ./ops/test/lint -run '^Test(GoAPI|ToolBufBreaking)$$' -args -baselines
 	go test -count=1 ./ops/test/e2e -run '^TestBaselineDataDirectory$$' -args -baselines
 
 .PHONY: deploy-check

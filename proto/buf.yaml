@@ -6,3 +6,7 @@ lint:
 breaking:
   use:
     - WIRE_JSON
+    - ENUM_VALUE_NO_DELETE
+    - FIELD_NO_DELETE
+    - RPC_NO_DELETE
+    - PACKAGE_SERVICE_NO_DELETE

@@ -35,7 +35,5 @@ jobs:
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0 # buf compares the protocols with the last release tag
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run

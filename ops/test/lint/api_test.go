@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-var baselines = flag.Bool("baselines", false, "rewrite the baseline of the Go API")
+var baselines = flag.Bool("baselines", false, "rewrite the baselines of the Go API and the protocols")
 
 // publicPackages are the Go packages whose API docs/reference/compatibility.md covers.
 var publicPackages = []string{"sdk", "sdk/fence", "sdk/idem", "sdk/k8slock", "sdk/mortisetest", "sdk/redislock"}

@@ -48,28 +48,15 @@ func TestToolBenchModule(t *testing.T) {
 	run(t, "go", "-C", "ops/bench", "test", "./...")
 }
 
-// TestToolBufBreaking compares the wire contracts with those of the latest release tag that HEAD contains.
-// Before the first release any change is allowed.
+// TestToolBufBreaking compares the wire contracts with the committed descriptors of the last release. A release tag would
+// be missing from a shallow clone or a source archive.
 func TestToolBufBreaking(t *testing.T) {
-	tags := strings.Fields(run(t, "git", "tag", "--merged", "HEAD", "--sort=-version:refname", "--list", "v[0-9]*"))
-	if len(tags) == 0 {
-		return
+	const baseline = "ops/test/lint/testdata/protocols.binpb"
+	if *baselines {
+		run(t, tool(t, "buf"), "build", "proto", "--exclude-source-info", "-o", baseline)
 	}
-	base := tags[0]
-	before := t.TempDir()
-	archive := exec.Command("git", "archive", base, "proto")
-	archive.Dir = root
-	tar, err := archive.Output()
-	if err != nil {
-		t.Fatalf("git archive %s: %v", base, err)
-	}
-	unpack := exec.Command("tar", "-x", "-C", before)
-	unpack.Stdin = bytes.NewReader(tar)
-	if out, err := unpack.CombinedOutput(); err != nil {
-		t.Fatalf("tar: %v\n%s", err, out)
-	}
-	if out, err := try(tool(t, "buf"), "breaking", "proto", "--against", filepath.Join(before, "proto")); err != nil {
-		t.Errorf("the wire contracts break clients of %s: %v\n%s", base, err, out)
+	if out, err := try(tool(t, "buf"), "breaking", "proto", "--against", baseline); err != nil {
+		t.Errorf("the wire contracts break clients of the last release: %v\n%s", err, out)
 	}
 }
 
