@@ -1,5 +1,5 @@
 # Build from the root of the repository:
-#   docker build -f ops/deploy/docker/Dockerfile --build-arg VERSION=$(git describe --always) -t mortise .
+#   docker build -f ops/deploy/docker/Dockerfile --build-arg VERSION=v$(cat VERSION) -t mortise .
 FROM --platform=$BUILDPLATFORM golang:1.26 AS build
 WORKDIR /src
 COPY . .
