@@ -77,6 +77,7 @@ func adapterScript(module string) string {
 		done
 		mvn --batch-mode --quiet -pl $module -am compile dependency:build-classpath \
 			-DexcludeGroupIds=io.github.mortise-lock -Dmdep.outputFile=classpath
+		echo # Maven does not end its last line
 		mkdir lib
 		cp "$DIST"/mortise-{client,$module}-"$VERSION.jar" lib
 		if [ $module = spring-boot ]; then cp "$DIST"/mortise-{shedlock,spring-integration}-"$VERSION.jar" lib; fi
