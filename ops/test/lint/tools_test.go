@@ -48,8 +48,8 @@ func TestToolBenchModule(t *testing.T) {
 	run(t, "go", "-C", "ops/bench", "test", "./...")
 }
 
-// TestToolBufBreaking compares the wire contracts with the committed descriptors of the last release. A release tag would
-// be missing from a shallow clone or a source archive.
+// TestToolBufBreaking compares the wire contracts with the committed descriptors of the last release. A release tag
+// would be missing from a shallow clone or a source archive.
 func TestToolBufBreaking(t *testing.T) {
 	const baseline = "ops/test/lint/testdata/protocols.binpb"
 	if *baselines {
