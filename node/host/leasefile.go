@@ -29,10 +29,11 @@ import (
 )
 
 const (
-	// leaseFileInterval is how often the file is brought up to date. It covers two more intervals.
+	// leaseFileInterval is how often the file is brought up to date, and how long a Register waits for that. The file
+	// covers two more intervals.
 	leaseFileInterval = time.Second
-	// leaseFilePause bounds the rate at which clients can have the registrations scanned.
-	leaseFilePause = 20 * time.Millisecond
+	// maxLeaseFileLag bounds the allowance for slow updates, since a paused process would inflate it.
+	maxLeaseFileLag = 10 * time.Second
 	// longestLease bounds the wait for an earlier cluster, whatever the file or the clock says.
 	longestLease = time.Duration(shard.MaxTTL+shard.MaxLockDelay) * 51 / 50
 	// predecessorTimeout bounds an init's wait for the lease files of the other nodes.
@@ -53,23 +54,40 @@ type leaseRecord struct {
 
 // leaseFile keeps what a new cluster must know of this one in a file that outlives the data directory. Nothing else
 // distinguishes a reinstallation, whose clients may still hold locks, from a first installation.
+//
+// A Register waits until the file covers its TTL, and the file then covers the registration for as long as it exists.
+// Acquires and renewals therefore need not wait. Lock order: mu, demandMu.
 type leaseFile struct {
 	proc    *process
 	witness *witness
 	wake    chan struct{}
-	// ttl is the longest TTL that was registered since the last update. tail is the longest lock-delay or TTL of a fast
-	// lock, both of which run without a hold. They are in milliseconds.
-	ttl, tail atomic.Uint64
-	// used is set by acquires. idle is set if the file may not cover another one.
-	used, idle atomic.Bool
 	// restored is set if the data directory is older than the file.
 	restored atomic.Bool
 
+	demandMu sync.Mutex // never held during I/O
+	demand   leaseDemand
+	// tail is the longest lock-delay or TTL of a fast lock, both of which run without a hold.
+	tail time.Duration
+	// covered is record.Until at the end of the last update.
+	covered time.Time
+
 	mu       sync.Mutex
 	record   leaseRecord
-	tokens   uint64 // as in leasesOf, at the last update
-	extended bool   // by this process
+	tokens   uint64        // as in leasesOf, at the last update
+	lag      time.Duration // the duration of the last update
+	extended bool          // by this process
 	failed   bool
+}
+
+// leaseDemand is what requests have asked of the next update.
+type leaseDemand struct {
+	// used is set by a Register, an acquire or a fast operation. ttl is the longest TTL of a Register.
+	used bool
+	ttl  time.Duration
+	// wait exists if a Register is waiting. It ends with the update or after leaseFileInterval, so a stalled update
+	// delays only the first requests.
+	wait    context.Context
+	endWait context.CancelFunc
 }
 
 // read returns the zero record if the file is missing or unreadable.
@@ -84,14 +102,12 @@ func (f *leaseFile) read() (r leaseRecord) {
 func (f *leaseFile) load(id disk.Identity) {
 	r := f.read()
 	f.record = r
-	f.idle.Store(true)
 	f.restored.Store(r.Cluster == id.ClusterID && r.Node == id.NodeID && !f.witness.contains(r.Position))
 }
 
 // admit returns the requests that the node may serve, and the rejections of the others.
 func (f *leaseFile) admit(stream worker.StreamID, requests []*nodev1.Request) ([]*nodev1.Request, []worker.Reply) {
 	if !f.restored.Load() {
-		f.observe(requests)
 		return requests, nil
 	}
 	var rejected []worker.Reply
@@ -108,36 +124,56 @@ func (f *leaseFile) admit(stream worker.StreamID, requests []*nodev1.Request) ([
 	return requests, rejected
 }
 
-// observe notes the requests of a frame, and has the file extended at once if it may not cover them.
-func (f *leaseFile) observe(requests []*nodev1.Request) {
-	if f.proc.cfg.LeaseFile == "" {
-		return
+// observe notes the requests of a frame, and starts an update if the file does not cover them. It divides them into
+// those that are ready, and the Registers that must be delayed until done is closed.
+func (f *leaseFile) observe(requests []*nodev1.Request) (ready, delayed []*nodev1.Request, done <-chan struct{}) {
+	if f.proc.cfg.LeaseFile == "" || f.restored.Load() {
+		return requests, nil, nil
 	}
 	var ttl, tail uint64
-	acquires := false
+	used := false
 	for _, q := range requests {
 		ttl = max(ttl, q.GetRegister().GetTtlMs())
-		tail = max(tail, uint64(q.GetAcquire().GetLockDelayMs()), q.GetFast().GetTtlMs())
-		acquires = acquires || q.GetAcquire() != nil || q.GetFast() != nil
+		tail = max(tail, q.GetAcquire().GetLockDelayMs(), q.GetFast().GetTtlMs())
+		used = used || q.GetRegister() != nil || q.GetAcquire() != nil || q.GetFast() != nil
 	}
-	if acquires {
-		f.used.Store(true)
+	if !used {
+		return requests, nil, nil
 	}
-	if longer := raise(&f.ttl, ttl); raise(&f.tail, tail) || longer || acquires && f.idle.Swap(false) {
-		await.Notify(f.wake)
+	f.demandMu.Lock()
+	defer f.demandMu.Unlock()
+	d := &f.demand
+	d.used, d.ttl, f.tail = true, max(d.ttl, wholeSeconds(ttl)), max(f.tail, wholeSeconds(tail))
+	// The margin lasts until the next update has extended the file.
+	limit := f.covered.Add(-leaseFileInterval / 2)
+	covers := func(ms uint64) bool { return leaseEnd(wholeSeconds(ms) + f.tail).Before(limit) }
+	if covers(ttl) {
+		return requests, nil, nil
 	}
-}
-
-// raise sets v to at least ms, in whole seconds so that a client cannot cause many writes. It reports whether v grew.
-func raise(v *atomic.Uint64, ms uint64) bool {
-	ms = (min(ms, uint64(shard.MaxTTL/int64(time.Millisecond))) + 999) / 1000 * 1000
-	for old := v.Load(); old < ms; old = v.Load() {
-		if v.CompareAndSwap(old, ms) {
-			return true
+	await.Notify(f.wake)
+	for _, q := range requests {
+		if r := q.GetRegister(); r != nil && !covers(r.TtlMs) {
+			delayed = append(delayed, q)
+		} else {
+			ready = append(ready, q)
 		}
 	}
-	return false
+	if len(delayed) == 0 {
+		return ready, nil, nil
+	}
+	if d.wait == nil {
+		d.wait, d.endWait = context.WithTimeout(f.proc.ctx, leaseFileInterval)
+	}
+	return ready, delayed, d.wait.Done()
 }
+
+// wholeSeconds rounds a TTL or lock-delay up, so that a client cannot cause many updates by raising it gradually.
+func wholeSeconds(ms uint64) time.Duration {
+	return time.Duration((min(ms, uint64(shard.MaxTTL/int64(time.Millisecond)))+999)/1000) * time.Second
+}
+
+// leaseEnd returns when a lease that starts now has ended. The margin is for clock rates.
+func leaseEnd(length time.Duration) time.Time { return time.Now().Add(length * 51 / 50).Round(0) }
 
 func (f *leaseFile) run(maps *mapStore, workers *workerPool) {
 	ticker := time.NewTicker(leaseFileInterval)
@@ -147,14 +183,12 @@ func (f *leaseFile) run(maps *mapStore, workers *workerPool) {
 	f.tokens = tokens
 	f.mu.Unlock()
 	for f.proc.cfg.LeaseFile != "" {
+		f.update(maps.get(), workers, false)
 		select {
 		case <-f.proc.ctx.Done():
 			return
 		case <-f.wake:
-			f.extend(maps.get(), workers)
-			await.Sleep(f.proc.ctx, leaseFilePause)
 		case <-ticker.C:
-			f.update(maps.get(), workers, false)
 		}
 	}
 }
@@ -177,52 +211,43 @@ func leasesOf(workers *workerPool) (ttl time.Duration, held bool, tokens uint64)
 	return ttl, held, tokens
 }
 
-// extend makes the file cover a grant that is about to be made.
-func (f *leaseFile) extend(m *placementv1.Map, workers *workerPool) {
-	ttl, _, _ := leasesOf(workers)
+// update extends the file while sessions or fast locks are in use. stopped means that the node serves no more requests:
+// only its holds then need to be covered, and the file is shortened if there are none.
+func (f *leaseFile) update(m *placementv1.Map, workers *workerPool, stopped bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.cover(m, ttl)
-}
-
-// update extends the file while locks are in use, and shortens it once they are not. stopped means that no request is
-// in progress.
-func (f *leaseFile) update(m *placementv1.Map, workers *workerPool, stopped bool) {
-	if f.proc.cfg.LeaseFile == "" {
+	if f.proc.cfg.LeaseFile == "" || !stopped && f.proc.ctx.Err() != nil {
 		return
 	}
-	f.idle.Store(true)
-	used := f.used.Swap(false) && !stopped
+	began := time.Now()
 	ttl, held, tokens := leasesOf(workers)
-	f.mu.Lock()
-	defer f.mu.Unlock()
+	f.demandMu.Lock()
+	d, tail := f.demand, f.tail
+	f.demand = leaseDemand{}
+	f.demandMu.Unlock()
+
 	until := f.record.Until
-	if held || used {
-		f.idle.Store(false)
-		f.cover(m, ttl)
-	} else if end := f.end(0); f.extended && end.Before(f.record.Until) && (stopped || !f.used.Load()) {
-		f.write(m, end)
+	if held || !stopped && (ttl > 0 || d.used) {
+		// The file must last through this update and the next.
+		end := leaseEnd(max(ttl, d.ttl) + tail).Add(2 * f.lag)
+		if until.Before(end.Add(leaseFileInterval * 3 / 2)) {
+			until, f.extended = end.Add(2*leaseFileInterval), true
+		}
+	} else if end := leaseEnd(tail); stopped && f.extended && end.Before(until) {
+		until = end
 	}
-	if tokens != f.tokens && f.record.Until.Equal(until) {
-		// Even if the file already covers the new leases, it must disprove a copy from before their grants.
+	// Even if the file already covers the new leases, it must disprove a copy from before their grants.
+	if !until.Equal(f.record.Until) || tokens != f.tokens {
 		f.write(m, until)
 	}
-	f.tokens = tokens
-	f.ttl.Store(0)
-}
+	f.tokens, f.lag = tokens, min(time.Since(began), maxLeaseFileLag)
 
-// cover requires mu.
-func (f *leaseFile) cover(m *placementv1.Map, ttl time.Duration) {
-	end := f.end(max(ttl, time.Duration(f.ttl.Load())*time.Millisecond))
-	if f.record.Until.Before(end.Add(leaseFileInterval * 3 / 2)) {
-		f.write(m, end.Add(2*leaseFileInterval))
-		f.extended = true
+	f.demandMu.Lock()
+	f.covered = f.record.Until
+	f.demandMu.Unlock()
+	if d.wait != nil {
+		d.endWait()
 	}
-}
-
-// end returns when a lease that starts now has ended, together with its lock-delay. The margin is for clock rates.
-func (f *leaseFile) end(ttl time.Duration) time.Time {
-	return time.Now().Add((ttl + time.Duration(f.tail.Load())*time.Millisecond) * 51 / 50).Round(0)
 }
 
 // write requires mu. A node runs without the file, for example on a read-only root file system.

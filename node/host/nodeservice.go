@@ -241,13 +241,13 @@ func (ns *nodeService) readLoop(g gatewayStream, s *stream, mb *member) error {
 			s.mu.Unlock()
 			await.Notify(s.wake)
 		}
-		ns.route(s, f, mb.workers.loops)
+		ns.route(g.Context(), s, f, mb.workers.loops)
 		ns.recordCallers(s, f)
 	}
 }
 
-// route passes a frame's renewals and requests to the workers.
-func (ns *nodeService) route(s *stream, f *nodev1.ExchangeRequest, loops []*loop) {
+// route passes a frame's renewals and requests to the workers. ctx ends with the stream.
+func (ns *nodeService) route(ctx context.Context, s *stream, f *nodev1.ExchangeRequest, loops []*loop) {
 	// Renewals go first, because requests may block on a full inbox.
 	if len(f.Renew.GetRenewals()) > 0 {
 		for _, l := range loops {
@@ -261,6 +261,20 @@ func (ns *nodeService) route(s *stream, f *nodev1.ExchangeRequest, loops []*loop
 	if len(rejected) > 0 {
 		ns.deliver(rejected)
 	}
+	ready, delayed, done := ns.leases.observe(requests)
+	if len(delayed) > 0 {
+		// Other requests may overtake a Register: the gateway sends nothing that depends on one before its response.
+		ns.proc.work.Go(func() {
+			if <-done; ctx.Err() == nil {
+				s.post(delayed, loops)
+			}
+		})
+	}
+	s.post(ready, loops)
+}
+
+// post passes requests to the workers. It blocks while an inbox is full.
+func (s *stream) post(requests []*nodev1.Request, loops []*loop) {
 	routed := exchange.Route(s.id, requests, len(loops))
 	if len(routed.Locates) > 0 {
 		s.mu.Lock()

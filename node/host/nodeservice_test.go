@@ -18,6 +18,8 @@ type pingStream struct {
 	sent  []*nodev1.ExchangeResponse
 }
 
+func (p *pingStream) Context() context.Context { return context.Background() }
+
 func (p *pingStream) Recv() (*nodev1.ExchangeRequest, error) {
 	if p.pings++; p.pings > 1 {
 		return nil, context.Canceled

@@ -1,0 +1,91 @@
+package host
+
+import (
+	"context"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+)
+
+// startWithLeaseFile returns the only node of a cluster with one lock shard.
+func startWithLeaseFile(t *testing.T) (*testCluster, *Node) {
+	path := filepath.Join(t.TempDir(), "leases.json")
+	c := newTestClusterOf(t, 1, func(_ int, cfg *Config) { cfg.LeaseFile = path })
+	(&testGateway{c: c}).describe(c.init(1), "a") // waits for a leader
+	return c, c.nodes[0]
+}
+
+func registerRequest(session byte, ttl time.Duration) *nodev1.Request {
+	id := [16]byte{1, session}
+	return &nodev1.Request{Id: uint64(session) + 1, Shard: 1, Op: &nodev1.Request_Register{
+		Register: &nodev1.Register{SessionId: id[:], Client: "test", TtlMs: uint64(ttl.Milliseconds())},
+	}}
+}
+
+func registerWithTTL(t *testing.T, n *Node, session byte, ttl time.Duration) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	s := n.Exchange(ctx)
+	err := s.Send(&nodev1.ExchangeRequest{Requests: []*nodev1.Request{registerRequest(session, ttl)}})
+	var f *nodev1.ExchangeResponse
+	for err == nil && len(f.GetResponses()) == 0 {
+		f, err = s.Recv()
+	}
+	if err != nil || f.Responses[0].GetRegister() == nil {
+		t.Fatalf("register: %v, %v", f, err)
+	}
+}
+
+// A grant can follow the registration at once, and a crash can follow the grant.
+func TestRegistrationWaitsForLeaseFile(t *testing.T) {
+	_, n := startWithLeaseFile(t)
+	for i, ttl := range []time.Duration{10 * time.Second, 15 * time.Second, time.Minute} {
+		n.leases.mu.Lock() // as in a slow write
+		time.AfterFunc(200*time.Millisecond, n.leases.mu.Unlock)
+		began := time.Now()
+		registerWithTTL(t, n, byte(i), ttl)
+		if until := n.leases.read().Until; until.Before(began.Add(ttl)) && time.Since(began) < leaseFileInterval {
+			t.Errorf("a session with a TTL of %v is registered, but the file ends at %v", ttl, until)
+		}
+	}
+}
+
+func TestStalledLeaseFileBlocksNoSession(t *testing.T) {
+	_, n := startWithLeaseFile(t)
+	n.leases.mu.Lock()
+	defer n.leases.mu.Unlock()
+	for session := range byte(3) {
+		registerWithTTL(t, n, session, time.Minute)
+	}
+}
+
+// An acquire does not wait for the file, so the file must already cover a session that holds nothing.
+func TestLeaseFileCoversSessionWithoutHolds(t *testing.T) {
+	c, n := startWithLeaseFile(t)
+	registerWithTTL(t, n, 1, time.Minute)
+	end := time.Now().Add(time.Minute*51/50 + 5*leaseFileInterval)
+	c.eventually("the file to be extended", func() bool { return n.leases.read().Until.After(end) })
+
+	c.nodes[0] = nil
+	if err := n.Kill(); err != nil || n.leases.read().Until.After(time.Now()) {
+		t.Errorf("after a stop without holds, the file ends at %v (error: %v)", n.leases.read().Until, err)
+	}
+}
+
+func TestLeaseFileDelaysOnlyUncoveredRegisters(t *testing.T) {
+	f := &leaseFile{proc: newProcess(Config{LeaseFile: "unused"}, nil), wake: make(chan struct{}, 1)}
+	acquire := &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{}}}
+	if _, delayed, _ := f.observe([]*nodev1.Request{acquire}); len(delayed) > 0 || len(f.wake) == 0 {
+		t.Errorf("an uncovered acquire: %d delayed, %d updates started; want 0 and 1", len(delayed), len(f.wake))
+	}
+	f.covered = time.Now().Add(5 * time.Minute)
+	long, short := registerRequest(1, 10*time.Minute), registerRequest(2, time.Second)
+	ready, delayed, _ := f.observe([]*nodev1.Request{long, acquire, short})
+	if !slices.Equal(ready, []*nodev1.Request{acquire, short}) || !slices.Equal(delayed, []*nodev1.Request{long}) {
+		t.Errorf("got %v ready and %v delayed, want only the long TTL delayed", ready, delayed)
+	}
+}
