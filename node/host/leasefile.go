@@ -30,7 +30,7 @@ import (
 
 const (
 	// leaseFileInterval is how often the file is brought up to date, and how long a Register waits for that. The file
-	// covers two more intervals.
+	// covers three more intervals.
 	leaseFileInterval = time.Second
 	// maxLeaseFileLag bounds the allowance for slow updates, since a paused process would inflate it.
 	maxLeaseFileLag = 10 * time.Second
@@ -55,8 +55,8 @@ type leaseRecord struct {
 // leaseFile keeps what a new cluster must know of this one in a file that outlives the data directory. Nothing else
 // distinguishes a reinstallation, whose clients may still hold locks, from a first installation.
 //
-// A Register waits until the file covers its TTL, and the file then covers the registration for as long as it exists.
-// Acquires and renewals therefore need not wait. Lock order: mu, demandMu.
+// A Register waits until the file covers its TTL, and each update covers the registrations in the node's replicas.
+// Acquires and renewals do not wait. docs/operate/recovery.md lists what the file can lack. Lock order: mu, demandMu.
 type leaseFile struct {
 	proc    *process
 	witness *witness
@@ -144,13 +144,15 @@ func (f *leaseFile) observe(requests []*nodev1.Request) (ready, delayed []*nodev
 	defer f.demandMu.Unlock()
 	d := &f.demand
 	d.used, d.ttl, f.tail = true, max(d.ttl, wholeSeconds(ttl)), max(f.tail, wholeSeconds(tail))
-	// The margin lasts until the next update has extended the file.
-	limit := f.covered.Add(-leaseFileInterval / 2)
+	limit := f.covered.Add(-leaseFileInterval) // the next periodic update can be that far away
 	covers := func(ms uint64) bool { return leaseEnd(wholeSeconds(ms) + f.tail).Before(limit) }
 	if covers(ttl) {
 		return requests, nil, nil
 	}
 	await.Notify(f.wake)
+	if d.wait != nil && d.wait.Err() != nil {
+		return requests, nil, nil
+	}
 	for _, q := range requests {
 		if r := q.GetRegister(); r != nil && !covers(r.TtlMs) {
 			delayed = append(delayed, q)
@@ -230,8 +232,8 @@ func (f *leaseFile) update(m *placementv1.Map, workers *workerPool, stopped bool
 	if held || !stopped && (ttl > 0 || d.used) {
 		// The file must last through this update and the next.
 		end := leaseEnd(max(ttl, d.ttl) + tail).Add(2 * f.lag)
-		if until.Before(end.Add(leaseFileInterval * 3 / 2)) {
-			until, f.extended = end.Add(2*leaseFileInterval), true
+		if until.Before(end.Add(leaseFileInterval * 5 / 2)) {
+			until, f.extended = end.Add(3*leaseFileInterval), true
 		}
 	} else if end := leaseEnd(tail); stopped && f.extended && end.Before(until) {
 		until = end

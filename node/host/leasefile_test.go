@@ -67,7 +67,7 @@ func TestStalledLeaseFileBlocksNoSession(t *testing.T) {
 func TestLeaseFileCoversSessionWithoutHolds(t *testing.T) {
 	c, n := startWithLeaseFile(t)
 	registerWithTTL(t, n, 1, time.Minute)
-	end := time.Now().Add(time.Minute*51/50 + 5*leaseFileInterval)
+	end := time.Now().Add(time.Minute*51/50 + 6*leaseFileInterval)
 	c.eventually("the file to be extended", func() bool { return n.leases.read().Until.After(end) })
 
 	c.nodes[0] = nil
@@ -87,5 +87,15 @@ func TestLeaseFileDelaysOnlyUncoveredRegisters(t *testing.T) {
 	ready, delayed, _ := f.observe([]*nodev1.Request{long, acquire, short})
 	if !slices.Equal(ready, []*nodev1.Request{acquire, short}) || !slices.Equal(delayed, []*nodev1.Request{long}) {
 		t.Errorf("got %v ready and %v delayed, want only the long TTL delayed", ready, delayed)
+	}
+	f.demand.endWait()
+	if _, delayed, _ := f.observe([]*nodev1.Request{long}); len(delayed) > 0 {
+		t.Error("a Register is delayed although the wait has ended")
+	}
+
+	// The next periodic update can be a whole interval away.
+	f.demand, f.covered = leaseDemand{}, leaseEnd(time.Second).Add(leaseFileInterval*9/10)
+	if _, delayed, _ := f.observe([]*nodev1.Request{short}); len(delayed) == 0 {
+		t.Error("a Register is ready although the file may end before the next update")
 	}
 }
