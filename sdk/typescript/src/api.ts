@@ -5,15 +5,14 @@ export type Tier = "strict" | "fast";
 
 export type Fields = Record<string, unknown> & { wait_ms?: number };
 
-/** The fields that identify an acquire within its session. */
-export interface AcquireRef {
+export interface AcquireRequest extends Fields {
   name: string;
-  request_id: string;
-}
-
-export interface AcquireRequest extends AcquireRef, Fields {
   tier: Tier;
   poll: boolean;
+  /** Identifies a strict acquire within its session. */
+  seq?: number;
+  /** Identifies a fast acquire. */
+  request_id?: string;
 }
 
 export interface ErrorBody {
@@ -24,20 +23,17 @@ export interface ErrorBody {
 export interface Responses {
   OpenSession: { session_id: string };
   KeepAlive: {
-    renewed: boolean;
     lease_for_ms: number;
-    lost: { name: string; token: number; reason: string }[];
-    lost_unnamed: number;
-    checksum: number;
-    orphans?: AcquireRef[];
-    root_unavailable?: boolean;
-    holds?: { state: "held" | "lost" | "unknown" }[];
+    renewed_tags?: string[];
+    changed_tags?: { tag: string; next_tag: string; affected: number[] }[];
+    orphans?: { name: string; seq: number }[];
+    holds?: ({ state: "held"; tag: string } | { state: "lost"; reason: string } | { state: "unknown" })[];
     session_id?: string;
   };
   CloseSession: object;
   Acquire:
-    | { granted: true; token: number; lease_for_ms: number }
-    | { granted: false; queued?: boolean; holder: string; value?: string };
+    | { granted: true; token: number; lease_for_ms: number; tag?: string }
+    | { granted: false; queued?: boolean; holder: string; value?: string; tag?: string };
   Extend: { lease_for_ms: number };
   Release: object;
   Cancel: object;

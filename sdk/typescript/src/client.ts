@@ -1,4 +1,3 @@
-import { randomBytes } from "node:crypto";
 import { setMaxListeners } from "node:events";
 import { readFile } from "node:fs/promises";
 import { hostname } from "node:os";
@@ -6,8 +5,9 @@ import type { AcquireRequest, Fields, Mode, Responses, Tier } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
 import { HeldError, InvalidError, LostError, MortiseError, UnavailableError } from "./errors.js";
 import { Grant } from "./grant.js";
-import { type Context, FastLease, type Lease, Session, sessionOver } from "./lease.js";
+import { type Context, FastLease, type Lease } from "./lease.js";
 import { check, type ClientOptions, checkClientOptions, checkLockOptions, type LockOptions, logTo } from "./options.js";
+import { Session, sessionOver } from "./session.js";
 import { hasReason, onAbort, sleep, Transport } from "./transport.js";
 
 /** One hold of a lock. `token` is 0 in the fast tier. */
@@ -57,14 +57,17 @@ interface Bounds {
   signals: (AbortSignal | undefined)[];
 }
 
-/** An acquire must start again with a new request ID. */
-class Restart extends Error {}
+/** Reports whether an acquire has ended in the service, and must start again under a new identity (H8). */
+function mustRestart(e: unknown): boolean {
+  return !(e instanceof UnavailableError) && hasReason(e, "HOLD_ENDED", "STALE_REQUEST", "CANCELLED");
+}
 
 /** A client of one cluster. It connects on first use. */
 export class Client implements AsyncDisposable {
   readonly #context: Context;
   readonly #name: string;
   readonly #ttlMs: number;
+  #session?: Session; // for new acquires
   #opening?: Promise<void>; // lets concurrent acquires share a new session
   #closing?: Promise<void>;
   readonly #closed = new AbortController();
@@ -118,29 +121,26 @@ export class Client implements AsyncDisposable {
     const bounds = { waitUntil, until: Math.max(waitUntil + 1000, this.#context.transport.soon()), signals };
     for (;;) {
       for (const signal of signals) signal?.throwIfAborted();
-      const request = { ...fields, request_id: randomBytes(16).toString("hex") }; // H7
-      const lease =
-        tier === "fast" ? new FastLease(this.#context, ttlMs ?? 8000) : await this.#sessionFor(request, bounds);
+      const lease = tier === "fast" ? new FastLease(this.#context, ttlMs ?? 8000) : await this.#usableSession(bounds);
       try {
-        return await this.#acquire(lease, request, options, bounds);
+        return await this.#acquire(lease, lease.admit(fields), options, bounds);
       } catch (e) {
-        if (e instanceof Restart) continue;
         // A new session cannot help if the one that this call opened is already rejected.
         const reasons = lease instanceof Session && lease.opened < started ? sessionOver : ["SESSION_ENDED"];
-        if (lease instanceof Session && hasReason(e, ...reasons)) lease.retired = true; // H10
-        else if (e instanceof HeldError ? now() >= waitUntil : !hasReason(e, "HOLD_ENDED")) throw e;
+        if (lease instanceof Session && hasReason(e, ...reasons)) lease.retired = true; // H8
+        else if (e instanceof HeldError ? now() >= waitUntil : !mustRestart(e)) throw e;
       }
     }
   }
 
-  /** Returns a session that has admitted the request. */
-  async #sessionFor(request: AcquireRequest, { until, signals }: Bounds): Promise<Session> {
-    const { transport, leases } = this.#context;
+  /** Returns the session for new acquires, and opens one if necessary. */
+  async #usableSession({ until, signals }: Bounds): Promise<Session> {
+    const { transport } = this.#context;
     let error: MortiseError | undefined;
     let retryAt = 0;
     for (;;) {
       for (const signal of signals) signal?.throwIfAborted();
-      for (const lease of leases) if (lease instanceof Session && lease.admit(request)) return lease;
+      if (this.#session?.use()) return this.#session;
       if (now() >= until) throw error ?? new UnavailableError("OpenSession timed out");
       if (now() < retryAt) {
         await sleep(100, signals[0]);
@@ -160,15 +160,14 @@ export class Client implements AsyncDisposable {
   async #openSession(): Promise<void> {
     const [response, sent] = await this.#call("OpenSession", { client: this.#name, ttl_ms: this.#ttlMs });
     this.#closed.signal.throwIfAborted();
-    new Session(this.#context, this.#ttlMs, response.session_id, sent).tick();
+    this.#session = new Session(this.#context, this.#ttlMs, response.session_id, sent);
+    this.#session.tick();
   }
 
-  /** Runs one request ID to its grant or its end. */
+  /** Runs one acquire to its grant or its end. */
   async #acquire(lease: Lease, request: AcquireRequest, options: LockOptions, bounds: Bounds): Promise<Grant> {
-    let busy = false; // the lock was busy; in the strict tier, the acquire has a position to lose
-    let block = false; // the next attempt waits at the gateway; any other shows at once whether the gateway works (H7)
+    let block = false; // the next attempt waits at the gateway; any other shows at once whether the gateway works (H8)
     const body = () => {
-      if (lease instanceof Session && lease.stalled && !busy) throw new Restart(); // H10
       const wait = block ? Math.min(bounds.waitUntil - now(), this.#ttlMs / 3, 10_000) : 0;
       block = false;
       return lease.sign({ ...request, wait_ms: Math.max(Math.ceil(wait), Number(request.poll)) });
@@ -179,13 +178,13 @@ export class Client implements AsyncDisposable {
       for (;;) {
         const [response, sent] = await this.#context.transport.call("Acquire", body, bounds);
         for (const signal of bounds.signals) signal?.throwIfAborted();
-        busy = block = !response.granted && (!!response.queued || request.tier === "fast");
+        lease.answered(request, response.tag);
+        block = !response.granted && (!!response.queued || request.tier === "fast");
         if (response.granted) {
-          if (lease.stopped.aborted) throw new Restart();
           const deadline = leaseEnd(sent, response.lease_for_ms);
           if (deadline - now() <= lease.ttlMs / 3) {
             staleUntil = this.#context.transport.soon(staleUntil);
-            if (now() < staleUntil) continue; // H6
+            if (now() < staleUntil) continue; // H7
             throw new UnavailableError("every grant arrived with too little of its lease left; raise ttlMs");
           }
           const grant = new Grant(lease, request, options, response.token, deadline);
@@ -195,13 +194,13 @@ export class Client implements AsyncDisposable {
           lease.log("debug", `lock "${grant.name}" granted` + (grant.fenced ? ` with token ${grant.token}` : ""));
           return grant;
         }
-        if (busy && now() < bounds.waitUntil) continue;
+        if (block && now() < bounds.waitUntil) continue;
         pending = !!response.queued;
         if (!pending) lease.forget(request);
         throw new HeldError(request.name, response.holder, response.value ?? "");
       }
     } finally {
-      if (pending) void lease.discard(request); // H8
+      if (pending) void lease.discard(request); // H9
     }
   }
 

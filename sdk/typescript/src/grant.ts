@@ -1,4 +1,3 @@
-import { createHash } from "node:crypto";
 import type { AcquireRequest, Mode } from "./api.js";
 import { now } from "./clock.js";
 import { DeniedError, LostError } from "./errors.js";
@@ -23,8 +22,6 @@ export class Grant implements AsyncDisposable {
   readonly request: AcquireRequest;
   /** @internal */
   deadline: number;
-  /** @internal Its term of the checksum (H5). */
-  readonly digest: number;
   readonly #limit: number; // the end of the maximum hold
   readonly #options: LockOptions;
   #suspect = false;
@@ -39,7 +36,6 @@ export class Grant implements AsyncDisposable {
     this.token = token;
     this.fenced = request.tier === "strict";
     this.mode = options.mode ?? "exclusive";
-    this.digest = createHash("sha256").update(`${token} ${this.name}`).digest().readUIntBE(0, 6);
     this.#limit = now() + (options.maxHoldMs ?? Infinity);
     this.#options = { ...options };
     this.request = request;
@@ -96,7 +92,7 @@ export class Grant implements AsyncDisposable {
   async release(): Promise<boolean> {
     if (this.#error?.reason === "released") return false;
     this.check();
-    this.#end("released"); // H9
+    this.#end("released"); // H10
     this.#lease.log("debug", `lock "${this.name}" released`);
     return this.#lease.release(this);
   }
@@ -114,7 +110,7 @@ export class Grant implements AsyncDisposable {
   lose(reason: string): void {
     if (this.#error) return;
     const { message } = this.#end(reason);
-    if (reason === "closed") return;
+    if (reason === "closed" && this.#lease.stopped.aborted) return;
     this.#lease.log("warn", message);
     void this.#lease.discard(this.request, this.token, this.#options.lockDelayMs);
   }

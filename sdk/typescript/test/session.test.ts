@@ -1,0 +1,244 @@
+// Tests of the requests of a session, with scripted gateways and a clock that only the test advances.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import http from "node:http";
+import type { AddressInfo } from "node:net";
+import os from "node:os";
+import { text } from "node:stream/consumers";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client, type Grant, HeldError } from "mortise-lock";
+
+const ttlMs = 9000;
+const [retryMs, intervalMs] = [ttlMs / 9, ttlMs / 3];
+
+interface Call {
+  method: string;
+  gateway: number;
+  body: any;
+}
+
+async function eventually(condition: () => unknown) {
+  while (!condition()) await sleep(5);
+}
+
+const rejection = (status: number, reason: string) => ({ status, error: { code: "X", reason, message: reason } });
+const renewed = (...tags: string[]) => ({ lease_for_ms: ttlMs, renewed_tags: tags });
+const held = (tag: string) => ({ state: "held", tag });
+
+/** Two gateways and their client. By default a lock is granted with the first letter of its name as the tag. */
+class Script {
+  readonly calls: Call[] = [];
+  readonly respond: Record<string, (body: any) => unknown> = {
+    OpenSession: () => ({ session_id: `s${this.sent("OpenSession").length}` }),
+    Acquire: ({ name, seq }) => ({ granted: true, token: seq, lease_for_ms: ttlMs, tag: name[0] }),
+    KeepAlive: ({ tags }) => renewed(...Object.keys(tags)),
+  };
+  readonly servers = [0, 1].map((gateway) => {
+    return http.createServer(async (request, response) => {
+      const [method, content] = [request.url!.split("/").at(-1)!, await text(request)];
+      assert.ok(Buffer.byteLength(content) <= 2 ** 20);
+      const body = JSON.parse(content);
+      this.calls.push({ method, gateway, body });
+      const result: any = (await this.respond[method]?.(body)) ?? {};
+      response.writeHead(result.status ?? 200, { "content-type": "application/json", "mortise-cluster-id": "c" });
+      response.end(JSON.stringify(result));
+    });
+  });
+  client!: Client;
+  time = Math.ceil(performance.now());
+
+  sent(method: string): any[] {
+    return this.calls.filter((call) => call.method === method).map(({ body }) => body);
+  }
+
+  /** Advances the clock, and returns the KeepAlives that follow, of which there must be `count`. */
+  async advance(ms: number, count: number): Promise<Call[]> {
+    const before = this.calls.length;
+    const keepAlives = () => this.calls.slice(before).filter(({ method }) => method === "KeepAlive");
+    this.time += ms;
+    await eventually(() => keepAlives().length >= count);
+    await sleep(250); // the client reads the clock every 100 ms
+    assert.equal(keepAlives().length, count);
+    return keepAlives();
+  }
+
+  async lock(...names: string[]): Promise<Grant[]> {
+    const grants = [];
+    for (const name of names) grants.push(await this.client.lock(name));
+    return grants;
+  }
+}
+
+function scriptedTest(title: string, body: (s: Script) => Promise<void>) {
+  test(title, { timeout: 180_000 }, async (t) => {
+    const s = new Script();
+    t.mock.method(performance, "now", () => s.time);
+    t.mock.method(os, "uptime", () => s.time / 1000);
+    t.mock.method(Date, "now", () => s.time);
+    await Promise.all(s.servers.map((server) => once(server.listen(0, "127.0.0.1"), "listening")));
+    const endpoints = s.servers.map((server) => `http://127.0.0.1:${(server.address() as AddressInfo).port}`);
+    s.client = new Client({ endpoints, ttlMs });
+    try {
+      await body(s);
+    } finally {
+      await s.client.close();
+      for (const server of s.servers) server.close().closeAllConnections();
+    }
+  });
+}
+
+const tagsOf = ({ body }: Call) => Object.keys(body.tags).sort().join("");
+/** Whether a grant was received or extended at the current time. */
+const fresh = (grant: Grant) => Math.round(grant.remainingMs) === 0.97 * ttlMs - 25;
+
+scriptedTest("a busy client names no holds", async (s) => {
+  const grants = await s.lock(...Array.from({ length: 200 }, (_, i) => "ab"[i % 2] + i));
+  s.respond.KeepAlive = async ({ tags }) => {
+    await (await s.client.lock("a-short")).release();
+    return renewed(...Object.keys(tags));
+  };
+  const bodies = [];
+  for (let i = 0; i < 3; i++) {
+    bodies.push((await s.advance(intervalMs, 1))[0].body);
+    await eventually(() => grants.every(fresh));
+  }
+  assert.deepEqual(bodies, [
+    { session_id: "s1", checksum_below: 0, tags: { a: 0, b: 0 } },
+    { session_id: "s1", checksum_below: 201, tags: { a: 10_000, b: 10_100 } },
+    { session_id: "s1", checksum_below: 202, tags: { a: 10_000, b: 10_100 } },
+  ]);
+});
+
+scriptedTest("only unknown tags are retried, and the others keep their schedule", async (s) => {
+  const [a, b] = await s.lock("a", "b");
+  s.respond.KeepAlive = ({ tags }) => renewed(...Object.keys(tags).filter((tag) => tag !== "b"));
+  const [first] = await s.advance(intervalMs, 1);
+  await eventually(() => fresh(a));
+  assert.ok(!fresh(b));
+  const [retry] = await s.advance(retryMs, 1);
+  assert.deepEqual([tagsOf(first), tagsOf(retry), retry.gateway], ["ab", "b", 1 - first.gateway]);
+  assert.deepEqual((await s.advance(retryMs, 1)).map(tagsOf), ["b"]);
+  const both = await s.advance(retryMs, 2);
+  assert.deepEqual(both.map((call) => [tagsOf(call), call.gateway]).sort(), [
+    ["ab", first.gateway],
+    ["b", retry.gateway],
+  ]);
+  await eventually(() => fresh(a));
+
+  s.respond.KeepAlive = () => renewed("b");
+  const [success] = await s.advance(retryMs, 1);
+  await eventually(() => fresh(b));
+  await s.advance(retryMs, 0);
+  assert.equal((await s.advance(retryMs, 1))[0].gateway, success.gateway);
+  assert.ok(s.sent("KeepAlive").every(({ holds }) => !holds));
+});
+
+scriptedTest("a changed tag names only the affected holds", async (s) => {
+  const [kept, forced, moved, late] = await s.lock("a1", "a2", "b3", "b4");
+  const changed_tags = [
+    { tag: "a", next_tag: "c", affected: [2, 99] },
+    { tag: "b", next_tag: "", affected: [] },
+  ];
+  const states: Record<string, object> = { a2: { state: "lost", reason: "forced" }, b3: held("d") };
+  s.respond.KeepAlive = ({ holds }) => {
+    return { ...renewed(), changed_tags, holds: holds?.map(({ name }: Grant) => states[name] ?? { state: "unknown" }) };
+  };
+  const names = ({ body }: Call) => body.holds.map(({ name, token }: Grant) => `${name}:${token}`);
+  assert.deepEqual(names((await s.advance(intervalMs, 2))[1]), ["a2:2", "b3:3", "b4:4"]);
+  await eventually(() => fresh(moved));
+  assert.deepEqual([fresh(kept), forced.signal.reason.reason, fresh(late)], [true, "forced", false]);
+
+  states.b4 = held("e");
+  assert.deepEqual((await s.advance(retryMs, 1)).map(names), [["b4:4"]]);
+  await eventually(() => fresh(late));
+  s.respond.KeepAlive = () => renewed("c", "d", "e");
+  assert.deepEqual((await s.advance(2 * retryMs, 1)).map(tagsOf), ["cde"]);
+});
+
+scriptedTest("affected holds are named in batches", async (s) => {
+  const grants = await s.lock(...Array.from({ length: 400 }, (_, i) => `a${i}${"\u0001".repeat(500)}`));
+  const changed_tags = [{ tag: "a", next_tag: "", affected: [] }];
+  s.respond.KeepAlive = ({ holds }) => ({ ...renewed(), changed_tags, holds: holds?.map(() => held("b")) });
+  await s.advance(intervalMs, 3);
+  await eventually(() => grants.every(fresh));
+  assert.equal(s.sent("OpenSession").length, 1);
+});
+
+scriptedTest("the watermark passes a queued acquire, but not an unanswered one", async (s) => {
+  const grant = s.respond.Acquire;
+  s.respond.Acquire = (body) => {
+    if (body.name === "wait" && body.wait_ms === 1) return { granted: false, queued: true, holder: "x", tag: "w" };
+    return ["wait", "silent"].includes(body.name) ? new Promise(() => {}) : grant(body);
+  };
+  const silent = new AbortController();
+  s.client.lock("wait").catch(() => {});
+  await eventually(() => s.sent("Acquire").length === 2);
+  s.client.lock("silent", { signal: silent.signal }).catch(() => {});
+  await eventually(() => s.sent("Acquire").length === 3);
+  await s.lock("a", "a");
+  silent.abort();
+  await eventually(() => s.sent("Cancel").length);
+  await s.lock("a");
+  const numbers = s.sent("Acquire").map(({ seq, first_incomplete_seq }) => `${seq}:${first_incomplete_seq}`);
+  assert.deepEqual(numbers, ["1:1", "1:2", "2:2", "3:2", "4:2", "5:5"]);
+  for (const _ of [1, 2]) assert.deepEqual((await s.advance(intervalMs, 1)).map(tagsOf), ["aw"]);
+});
+
+scriptedTest("the tags of short holds are renewed once, and an unused session closes", async (s) => {
+  for (const name of ["a", "b", "a", "b"]) {
+    await (await s.client.lock(name)).release();
+    assert.deepEqual((await s.advance(intervalMs, 1))[0].body.tags, { [name]: 0 });
+  }
+  await s.advance(intervalMs, 0);
+  assert.deepEqual(s.sent("CloseSession"), []);
+  await s.advance(ttlMs, 0);
+  await eventually(() => s.sent("CloseSession").length);
+  await s.lock("a");
+  assert.deepEqual(s.sent("Acquire").map(({ session_id }) => session_id), ["s1", "s1", "s1", "s1", "s2"]);
+});
+
+scriptedTest("only unknown orphans are cancelled, a few at a time", async (s) => {
+  const [, released] = await s.lock("a1", "a2");
+  const unknown = Array.from({ length: 20 }, (_, i) => 100 + i);
+  s.respond.KeepAlive = async () => {
+    await released.release();
+    await (await s.client.lock("a3")).release();
+    return { ...renewed("a"), orphans: [1, 2, 3, ...unknown].map((seq) => ({ name: `a${seq}`, seq })) };
+  };
+  const gate = new AbortController();
+  const opened = once(gate.signal, "abort");
+  s.respond.Cancel = () => opened.then(() => ({}));
+  await s.advance(intervalMs, 1);
+  await eventually(() => s.sent("Cancel").length >= 8);
+  await s.advance(0, 0);
+  assert.equal(s.sent("Cancel").length, 8);
+  gate.abort();
+  await eventually(() => s.sent("Cancel").length >= unknown.length);
+  await s.advance(0, 0);
+  assert.deepEqual(s.sent("Cancel").map(({ seq }) => seq).sort(), unknown);
+});
+
+scriptedTest("an ended acquire takes a new seq, and an ended session is replaced", async (s) => {
+  const [old] = await s.lock("a");
+  const grant = s.respond.Acquire;
+  const reasons = ["HOLD_ENDED", "STALE_REQUEST", "CANCELLED", "SESSION_ENDED"];
+  s.respond.Acquire = (body) => (reasons.length ? rejection(409, reasons.shift()!) : grant(body));
+  await s.lock("b");
+  const identities = s.sent("Acquire").map(({ session_id, seq }) => `${session_id}:${seq}`);
+  assert.deepEqual(identities, ["s1:1", "s1:2", "s1:3", "s1:4", "s1:5", "s2:1"]);
+  await s.advance(intervalMs, 2);
+  await eventually(() => fresh(old));
+});
+
+scriptedTest("close lists tags, and the names of the latest and the unanswered acquires", async (s) => {
+  await s.lock("a1", "a2");
+  await (await s.client.lock("b")).release();
+  s.respond.Acquire = ({ name }) => (name === "busy" ? { granted: false, holder: "x" } : new Promise(() => {}));
+  await assert.rejects(s.client.lock("busy", { timeoutMs: 0 }), HeldError);
+  const unanswered = assert.rejects(s.client.lock("silent"), /closed/);
+  await eventually(() => s.sent("Acquire").length === 5);
+  await Promise.all([s.client.close(), unanswered]);
+  assert.deepEqual(s.sent("CloseSession"), [{ session_id: "s1", tags: ["a", "b"], names: ["busy", "silent"] }]);
+});
