@@ -1,8 +1,9 @@
 package io.github.mortiselock;
 
-import io.github.mortiselock.core.Hold;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
+import java.security.MessageDigest;
+import java.security.NoSuchAlgorithmException;
 import java.util.UUID;
 
 /**
@@ -25,11 +26,19 @@ public final class IdempotencyKey {
         for (String more : moreIds) {
             input.append(netstring(more));
         }
-        byte[] sum = Hold.sha256(input.toString());
+        byte[] sum = sha256(input.toString());
         sum[6] = (byte) (sum[6] & 0x0f | 0x80); // the version and variant of RFC 9562
         sum[8] = (byte) (sum[8] & 0x3f | 0x80);
         ByteBuffer bytes = ByteBuffer.wrap(sum);
         return new UUID(bytes.getLong(), bytes.getLong()).toString();
+    }
+
+    private static byte[] sha256(String text) {
+        try {
+            return MessageDigest.getInstance("SHA-256").digest(text.getBytes(StandardCharsets.UTF_8));
+        } catch (NoSuchAlgorithmException e) {
+            throw new AssertionError("every Java platform has SHA-256", e);
+        }
     }
 
     private static String netstring(String text) {

@@ -7,17 +7,12 @@ import io.github.mortiselock.LockHeldException;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.UnavailableException;
 import io.github.mortiselock.core.Transport.Result;
-import java.time.Duration;
 import java.util.HashMap;
-import java.util.HexFormat;
 import java.util.Map;
 import java.util.function.Consumer;
 
-/** One call for a lock, from its start to its grant or failure. It may use several request IDs and sessions (H7). */
+/** One call for a lock, from its start to its grant or failure. It may use several seqs and sessions (H8). */
 final class Acquire implements Core.Operation {
-    /** The reason with which an acquire leaves its session (H10). It does not reach the application. */
-    private static final String STALLED = "SESSION_STALLED";
-
     private final Core core;
     private final Loop loop;
     private final Request request;
@@ -28,10 +23,9 @@ final class Acquire implements Core.Operation {
     private final boolean poll;
     private final Loop.Timer sessionTimeout;
 
-    private String requestId;
+    private long seq;
     private Lease lease; // set while the service may have a hold or wait that no Hold represents
     private Transport.Call call;
-    private boolean queued; // the acquire has a position to lose
     private boolean justBusy;
     private long staleUntil;
     private Hold hold;
@@ -48,15 +42,13 @@ final class Acquire implements Core.Operation {
         sessionTimeout = loop.new Timer(() -> fail(core.openFailure()));
     }
 
-    /** Starts with a new request ID. */
+    /** Starts with a new seq, or in the fast tier with a new request ID. */
     void start() {
         leave();
-        requestId = HexFormat.of().toHexDigits(loop.random.nextLong())
-                + HexFormat.of().toHexDigits(loop.random.nextLong());
-        queued = false;
         staleUntil = Core.FOREVER;
-        lease = request.fastTtl() > 0 ? new FastLease(core, request.fastTtl()) : core.admit(request.name(), requestId);
+        lease = request.fastTtl() > 0 ? new FastLease(core, request.fastTtl()) : core.usableSession();
         if (lease != null) {
+            seq = lease.admit(request.name());
             send();
         } else {
             sessionTimeout.set(until);
@@ -69,31 +61,35 @@ final class Acquire implements Core.Operation {
     }
 
     private Map<String, Object> body() {
-        if (lease instanceof Session session && session.stalled() && !queued) {
-            throw new MortiseException("the session's root shard is unavailable", STALLED, Duration.ZERO);
-        }
-        // A wait hides a gateway that does not respond, so only one that has just responded is asked to wait (H7).
+        // A wait hides a gateway that does not respond, so only one that has just responded is asked to wait (H8).
         long wait = justBusy ? Math.min(waitUntil - loop.now, Math.min(core.config.ttl() / 3, 10 * SECOND)) : 0;
         justBusy = false;
         Map<String, Object> body = new HashMap<>(request.fields());
-        body.put("request_id", requestId);
         body.put("poll", poll);
         body.put("wait_ms", Math.max((wait + MILLISECOND - 1) / MILLISECOND, poll ? 1 : 0));
-        return lease.sign(body);
+        return lease.sign(body, seq);
     }
 
     private void onResult(Result result) {
-        boolean unusable = result.failedWith("SESSION_ENDED");
-        if (lease instanceof Session session) { // H10
-            session.worked |= result.error() == null;
-            unusable |= session.worked && result.failedWith("SESSION_INVALID", "SESSION_FOREIGN");
-            session.retired |= unusable;
+        if (result.error() != null) {
+            onError(result);
+            return;
         }
-        if (result.error() == null && result.body().bool("granted")) {
+        lease.answered(seq, result.body().string("tag"));
+        if (result.body().bool("granted")) {
             onGrant(result);
-        } else if (result.error() == null) {
+        } else {
             onBusy(result.body());
-        } else if (unusable || result.failedWith(STALLED, "HOLD_ENDED")) {
+        }
+    }
+
+    private void onError(Result result) {
+        boolean restart = result.failedWith("HOLD_ENDED", "STALE_REQUEST", "CANCELLED"); // H8
+        if (lease instanceof Session session && session.retireIfOver(result)) {
+            // A new session cannot help if the gateways have never accepted this one.
+            restart = session.worked || result.failedWith("SESSION_ENDED");
+        }
+        if (restart && !(result.error() instanceof UnavailableException)) {
             start();
         } else {
             fail(result.error());
@@ -102,12 +98,9 @@ final class Acquire implements Core.Operation {
 
     private void onGrant(Result result) {
         long deadline = Lease.leaseEnd(result);
-        queued = false;
         staleUntil = core.transport.soon(staleUntil);
-        if (lease.stopped) {
-            start();
-        } else if (deadline - loop.now > lease.ttl / 3) { // H6
-            Hold created = new Hold(lease, request, requestId, result.body().number("token"), deadline);
+        if (deadline - loop.now > lease.ttl / 3) { // H7
+            Hold created = new Hold(lease, request, seq, result.body().number("token"), deadline);
             hold = created;
             lease = null;
             core.operations.remove(this);
@@ -120,10 +113,10 @@ final class Acquire implements Core.Operation {
     }
 
     private void onBusy(Json response) {
-        queued = response.bool("queued");
+        boolean queued = response.bool("queued");
         justBusy = true;
         if (!queued) {
-            lease.forget(requestId);
+            lease.forget(seq);
             lease = null;
         }
         if (loop.now >= waitUntil) {
@@ -137,7 +130,7 @@ final class Acquire implements Core.Operation {
         }
     }
 
-    /** Ends the current request ID (H8). */
+    /** Ends the current seq or request ID (H9). */
     private void leave() {
         sessionTimeout.stop();
         core.sessionWaiters.remove(this);
@@ -145,7 +138,7 @@ final class Acquire implements Core.Operation {
             call.cancel();
         }
         if (lease != null) {
-            lease.discard(request, requestId, 0, 0);
+            lease.discard(request, seq, 0, 0);
             lease = null;
         }
     }

@@ -36,7 +36,7 @@ public final class Core {
     final Set<Operation> operations = new LinkedHashSet<>();
     final Set<Acquire> sessionWaiters = new LinkedHashSet<>();
 
-    private final Set<Session> sessions = new LinkedHashSet<>(); // the leases without those of the fast tier
+    private Session session; // for new acquires
     private Transport.Call opening;
     private MortiseException openFailure;
     private boolean openDelayed; // an overloaded gateway's retry delay is running
@@ -131,15 +131,9 @@ public final class Core {
         return new MortiseException("the client is closed", "CLIENT_CLOSED", Duration.ZERO);
     }
 
-    /** Returns a session that has admitted an acquire, or null. */
-    Session admit(String name, String requestId) {
-        sessions.removeIf(session -> session.stopped);
-        for (Session session : sessions) {
-            if (session.admit(name, requestId)) {
-                return session;
-            }
-        }
-        return null;
+    /** Returns the session for a new acquire, or null if one must be opened. */
+    Session usableSession() {
+        return session == null || session.retired || session.stopped ? null : session;
     }
 
     /** Starts an acquire again once a new session is open. */
@@ -157,7 +151,7 @@ public final class Core {
             openFailure = result.error();
             if (openFailure == null) {
                 loop.log(Level.DEBUG, "opened a session");
-                sessions.add(new Session(this, config.ttl(), result));
+                session = new Session(this, config.ttl(), result);
             }
             if (openFailure != null && openFailure.reason().equals("OVERLOADED")) { // H11
                 openDelayed = true;

@@ -3,14 +3,37 @@ package io.github.mortiselock.core;
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseException;
 import java.util.HashMap;
+import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
 import java.util.function.Consumer;
 
 /** The lease of one acquire in the fast tier. Its cleanup is best effort, because nothing else renews the hold. */
 final class FastLease extends Lease {
+    private final String requestId;
+    private boolean unconfirmed;
+
     FastLease(Core core, long ttl) {
-        super(core, ttl, core.loop.now);
+        super(core, ttl);
+        HexFormat hex = HexFormat.of();
+        requestId = hex.toHexDigits(loop.random.nextLong()) + hex.toHexDigits(loop.random.nextLong());
+    }
+
+    @Override
+    Map<String, Object> sign(Map<String, Object> body, long seq) {
+        Map<String, Object> signed = new HashMap<>(body);
+        signed.put("request_id", requestId);
+        return signed;
+    }
+
+    @Override
+    boolean unconfirmed() {
+        return unconfirmed;
+    }
+
+    @Override
+    void prepareRegular() {
+        unconfirmed = true;
     }
 
     @Override
@@ -23,8 +46,11 @@ final class FastLease extends Lease {
             } else if (result.error() != null) {
                 renewal.fail(result.error(), result.responded());
             } else {
-                hold.extend(leaseEnd(result));
-                renewal.succeed();
+                extend(hold, result);
+                if (unconfirmed && renewal.current()) {
+                    unconfirmed = false;
+                    renewal.progress();
+                }
             }
         });
     }
@@ -41,14 +67,13 @@ final class FastLease extends Lease {
     }
 
     @Override
-    void discard(Request request, String requestId, long token, long delay) {
+    void discard(Request request, long seq, long token, long delay) {
         stop(LossReason.CLOSED);
         if (token != 0) {
             release(request.name(), token, Core.FOREVER, error -> {});
             return;
         }
-        Map<String, Object> body = new HashMap<>(request.fields()); // the tier has no Cancel
-        body.put("request_id", requestId);
+        Map<String, Object> body = sign(request.fields(), seq); // the tier has no Cancel
         transport.call("Acquire", () -> body, transport.soon(Core.FOREVER), result -> {
             if (result.error() == null && result.body().bool("granted")) {
                 release(request.name(), result.body().number("token"), Core.FOREVER, error -> {});

@@ -1,15 +1,10 @@
 package io.github.mortiselock.core;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
 import io.github.mortiselock.DeniedException;
 import io.github.mortiselock.LockLostException;
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseException;
 import java.lang.System.Logger.Level;
-import java.nio.ByteBuffer;
-import java.security.MessageDigest;
-import java.security.NoSuchAlgorithmException;
 import java.util.LinkedHashSet;
 import java.util.Set;
 import java.util.function.Consumer;
@@ -28,8 +23,7 @@ public final class Hold {
         default void ended(LockLostException cause) {}
     }
 
-    final String requestId;
-    final long digest;
+    final long seq;
     long deadline;
 
     private final Lease lease;
@@ -43,27 +37,17 @@ public final class Hold {
     private LossReason ended;
     private String detail = "";
 
-    Hold(Lease lease, Request request, String requestId, long token, long deadline) {
+    Hold(Lease lease, Request request, long seq, long token, long deadline) {
         this.lease = lease;
         this.request = request;
-        this.requestId = requestId;
+        this.seq = seq;
         this.token = token;
         this.deadline = deadline;
         loop = lease.loop;
-        digest = ByteBuffer.wrap(sha256(token + " " + request.name())).getLong() >>> 16;
         timer = loop.new Timer(this::update);
         limit = loop.now + request.maxHold();
         lease.add(this);
         update();
-    }
-
-    /** Returns the SHA-256 of a text in UTF-8. */
-    public static byte[] sha256(String text) {
-        try {
-            return MessageDigest.getInstance("SHA-256").digest(text.getBytes(UTF_8));
-        } catch (NoSuchAlgorithmException e) {
-            throw new AssertionError("every Java platform has SHA-256", e);
-        }
     }
 
     public String name() {
@@ -114,7 +98,7 @@ public final class Hold {
             LockLostException cause = cause();
             loop.notify(() -> lost.accept(cause));
         } else {
-            end(LossReason.RELEASED); // H9
+            end(LossReason.RELEASED); // H10
             lease.release(this, error -> loop.notify(
                     error instanceof LockLostException e ? () -> lost.accept(e) : () -> done.accept(error == null)));
         }
@@ -124,7 +108,7 @@ public final class Hold {
     void abandon() {
         if (ended == null) {
             end(LossReason.RELEASED);
-            lease.discard(request, requestId, lease instanceof FastLease ? token : 0, 0);
+            lease.discard(request, seq, lease instanceof FastLease ? token : 0, 0);
         }
     }
 
@@ -156,7 +140,7 @@ public final class Hold {
         detail = failure == null ? "" : " (last renewal: " + failure.getMessage() + ")";
         end(failure instanceof DeniedException ? LossReason.DENIED : reason); // H14
         loop.log(reason == LossReason.CLOSED ? Level.DEBUG : Level.WARNING, message(ended));
-        lease.discard(request, requestId, token, request.lockDelay());
+        lease.discard(request, seq, token, request.lockDelay());
     }
 
     private void end(LossReason reason) {

@@ -4,6 +4,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.stream.Stream;
 
 /** A JSON object. A field that is absent or has another type reads as empty, zero or false. */
 public final class Json {
@@ -52,6 +53,19 @@ public final class Json {
 
     public List<Json> list(String key) {
         return fields.get(key) instanceof List<?> list ? list.stream().map(Json::new).toList() : List.of();
+    }
+
+    public List<String> strings(String key) {
+        return items(key, String.class).toList();
+    }
+
+    public List<Long> numbers(String key) {
+        return items(key, Double.class).map(Double::longValue).toList();
+    }
+
+    private <T> Stream<T> items(String key, Class<T> type) {
+        List<?> items = fields.get(key) instanceof List<?> list ? list : List.of();
+        return items.stream().filter(type::isInstance).map(type::cast);
     }
 
     private static void write(StringBuilder out, Object value) {

@@ -15,36 +15,40 @@ import java.util.Map;
 import java.util.Set;
 import java.util.function.Consumer;
 
-/** A set of holds that one call renews, and the schedule of those calls (H5). */
+/**
+ * A set of holds that are renewed together, and the schedule of their renewals (H5).
+ *
+ * <p>A regular renewal covers all holds, and takes the preferred route. Retries cover what is still unconfirmed, and go
+ * round the routes. They never postpone a regular renewal, so a late shard does not affect the others.
+ */
 abstract sealed class Lease permits Session, FastLease {
     final Core core;
     final Loop loop;
     final Transport transport;
     final long ttl;
-    final long interval;
     final Set<Hold> holds = new LinkedHashSet<>();
     boolean stopped;
-    /** Since the last renewal: the latest denial, or else the latest error (H14). */
+    /** Since a renewal last confirmed something: the latest denial, or else the latest error (H14). */
     MortiseException failure;
 
+    private final long interval;
     private final Loop.Timer timer;
     private final List<Transport.Attempt> inFlight = new ArrayList<>();
-    private long deadline = Core.FOREVER; // no hold has an earlier one
-    private long attempted; // the start of the latest renewal
-    private long confirmed; // the start of the latest renewal that succeeded for all holds
-    private Transport.Attempt latest;
-    private Route route; // of the latest renewal
+    private long regularStart; // of the latest regular renewal
+    private long deadline = Core.FOREVER; // the earliest of the holds that were added or extended since regularStart
+    private long attempted; // the start of the latest renewal of either kind
+    private Route route; // the next retry takes the route after this one
     private int spareRoutes; // how many more routes may be tried without waiting for the timer
     private boolean warned; // the log has reported the current outage
 
-    Lease(Core core, long ttl, long start) {
+    Lease(Core core, long ttl) {
         this.core = core;
         this.ttl = ttl;
         loop = core.loop;
         transport = core.transport;
         interval = Math.min(ttl / 3, 10 * SECOND);
         timer = loop.new Timer(this::onTimer);
-        attempted = confirmed = start;
+        regularStart = loop.now;
     }
 
     /** Returns the deadline that a response establishes (H2). */
@@ -58,7 +62,15 @@ abstract sealed class Lease permits Session, FastLease {
         schedule();
     }
 
-    /** Logs that renewals are late, once until one succeeds. */
+    /** Extends a hold by the response that has renewed it. */
+    final void extend(Hold hold, Result result) {
+        hold.extend(leaseEnd(result));
+        if (holds.contains(hold)) {
+            deadline = Math.min(deadline, hold.deadline);
+        }
+    }
+
+    /** Logs that renewals are late, once until nothing is unconfirmed. */
     final void warn() {
         if (!warned) {
             warned = true;
@@ -66,68 +78,93 @@ abstract sealed class Lease permits Session, FastLease {
         }
     }
 
+    private long regularAt() {
+        long early = Math.max(deadline - ttl / 10 * 6, regularStart + interval / 3);
+        return Math.min(regularStart + interval, early);
+    }
+
     final void schedule() {
         if (!stopped) {
             core.leases.add(this);
-            long due = confirmed < attempted ? 0 : Math.min(attempted + interval, deadline - ttl / 10 * 6);
-            timer.set(Math.max(due, attempted + interval / 3));
+            timer.set(Math.min(regularAt(), unconfirmed() ? attempted + interval / 3 : Long.MAX_VALUE));
         }
     }
 
+    /** Retries what is unconfirmed, and then starts a regular renewal if one is due. Earlier calls stay in flight. */
     private void onTimer() {
         spareRoutes = transport.routes.size() - 1;
-        start();
-    }
-
-    private void start() {
-        boolean retry = confirmed < attempted;
-        if (retry && latest != null && latest.pending()) {
-            latest.reportLate(); // it stays in flight
+        inFlight.removeIf(attempt -> !attempt.pending());
+        if (unconfirmed()) {
+            inFlight.stream().filter(attempt -> attempt.sent >= attempted).forEach(Transport.Attempt::reportLate);
+            retry();
+        } else {
+            route = transport.preferred;
         }
-        route = retry ? transport.after(route) : transport.preferred;
-        attempted = loop.now;
+        if (loop.now >= regularAt()) {
+            regularStart = loop.now;
+            attempted = loop.now;
+            deadline = Core.FOREVER;
+            prepareRegular();
+            if (unconfirmed()) {
+                renew(new Renewal(transport.preferred, false));
+            }
+        }
         schedule();
-        renew(new Renewal(retry));
     }
 
-    /** One try at renewing all holds, on one route. */
+    private void retry() {
+        route = transport.after(route);
+        attempted = loop.now;
+        renew(new Renewal(route, true));
+    }
+
+    /** One try at renewing, on one route. */
     final class Renewal {
-        /** Whether the previous renewal had not succeeded when this one started. */
         final boolean retry;
 
-        private final Route via = route;
+        private final Route via;
         private final long started = loop.now;
+        private boolean replaced; // a retry has followed its failure
 
-        private Renewal(boolean retry) {
+        private Renewal(Route via, boolean retry) {
+            this.via = via;
             this.retry = retry;
         }
 
+        /** Reports whether no regular renewal has started later. */
+        boolean current() {
+            return started >= regularStart;
+        }
+
         void send(String method, Map<String, Object> body, Consumer<Result> done) {
-            inFlight.removeIf(attempt -> !attempt.pending());
-            latest = transport.attempt(via, method, body, Math.min(ttl, 30 * SECOND), done);
-            inFlight.add(latest);
+            inFlight.add(transport.attempt(via, method, body, Math.min(ttl, 30 * SECOND), result -> {
+                done.accept(result);
+                warned &= unconfirmed();
+                schedule();
+            }));
         }
 
-        void succeed() {
-            if (started > confirmed) {
-                if (retry && confirmed < attempted) {
-                    transport.prefer(via);
-                }
-                confirmed = attempted = started;
-                failure = null;
-                warned = false;
+        /** Records that this renewal was the first to confirm something. */
+        void progress() {
+            failure = null;
+            if (retry) {
+                transport.prefer(via);
             }
-            deadline = holds.stream().mapToLong(hold -> hold.deadline).min().orElse(Core.FOREVER);
-            schedule();
         }
 
+        /** Records why this renewal has left something unconfirmed. */
         void fail(MortiseException error, boolean responded) {
             loop.log(Level.DEBUG, "a renewal failed: " + error.getMessage());
-            if (started > confirmed && (error instanceof DeniedException || !(failure instanceof DeniedException))) {
+            if (!unconfirmed()) {
+                return;
+            }
+            if (error instanceof DeniedException || !(failure instanceof DeniedException)) {
                 failure = error;
             }
-            if (!responded && !stopped && via.equals(route) && started == attempted && spareRoutes-- > 0) {
-                start(); // a refused connection must not use up the lease
+            if (!responded && !replaced && started == attempted && spareRoutes > 0) {
+                replaced = true;
+                spareRoutes--;
+                retry(); // a refused connection must not use up the lease
             }
         }
     }
@@ -141,21 +178,34 @@ abstract sealed class Lease permits Session, FastLease {
         List.copyOf(holds).forEach(hold -> hold.lose(reason));
     }
 
-    /** Adds the fields that identify the lease to a request body. */
-    Map<String, Object> sign(Map<String, Object> body) {
-        return body;
+    /** Adds an acquire, and returns its seq, which is 0 in the fast tier. */
+    long admit(String name) {
+        return 0;
     }
 
-    /** Records that the service has no hold or wait for an acquire. */
-    void forget(String requestId) {}
+    /** Returns a request body with the fields that identify an acquire. */
+    abstract Map<String, Object> sign(Map<String, Object> body, long seq);
 
+    /** Records a response to an acquire. The tag may be empty. */
+    void answered(long seq, String tag) {}
+
+    /** Records that the service has no hold or wait for an acquire. */
+    void forget(long seq) {}
+
+    /** Reports whether the latest regular renewal still lacks a result. */
+    abstract boolean unconfirmed();
+
+    /** Marks everything that needs a renewal as unconfirmed. */
+    abstract void prepareRegular();
+
+    /** Sends the calls for what is unconfirmed. */
     abstract void renew(Renewal renewal);
 
     /** Releases a hold that has just ended. The callback receives null if the service confirmed the release. */
     abstract void release(Hold hold, Consumer<MortiseException> done);
 
-    /** Ends an acquire in the background (H8). The token is 0 unless the application has seen the grant. */
-    abstract void discard(Request request, String requestId, long token, long delay);
+    /** Ends an acquire in the background (H9). The token is 0 unless the application has seen the grant. */
+    abstract void discard(Request request, long seq, long token, long delay);
 
     /** Stops the lease, and frees its locks if that is possible within the request timeout. */
     abstract void close();

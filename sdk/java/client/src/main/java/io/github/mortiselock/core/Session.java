@@ -1,156 +1,293 @@
 package io.github.mortiselock.core;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
 import io.github.mortiselock.InvalidRequestException;
 import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.UnavailableException;
 import io.github.mortiselock.core.Transport.Result;
-import java.lang.System.Logger.Level;
+import java.util.ArrayList;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.function.Consumer;
 
-/** A unary session. It closes itself after one TTL without use. */
+/** A unary session, which renews its holds and waits by tag. It closes itself after one TTL without use. */
 final class Session extends Lease {
-    /** Keeps a KeepAlive that names all holds below the gateway's limit of 1 MiB. */
-    private static final int MAX_NAMED_BYTES = 1_000_000;
+    private enum State {
+        /** The acquire is in flight, waits or holds. No other state is renewed. */
+        LIVE,
+        /** The acquire awaits its release or its lock-delay, and keeps the session open. */
+        ENDING,
+        /** Only the cleanup remains, which closing the session completes too. */
+        DISCARDED
+    }
 
-    /** Whether the session takes no new acquires (H10). */
+    /** An acquire for which the service may have a hold or wait. */
+    private static final class Entry {
+        final String name;
+        final long seq;
+        State state = State.LIVE;
+        String tag = "";
+        Hold hold;
+        Cleanup cleanup;
+
+        Entry(String name, long seq) {
+            this.name = name;
+            this.seq = seq;
+        }
+    }
+
+    /** An acquire that had a tag when a KeepAlive was sent, and its hold at that time, or null. */
+    private record Member(Entry entry, Hold hold) {}
+
+    /** The result for a tag. Without a next tag, all acquires are affected. */
+    private record TagResult(String nextTag, Set<Long> affected) {}
+
+    /** Whether the session takes no new acquires (H8). */
     boolean retired;
-    /** Whether a gateway has accepted the session in a call. */
+    /** Whether a gateway has accepted the session in an acquire. */
     boolean worked;
 
     private String id;
     private long used;
-    private long rootRenewed;
-    /** By request ID, the bytes that the hold of an acquire takes in a KeepAlive. */
-    private final Map<String, Integer> requests = new HashMap<>();
-    private int namedBytes;
-    /** The requests of which only the cleanup remains. */
-    private final Map<String, Cleanup> cleanups = new LinkedHashMap<>();
-    private int delayedCleanups;
-    /** For each KeepAlive in flight, the requests that have ended since. It may report them as orphans. */
-    private final Map<Renewal, Set<String>> recentlyEnded = new HashMap<>();
+    private String latestName = "";
+
+    private final Map<Long, Entry> entries = new LinkedHashMap<>(); // by seq
+    private long nextSeq = 1;
+    private final Set<Long> incomplete = new LinkedHashSet<>(); // neither answered nor abandoned; ascending
+
+    private Set<String> recentTags = new LinkedHashSet<>(); // received since the latest regular renewal
+    private Set<String> unconfirmedTags = new LinkedHashSet<>();
+    private final Set<Entry> affected = new LinkedHashSet<>(); // the holds that must be renewed by name (H6)
+    private long checksumBelow;
+    private long nextChecksumBelow;
+    private final Orphans orphans = new Orphans(this);
 
     Session(Core core, long ttl, Result opened) {
-        super(core, ttl, opened.sent());
+        super(core, ttl);
         id = opened.body().string("session_id");
-        used = rootRenewed = loop.now;
+        used = loop.now;
         schedule();
     }
 
-    /** Reports whether the root shard, which every acquire needs, has missed a renewal (H10). */
-    boolean stalled() {
-        return loop.now - rootRenewed > 2 * interval;
-    }
-
-    /** Adds an acquire if the session can take it. */
-    boolean admit(String name, String requestId) {
-        int size = Math.min(Json.encode(name).getBytes(UTF_8).length + 40, MAX_NAMED_BYTES);
-        if (retired || stalled() || namedBytes + size > MAX_NAMED_BYTES) {
-            return false;
-        }
-        requests.put(requestId, size);
-        namedBytes += size;
-        used = loop.now;
-        return true;
+    /** Retires the session if a result rejects it for ever, and reports whether it does. */
+    boolean retireIfOver(Result result) {
+        boolean over = result.failedWith("SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN");
+        retired |= over;
+        return over;
     }
 
     @Override
-    Map<String, Object> sign(Map<String, Object> body) {
+    long admit(String name) {
+        long seq = nextSeq++;
+        entries.put(seq, new Entry(name, seq));
+        incomplete.add(seq);
+        used = loop.now;
+        return seq;
+    }
+
+    private long firstIncomplete() {
+        return incomplete.isEmpty() ? nextSeq : incomplete.iterator().next();
+    }
+
+    private Map<String, Object> withId(Map<String, Object> body) {
         Map<String, Object> signed = new HashMap<>(body);
         signed.put("session_id", id);
         return signed;
     }
 
     @Override
-    void forget(String requestId) {
-        namedBytes -= requests.getOrDefault(requestId, 0);
-        requests.remove(requestId);
-        cleanups.remove(requestId);
-        recentlyEnded.values().forEach(ended -> ended.add(requestId));
+    Map<String, Object> sign(Map<String, Object> body, long seq) {
+        Map<String, Object> signed = withId(body);
+        signed.put("seq", seq);
+        signed.put("first_incomplete_seq", firstIncomplete());
+        return signed;
     }
 
     @Override
-    void renew(Renewal renewal) {
-        if (requests.size() > cleanups.size() - delayedCleanups) {
+    void answered(long seq, String tag) {
+        Entry entry = entries.get(seq);
+        incomplete.remove(seq);
+        worked = true;
+        latestName = entry.name;
+        if (!tag.isEmpty()) {
+            entry.tag = tag;
+            recentTags.add(tag);
+        }
+    }
+
+    @Override
+    void add(Hold hold) {
+        entries.get(hold.seq).hold = hold;
+        super.add(hold);
+    }
+
+    @Override
+    void forget(long seq) {
+        entries.remove(seq);
+    }
+
+    @Override
+    boolean unconfirmed() {
+        return !stopped && !(unconfirmedTags.isEmpty() && affected.isEmpty());
+    }
+
+    @Override
+    void prepareRegular() {
+        if (entries.values().stream().anyMatch(entry -> entry.state != State.DISCARDED)) {
             used = loop.now;
         } else if (retired || loop.now - used > ttl) {
             close();
             return;
         }
-        keepAlive(renewal, renewal.retry);
+        unconfirmedTags = recentTags;
+        recentTags = new LinkedHashSet<>();
+        for (Entry entry : entries.values()) {
+            if (entry.state == State.LIVE && !entry.tag.isEmpty()) {
+                unconfirmedTags.add(entry.tag);
+            }
+        }
+        checksumBelow = nextChecksumBelow;
+        nextChecksumBelow = firstIncomplete();
     }
 
-    private void keepAlive(Renewal renewal, boolean byName) {
-        List<Hold> sent = List.copyOf(holds);
-        Map<String, Object> body = Map.of();
-        if (byName) {
-            List<?> named = sent.stream().map(hold -> Map.of("name", hold.name(), "token", hold.token())).toList();
-            body = Map.of("holds", named, "find_orphans", true);
-            recentlyEnded.put(renewal, new HashSet<>());
+    @Override
+    void renew(Renewal renewal) {
+        Map<String, List<Member>> members = new HashMap<>();
+        unconfirmedTags.forEach(tag -> members.put(tag, new ArrayList<>()));
+        for (Entry entry : entries.values()) {
+            if (entry.state == State.LIVE && members.containsKey(entry.tag)) {
+                members.get(entry.tag).add(new Member(entry, entry.hold));
+            }
         }
-        renewal.send("KeepAlive", sign(body), result -> {
-            Set<String> ended = recentlyEnded.remove(renewal);
-            if (result.failedWith("SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN")) {
-                stop(LossReason.EXPIRED);
-            } else if (result.error() != null) {
+        for (List<String> tags : Batches.of(unconfirmedTags, tag -> Map.of(tag, Long.MAX_VALUE))) {
+            renewTags(renewal, tags, members);
+        }
+        if (renewal.retry) {
+            renewByName(renewal, affected);
+        }
+    }
+
+    private void keepAlive(Renewal renewal, Map<String, Object> body, Consumer<Result> apply) {
+        renewal.send("KeepAlive", withId(body), result -> {
+            if (result.error() != null) {
+                retireIfOver(result);
                 renewal.fail(result.error(), result.responded());
-            } else {
-                boolean matches = result.body().number("checksum") == checksum(sent);
-                String problem = apply(result, sent, matches);
-                if (byName) {
-                    cancelOrphans(result.body(), ended);
+                return;
+            }
+            String replacement = result.body().string("session_id");
+            id = replacement.isEmpty() ? id : replacement;
+            apply.accept(result);
+        });
+    }
+
+    private static void failPartly(Renewal renewal) {
+        renewal.fail(new UnavailableException("the gateway did not reach all shards"), true);
+    }
+
+    /** Sends one KeepAlive with tags (H5). */
+    private void renewTags(Renewal renewal, List<String> tags, Map<String, List<Member>> members) {
+        Map<String, Long> sums = new LinkedHashMap<>();
+        tags.forEach(tag -> sums.put(tag, checksum(members.get(tag))));
+        // An acquire that ends while the call is in flight can be reported, but is not an orphan.
+        Set<Long> knownSeqs = new HashSet<>(entries.keySet());
+        long firstNewSeq = nextSeq;
+        keepAlive(renewal, Map.of("tags", sums, "checksum_below", checksumBelow), result -> {
+            Map<String, TagResult> results = tagResults(result.body());
+            List<Entry> newlyAffected = new ArrayList<>();
+            for (String tag : tags) {
+                if (results.containsKey(tag)) {
+                    newlyAffected.addAll(applyTag(tag, members.get(tag), results.get(tag), result));
+                    if (renewal.current() && unconfirmedTags.remove(tag)) {
+                        renewal.progress();
+                    }
                 }
-                if (problem != null) {
-                    renewal.fail(new UnavailableException(problem), true);
-                } else if (matches || byName) {
-                    renewal.succeed();
-                } else {
-                    keepAlive(renewal, true);
+            }
+            renewByName(renewal, newlyAffected);
+            if (results.size() < tags.size()) {
+                failPartly(renewal);
+            }
+            for (Json orphan : result.body().list("orphans")) {
+                long seq = orphan.number("seq");
+                if (!knownSeqs.contains(seq) && !(firstNewSeq <= seq && seq < nextSeq)) {
+                    orphans.add(orphan.string("name"), seq);
                 }
             }
         });
     }
 
-    private static long checksum(List<Hold> holds) {
-        return holds.stream().mapToLong(hold -> hold.digest).sum() & ((1L << 48) - 1);
+    private long checksum(List<Member> members) {
+        return members.stream().mapToLong(member -> member.entry.seq).filter(seq -> seq < checksumBelow).sum();
     }
 
-    /** Extends or loses the holds, and returns why another gateway should be tried, or null. */
-    private String apply(Result result, List<Hold> sent, boolean matches) {
-        Json response = result.body();
-        worked = true;
-        id = response.string("session_id").isEmpty() ? id : response.string("session_id");
-        Map<String, String> reasons = new HashMap<>();
-        for (Json lost : response.list("lost")) {
-            reasons.put(lost.number("token") + " " + lost.string("name"), lost.string("reason"));
+    private static Map<String, TagResult> tagResults(Json response) {
+        Map<String, TagResult> results = new HashMap<>();
+        response.strings("renewed_tags").forEach(tag -> results.put(tag, new TagResult(tag, Set.of())));
+        for (Json change : response.list("changed_tags")) {
+            Set<Long> seqs = new HashSet<>(change.numbers("affected"));
+            results.put(change.string("tag"), new TagResult(change.string("next_tag"), seqs));
         }
-        List<Json> states = response.list("holds");
-        boolean explained = response.bool("renewed") || !reasons.isEmpty() || response.number("lost_unnamed") > 0;
-        boolean unknown = false;
-        for (int i = 0; i < (matches ? sent.size() : Math.min(sent.size(), states.size())); i++) {
-            Hold hold = sent.get(i);
-            switch (matches ? "held" : states.get(i).string("state")) {
-                case "held" -> hold.extend(leaseEnd(result));
-                case "lost" -> {
-                    hold.lose(lossReason(reasons.getOrDefault(hold.token() + " " + hold.name(), "")));
-                    explained = true;
+        return results;
+    }
+
+    /** Extends the holds of a tag that were renewed, and returns those that are newly affected (H6). */
+    private List<Entry> applyTag(String tag, List<Member> members, TagResult tagResult, Result result) {
+        List<Entry> newlyAffected = new ArrayList<>();
+        for (Member member : members) {
+            Entry entry = member.entry;
+            boolean current = entry.tag.equals(tag); // no other response has replaced the tag since
+            if (!tagResult.nextTag.isEmpty() && !tagResult.affected.contains(entry.seq)) {
+                if (current) {
+                    entry.tag = tagResult.nextTag;
                 }
-                default -> unknown = true;
+                if (member.hold != null) {
+                    extend(member.hold, result);
+                }
+            } else if (current && entry.hold != null && entry.state == State.LIVE && affected.add(entry)) {
+                newlyAffected.add(entry);
             }
         }
-        if (response.bool("root_unavailable")) {
-            return "the gateway did not reach the session's root shard";
+        return newlyAffected;
+    }
+
+    /** Renews affected holds (H6). Those without a result remain affected. */
+    private void renewByName(Renewal renewal, Collection<Entry> holds) {
+        for (List<Entry> batch : Batches.of(holds, Session::holdRef)) {
+            keepAlive(renewal, Map.of("holds", batch.stream().map(Session::holdRef).toList()), result -> {
+                List<Json> statuses = result.body().list("holds");
+                for (int i = 0; i < Math.min(batch.size(), statuses.size()); i++) {
+                    applyStatus(renewal, batch.get(i), statuses.get(i), result);
+                }
+                if (batch.stream().anyMatch(affected::contains)) {
+                    failPartly(renewal);
+                }
+            });
         }
-        rootRenewed = loop.now;
-        return unknown || !explained ? "the gateway did not reach all shards of the session" : null;
+    }
+
+    private static Object holdRef(Entry entry) {
+        return Map.of("name", entry.name, "token", entry.hold.token());
+    }
+
+    private void applyStatus(Renewal renewal, Entry entry, Json status, Result result) {
+        boolean held = status.string("state").equals("held");
+        if (!held && !status.string("state").equals("lost")) {
+            return;
+        }
+        if (affected.remove(entry)) {
+            renewal.progress();
+        }
+        if (held) {
+            entry.tag = status.string("tag");
+            extend(entry.hold, result);
+        } else {
+            entry.hold.lose(lossReason(status.string("reason")));
+        }
     }
 
     private static LossReason lossReason(String reported) {
@@ -161,30 +298,29 @@ final class Session extends Lease {
         };
     }
 
-    private void cancelOrphans(Json response, Set<String> ended) {
-        for (Json orphan : response.list("orphans")) {
-            String requestId = orphan.string("request_id");
-            if (!requests.containsKey(requestId) && !ended.contains(requestId)) { // H8
-                loop.log(Level.INFO, "cancelling an orphaned hold of " + orphan.string("name"));
-                cleanUp(orphan.string("name"), requestId, 0, 0);
-            }
-        }
+    /** Stops renewing an acquire, and returns it. */
+    private Entry withdraw(long seq) {
+        Entry entry = entries.get(seq);
+        entry.state = State.ENDING;
+        affected.remove(entry);
+        incomplete.remove(seq);
+        return entry;
     }
 
-    private Transport.Call end(String name, String requestId, long token, long until, Consumer<Result> done) {
-        Map<String, Object> body = token == 0
-                ? Map.of("name", name, "request_id", requestId)
-                : Map.of("name", name, "request_id", requestId, "token", token);
-        return transport.call(token == 0 ? "Cancel" : "Release", () -> sign(body), until, done);
+    /** Sends a Release, or without a token a Cancel. */
+    Transport.Call end(String name, long seq, long token, long until, Consumer<Result> done) {
+        Map<String, Object> body = token == 0 ? Map.of("name", name) : Map.of("name", name, "token", token);
+        return transport.call(token == 0 ? "Cancel" : "Release", () -> sign(body, seq), until, done);
     }
 
     @Override
     void release(Hold hold, Consumer<MortiseException> done) {
-        end(hold.name(), hold.requestId, hold.token(), transport.soon(hold.deadline), result -> {
+        Entry entry = withdraw(hold.seq);
+        end(entry.name, entry.seq, hold.token(), transport.soon(hold.deadline), result -> {
             if (result.error() == null) {
-                forget(hold.requestId);
+                forget(entry.seq);
             } else {
-                cleanUp(hold.name(), hold.requestId, hold.token(), 0);
+                cleanUp(entry, hold.token(), 0);
             }
             // Only another party can end a hold within its lease.
             boolean forced = result.failedWith("TOKEN_NOT_CURRENT", "SESSION_ENDED") && !stopped;
@@ -193,41 +329,37 @@ final class Session extends Lease {
     }
 
     @Override
-    void discard(Request request, String requestId, long token, long delay) {
-        cleanUp(request.name(), requestId, token, delay);
+    void discard(Request request, long seq, long token, long delay) {
+        cleanUp(withdraw(seq), token, delay);
     }
 
-    private void cleanUp(String name, String requestId, long token, long delay) {
+    private void cleanUp(Entry entry, long token, long delay) {
         if (!stopped) {
-            requests.putIfAbsent(requestId, 0);
-            cleanups.put(requestId, new Cleanup(name, requestId, token, delay));
+            entry.cleanup = new Cleanup(entry, token, delay);
         }
     }
 
     /** Repeats a Release or Cancel until it succeeds or the session stops. */
     private final class Cleanup {
-        private final String name;
-        private final String requestId;
+        private final Entry entry;
         private final long token;
         private final Loop.Timer timer = loop.new Timer(this::send);
         private Transport.Call call;
 
-        Cleanup(String name, String requestId, long token, long delay) {
-            this.name = name;
-            this.requestId = requestId;
+        Cleanup(Entry entry, long token, long delay) {
+            this.entry = entry;
             this.token = token;
-            delayedCleanups++; // closing the session would skip a lock-delay
             timer.set(loop.now + delay);
         }
 
         private void send() {
-            delayedCleanups -= call == null ? 1 : 0;
-            call = end(name, requestId, token, loop.now + ttl, result -> {
-                retired |= result.failedWith("SESSION_ENDED");
-                if (result.error() == null
+            entry.state = State.DISCARDED;
+            call = end(entry.name, entry.seq, token, loop.now + ttl, result -> {
+                if (retireIfOver(result)
+                        || result.error() == null
                         || result.error() instanceof InvalidRequestException
-                        || result.failedWith("SESSION_ENDED", "TOKEN_NOT_CURRENT", "ACCESS_DENIED")) {
-                    forget(requestId);
+                        || result.failedWith("TOKEN_NOT_CURRENT", "ACCESS_DENIED")) {
+                    forget(entry.seq);
                 } else {
                     timer.set(loop.now + ttl / 10);
                 }
@@ -245,12 +377,30 @@ final class Session extends Lease {
     @Override
     void stop(LossReason reason) {
         super.stop(reason);
-        cleanups.values().forEach(Cleanup::stop);
+        orphans.stop();
+        entries.values().stream().filter(entry -> entry.cleanup != null).forEach(entry -> entry.cleanup.stop());
     }
 
+    /** Closes the session in the shards that it may use (H10). With nothing to list, it sends nothing. */
     @Override
     void close() {
-        stop(LossReason.CLOSED); // H9
-        transport.call("CloseSession", () -> sign(Map.of()), transport.soon(Core.FOREVER), result -> {});
+        stop(LossReason.CLOSED);
+        Set<String> tags = new LinkedHashSet<>(recentTags);
+        Set<String> names = new LinkedHashSet<>(latestName.isEmpty() ? List.of() : List.of(latestName));
+        for (Entry entry : entries.values()) {
+            if (entry.tag.isEmpty()) {
+                names.add(entry.name);
+            } else {
+                tags.add(entry.tag);
+            }
+        }
+        Set<String> items = new LinkedHashSet<>(tags);
+        items.addAll(names);
+        for (List<String> batch : Batches.of(items, item -> item)) {
+            Map<String, Object> body = Map.of(
+                    "tags", batch.stream().filter(tags::contains).toList(),
+                    "names", batch.stream().filter(names::contains).toList());
+            transport.call("CloseSession", () -> withId(body), transport.soon(Core.FOREVER), result -> {});
+        }
     }
 }

@@ -160,9 +160,10 @@ final class Transport {
     }
 
     final class Attempt {
+        final long sent = loop.now; // H2
+
         private final Route route;
         private final long id = loop.nextId();
-        private final long sent = loop.now; // H2
         private final Loop.Timer timer;
         private Consumer<Result> done;
         private boolean harmless; // it is neither a watch nor of the fast tier, which no Cancel ends

@@ -4,7 +4,6 @@ import static io.github.mortiselock.core.Loop.MILLISECOND;
 import static io.github.mortiselock.core.Loop.SECOND;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
-import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -18,13 +17,16 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
+import java.util.Set;
+import java.util.stream.LongStream;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 
 /** Drives the core on virtual time, with a TTL of 10 s, through orders of events that real processes rarely produce. */
 class CoreTest {
     private static final Route A = new Route(URI.create("http://a"), "a");
     private static final Route B = new Route(URI.create("http://b"), "b");
-    private static final String GRANT = "{'granted':true,'token':7,'lease_for_ms':10000}";
+    private static final String GRANT = "{'granted':true,'token':7,'lease_for_ms':10000,'tag':'a'}";
 
     private final Core core =
             new Core(new Core.Config(List.of(A, B), "", "test", 10 * SECOND, 10 * SECOND), new Random(1));
@@ -74,12 +76,38 @@ class CoreTest {
         respond(send, status, "{'error':{'code':'X','reason':'" + reason + "'}}");
     }
 
-    private void confirm(Send keepAlive) {
-        respond(keepAlive, 200, "{'renewed':true,'lease_for_ms':10000,'checksum':" + hold.digest + "}");
+    private void confirm(Send keepAlive, String... tags) {
+        respond(keepAlive, 200, Json.encode(Map.of("lease_for_ms", 10_000, "renewed_tags", List.of(tags))));
+    }
+
+    private static Map<?, ?> tags(Send keepAlive) {
+        return (Map<?, ?>) keepAlive.body().get("tags");
+    }
+
+    private static List<?> holds(Send keepAlive) {
+        return (List<?>) keepAlive.body().get("holds");
+    }
+
+    /** Returns the seq of a request, and its watermark. */
+    private static List<Object> numbers(Send send) {
+        return List.of(send.body().get("seq"), send.body().get("first_incomplete_seq"));
+    }
+
+    /** Reports whether the lease of a hold counts from the time at which a request was sent, to a millisecond. */
+    private static boolean renewedAt(long millis, Hold hold) {
+        return hold.deadline / MILLISECOND == millis + 9700 - 25;
     }
 
     private Core.Operation start(long lockDelay, long maxHold) {
-        Request request = new Request("job", Map.of("name", "job"), 0, Core.FOREVER, lockDelay, maxHold);
+        return start("job", lockDelay, maxHold);
+    }
+
+    private Core.Operation start(String name) {
+        return start(name, 0, Core.FOREVER);
+    }
+
+    private Core.Operation start(String name, long lockDelay, long maxHold) {
+        Request request = new Request(name, Map.of("name", name), 0, Core.FOREVER, lockDelay, maxHold);
         Core.Operation operation = core.acquire(request, granted -> hold = granted, error -> failure = error);
         step();
         if (count("OpenSession") > 0) {
@@ -91,6 +119,18 @@ class CoreTest {
     private void lock() {
         start(0, Core.FOREVER);
         respond(take("Acquire"), 200, GRANT);
+    }
+
+    private Hold lock(String name, String tag) {
+        start(name);
+        respond(take("Acquire"), 200, GRANT.replace("'a'", "'" + tag + "'"));
+        return hold;
+    }
+
+    private void release(Hold released) {
+        released.release(confirmed -> {}, lost -> {});
+        step();
+        respond(take("Release"), 200, "{}");
     }
 
     @Test
@@ -108,7 +148,7 @@ class CoreTest {
         Send keepAlive = take("KeepAlive");
         now = 9700 * MILLISECOND;
         step();
-        confirm(keepAlive);
+        confirm(keepAlive, "a");
         assertEquals(LossReason.DEADLINE, hold.cause().lossReason());
         assertEquals(7L, take("Release").body().get("token"));
     }
@@ -127,20 +167,24 @@ class CoreTest {
     void staleGrantIsRequestedAgain() {
         start(0, Core.FOREVER);
         Send first = take("Acquire");
-        respond(first, 200, "{'granted':true,'token':7,'lease_for_ms':3000}");
+        respond(first, 200, "{'granted':true,'token':7,'lease_for_ms':3000,'tag':'a'}");
         assertNull(hold);
-        assertEquals(first.body().get("request_id"), take("Acquire").body().get("request_id"));
+        assertEquals(List.of(1L, 2L), numbers(take("Acquire")));
+        runUntil(3400);
+        confirm(take("KeepAlive"), "a");
+        runUntil(6700);
+        assertEquals(Map.of("a", 1L), tags(take("KeepAlive")));
     }
 
     @Test
-    void lateRenewalIsRepeatedByNameAtTheNextGatewayWhichThenServesCalls() {
+    void lateRenewalIsRepeatedAtTheNextGatewayWhichThenServesCalls() {
         lock();
         runUntil(4500);
         assertEquals(A, take("KeepAlive").route());
         Send second = take("KeepAlive");
         assertEquals(B, second.route());
-        assertTrue(second.body().containsKey("holds") && others.contains(new Effect.Reconnect(A)));
-        confirm(second);
+        assertTrue(holds(second) == null && others.contains(new Effect.Reconnect(A)));
+        confirm(second, "a");
         start(0, Core.FOREVER);
         assertEquals(B, take("Acquire").route());
     }
@@ -210,30 +254,205 @@ class CoreTest {
     }
 
     @Test
-    void onlyUnknownOrphansAreCancelled() {
-        lock();
-        runUntil(3400);
-        respond(take("KeepAlive"), 200, "{'renewed':true,'lease_for_ms':10000,'checksum':1}");
-        Send named = take("KeepAlive");
-        lock(); // this hold begins and ends while the KeepAlive is in flight
-        hold.release(confirmed -> {}, lost -> {});
-        step();
-        respond(take("Release"), 200, "{}");
-        respond(named, 200, "{'renewed':true,'lease_for_ms':10000,'holds':[{'state':'held'}],'orphans':["
-                + "{'name':'job','request_id':'" + hold.requestId + "'},{'name':'other','request_id':'x'}]}");
-        assertEquals("x", take("Cancel").body().get("request_id"));
-        assertEquals(0, count("Cancel"));
+    void busyClientNamesNoHolds() {
+        List<Hold> held = new ArrayList<>();
+        for (int i = 0; i < 2000; i++) {
+            held.add(lock("job" + i, i % 2 == 0 ? "a" : "b"));
+        }
+        List<Object> checksums = new ArrayList<>();
+        for (int round = 1; round <= 3; round++) {
+            runUntil(round * 3334);
+            Send keepAlive = take("KeepAlive");
+            release(lock("short", "a"));
+            confirm(keepAlive, "a", "b");
+            assertEquals(Set.of("session_id", "tags", "checksum_below"), keepAlive.body().keySet());
+            checksums.add(List.of(keepAlive.body().get("checksum_below"), tags(keepAlive)));
+        }
+        Map<String, Long> sums = Map.of("a", 1_000_000L, "b", 1_001_000L);
+        assertEquals(
+                List.of(List.of(0L, Map.of("a", 0L, "b", 0L)), List.of(2001L, sums), List.of(2002L, sums)), checksums);
+        assertTrue(sent.isEmpty() && held.stream().allMatch(h -> renewedAt(9999, h)));
     }
 
     @Test
-    void endedSessionIsReplaced() {
-        start(0, Core.FOREVER);
-        Send first = take("Acquire");
-        reject(first, 400, "SESSION_ENDED");
+    void onlyUnknownTagsAreRetriedAndTheOthersKeepTheirSchedule() {
+        Hold prompt = lock("prompt", "a");
+        Hold late = lock("late", "b");
+        List<String> requests = new ArrayList<>();
+        for (long millis : List.of(3334, 4445, 5556, 6667)) {
+            runUntil(millis);
+            while (!sent.isEmpty()) {
+                Send send = take("KeepAlive");
+                assertNull(holds(send));
+                requests.add(millis + " " + send.route().host() + " " + tags(send).keySet());
+                confirm(send, tags(send).containsKey("a") ? new String[] {"a"} : new String[0]);
+            }
+        }
+        assertEquals(List.of("3334 a [a, b]", "4445 b [b]", "5556 a [b]", "6667 b [b]", "6667 a [a, b]"), requests);
+        assertTrue(renewedAt(6666, prompt) && renewedAt(0, late));
+        runUntil(7778);
+        confirm(take("KeepAlive"), "b");
+        runUntil(9999);
+        assertTrue(renewedAt(7777, late) && sent.isEmpty());
+    }
+
+    @Test
+    void changedTagNamesOnlyTheAffectedHolds() {
+        Hold kept = lock("kept", "a");
+        Hold forced = lock("forced", "a");
+        Hold moved = lock("moved", "b");
+        Hold late = lock("late", "b");
+        runUntil(3334);
+        respond(take("KeepAlive"), 200, "{'lease_for_ms':10000,'changed_tags':["
+                + "{'tag':'a','next_tag':'c','affected':[2,99]},{'tag':'b','next_tag':'','affected':[]}]}");
+        Send named = take("KeepAlive");
+        assertEquals(3, holds(named).size());
+        assertTrue(renewedAt(3333, kept) && renewedAt(0, forced) && renewedAt(0, moved));
+        respond(named, 200, "{'lease_for_ms':10000,'holds':["
+                + "{'state':'lost','reason':'forced'},{'state':'held','tag':'d'},{'state':'unknown'}]}");
+        assertEquals(LossReason.FORCED, forced.cause().lossReason());
+        assertTrue(renewedAt(3334, moved) && renewedAt(0, late));
+        runUntil(4445);
+        Send retry = take("KeepAlive");
+        assertEquals(List.of(Map.of("name", "late", "token", 7L)), holds(retry));
+        respond(retry, 200, "{'lease_for_ms':10000,'holds':[{'state':'held','tag':'e'}]}");
+        runUntil(6667);
+        assertEquals(Set.of("c", "d", "e"), tags(take("KeepAlive")).keySet());
+        assertEquals(0, count("KeepAlive"));
+    }
+
+    @Test
+    void affectedHoldsAreNamedInBatches() {
+        for (int i = 0; i < 3000; i++) {
+            lock(i + "x".repeat(500), "a");
+        }
+        runUntil(3334);
+        respond(take("KeepAlive"), 200, "{'lease_for_ms':10000,'changed_tags':[{'tag':'a'}]}");
+        assertEquals(2, sent.size());
+        assertEquals(3000, sent.stream().mapToInt(send -> holds(send).size()).sum());
+        assertTrue(sent.stream().allMatch(send -> Json.encode(send.body()).length() <= 1 << 20));
+    }
+
+    @Test
+    void watermarkPassesAQueuedAcquireButNotAnUnansweredOne() {
+        start("wait");
+        respond(take("Acquire"), 200, "{'queued':true,'tag':'w'}");
+        assertEquals(List.of(1L, 2L), numbers(take("Acquire")));
+        Core.Operation silent = start("silent");
+        assertEquals(List.of(2L, 2L), numbers(take("Acquire")));
+        release(lock("short", "a"));
+        start("short");
+        Send fourth = take("Acquire");
+        assertEquals(List.of(4L, 2L), numbers(fourth));
+        respond(fourth, 200, GRANT);
+        silent.withdraw();
+        step();
+        assertEquals(List.of(2L, 5L), numbers(take("Cancel")));
+    }
+
+    @Test
+    void waitIsRenewedByTagAndNeverNamed() {
+        start("wait");
+        respond(take("Acquire"), 200, "{'queued':true,'tag':'w'}");
+        Send poll = take("Acquire");
+        runUntil(3334);
+        respond(take("KeepAlive"), 200, "{'lease_for_ms':10000,'changed_tags':[{'tag':'w'}]}");
+        respond(poll, 200, "{'queued':true,'tag':'x'}");
+        runUntil(6667);
+        Send keepAlive = take("KeepAlive");
+        assertEquals(Map.of("x", 1L), tags(keepAlive));
+        confirm(keepAlive, "x");
+        runUntil(10_000);
+        assertEquals(Map.of("x", 1L), tags(take("KeepAlive")));
+        assertEquals(0, count("KeepAlive"));
+    }
+
+    @Test
+    void tagsOfShortHoldsAreRenewedOnceAndAnUnusedSessionCloses() {
+        for (int round = 1; round <= 6; round++) {
+            String tag = "t" + round;
+            release(lock("job", tag));
+            runUntil(round * 3334);
+            Send keepAlive = take("KeepAlive");
+            assertEquals(Map.of(tag, 0L), tags(keepAlive));
+            confirm(keepAlive, tag);
+        }
+        runUntil(29_000);
+        assertTrue(sent.isEmpty());
+        runUntil(30_000);
+        assertEquals(List.of("job"), take("CloseSession").body().get("names"));
+    }
+
+    @Test
+    void onlyUnknownOrphansAreCancelledAFewAtATime() {
+        lock("kept", "a");
+        Hold released = lock("released", "a");
+        runUntil(3400);
+        Send keepAlive = take("KeepAlive");
+        release(released);
+        release(lock("short", "a"));
+        List<Long> unknown = LongStream.range(100, 120).boxed().toList();
+        var orphans = Stream.concat(Stream.of(1L, 2L, 3L), unknown.stream()).map(s -> Map.of("name", "x", "seq", s));
+        respond(keepAlive, 200, Json.encode(Map.of("orphans", orphans.toList())));
+        assertEquals(8, count("Cancel"));
+        List<Object> cancelled = new ArrayList<>();
+        while (count("Cancel") > 0) {
+            Send cancel = take("Cancel");
+            cancelled.add(cancel.body().get("seq"));
+            respond(cancel, 200, "{}");
+        }
+        assertEquals(unknown, cancelled);
+    }
+
+    @Test
+    void endedAcquireTakesANewSeq() {
+        start("job");
+        for (String reason : List.of("HOLD_ENDED", "STALE_REQUEST", "CANCELLED")) {
+            reject(take("Acquire"), 409, reason);
+        }
+        reject(take("Acquire"), 499, "CANCELLED");
+        runUntil(100);
+        assertEquals(List.of(4L, 4L), numbers(take("Acquire")));
+    }
+
+    @Test
+    void endedSessionIsReplacedAndRenewedUntilItsLastHoldEnds() {
+        Hold old = lock("old", "a");
+        start("job");
+        reject(take("Acquire"), 400, "SESSION_ENDED");
         respond(take("OpenSession"), 200, "{'session_id':'next'}");
-        Send second = take("Acquire");
-        assertEquals("next", second.body().get("session_id"));
-        assertNotEquals(first.body().get("request_id"), second.body().get("request_id"));
+        assertEquals("next", take("Acquire").body().get("session_id"));
+        runUntil(3334);
+        confirm(take("KeepAlive"), "a");
+        assertTrue(renewedAt(3333, old));
+        release(old);
+        runUntil(6667);
+        assertEquals("s", take("CloseSession").body().get("session_id"));
+    }
+
+    @Test
+    void sessionThatNeverWorkedFailsOnlyOneAcquire() {
+        start("job");
+        reject(take("Acquire"), 400, "SESSION_INVALID");
+        assertEquals("SESSION_INVALID", failure.reason());
+        assertEquals(0, count("OpenSession"));
+        core.acquire(new Request("job", Map.of(), 0, Core.FOREVER, 0, Core.FOREVER), h -> {}, e -> {});
+        step();
+        assertEquals(1, count("OpenSession"));
+    }
+
+    @Test
+    void closeListsTagsAndTheNamesOfTheLatestAndTheUnansweredAcquires() {
+        lock("first", "a");
+        lock("second", "a");
+        release(lock("latest", "b"));
+        start("silent");
+        core.close();
+        step();
+        assertEquals(
+                Map.of("session_id", "s", "tags", List.of("a", "b"), "names", List.of("latest", "silent")),
+                take("CloseSession").body());
+        assertEquals(0, count("CloseSession"));
     }
 
     @Test
