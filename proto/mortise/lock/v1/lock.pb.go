@@ -209,7 +209,7 @@ const (
 	LostReason_LOST_REASON_FORCED LostReason = 2
 	// An admin called RevokeSession.
 	LostReason_LOST_REASON_REVOKED LostReason = 3
-	// Release was called with the fencing token but without session_id.
+	// Release was called with the fencing token, but without the session and its seq or request_id.
 	LostReason_LOST_REASON_RELEASED_BY_TOKEN LostReason = 4
 	// The session was closed.
 	LostReason_LOST_REASON_CLOSED LostReason = 5
@@ -338,9 +338,9 @@ type HoldState int32
 
 const (
 	HoldState_HOLD_STATE_UNSPECIFIED HoldState = 0
-	// The hold was renewed for lease_for_ms, even if KeepAliveResponse.renewed is false.
+	// The hold was renewed for lease_for_ms.
 	HoldState_HOLD_STATE_HELD HoldState = 1
-	// The session does not have this hold, or has ended.
+	// The session does not have this hold.
 	HoldState_HOLD_STATE_LOST HoldState = 2
 	// The lock's shard did not respond in time, or is not known yet. The previous lease still applies.
 	HoldState_HOLD_STATE_UNKNOWN HoldState = 3
@@ -2622,6 +2622,7 @@ type WaitingEvent struct {
 	Shard         uint32    `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
 	Registration  uint64    `protobuf:"varint,4,opt,name=registration,proto3" json:"registration,omitempty"`
 	Holders       []*Holder `protobuf:"bytes,5,rep,name=holders,proto3" json:"holders,omitempty"`
+	Epoch         uint64    `protobuf:"varint,6,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2689,6 +2690,13 @@ func (x *WaitingEvent) GetHolders() []*Holder {
 		return x.Holders
 	}
 	return nil
+}
+
+func (x *WaitingEvent) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
 }
 
 // EndedEvent reports that an acquire has no hold and will not be granted.
@@ -3676,13 +3684,19 @@ func (x *OpenSessionResponse) GetTtlMs() uint64 {
 	return 0
 }
 
+// KeepAliveRequest renews the leases that `tags` and `holds` select. With neither, the gateway searches all shards and
+// renews every hold of the session, which costs more. See docs/reference/client-protocol.md.
 type KeepAliveRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// Optional: at most 32,768 holds to report on individually. Holds that are not named are renewed too.
+	// At most 32,768 holds to renew by name.
 	Holds []*HoldRef `protobuf:"bytes,2,rep,name=holds,proto3" json:"holds,omitempty"`
-	// Return the holds of the session that `holds` does not name, in KeepAliveResponse.orphans.
-	FindOrphans   bool `protobuf:"varint,3,opt,name=find_orphans,json=findOrphans,proto3" json:"find_orphans,omitempty"`
+	// At most 16,384 tags from responses to this session. Each value is the sum of the seqs below checksum_below of the
+	// client's holds and waits with that tag. The sums only serve to find orphans.
+	Tags map[string]uint64 `protobuf:"bytes,3,rep,name=tags,proto3" json:"tags,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// The first_incomplete_seq at the time of the previous KeepAlive, which excludes most short holds from the sums.
+	// With 0, no orphans are reported.
+	ChecksumBelow uint64 `protobuf:"varint,4,opt,name=checksum_below,json=checksumBelow,proto3" json:"checksum_below,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3731,11 +3745,18 @@ func (x *KeepAliveRequest) GetHolds() []*HoldRef {
 	return nil
 }
 
-func (x *KeepAliveRequest) GetFindOrphans() bool {
+func (x *KeepAliveRequest) GetTags() map[string]uint64 {
 	if x != nil {
-		return x.FindOrphans
+		return x.Tags
 	}
-	return false
+	return nil
+}
+
+func (x *KeepAliveRequest) GetChecksumBelow() uint64 {
+	if x != nil {
+		return x.ChecksumBelow
+	}
+	return 0
 }
 
 // HoldRef identifies a hold by its lock name and fencing token.
@@ -3791,12 +3812,18 @@ func (x *HoldRef) GetToken() uint64 {
 	return 0
 }
 
-// HoldStatus is the result for one HoldRef.
+// HoldStatus is the state of one hold.
 type HoldStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Token         uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
-	State         HoldState              `protobuf:"varint,3,opt,name=state,proto3,enum=mortise.lock.v1.HoldState" json:"state,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Token uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	State HoldState              `protobuf:"varint,3,opt,name=state,proto3,enum=mortise.lock.v1.HoldState" json:"state,omitempty"`
+	// For HELD: the hold's tag.
+	Tag string `protobuf:"bytes,4,opt,name=tag,proto3" json:"tag,omitempty"`
+	// For LOST, as in LostHold. The reason is unspecified if the shard no longer knows it.
+	Reason        LostReason `protobuf:"varint,5,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
+	Actor         string     `protobuf:"bytes,6,opt,name=actor,proto3" json:"actor,omitempty"`
+	Comment       string     `protobuf:"bytes,7,opt,name=comment,proto3" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3852,40 +3879,54 @@ func (x *HoldStatus) GetState() HoldState {
 	return HoldState_HOLD_STATE_UNSPECIFIED
 }
 
+func (x *HoldStatus) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
+func (x *HoldStatus) GetReason() LostReason {
+	if x != nil {
+		return x.Reason
+	}
+	return LostReason_LOST_REASON_UNSPECIFIED
+}
+
+func (x *HoldStatus) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+func (x *HoldStatus) GetComment() string {
+	if x != nil {
+		return x.Comment
+	}
+	return ""
+}
+
+// KeepAliveResponse states what was renewed. A tag that is in neither list belongs to a shard that did not respond in
+// time, and its previous lease still applies.
 type KeepAliveResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// True only if every shard with holds of the session has renewed them, every hold in the request is HELD, and there
-	// is no loss to report. Shards keep records of losses for a limited time only, so also compare `checksum`.
-	Renewed bool `protobuf:"varint,1,opt,name=renewed,proto3" json:"renewed,omitempty"`
-	// The shortest lease among the shards that renewed, measured from the time the request was sent; 0 if no
-	// shard renewed.
-	LeaseForMs uint64 `protobuf:"varint,2,opt,name=lease_for_ms,json=leaseForMs,proto3" json:"lease_for_ms,omitempty"`
-	// Holds that ended without the session's request. Since a response can be lost, each loss is repeated for
-	// at least one TTL after its first report; deduplicate by fencing token.
-	//
-	// A live registration retains its last 128 losses. Losses caused by the end of a registration are retained
-	// for 15 minutes (see CloseSession). During that time KeepAlive on an ended session returns them with
-	// `renewed` set to false; if there are none, it fails with SESSION_ENDED.
-	Lost []*LostHold `protobuf:"bytes,3,rep,name=lost,proto3" json:"lost,omitempty"`
-	// The number of lost holds missing from `lost`. A registration that ends with more than 1,024 holds only
-	// counts them. Losses that are no longer retained count as at least one, and so does the recovery of a
-	// shard after quorum loss, which may have lost grants. Use KeepAliveRequest.holds to learn which holds
-	// remain.
-	LostUnnamed uint64 `protobuf:"varint,4,opt,name=lost_unnamed,json=lostUnnamed,proto3" json:"lost_unnamed,omitempty"`
-	// One entry for each hold of the request, in the same order.
-	Holds []*HoldStatus `protobuf:"bytes,5,rep,name=holds,proto3" json:"holds,omitempty"`
-	// The number of holds in the shards that responded, and the sum of their digests modulo 2^48. The digest of a hold
-	// is the first six bytes, big-endian, of the SHA-256 of its token in decimal, a space, and its lock name.
-	//
-	// If `renewed` is set and the checksum equals that of the holds that the client relies on, all of them were renewed.
-	// A difference indicates a loss, an orphan, or a concurrent acquire, release or migration.
-	HoldCount uint64 `protobuf:"varint,6,opt,name=hold_count,json=holdCount,proto3" json:"hold_count,omitempty"`
-	Checksum  uint64 `protobuf:"varint,7,opt,name=checksum,proto3" json:"checksum,omitempty"`
-	// With find_orphans: holds that the request did not name, about 64 per shard at most. They include those of acquires
-	// in progress. The client should cancel the others, or they are renewed for as long as the session lives.
-	Orphans []*Orphan `protobuf:"bytes,8,rep,name=orphans,proto3" json:"orphans,omitempty"`
-	// The session's root shard did not respond. Until it does, acquires fail and only named holds are renewed.
-	RootUnavailable bool `protobuf:"varint,9,opt,name=root_unavailable,json=rootUnavailable,proto3" json:"root_unavailable,omitempty"`
+	// The lease of the renewed holds, measured from the time the request was sent.
+	LeaseForMs uint64 `protobuf:"varint,1,opt,name=lease_for_ms,json=leaseForMs,proto3" json:"lease_for_ms,omitempty"`
+	// Every hold and wait with one of these tags was renewed.
+	RenewedTags []string      `protobuf:"bytes,2,rep,name=renewed_tags,json=renewedTags,proto3" json:"renewed_tags,omitempty"`
+	ChangedTags []*ChangedTag `protobuf:"bytes,3,rep,name=changed_tags,json=changedTags,proto3" json:"changed_tags,omitempty"`
+	// One entry for each hold of the request, in the same order. After a search, the holds that were renewed, by name: a
+	// hold that is missing was not.
+	Holds []*HoldStatus `protobuf:"bytes,4,rep,name=holds,proto3" json:"holds,omitempty"`
+	// Holds and waits of registrations whose sums keep differing. The client should cancel those that it does not know,
+	// because they are renewed along with the others.
+	Orphans []*Orphan `protobuf:"bytes,5,rep,name=orphans,proto3" json:"orphans,omitempty"`
+	// After a search: the shards that did not respond, ascending.
+	UnreachableShards []uint32 `protobuf:"varint,6,rep,packed,name=unreachable_shards,json=unreachableShards,proto3" json:"unreachable_shards,omitempty"`
+	// After a search: more holds were renewed than `holds` lists. It has about 256 KiB per shard and 32,768 entries at
+	// most.
+	Truncated bool `protobuf:"varint,7,opt,name=truncated,proto3" json:"truncated,omitempty"`
 	// If set, the token to use for this session from now on. The cluster key is being rotated, and the token in the
 	// request stops working when its key is removed.
 	SessionId     string `protobuf:"bytes,30,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
@@ -3923,13 +3964,6 @@ func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
 }
 
-func (x *KeepAliveResponse) GetRenewed() bool {
-	if x != nil {
-		return x.Renewed
-	}
-	return false
-}
-
 func (x *KeepAliveResponse) GetLeaseForMs() uint64 {
 	if x != nil {
 		return x.LeaseForMs
@@ -3937,18 +3971,18 @@ func (x *KeepAliveResponse) GetLeaseForMs() uint64 {
 	return 0
 }
 
-func (x *KeepAliveResponse) GetLost() []*LostHold {
+func (x *KeepAliveResponse) GetRenewedTags() []string {
 	if x != nil {
-		return x.Lost
+		return x.RenewedTags
 	}
 	return nil
 }
 
-func (x *KeepAliveResponse) GetLostUnnamed() uint64 {
+func (x *KeepAliveResponse) GetChangedTags() []*ChangedTag {
 	if x != nil {
-		return x.LostUnnamed
+		return x.ChangedTags
 	}
-	return 0
+	return nil
 }
 
 func (x *KeepAliveResponse) GetHolds() []*HoldStatus {
@@ -3958,20 +3992,6 @@ func (x *KeepAliveResponse) GetHolds() []*HoldStatus {
 	return nil
 }
 
-func (x *KeepAliveResponse) GetHoldCount() uint64 {
-	if x != nil {
-		return x.HoldCount
-	}
-	return 0
-}
-
-func (x *KeepAliveResponse) GetChecksum() uint64 {
-	if x != nil {
-		return x.Checksum
-	}
-	return 0
-}
-
 func (x *KeepAliveResponse) GetOrphans() []*Orphan {
 	if x != nil {
 		return x.Orphans
@@ -3979,9 +3999,16 @@ func (x *KeepAliveResponse) GetOrphans() []*Orphan {
 	return nil
 }
 
-func (x *KeepAliveResponse) GetRootUnavailable() bool {
+func (x *KeepAliveResponse) GetUnreachableShards() []uint32 {
 	if x != nil {
-		return x.RootUnavailable
+		return x.UnreachableShards
+	}
+	return nil
+}
+
+func (x *KeepAliveResponse) GetTruncated() bool {
+	if x != nil {
+		return x.Truncated
 	}
 	return false
 }
@@ -3993,19 +4020,82 @@ func (x *KeepAliveResponse) GetSessionId() string {
 	return ""
 }
 
-// Orphan identifies a hold, and the acquire to cancel in order to end it.
+// ChangedTag reports that some acquires with a tag may have been lost, or have migrated to another shard. These are
+// not renewed. The client names the affected holds in KeepAliveRequest.holds, and repeats the affected waits' acquires.
+type ChangedTag struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Tag   string                 `protobuf:"bytes,1,opt,name=tag,proto3" json:"tag,omitempty"`
+	// The tag of the acquires that are not affected, which were renewed. If it is empty, all are affected.
+	NextTag string `protobuf:"bytes,2,opt,name=next_tag,json=nextTag,proto3" json:"next_tag,omitempty"`
+	// The seqs of the affected acquires. It may include some with other tags.
+	Affected      []uint64 `protobuf:"varint,3,rep,packed,name=affected,proto3" json:"affected,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangedTag) Reset() {
+	*x = ChangedTag{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangedTag) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangedTag) ProtoMessage() {}
+
+func (x *ChangedTag) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangedTag.ProtoReflect.Descriptor instead.
+func (*ChangedTag) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *ChangedTag) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
+func (x *ChangedTag) GetNextTag() string {
+	if x != nil {
+		return x.NextTag
+	}
+	return ""
+}
+
+func (x *ChangedTag) GetAffected() []uint64 {
+	if x != nil {
+		return x.Affected
+	}
+	return nil
+}
+
+// Orphan identifies an acquire that its client may not know.
 type Orphan struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Token         uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
-	RequestId     string                 `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Seq           uint64                 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4017,7 +4107,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4030,7 +4120,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Orphan) GetName() string {
@@ -4040,30 +4130,29 @@ func (x *Orphan) GetName() string {
 	return ""
 }
 
-func (x *Orphan) GetToken() uint64 {
+func (x *Orphan) GetSeq() uint64 {
 	if x != nil {
-		return x.Token
+		return x.Seq
 	}
 	return 0
 }
 
-func (x *Orphan) GetRequestId() string {
-	if x != nil {
-		return x.RequestId
-	}
-	return ""
-}
-
+// CloseSessionRequest closes a session in the shards that `tags` and `names` select, and in those to which its locks
+// have migrated from there. With neither, the gateway searches all shards.
 type CloseSessionRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	SessionId     string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	// At most 16,384: the tags of the session's holds and waits.
+	Tags []string `protobuf:"bytes,2,rep,name=tags,proto3" json:"tags,omitempty"`
+	// At most 16,384: the lock names of its other acquires that may hold or wait.
+	Names         []string `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4075,7 +4164,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4088,7 +4177,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *CloseSessionRequest) GetSessionId() string {
@@ -4096,6 +4185,20 @@ func (x *CloseSessionRequest) GetSessionId() string {
 		return x.SessionId
 	}
 	return ""
+}
+
+func (x *CloseSessionRequest) GetTags() []string {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+func (x *CloseSessionRequest) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
 }
 
 type CloseSessionResponse struct {
@@ -4106,7 +4209,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4118,7 +4221,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4131,7 +4234,7 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
 }
 
 // AcquireRequest requests a lock for a unary session. Fields without a comment are as in AcquireOp.
@@ -4150,28 +4253,37 @@ type AcquireRequest struct {
 	// same token.
 	Tier Tier `protobuf:"varint,8,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
 	// An optional idempotency key: 32 hexadecimal digits, not all zero, unique within the session. A retry
-	// returns the original result while the hold or wait lasts and for four minutes afterwards. It must have
-	// the same name, mode, permits, limit, wait_ms, lock_delay_ms, value and min_hold_ms. A later copy counts as a new
-	// acquire; KeepAliveResponse.checksum reveals its hold.
+	// returns the original result while the hold or wait lasts, and afterwards for four minutes or until the session has
+	// 65,536 newer results in the shard. It must have the same name, mode, permits, limit, wait_ms, lock_delay_ms, value
+	// and min_hold_ms. A later copy counts as a new acquire.
 	//
-	// With a request_id, the acquire may still hold or wait after a disconnect or timeout, so the client must
-	// retry or cancel it. Without one, a disconnect cancels the acquire.
+	// With a request_id or a seq, the acquire may still hold or wait after a disconnect or timeout, so the client must
+	// retry or cancel it. With neither, a disconnect cancels the acquire.
 	RequestId string `protobuf:"bytes,9,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// Stay in the queue when wait_ms has passed, and respond with `queued`. Repeat the request to keep the position or
-	// collect the grant; only wait_ms may differ. Requires request_id. The wait, or an uncollected grant, ends one TTL
-	// after the last request's wait_ms has passed. A wait lasts at most a day.
+	// collect the grant; only wait_ms and first_incomplete_seq may differ. Requires seq or request_id.
+	//
+	// With a seq, the wait lasts for as long as its lease is renewed, and repeating it writes nothing to the log. With a
+	// request_id, the wait or an uncollected grant ends one TTL after the last request's wait_ms has passed, and a wait
+	// lasts at most a day.
 	Poll bool `protobuf:"varint,10,opt,name=poll,proto3" json:"poll,omitempty"`
 	// For TIER_FAST only: the lock's TTL, 100 to 600,000; unset: 8,000. See Extend.
-	TtlMs         *uint64 `protobuf:"varint,11,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
-	Value         string  `protobuf:"bytes,12,opt,name=value,proto3" json:"value,omitempty"`
-	MinHoldMs     *uint64 `protobuf:"varint,13,opt,name=min_hold_ms,json=minHoldMs,proto3,oneof" json:"min_hold_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	TtlMs     *uint64 `protobuf:"varint,11,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
+	Value     string  `protobuf:"bytes,12,opt,name=value,proto3" json:"value,omitempty"`
+	MinHoldMs *uint64 `protobuf:"varint,13,opt,name=min_hold_ms,json=minHoldMs,proto3,oneof" json:"min_hold_ms,omitempty"`
+	// For the strict tier, instead of request_id: the acquire's number within the session, 1 to 2^53-1 and never reused.
+	// A retry returns the acquire's current state. It fails with STALE_REQUEST if the acquire neither holds nor waits,
+	// and the shard has discarded its result; the client then starts again with a new seq.
+	Seq uint64 `protobuf:"varint,14,opt,name=seq,proto3" json:"seq,omitempty"`
+	// With seq, the deduplication watermark: every acquire with a lower seq has had a response or was abandoned.
+	FirstIncompleteSeq uint64 `protobuf:"varint,15,opt,name=first_incomplete_seq,json=firstIncompleteSeq,proto3" json:"first_incomplete_seq,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *AcquireRequest) Reset() {
 	*x = AcquireRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4183,7 +4295,7 @@ func (x *AcquireRequest) String() string {
 func (*AcquireRequest) ProtoMessage() {}
 
 func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4196,7 +4308,7 @@ func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireRequest.ProtoReflect.Descriptor instead.
 func (*AcquireRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AcquireRequest) GetSessionId() string {
@@ -4290,6 +4402,20 @@ func (x *AcquireRequest) GetMinHoldMs() uint64 {
 	return 0
 }
 
+func (x *AcquireRequest) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *AcquireRequest) GetFirstIncompleteSeq() uint64 {
+	if x != nil {
+		return x.FirstIncompleteSeq
+	}
+	return 0
+}
+
 type AcquireResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Granted bool                   `protobuf:"varint,1,opt,name=granted,proto3" json:"granted,omitempty"`
@@ -4303,14 +4429,17 @@ type AcquireResponse struct {
 	// Whether the fencing token exceeds all earlier ones of the lock, as in the strict tier.
 	Fenced bool `protobuf:"varint,6,opt,name=fenced,proto3" json:"fenced,omitempty"`
 	// With poll: not granted yet, and still in the queue.
-	Queued        bool `protobuf:"varint,7,opt,name=queued,proto3" json:"queued,omitempty"`
+	Queued bool `protobuf:"varint,7,opt,name=queued,proto3" json:"queued,omitempty"`
+	// Set if a strict acquire is granted or queued: the opaque value by which KeepAlive renews it. Many acquires share a
+	// tag.
+	Tag           string `protobuf:"bytes,8,opt,name=tag,proto3" json:"tag,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AcquireResponse) Reset() {
 	*x = AcquireResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4322,7 +4451,7 @@ func (x *AcquireResponse) String() string {
 func (*AcquireResponse) ProtoMessage() {}
 
 func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4335,7 +4464,7 @@ func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResponse.ProtoReflect.Descriptor instead.
 func (*AcquireResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *AcquireResponse) GetGranted() bool {
@@ -4387,6 +4516,13 @@ func (x *AcquireResponse) GetQueued() bool {
 	return false
 }
 
+func (x *AcquireResponse) GetTag() string {
+	if x != nil {
+		return x.Tag
+	}
+	return ""
+}
+
 type ExtendRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4399,7 +4535,7 @@ type ExtendRequest struct {
 
 func (x *ExtendRequest) Reset() {
 	*x = ExtendRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4411,7 +4547,7 @@ func (x *ExtendRequest) String() string {
 func (*ExtendRequest) ProtoMessage() {}
 
 func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4424,7 +4560,7 @@ func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendRequest.ProtoReflect.Descriptor instead.
 func (*ExtendRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ExtendRequest) GetName() string {
@@ -4458,7 +4594,7 @@ type ExtendResponse struct {
 
 func (x *ExtendResponse) Reset() {
 	*x = ExtendResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4470,7 +4606,7 @@ func (x *ExtendResponse) String() string {
 func (*ExtendResponse) ProtoMessage() {}
 
 func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4483,7 +4619,7 @@ func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendResponse.ProtoReflect.Descriptor instead.
 func (*ExtendResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ExtendResponse) GetLeaseForMs() uint64 {
@@ -4497,11 +4633,14 @@ type ReleaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Token uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
-	// Optional: the session that owns the hold. It makes the release idempotent for four minutes.
+	// Optional: the session that owns the hold. It makes the release idempotent.
 	SessionId string `protobuf:"bytes,3,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// Optional: the acquire's request_id. Requires session_id.
+	// Optional: the acquire's request_id or seq, which require session_id. Without either, the hold's tag changes.
 	RequestId string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// The tier of the hold. TIER_FAST ignores session_id and request_id.
+	Seq       uint64 `protobuf:"varint,6,opt,name=seq,proto3" json:"seq,omitempty"`
+	// As in AcquireRequest.
+	FirstIncompleteSeq uint64 `protobuf:"varint,7,opt,name=first_incomplete_seq,json=firstIncompleteSeq,proto3" json:"first_incomplete_seq,omitempty"`
+	// The tier of the hold. TIER_FAST ignores session_id, request_id and seq.
 	Tier          Tier `protobuf:"varint,5,opt,name=tier,proto3,enum=mortise.lock.v1.Tier" json:"tier,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4509,7 +4648,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4521,7 +4660,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4534,7 +4673,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReleaseRequest) GetName() string {
@@ -4565,6 +4704,20 @@ func (x *ReleaseRequest) GetRequestId() string {
 	return ""
 }
 
+func (x *ReleaseRequest) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *ReleaseRequest) GetFirstIncompleteSeq() uint64 {
+	if x != nil {
+		return x.FirstIncompleteSeq
+	}
+	return 0
+}
+
 func (x *ReleaseRequest) GetTier() Tier {
 	if x != nil {
 		return x.Tier
@@ -4580,7 +4733,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4592,7 +4745,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4605,21 +4758,25 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
 }
 
 type CancelRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	SessionId     string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	RequestId     string                 `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Exactly one of request_id and seq must be set.
+	RequestId string `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Seq       uint64 `protobuf:"varint,4,opt,name=seq,proto3" json:"seq,omitempty"`
+	// As in AcquireRequest.
+	FirstIncompleteSeq uint64 `protobuf:"varint,5,opt,name=first_incomplete_seq,json=firstIncompleteSeq,proto3" json:"first_incomplete_seq,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *CancelRequest) Reset() {
 	*x = CancelRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4631,7 +4788,7 @@ func (x *CancelRequest) String() string {
 func (*CancelRequest) ProtoMessage() {}
 
 func (x *CancelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4644,7 +4801,7 @@ func (x *CancelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRequest.ProtoReflect.Descriptor instead.
 func (*CancelRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *CancelRequest) GetSessionId() string {
@@ -4668,6 +4825,20 @@ func (x *CancelRequest) GetRequestId() string {
 	return ""
 }
 
+func (x *CancelRequest) GetSeq() uint64 {
+	if x != nil {
+		return x.Seq
+	}
+	return 0
+}
+
+func (x *CancelRequest) GetFirstIncompleteSeq() uint64 {
+	if x != nil {
+		return x.FirstIncompleteSeq
+	}
+	return 0
+}
+
 type CancelResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -4676,7 +4847,7 @@ type CancelResponse struct {
 
 func (x *CancelResponse) Reset() {
 	*x = CancelResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4688,7 +4859,7 @@ func (x *CancelResponse) String() string {
 func (*CancelResponse) ProtoMessage() {}
 
 func (x *CancelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4701,7 +4872,7 @@ func (x *CancelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelResponse.ProtoReflect.Descriptor instead.
 func (*CancelResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
 }
 
 type DescribeRequest struct {
@@ -4719,7 +4890,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4731,7 +4902,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4744,7 +4915,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -4800,7 +4971,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4812,7 +4983,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4825,7 +4996,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DescribeResponse) GetName() string {
@@ -4913,7 +5084,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4925,7 +5096,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4938,7 +5109,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Waiter) GetClient() string {
@@ -4994,7 +5165,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5006,7 +5177,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5019,7 +5190,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListRequest) GetWithWaiters() bool {
@@ -5073,7 +5244,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5085,7 +5256,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5098,7 +5269,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListResponse) GetLocks() []*DescribeResponse {
@@ -5133,7 +5304,7 @@ type CheckTokenRequest struct {
 
 func (x *CheckTokenRequest) Reset() {
 	*x = CheckTokenRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5145,7 +5316,7 @@ func (x *CheckTokenRequest) String() string {
 func (*CheckTokenRequest) ProtoMessage() {}
 
 func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5158,7 +5329,7 @@ func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenRequest.ProtoReflect.Descriptor instead.
 func (*CheckTokenRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *CheckTokenRequest) GetName() string {
@@ -5191,7 +5362,7 @@ type CheckTokenResponse struct {
 
 func (x *CheckTokenResponse) Reset() {
 	*x = CheckTokenResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5203,7 +5374,7 @@ func (x *CheckTokenResponse) String() string {
 func (*CheckTokenResponse) ProtoMessage() {}
 
 func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5216,7 +5387,7 @@ func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenResponse.ProtoReflect.Descriptor instead.
 func (*CheckTokenResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *CheckTokenResponse) GetCurrent() bool {
@@ -5234,7 +5405,7 @@ type ListStrictOnlyRequest struct {
 
 func (x *ListStrictOnlyRequest) Reset() {
 	*x = ListStrictOnlyRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5246,7 +5417,7 @@ func (x *ListStrictOnlyRequest) String() string {
 func (*ListStrictOnlyRequest) ProtoMessage() {}
 
 func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5259,7 +5430,7 @@ func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyRequest.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{64}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{65}
 }
 
 type ListStrictOnlyResponse struct {
@@ -5277,7 +5448,7 @@ type ListStrictOnlyResponse struct {
 
 func (x *ListStrictOnlyResponse) Reset() {
 	*x = ListStrictOnlyResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5289,7 +5460,7 @@ func (x *ListStrictOnlyResponse) String() string {
 func (*ListStrictOnlyResponse) ProtoMessage() {}
 
 func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5302,7 +5473,7 @@ func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyResponse.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{65}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListStrictOnlyResponse) GetPatterns() []string {
@@ -5341,7 +5512,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5353,7 +5524,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5366,7 +5537,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{66}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ForceReleaseRequest) GetName() string {
@@ -5404,7 +5575,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5416,7 +5587,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5429,7 +5600,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{67}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ForceReleaseResponse) GetReleased() []*Holder {
@@ -5466,7 +5637,7 @@ type SetLimitRequest struct {
 
 func (x *SetLimitRequest) Reset() {
 	*x = SetLimitRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5478,7 +5649,7 @@ func (x *SetLimitRequest) String() string {
 func (*SetLimitRequest) ProtoMessage() {}
 
 func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5491,7 +5662,7 @@ func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitRequest.ProtoReflect.Descriptor instead.
 func (*SetLimitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{68}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SetLimitRequest) GetName() string {
@@ -5527,7 +5698,7 @@ type SetLimitResponse struct {
 
 func (x *SetLimitResponse) Reset() {
 	*x = SetLimitResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5539,7 +5710,7 @@ func (x *SetLimitResponse) String() string {
 func (*SetLimitResponse) ProtoMessage() {}
 
 func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5552,7 +5723,7 @@ func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitResponse.ProtoReflect.Descriptor instead.
 func (*SetLimitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{69}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SetLimitResponse) GetPreviousLimit() uint32 {
@@ -5581,7 +5752,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5593,7 +5764,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5606,7 +5777,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{70}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -5637,7 +5808,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5649,7 +5820,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5662,7 +5833,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{71}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -5702,7 +5873,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5714,7 +5885,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5727,7 +5898,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{72}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -5784,7 +5955,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[73]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5796,7 +5967,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[73]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5809,7 +5980,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{73}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -5844,7 +6015,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[74]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5856,7 +6027,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[74]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5869,7 +6040,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{74}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -6083,13 +6254,14 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\blease_ms\x18\x03 \x01(\x04R\aleaseMs\x12\x14\n" +
 	"\x05shard\x18\x04 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x05 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x06 \x01(\x04R\x05epoch\"\xa9\x01\n" +
+	"\x05epoch\x18\x06 \x01(\x04R\x05epoch\"\xbf\x01\n" +
 	"\fWaitingEvent\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1a\n" +
 	"\bposition\x18\x02 \x01(\x04R\bposition\x12\x14\n" +
 	"\x05shard\x18\x03 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x04 \x01(\x04R\fregistration\x121\n" +
-	"\aholders\x18\x05 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\"\xb9\x01\n" +
+	"\aholders\x18\x05 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x14\n" +
+	"\x05epoch\x18\x06 \x01(\x04R\x05epoch\"\xb9\x01\n" +
 	"\n" +
 	"EndedEvent\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x122\n" +
@@ -6154,43 +6326,53 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x13OpenSessionResponse\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x15\n" +
-	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"\x84\x01\n" +
+	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"\x82\x02\n" +
 	"\x10KeepAliveRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12.\n" +
-	"\x05holds\x18\x02 \x03(\v2\x18.mortise.lock.v1.HoldRefR\x05holds\x12!\n" +
-	"\ffind_orphans\x18\x03 \x01(\bR\vfindOrphans\"3\n" +
+	"\x05holds\x18\x02 \x03(\v2\x18.mortise.lock.v1.HoldRefR\x05holds\x12?\n" +
+	"\x04tags\x18\x03 \x03(\v2+.mortise.lock.v1.KeepAliveRequest.TagsEntryR\x04tags\x12%\n" +
+	"\x0echecksum_below\x18\x04 \x01(\x04R\rchecksumBelow\x1a7\n" +
+	"\tTagsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"3\n" +
 	"\aHoldRef\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\"h\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"\xdf\x01\n" +
 	"\n" +
 	"HoldStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x120\n" +
-	"\x05state\x18\x03 \x01(\x0e2\x1a.mortise.lock.v1.HoldStateR\x05state\"\x8c\x03\n" +
-	"\x11KeepAliveResponse\x12\x18\n" +
-	"\arenewed\x18\x01 \x01(\bR\arenewed\x12 \n" +
-	"\flease_for_ms\x18\x02 \x01(\x04R\n" +
-	"leaseForMs\x12-\n" +
-	"\x04lost\x18\x03 \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lost\x12!\n" +
-	"\flost_unnamed\x18\x04 \x01(\x04R\vlostUnnamed\x121\n" +
-	"\x05holds\x18\x05 \x03(\v2\x1b.mortise.lock.v1.HoldStatusR\x05holds\x12\x1d\n" +
+	"\x05state\x18\x03 \x01(\x0e2\x1a.mortise.lock.v1.HoldStateR\x05state\x12\x10\n" +
+	"\x03tag\x18\x04 \x01(\tR\x03tag\x123\n" +
+	"\x06reason\x18\x05 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
+	"\x05actor\x18\x06 \x01(\tR\x05actor\x12\x18\n" +
+	"\acomment\x18\a \x01(\tR\acomment\"\xea\x02\n" +
+	"\x11KeepAliveResponse\x12 \n" +
+	"\flease_for_ms\x18\x01 \x01(\x04R\n" +
+	"leaseForMs\x12!\n" +
+	"\frenewed_tags\x18\x02 \x03(\tR\vrenewedTags\x12>\n" +
+	"\fchanged_tags\x18\x03 \x03(\v2\x1b.mortise.lock.v1.ChangedTagR\vchangedTags\x121\n" +
+	"\x05holds\x18\x04 \x03(\v2\x1b.mortise.lock.v1.HoldStatusR\x05holds\x121\n" +
+	"\aorphans\x18\x05 \x03(\v2\x17.mortise.lock.v1.OrphanR\aorphans\x12-\n" +
+	"\x12unreachable_shards\x18\x06 \x03(\rR\x11unreachableShards\x12\x1c\n" +
+	"\ttruncated\x18\a \x01(\bR\ttruncated\x12\x1d\n" +
 	"\n" +
-	"hold_count\x18\x06 \x01(\x04R\tholdCount\x12\x1a\n" +
-	"\bchecksum\x18\a \x01(\x04R\bchecksum\x121\n" +
-	"\aorphans\x18\b \x03(\v2\x17.mortise.lock.v1.OrphanR\aorphans\x12)\n" +
-	"\x10root_unavailable\x18\t \x01(\bR\x0frootUnavailable\x12\x1d\n" +
+	"session_id\x18\x1e \x01(\tR\tsessionId\"U\n" +
 	"\n" +
-	"session_id\x18\x1e \x01(\tR\tsessionId\"Q\n" +
+	"ChangedTag\x12\x10\n" +
+	"\x03tag\x18\x01 \x01(\tR\x03tag\x12\x19\n" +
+	"\bnext_tag\x18\x02 \x01(\tR\anextTag\x12\x1a\n" +
+	"\baffected\x18\x03 \x03(\x04R\baffected\".\n" +
 	"\x06Orphan\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x1d\n" +
-	"\n" +
-	"request_id\x18\x03 \x01(\tR\trequestId\"4\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
+	"\x03seq\x18\x02 \x01(\x04R\x03seq\"^\n" +
 	"\x13CloseSessionRequest\x12\x1d\n" +
 	"\n" +
-	"session_id\x18\x01 \x01(\tR\tsessionId\"\x16\n" +
-	"\x14CloseSessionResponse\"\xf3\x03\n" +
+	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
+	"\x04tags\x18\x02 \x03(\tR\x04tags\x12\x14\n" +
+	"\x05names\x18\x03 \x03(\tR\x05names\"\x16\n" +
+	"\x14CloseSessionResponse\"\xb7\x04\n" +
 	"\x0eAcquireRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
@@ -6207,7 +6389,9 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	" \x01(\bR\x04poll\x12\x1a\n" +
 	"\x06ttl_ms\x18\v \x01(\x04H\x04R\x05ttlMs\x88\x01\x01\x12\x14\n" +
 	"\x05value\x18\f \x01(\tR\x05value\x12#\n" +
-	"\vmin_hold_ms\x18\r \x01(\x04H\x05R\tminHoldMs\x88\x01\x01B\n" +
+	"\vmin_hold_ms\x18\r \x01(\x04H\x05R\tminHoldMs\x88\x01\x01\x12\x10\n" +
+	"\x03seq\x18\x0e \x01(\x04R\x03seq\x120\n" +
+	"\x14first_incomplete_seq\x18\x0f \x01(\x04R\x12firstIncompleteSeqB\n" +
 	"\n" +
 	"\b_permitsB\b\n" +
 	"\x06_limitB\n" +
@@ -6215,7 +6399,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\b_wait_msB\x10\n" +
 	"\x0e_lock_delay_msB\t\n" +
 	"\a_ttl_msB\x0e\n" +
-	"\f_min_hold_ms\"\xf5\x01\n" +
+	"\f_min_hold_ms\"\x87\x02\n" +
 	"\x0fAcquireResponse\x12\x18\n" +
 	"\agranted\x18\x01 \x01(\bR\agranted\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12 \n" +
@@ -6224,7 +6408,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x13lease_until_unix_ms\x18\x04 \x01(\x03R\x10leaseUntilUnixMs\x121\n" +
 	"\aholders\x18\x05 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x16\n" +
 	"\x06fenced\x18\x06 \x01(\bR\x06fenced\x12\x16\n" +
-	"\x06queued\x18\a \x01(\bR\x06queued\"`\n" +
+	"\x06queued\x18\a \x01(\bR\x06queued\x12\x10\n" +
+	"\x03tag\x18\b \x01(\tR\x03tag\"`\n" +
 	"\rExtendRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x1a\n" +
@@ -6232,22 +6417,26 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\a_ttl_ms\"2\n" +
 	"\x0eExtendResponse\x12 \n" +
 	"\flease_for_ms\x18\x01 \x01(\x04R\n" +
-	"leaseForMs\"\xa3\x01\n" +
+	"leaseForMs\"\xe7\x01\n" +
 	"\x0eReleaseRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x03 \x01(\tR\tsessionId\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x04 \x01(\tR\trequestId\x12)\n" +
+	"request_id\x18\x04 \x01(\tR\trequestId\x12\x10\n" +
+	"\x03seq\x18\x06 \x01(\x04R\x03seq\x120\n" +
+	"\x14first_incomplete_seq\x18\a \x01(\x04R\x12firstIncompleteSeq\x12)\n" +
 	"\x04tier\x18\x05 \x01(\x0e2\x15.mortise.lock.v1.TierR\x04tier\"\x11\n" +
-	"\x0fReleaseResponse\"a\n" +
+	"\x0fReleaseResponse\"\xa5\x01\n" +
 	"\rCancelRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x03 \x01(\tR\trequestId\"\x10\n" +
+	"request_id\x18\x03 \x01(\tR\trequestId\x12\x10\n" +
+	"\x03seq\x18\x04 \x01(\x04R\x03seq\x120\n" +
+	"\x14first_incomplete_seq\x18\x05 \x01(\x04R\x12firstIncompleteSeq\"\x10\n" +
 	"\x0eCancelResponse\"\x94\x01\n" +
 	"\x0fDescribeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
@@ -6412,7 +6601,7 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
@@ -6466,35 +6655,37 @@ var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(*HoldRef)(nil),                // 49: mortise.lock.v1.HoldRef
 	(*HoldStatus)(nil),             // 50: mortise.lock.v1.HoldStatus
 	(*KeepAliveResponse)(nil),      // 51: mortise.lock.v1.KeepAliveResponse
-	(*Orphan)(nil),                 // 52: mortise.lock.v1.Orphan
-	(*CloseSessionRequest)(nil),    // 53: mortise.lock.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil),   // 54: mortise.lock.v1.CloseSessionResponse
-	(*AcquireRequest)(nil),         // 55: mortise.lock.v1.AcquireRequest
-	(*AcquireResponse)(nil),        // 56: mortise.lock.v1.AcquireResponse
-	(*ExtendRequest)(nil),          // 57: mortise.lock.v1.ExtendRequest
-	(*ExtendResponse)(nil),         // 58: mortise.lock.v1.ExtendResponse
-	(*ReleaseRequest)(nil),         // 59: mortise.lock.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),        // 60: mortise.lock.v1.ReleaseResponse
-	(*CancelRequest)(nil),          // 61: mortise.lock.v1.CancelRequest
-	(*CancelResponse)(nil),         // 62: mortise.lock.v1.CancelResponse
-	(*DescribeRequest)(nil),        // 63: mortise.lock.v1.DescribeRequest
-	(*DescribeResponse)(nil),       // 64: mortise.lock.v1.DescribeResponse
-	(*Waiter)(nil),                 // 65: mortise.lock.v1.Waiter
-	(*ListRequest)(nil),            // 66: mortise.lock.v1.ListRequest
-	(*ListResponse)(nil),           // 67: mortise.lock.v1.ListResponse
-	(*CheckTokenRequest)(nil),      // 68: mortise.lock.v1.CheckTokenRequest
-	(*CheckTokenResponse)(nil),     // 69: mortise.lock.v1.CheckTokenResponse
-	(*ListStrictOnlyRequest)(nil),  // 70: mortise.lock.v1.ListStrictOnlyRequest
-	(*ListStrictOnlyResponse)(nil), // 71: mortise.lock.v1.ListStrictOnlyResponse
-	(*ForceReleaseRequest)(nil),    // 72: mortise.lock.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),   // 73: mortise.lock.v1.ForceReleaseResponse
-	(*SetLimitRequest)(nil),        // 74: mortise.lock.v1.SetLimitRequest
-	(*SetLimitResponse)(nil),       // 75: mortise.lock.v1.SetLimitResponse
-	(*ListSessionsRequest)(nil),    // 76: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 77: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 78: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 79: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 80: mortise.lock.v1.RevokeSessionResponse
+	(*ChangedTag)(nil),             // 52: mortise.lock.v1.ChangedTag
+	(*Orphan)(nil),                 // 53: mortise.lock.v1.Orphan
+	(*CloseSessionRequest)(nil),    // 54: mortise.lock.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil),   // 55: mortise.lock.v1.CloseSessionResponse
+	(*AcquireRequest)(nil),         // 56: mortise.lock.v1.AcquireRequest
+	(*AcquireResponse)(nil),        // 57: mortise.lock.v1.AcquireResponse
+	(*ExtendRequest)(nil),          // 58: mortise.lock.v1.ExtendRequest
+	(*ExtendResponse)(nil),         // 59: mortise.lock.v1.ExtendResponse
+	(*ReleaseRequest)(nil),         // 60: mortise.lock.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),        // 61: mortise.lock.v1.ReleaseResponse
+	(*CancelRequest)(nil),          // 62: mortise.lock.v1.CancelRequest
+	(*CancelResponse)(nil),         // 63: mortise.lock.v1.CancelResponse
+	(*DescribeRequest)(nil),        // 64: mortise.lock.v1.DescribeRequest
+	(*DescribeResponse)(nil),       // 65: mortise.lock.v1.DescribeResponse
+	(*Waiter)(nil),                 // 66: mortise.lock.v1.Waiter
+	(*ListRequest)(nil),            // 67: mortise.lock.v1.ListRequest
+	(*ListResponse)(nil),           // 68: mortise.lock.v1.ListResponse
+	(*CheckTokenRequest)(nil),      // 69: mortise.lock.v1.CheckTokenRequest
+	(*CheckTokenResponse)(nil),     // 70: mortise.lock.v1.CheckTokenResponse
+	(*ListStrictOnlyRequest)(nil),  // 71: mortise.lock.v1.ListStrictOnlyRequest
+	(*ListStrictOnlyResponse)(nil), // 72: mortise.lock.v1.ListStrictOnlyResponse
+	(*ForceReleaseRequest)(nil),    // 73: mortise.lock.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),   // 74: mortise.lock.v1.ForceReleaseResponse
+	(*SetLimitRequest)(nil),        // 75: mortise.lock.v1.SetLimitRequest
+	(*SetLimitResponse)(nil),       // 76: mortise.lock.v1.SetLimitResponse
+	(*ListSessionsRequest)(nil),    // 77: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 78: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 79: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 80: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 81: mortise.lock.v1.RevokeSessionResponse
+	nil,                            // 82: mortise.lock.v1.KeepAliveRequest.TagsEntry
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	7,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
@@ -6553,61 +6744,63 @@ var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
 	6,  // 53: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
 	6,  // 54: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
 	49, // 55: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
-	5,  // 56: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
-	29, // 57: mortise.lock.v1.KeepAliveResponse.lost:type_name -> mortise.lock.v1.LostHold
-	50, // 58: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
-	52, // 59: mortise.lock.v1.KeepAliveResponse.orphans:type_name -> mortise.lock.v1.Orphan
-	0,  // 60: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
-	1,  // 61: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 62: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
-	1,  // 63: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
-	1,  // 64: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 65: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
-	0,  // 66: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	65, // 67: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	0,  // 68: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	64, // 69: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	1,  // 70: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 71: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	78, // 72: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	29, // 73: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	9,  // 74: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
-	46, // 75: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	48, // 76: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	53, // 77: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	55, // 78: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	57, // 79: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
-	59, // 80: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	61, // 81: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	63, // 82: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	66, // 83: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	68, // 84: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	70, // 85: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	72, // 86: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	74, // 87: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
-	76, // 88: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	79, // 89: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	21, // 90: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	47, // 91: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	51, // 92: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	54, // 93: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	56, // 94: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	58, // 95: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	60, // 96: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	62, // 97: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	64, // 98: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	67, // 99: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	69, // 100: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	71, // 101: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	73, // 102: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	75, // 103: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
-	77, // 104: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	80, // 105: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	90, // [90:106] is the sub-list for method output_type
-	74, // [74:90] is the sub-list for method input_type
-	74, // [74:74] is the sub-list for extension type_name
-	74, // [74:74] is the sub-list for extension extendee
-	0,  // [0:74] is the sub-list for field type_name
+	82, // 56: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
+	5,  // 57: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
+	3,  // 58: mortise.lock.v1.HoldStatus.reason:type_name -> mortise.lock.v1.LostReason
+	52, // 59: mortise.lock.v1.KeepAliveResponse.changed_tags:type_name -> mortise.lock.v1.ChangedTag
+	50, // 60: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
+	53, // 61: mortise.lock.v1.KeepAliveResponse.orphans:type_name -> mortise.lock.v1.Orphan
+	0,  // 62: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
+	1,  // 63: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 64: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
+	1,  // 65: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
+	1,  // 66: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 67: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
+	0,  // 68: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
+	66, // 69: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	0,  // 70: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	65, // 71: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	1,  // 72: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
+	8,  // 73: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	79, // 74: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	29, // 75: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	9,  // 76: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
+	46, // 77: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	48, // 78: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	54, // 79: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	56, // 80: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	58, // 81: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
+	60, // 82: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	62, // 83: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	64, // 84: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	67, // 85: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	69, // 86: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	71, // 87: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	73, // 88: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	75, // 89: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
+	77, // 90: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	80, // 91: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	21, // 92: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	47, // 93: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	51, // 94: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	55, // 95: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	57, // 96: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	59, // 97: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	61, // 98: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	63, // 99: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	65, // 100: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	68, // 101: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	70, // 102: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	72, // 103: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	74, // 104: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	76, // 105: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
+	78, // 106: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	81, // 107: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	92, // [92:108] is the sub-list for method output_type
+	76, // [76:92] is the sub-list for method input_type
+	76, // [76:76] is the sub-list for extension type_name
+	76, // [76:76] is the sub-list for extension extendee
+	0,  // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
@@ -6651,19 +6844,19 @@ func file_mortise_lock_v1_lock_proto_init() {
 		(*EpochEvent_Lost)(nil),
 	}
 	file_mortise_lock_v1_lock_proto_msgTypes[40].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[49].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[51].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[57].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[60].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[66].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[70].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[50].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[52].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[58].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[61].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[67].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[71].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   75,
+			NumMessages:   77,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

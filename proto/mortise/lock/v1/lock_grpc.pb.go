@@ -53,22 +53,21 @@ type LockServiceClient interface {
 	// session, RenewOp renews it and CloseOp ends it. A frame can contain many operations. An oversized or
 	// malformed frame ends the stream but not the session.
 	Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionResponse], error)
-	// OpenSession creates a unary session and registers it in its root shard, which is in the gateway's region.
-	// The TTL starts immediately. Acquire and KeepAlive accept only unary sessions, and a stream cannot resume
-	// one.
+	// OpenSession returns the token of a new unary session. It commits nothing: the session registers in a shard with its
+	// first acquire there, and has a separate lease in each. Acquire and KeepAlive accept only unary sessions, and a
+	// stream cannot resume one.
 	OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error)
-	// KeepAlive renews a session's leases and reports lost holds.
+	// KeepAlive renews leases. A successful call may have renewed only some of them, or none; see KeepAliveResponse.
 	KeepAlive(ctx context.Context, in *KeepAliveRequest, opts ...grpc.CallOption) (*KeepAliveResponse, error)
-	// CloseSession ends a session and releases its holds. It is idempotent. If a shard with holds is
-	// unreachable, it releases the other holds and fails with UNAVAILABLE; the call can be retried.
+	// CloseSession releases a session's holds and ends its waits. It is idempotent. If a shard is unreachable, it
+	// releases the other holds and fails with UNAVAILABLE; the call can be retried.
 	//
-	// After a session was closed or revoked, or expired in its root shard, calls that use it fail at every
-	// gateway with FAILED_PRECONDITION and reason SESSION_ENDED. Each shard retains the cause for 15 minutes,
-	// for up to 65,536 sessions. A session that expires in another shard, because that shard was unreachable
-	// for a TTL, stays live but cannot acquire locks in that shard for 15 minutes.
+	// A shard in which a session was closed or revoked rejects its calls with FAILED_PRECONDITION and reason
+	// SESSION_ENDED. So does a shard in which its holds or waits have expired, unless the call has a seq. A shard
+	// retains the cause for 15 minutes, for up to 65,536 sessions.
 	CloseSession(ctx context.Context, in *CloseSessionRequest, opts ...grpc.CallOption) (*CloseSessionResponse, error)
-	// Acquire waits up to wait_ms for a lock. While it waits it renews the session, but only if the session holds
-	// no lock: a holder must keep calling KeepAlive.
+	// Acquire waits up to wait_ms for a lock. While it waits it renews the session's lease in the lock's shard, but only
+	// if the session holds no lock there: a holder must keep calling KeepAlive.
 	Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*AcquireResponse, error)
 	// Extend restarts the TTL of a fast lock. It fails with TOKEN_NOT_CURRENT if the hold has ended. Strict holds are
 	// renewed by KeepAlive.
@@ -77,10 +76,8 @@ type LockServiceClient interface {
 	// session. Otherwise the token is sufficient, but under an access policy the hold of another identity needs the
 	// verb force and is ended as by ForceRelease.
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*ReleaseResponse, error)
-	// Cancel ends the hold or wait of the acquire with the given request_id and prevents a later grant, even if
-	// the acquire arrives after the cancel. For an ended session it succeeds if the acquire can no longer be
-	// applied. Otherwise it fails with SESSION_ENDED: an acquire in flight through another gateway may still be
-	// granted, and expires within one TTL unless the session is renewed.
+	// Cancel ends the hold or wait of the acquire with the given seq or request_id and prevents a later grant, even if
+	// the acquire arrives after the cancel. It also succeeds if the session has ended.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
 	// Describe returns a lock's holders and waiters. In the strict tier it is linearizable, and can block until the
 	// holders change.
@@ -107,9 +104,9 @@ type LockServiceClient interface {
 	SetLimit(ctx context.Context, in *SetLimitRequest, opts ...grpc.CallOption) (*SetLimitResponse, error)
 	// ListSessions lists live registrations, grouped by session.
 	ListSessions(ctx context.Context, in *ListSessionsRequest, opts ...grpc.CallOption) (*ListSessionsResponse, error)
-	// RevokeSession lets an admin end a session. Lock-delays apply as for an expiry. Later unary calls are
-	// rejected (see CloseSession). A stream receives a RegistrationEndedEvent, cannot register again in the
-	// affected shards, and must abandon the session.
+	// RevokeSession lets an admin end a session. Lock-delays apply as for an expiry. Every shard records the revocation
+	// and rejects the session's later calls (see CloseSession). A stream receives a RegistrationEndedEvent, and must
+	// abandon the session.
 	//
 	// If the response lists unreachable_shards, or the call fails with UNAVAILABLE, the revocation is incomplete. The
 	// gateway continues it for 15 minutes, unless it restarts. Repeat the call to confirm the outcome: a response
@@ -299,22 +296,21 @@ type LockServiceServer interface {
 	// session, RenewOp renews it and CloseOp ends it. A frame can contain many operations. An oversized or
 	// malformed frame ends the stream but not the session.
 	Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error
-	// OpenSession creates a unary session and registers it in its root shard, which is in the gateway's region.
-	// The TTL starts immediately. Acquire and KeepAlive accept only unary sessions, and a stream cannot resume
-	// one.
+	// OpenSession returns the token of a new unary session. It commits nothing: the session registers in a shard with its
+	// first acquire there, and has a separate lease in each. Acquire and KeepAlive accept only unary sessions, and a
+	// stream cannot resume one.
 	OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error)
-	// KeepAlive renews a session's leases and reports lost holds.
+	// KeepAlive renews leases. A successful call may have renewed only some of them, or none; see KeepAliveResponse.
 	KeepAlive(context.Context, *KeepAliveRequest) (*KeepAliveResponse, error)
-	// CloseSession ends a session and releases its holds. It is idempotent. If a shard with holds is
-	// unreachable, it releases the other holds and fails with UNAVAILABLE; the call can be retried.
+	// CloseSession releases a session's holds and ends its waits. It is idempotent. If a shard is unreachable, it
+	// releases the other holds and fails with UNAVAILABLE; the call can be retried.
 	//
-	// After a session was closed or revoked, or expired in its root shard, calls that use it fail at every
-	// gateway with FAILED_PRECONDITION and reason SESSION_ENDED. Each shard retains the cause for 15 minutes,
-	// for up to 65,536 sessions. A session that expires in another shard, because that shard was unreachable
-	// for a TTL, stays live but cannot acquire locks in that shard for 15 minutes.
+	// A shard in which a session was closed or revoked rejects its calls with FAILED_PRECONDITION and reason
+	// SESSION_ENDED. So does a shard in which its holds or waits have expired, unless the call has a seq. A shard
+	// retains the cause for 15 minutes, for up to 65,536 sessions.
 	CloseSession(context.Context, *CloseSessionRequest) (*CloseSessionResponse, error)
-	// Acquire waits up to wait_ms for a lock. While it waits it renews the session, but only if the session holds
-	// no lock: a holder must keep calling KeepAlive.
+	// Acquire waits up to wait_ms for a lock. While it waits it renews the session's lease in the lock's shard, but only
+	// if the session holds no lock there: a holder must keep calling KeepAlive.
 	Acquire(context.Context, *AcquireRequest) (*AcquireResponse, error)
 	// Extend restarts the TTL of a fast lock. It fails with TOKEN_NOT_CURRENT if the hold has ended. Strict holds are
 	// renewed by KeepAlive.
@@ -323,10 +319,8 @@ type LockServiceServer interface {
 	// session. Otherwise the token is sufficient, but under an access policy the hold of another identity needs the
 	// verb force and is ended as by ForceRelease.
 	Release(context.Context, *ReleaseRequest) (*ReleaseResponse, error)
-	// Cancel ends the hold or wait of the acquire with the given request_id and prevents a later grant, even if
-	// the acquire arrives after the cancel. For an ended session it succeeds if the acquire can no longer be
-	// applied. Otherwise it fails with SESSION_ENDED: an acquire in flight through another gateway may still be
-	// granted, and expires within one TTL unless the session is renewed.
+	// Cancel ends the hold or wait of the acquire with the given seq or request_id and prevents a later grant, even if
+	// the acquire arrives after the cancel. It also succeeds if the session has ended.
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
 	// Describe returns a lock's holders and waiters. In the strict tier it is linearizable, and can block until the
 	// holders change.
@@ -353,9 +347,9 @@ type LockServiceServer interface {
 	SetLimit(context.Context, *SetLimitRequest) (*SetLimitResponse, error)
 	// ListSessions lists live registrations, grouped by session.
 	ListSessions(context.Context, *ListSessionsRequest) (*ListSessionsResponse, error)
-	// RevokeSession lets an admin end a session. Lock-delays apply as for an expiry. Later unary calls are
-	// rejected (see CloseSession). A stream receives a RegistrationEndedEvent, cannot register again in the
-	// affected shards, and must abandon the session.
+	// RevokeSession lets an admin end a session. Lock-delays apply as for an expiry. Every shard records the revocation
+	// and rejects the session's later calls (see CloseSession). A stream receives a RegistrationEndedEvent, and must
+	// abandon the session.
 	//
 	// If the response lists unreachable_shards, or the call fails with UNAVAILABLE, the revocation is incomplete. The
 	// gateway continues it for 15 minutes, unless it restarts. Repeat the call to confirm the outcome: a response

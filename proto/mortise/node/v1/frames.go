@@ -79,6 +79,9 @@ func (m *SessionHeader) CodeFields(c *wire.Coder) {
 	wire.Varint(c, 1, &m.Registration)
 	wire.Varint(c, 2, &m.StreamGen)
 	wire.Varint(c, 3, &m.FirstIncompleteSeq)
+	wire.Bytes(c, 4, &m.SessionId)
+	wire.String(c, 5, &m.Client)
+	wire.Varint(c, 6, &m.TtlMs)
 }
 
 // CodeFields is for internal use.

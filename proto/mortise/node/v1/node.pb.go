@@ -25,58 +25,56 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-type LinkOp int32
+// ProbeRenewal selects whether a Probe renews the session's registration.
+type ProbeRenewal int32
 
 const (
-	LinkOp_LINK_OP_UNSPECIFIED LinkOp = 0
-	LinkOp_LINK_OP_ADD         LinkOp = 1
-	LinkOp_LINK_OP_ACTIVATE    LinkOp = 2
-	LinkOp_LINK_OP_DEACTIVATE  LinkOp = 3
-	LinkOp_LINK_OP_REMOVE      LinkOp = 4
+	// It does not.
+	ProbeRenewal_PROBE_RENEWAL_UNSPECIFIED ProbeRenewal = 0
+	ProbeRenewal_PROBE_RENEWAL_ALWAYS      ProbeRenewal = 1
+	// It does unless the registration has more holds than the probe names. A gateway confirms a grant like this
+	// after a wait, during which the client may have stalled.
+	ProbeRenewal_PROBE_RENEWAL_UNLESS_HOLDING ProbeRenewal = 2
 )
 
-// Enum value maps for LinkOp.
+// Enum value maps for ProbeRenewal.
 var (
-	LinkOp_name = map[int32]string{
-		0: "LINK_OP_UNSPECIFIED",
-		1: "LINK_OP_ADD",
-		2: "LINK_OP_ACTIVATE",
-		3: "LINK_OP_DEACTIVATE",
-		4: "LINK_OP_REMOVE",
+	ProbeRenewal_name = map[int32]string{
+		0: "PROBE_RENEWAL_UNSPECIFIED",
+		1: "PROBE_RENEWAL_ALWAYS",
+		2: "PROBE_RENEWAL_UNLESS_HOLDING",
 	}
-	LinkOp_value = map[string]int32{
-		"LINK_OP_UNSPECIFIED": 0,
-		"LINK_OP_ADD":         1,
-		"LINK_OP_ACTIVATE":    2,
-		"LINK_OP_DEACTIVATE":  3,
-		"LINK_OP_REMOVE":      4,
+	ProbeRenewal_value = map[string]int32{
+		"PROBE_RENEWAL_UNSPECIFIED":    0,
+		"PROBE_RENEWAL_ALWAYS":         1,
+		"PROBE_RENEWAL_UNLESS_HOLDING": 2,
 	}
 )
 
-func (x LinkOp) Enum() *LinkOp {
-	p := new(LinkOp)
+func (x ProbeRenewal) Enum() *ProbeRenewal {
+	p := new(ProbeRenewal)
 	*p = x
 	return p
 }
 
-func (x LinkOp) String() string {
+func (x ProbeRenewal) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (LinkOp) Descriptor() protoreflect.EnumDescriptor {
+func (ProbeRenewal) Descriptor() protoreflect.EnumDescriptor {
 	return file_mortise_node_v1_node_proto_enumTypes[0].Descriptor()
 }
 
-func (LinkOp) Type() protoreflect.EnumType {
+func (ProbeRenewal) Type() protoreflect.EnumType {
 	return &file_mortise_node_v1_node_proto_enumTypes[0]
 }
 
-func (x LinkOp) Number() protoreflect.EnumNumber {
+func (x ProbeRenewal) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use LinkOp.Descriptor instead.
-func (LinkOp) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use ProbeRenewal.Descriptor instead.
+func (ProbeRenewal) EnumDescriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{0}
 }
 
@@ -590,8 +588,7 @@ func (x *LeaderHint) GetNode() uint64 {
 	return 0
 }
 
-// AcquireId names an acquire within its registration: seq on session streams,
-// request_id (16 bytes) for unary calls; exactly one is set.
+// AcquireId names an acquire within its session. Exactly one of seq and request_id (16 bytes) is set.
 type AcquireId struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Seq           uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
@@ -675,7 +672,6 @@ type Request struct {
 	//	*Request_CheckToken
 	//	*Request_ListRegistrations
 	//	*Request_Probe
-	//	*Request_UpdateLinks
 	//	*Request_Fast
 	//	*Request_SetLimit
 	Op            isRequest_Op `protobuf_oneof:"op"`
@@ -879,15 +875,6 @@ func (x *Request) GetProbe() *Probe {
 	return nil
 }
 
-func (x *Request) GetUpdateLinks() *UpdateLinks {
-	if x != nil {
-		if x, ok := x.Op.(*Request_UpdateLinks); ok {
-			return x.UpdateLinks
-		}
-	}
-	return nil
-}
-
 func (x *Request) GetFast() *Fast {
 	if x != nil {
 		if x, ok := x.Op.(*Request_Fast); ok {
@@ -962,10 +949,6 @@ type Request_Probe struct {
 	Probe *Probe `protobuf:"bytes,20,opt,name=probe,proto3,oneof"`
 }
 
-type Request_UpdateLinks struct {
-	UpdateLinks *UpdateLinks `protobuf:"bytes,21,opt,name=update_links,json=updateLinks,proto3,oneof"`
-}
-
 type Request_Fast struct {
 	Fast *Fast `protobuf:"bytes,22,opt,name=fast,proto3,oneof"`
 }
@@ -999,8 +982,6 @@ func (*Request_CheckToken) isRequest_Op() {}
 func (*Request_ListRegistrations) isRequest_Op() {}
 
 func (*Request_Probe) isRequest_Op() {}
-
-func (*Request_UpdateLinks) isRequest_Op() {}
 
 func (*Request_Fast) isRequest_Op() {}
 
@@ -1088,15 +1069,20 @@ func (x *Fast) GetClient() string {
 // SessionHeader identifies the registration and stream that issued a command.
 type SessionHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The registration's number in this shard.
+	// The registration's number in this shard; 0 for unary calls.
 	Registration uint64 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
 	// The client stream's generation; 0 for unary calls. The state machine rejects a command whose generation
 	// is below the registration's.
 	StreamGen uint64 `protobuf:"varint,2,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	// Cached results below this seq may be discarded.
 	FirstIncompleteSeq uint64 `protobuf:"varint,3,opt,name=first_incomplete_seq,json=firstIncompleteSeq,proto3" json:"first_incomplete_seq,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// For unary calls, as in Register. The command uses the session's live registration. An acquire or a cancel creates
+	// one if necessary.
+	SessionId     []byte `protobuf:"bytes,4,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	Client        string `protobuf:"bytes,5,opt,name=client,proto3" json:"client,omitempty"`
+	TtlMs         uint64 `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SessionHeader) Reset() {
@@ -1150,6 +1136,27 @@ func (x *SessionHeader) GetFirstIncompleteSeq() uint64 {
 	return 0
 }
 
+func (x *SessionHeader) GetSessionId() []byte {
+	if x != nil {
+		return x.SessionId
+	}
+	return nil
+}
+
+func (x *SessionHeader) GetClient() string {
+	if x != nil {
+		return x.Client
+	}
+	return ""
+}
+
+func (x *SessionHeader) GetTtlMs() uint64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
 // Register creates the session's registration in the shard, or returns the existing one.
 type Register struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1160,9 +1167,7 @@ type Register struct {
 	StreamGen uint64 `protobuf:"varint,4,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	// The session may already have holds or waits in the shard, which migrated there or need releasing. The
 	// request is then admitted even while new work is rejected with DISK_FULL or MEMORY_LOW.
-	HasState bool `protobuf:"varint,5,opt,name=has_state,json=hasState,proto3" json:"has_state,omitempty"`
-	// Create the root registration of a unary session.
-	Root          bool `protobuf:"varint,10,opt,name=root,proto3" json:"root,omitempty"`
+	HasState      bool `protobuf:"varint,5,opt,name=has_state,json=hasState,proto3" json:"has_state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1232,13 +1237,6 @@ func (x *Register) GetHasState() bool {
 	return false
 }
 
-func (x *Register) GetRoot() bool {
-	if x != nil {
-		return x.Root
-	}
-	return false
-}
-
 // Acquire yields at most one AcquireResult with `waiting`, then exactly one with a final state. A duplicate
 // (same registration and AcquireId) supersedes the earlier request and receives all further responses.
 type Acquire struct {
@@ -1251,8 +1249,8 @@ type Acquire struct {
 	Limit       uint32                 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
 	WaitMs      uint64                 `protobuf:"varint,7,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
 	LockDelayMs uint64                 `protobuf:"varint,8,opt,name=lock_delay_ms,json=lockDelayMs,proto3" json:"lock_delay_ms,omitempty"`
-	// As in AcquireRequest. A grant to a queued poll is provisional until the request is sent again to collect
-	// it.
+	// As in AcquireRequest. A grant to a queued poll with a request_id is provisional until the request is sent again
+	// to collect it.
 	Poll          bool   `protobuf:"varint,12,opt,name=poll,proto3" json:"poll,omitempty"`
 	Value         string `protobuf:"bytes,13,opt,name=value,proto3" json:"value,omitempty"`
 	MinHoldMs     uint64 `protobuf:"varint,14,opt,name=min_hold_ms,json=minHoldMs,proto3" json:"min_hold_ms,omitempty"`
@@ -1516,8 +1514,8 @@ type CloseRegistration struct {
 	// For REVOKED: the admin's identity and stated reason, at most 512 bytes each.
 	Actor   string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
 	Comment string `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
-	// Replaces `registration` and `stream_gen` if the number is unknown. One log command then finds or creates the
-	// registration and ends it. Fails like Register. `has_state` and `root` are ignored.
+	// Replaces `registration` and `stream_gen` if the number is unknown. One log command then ends the session's
+	// registration, or records the end if it has none. Fails like Register. `has_state` is ignored.
 	Register      *Register `protobuf:"bytes,6,opt,name=register,proto3" json:"register,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2104,7 +2102,6 @@ type Response struct {
 	//	*Response_ListRegistrations
 	//	*Response_Close
 	//	*Response_Probe
-	//	*Response_UpdateLinks
 	//	*Response_Fast
 	//	*Response_SetLimit
 	Result        isResponse_Result `protobuf_oneof:"result"`
@@ -2285,15 +2282,6 @@ func (x *Response) GetProbe() *ProbeResult {
 	return nil
 }
 
-func (x *Response) GetUpdateLinks() *UpdateLinksResult {
-	if x != nil {
-		if x, ok := x.Result.(*Response_UpdateLinks); ok {
-			return x.UpdateLinks
-		}
-	}
-	return nil
-}
-
 func (x *Response) GetFast() *v11.FastEvent {
 	if x != nil {
 		if x, ok := x.Result.(*Response_Fast); ok {
@@ -2364,10 +2352,6 @@ type Response_Probe struct {
 	Probe *ProbeResult `protobuf:"bytes,20,opt,name=probe,proto3,oneof"`
 }
 
-type Response_UpdateLinks struct {
-	UpdateLinks *UpdateLinksResult `protobuf:"bytes,21,opt,name=update_links,json=updateLinks,proto3,oneof"`
-}
-
 type Response_Fast struct {
 	// Only `ok` and `holder` are set.
 	Fast *v11.FastEvent `protobuf:"bytes,22,opt,name=fast,proto3,oneof"`
@@ -2400,8 +2384,6 @@ func (*Response_ListRegistrations) isResponse_Result() {}
 func (*Response_Close) isResponse_Result() {}
 
 func (*Response_Probe) isResponse_Result() {}
-
-func (*Response_UpdateLinks) isResponse_Result() {}
 
 func (*Response_Fast) isResponse_Result() {}
 
@@ -2815,114 +2797,25 @@ func (x *LocateResult) GetMapGeneration() uint64 {
 	return 0
 }
 
-// EndedRegistration records how a registration ended.
-type EndedRegistration struct {
-	state        protoimpl.MessageState `protogen:"open.v1"`
-	Registration uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
-	Reason       v11.LostReason         `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
-	Actor        string                 `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
-	Comment      string                 `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
-	// The number of lost holds; 0 after a close. The `lost` field lists them unless there were more than 1,024.
-	Holds         uint64          `protobuf:"varint,7,opt,name=holds,proto3" json:"holds,omitempty"`
-	Lost          []*v11.LostHold `protobuf:"bytes,8,rep,name=lost,proto3" json:"lost,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *EndedRegistration) Reset() {
-	*x = EndedRegistration{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *EndedRegistration) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*EndedRegistration) ProtoMessage() {}
-
-func (x *EndedRegistration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use EndedRegistration.ProtoReflect.Descriptor instead.
-func (*EndedRegistration) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
-}
-
-func (x *EndedRegistration) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *EndedRegistration) GetReason() v11.LostReason {
-	if x != nil {
-		return x.Reason
-	}
-	return v11.LostReason(0)
-}
-
-func (x *EndedRegistration) GetActor() string {
-	if x != nil {
-		return x.Actor
-	}
-	return ""
-}
-
-func (x *EndedRegistration) GetComment() string {
-	if x != nil {
-		return x.Comment
-	}
-	return ""
-}
-
-func (x *EndedRegistration) GetHolds() uint64 {
-	if x != nil {
-		return x.Holds
-	}
-	return 0
-}
-
-func (x *EndedRegistration) GetLost() []*v11.LostHold {
-	if x != nil {
-		return x.Lost
-	}
-	return nil
-}
-
 // Probe reads a session's state in one shard, linearizably. See docs/internals/unary-sessions.md.
 type Probe struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 16 bytes.
-	SessionId []byte `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// Renew the session's registration, if it has one.
-	Renew bool `protobuf:"varint,2,opt,name=renew,proto3" json:"renew,omitempty"`
-	// Report lost holds, except those of this registration up to this epoch. Unset: report none.
-	LossesAfter *v11.KnownEpoch `protobuf:"bytes,3,opt,name=losses_after,json=lossesAfter,proto3" json:"losses_after,omitempty"`
+	SessionId []byte       `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	Renewal   ProbeRenewal `protobuf:"varint,2,opt,name=renewal,proto3,enum=mortise.node.v1.ProbeRenewal" json:"renewal,omitempty"`
 	// Holds to report on individually.
-	Holds []*v11.HoldRef `protobuf:"bytes,4,rep,name=holds,proto3" json:"holds,omitempty"`
-	// List some of the registration's holds that `holds` does not name.
-	FindOrphans bool `protobuf:"varint,5,opt,name=find_orphans,json=findOrphans,proto3" json:"find_orphans,omitempty"`
+	Holds []*v11.HoldRef `protobuf:"bytes,3,rep,name=holds,proto3" json:"holds,omitempty"`
+	// List the registration's holds in ProbeResult.listed.
+	ListHolds bool `protobuf:"varint,4,opt,name=list_holds,json=listHolds,proto3" json:"list_holds,omitempty"`
 	// The renewal counts from this long before its arrival.
-	AgeMs         uint64 `protobuf:"varint,6,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	AgeMs         uint64 `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Probe) Reset() {
 	*x = Probe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2934,7 +2827,7 @@ func (x *Probe) String() string {
 func (*Probe) ProtoMessage() {}
 
 func (x *Probe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2947,7 +2840,7 @@ func (x *Probe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Probe.ProtoReflect.Descriptor instead.
 func (*Probe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Probe) GetSessionId() []byte {
@@ -2957,18 +2850,11 @@ func (x *Probe) GetSessionId() []byte {
 	return nil
 }
 
-func (x *Probe) GetRenew() bool {
+func (x *Probe) GetRenewal() ProbeRenewal {
 	if x != nil {
-		return x.Renew
+		return x.Renewal
 	}
-	return false
-}
-
-func (x *Probe) GetLossesAfter() *v11.KnownEpoch {
-	if x != nil {
-		return x.LossesAfter
-	}
-	return nil
+	return ProbeRenewal_PROBE_RENEWAL_UNSPECIFIED
 }
 
 func (x *Probe) GetHolds() []*v11.HoldRef {
@@ -2978,9 +2864,9 @@ func (x *Probe) GetHolds() []*v11.HoldRef {
 	return nil
 }
 
-func (x *Probe) GetFindOrphans() bool {
+func (x *Probe) GetListHolds() bool {
 	if x != nil {
-		return x.FindOrphans
+		return x.ListHolds
 	}
 	return false
 }
@@ -2992,73 +2878,24 @@ func (x *Probe) GetAgeMs() uint64 {
 	return 0
 }
 
-// HoldSum is a number of holds and their checksum, as in mortise.lock.v1.KeepAliveResponse.
-type HoldSum struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Count         uint64                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
-	Checksum      uint64                 `protobuf:"varint,2,opt,name=checksum,proto3" json:"checksum,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *HoldSum) Reset() {
-	*x = HoldSum{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *HoldSum) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*HoldSum) ProtoMessage() {}
-
-func (x *HoldSum) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use HoldSum.ProtoReflect.Descriptor instead.
-func (*HoldSum) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
-}
-
-func (x *HoldSum) GetCount() uint64 {
-	if x != nil {
-		return x.Count
-	}
-	return 0
-}
-
-func (x *HoldSum) GetChecksum() uint64 {
-	if x != nil {
-		return x.Checksum
-	}
-	return 0
-}
-
 // ProbedHold is the result for one entry of Probe.holds.
 type ProbedHold struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// UNKNOWN if the shard cannot tell, because it does not serve the name.
+	// UNKNOWN if the shard cannot tell, because it does not own the name.
 	State v11.HoldState `protobuf:"varint,1,opt,name=state,proto3,enum=mortise.lock.v1.HoldState" json:"state,omitempty"`
 	// With UNKNOWN: the shard to which the name has migrated, or 0.
-	MovedTo       uint32 `protobuf:"varint,2,opt,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"`
+	MovedTo uint32 `protobuf:"varint,2,opt,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"`
+	// With LOST: as in mortise.lock.v1.HoldStatus.
+	Reason        v11.LostReason `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
+	Actor         string         `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
+	Comment       string         `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ProbedHold) Reset() {
 	*x = ProbedHold{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3070,7 +2907,7 @@ func (x *ProbedHold) String() string {
 func (*ProbedHold) ProtoMessage() {}
 
 func (x *ProbedHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3083,7 +2920,7 @@ func (x *ProbedHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbedHold.ProtoReflect.Descriptor instead.
 func (*ProbedHold) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ProbedHold) GetState() v11.HoldState {
@@ -3100,6 +2937,27 @@ func (x *ProbedHold) GetMovedTo() uint32 {
 	return 0
 }
 
+func (x *ProbedHold) GetReason() v11.LostReason {
+	if x != nil {
+		return x.Reason
+	}
+	return v11.LostReason(0)
+}
+
+func (x *ProbedHold) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+func (x *ProbedHold) GetComment() string {
+	if x != nil {
+		return x.Comment
+	}
+	return ""
+}
+
 type ProbeResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The live registration, or 0.
@@ -3107,32 +2965,22 @@ type ProbeResult struct {
 	Epoch        uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// Remaining lease, counted from the sending of the probe.
 	LeaseMs uint64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	Holds   uint64 `protobuf:"varint,4,opt,name=holds,proto3" json:"holds,omitempty"`
-	Waits   uint64 `protobuf:"varint,5,opt,name=waits,proto3" json:"waits,omitempty"`
 	// One entry for each of Probe.holds.
-	Named []*ProbedHold `protobuf:"bytes,6,rep,name=named,proto3" json:"named,omitempty"`
-	// The session's last ended registration, if the shard remembers it.
-	Ended  *EndedRegistration `protobuf:"bytes,7,opt,name=ended,proto3" json:"ended,omitempty"`
-	Losses []*v11.EpochEvent  `protobuf:"bytes,8,rep,name=losses,proto3" json:"losses,omitempty"`
+	Named []*ProbedHold `protobuf:"bytes,4,rep,name=named,proto3" json:"named,omitempty"`
+	// With list_holds. `truncated` is set if the registration has more.
+	Listed    []*v11.HoldRef `protobuf:"bytes,5,rep,name=listed,proto3" json:"listed,omitempty"`
+	Truncated bool           `protobuf:"varint,6,opt,name=truncated,proto3" json:"truncated,omitempty"`
 	// Destination shards of recent migrations (moved_to) and of migrations in flight (frozen_to). Both lists
 	// include those of the session's ended registration.
-	MovedTo  []uint32 `protobuf:"varint,9,rep,packed,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"`
-	FrozenTo []uint32 `protobuf:"varint,10,rep,packed,name=frozen_to,json=frozenTo,proto3" json:"frozen_to,omitempty"`
-	// Non-empty if this shard is the session's root, even after the session ended.
-	Links []*Link `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`
-	// The latest epoch with a possible involuntary loss that the shard cannot list, or 0.
-	UnnamedLossEpoch uint64 `protobuf:"varint,12,opt,name=unnamed_loss_epoch,json=unnamedLossEpoch,proto3" json:"unnamed_loss_epoch,omitempty"`
-	// The registration's holds: one entry for each frozen span with some of them, and one for the rest. Both shards of a
-	// migration report the same entry for a span.
-	Sums          []*HoldSum    `protobuf:"bytes,13,rep,name=sums,proto3" json:"sums,omitempty"`
-	Orphans       []*v11.Orphan `protobuf:"bytes,14,rep,name=orphans,proto3" json:"orphans,omitempty"`
+	MovedTo       []uint32 `protobuf:"varint,7,rep,packed,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"`
+	FrozenTo      []uint32 `protobuf:"varint,8,rep,packed,name=frozen_to,json=frozenTo,proto3" json:"frozen_to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ProbeResult) Reset() {
 	*x = ProbeResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3144,7 +2992,7 @@ func (x *ProbeResult) String() string {
 func (*ProbeResult) ProtoMessage() {}
 
 func (x *ProbeResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3157,7 +3005,7 @@ func (x *ProbeResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResult.ProtoReflect.Descriptor instead.
 func (*ProbeResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ProbeResult) GetRegistration() uint64 {
@@ -3181,20 +3029,6 @@ func (x *ProbeResult) GetLeaseMs() uint64 {
 	return 0
 }
 
-func (x *ProbeResult) GetHolds() uint64 {
-	if x != nil {
-		return x.Holds
-	}
-	return 0
-}
-
-func (x *ProbeResult) GetWaits() uint64 {
-	if x != nil {
-		return x.Waits
-	}
-	return 0
-}
-
 func (x *ProbeResult) GetNamed() []*ProbedHold {
 	if x != nil {
 		return x.Named
@@ -3202,18 +3036,18 @@ func (x *ProbeResult) GetNamed() []*ProbedHold {
 	return nil
 }
 
-func (x *ProbeResult) GetEnded() *EndedRegistration {
+func (x *ProbeResult) GetListed() []*v11.HoldRef {
 	if x != nil {
-		return x.Ended
+		return x.Listed
 	}
 	return nil
 }
 
-func (x *ProbeResult) GetLosses() []*v11.EpochEvent {
+func (x *ProbeResult) GetTruncated() bool {
 	if x != nil {
-		return x.Losses
+		return x.Truncated
 	}
-	return nil
+	return false
 }
 
 func (x *ProbeResult) GetMovedTo() []uint32 {
@@ -3230,287 +3064,18 @@ func (x *ProbeResult) GetFrozenTo() []uint32 {
 	return nil
 }
 
-func (x *ProbeResult) GetLinks() []*Link {
-	if x != nil {
-		return x.Links
-	}
-	return nil
-}
-
-func (x *ProbeResult) GetUnnamedLossEpoch() uint64 {
-	if x != nil {
-		return x.UnnamedLossEpoch
-	}
-	return 0
-}
-
-func (x *ProbeResult) GetSums() []*HoldSum {
-	if x != nil {
-		return x.Sums
-	}
-	return nil
-}
-
-func (x *ProbeResult) GetOrphans() []*v11.Orphan {
-	if x != nil {
-		return x.Orphans
-	}
-	return nil
-}
-
-// Link is the root shard's record of another shard that a unary session uses.
-type Link struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Shard   uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	Version int64                  `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	// The shard may have a hold or wait that the client knows about.
-	Active bool `protobuf:"varint,3,opt,name=active,proto3" json:"active,omitempty"`
-	// Last added or activated so long ago that no Register can still be in flight.
-	Old           bool `protobuf:"varint,4,opt,name=old,proto3" json:"old,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Link) Reset() {
-	*x = Link{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Link) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Link) ProtoMessage() {}
-
-func (x *Link) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Link.ProtoReflect.Descriptor instead.
-func (*Link) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
-}
-
-func (x *Link) GetShard() uint32 {
-	if x != nil {
-		return x.Shard
-	}
-	return 0
-}
-
-func (x *Link) GetVersion() int64 {
-	if x != nil {
-		return x.Version
-	}
-	return 0
-}
-
-func (x *Link) GetActive() bool {
-	if x != nil {
-		return x.Active
-	}
-	return false
-}
-
-func (x *Link) GetOld() bool {
-	if x != nil {
-		return x.Old
-	}
-	return false
-}
-
-// UpdateLinks changes the links of a root registration, in order. It fails with SESSION_ENDED unless that
-// registration is live.
-type UpdateLinks struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	SessionId     []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Registration  uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
-	Updates       []*LinkUpdate          `protobuf:"bytes,3,rep,name=updates,proto3" json:"updates,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UpdateLinks) Reset() {
-	*x = UpdateLinks{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UpdateLinks) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UpdateLinks) ProtoMessage() {}
-
-func (x *UpdateLinks) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UpdateLinks.ProtoReflect.Descriptor instead.
-func (*UpdateLinks) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
-}
-
-func (x *UpdateLinks) GetSessionId() []byte {
-	if x != nil {
-		return x.SessionId
-	}
-	return nil
-}
-
-func (x *UpdateLinks) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *UpdateLinks) GetUpdates() []*LinkUpdate {
-	if x != nil {
-		return x.Updates
-	}
-	return nil
-}
-
-type LinkUpdate struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	Op    LinkOp                 `protobuf:"varint,2,opt,name=op,proto3,enum=mortise.node.v1.LinkOp" json:"op,omitempty"`
-	// DEACTIVATE and REMOVE have no effect unless the link has this version.
-	Version       int64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *LinkUpdate) Reset() {
-	*x = LinkUpdate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *LinkUpdate) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*LinkUpdate) ProtoMessage() {}
-
-func (x *LinkUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use LinkUpdate.ProtoReflect.Descriptor instead.
-func (*LinkUpdate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
-}
-
-func (x *LinkUpdate) GetShard() uint32 {
-	if x != nil {
-		return x.Shard
-	}
-	return 0
-}
-
-func (x *LinkUpdate) GetOp() LinkOp {
-	if x != nil {
-		return x.Op
-	}
-	return LinkOp_LINK_OP_UNSPECIFIED
-}
-
-func (x *LinkUpdate) GetVersion() int64 {
-	if x != nil {
-		return x.Version
-	}
-	return 0
-}
-
-type UpdateLinksResult struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Remaining lease of the root registration.
-	LeaseMs       uint64 `protobuf:"varint,1,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UpdateLinksResult) Reset() {
-	*x = UpdateLinksResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UpdateLinksResult) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UpdateLinksResult) ProtoMessage() {}
-
-func (x *UpdateLinksResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UpdateLinksResult.ProtoReflect.Descriptor instead.
-func (*UpdateLinksResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
-}
-
-func (x *UpdateLinksResult) GetLeaseMs() uint64 {
-	if x != nil {
-		return x.LeaseMs
-	}
-	return 0
-}
-
-// Located is one live registration of the session or, with registration 0, the record that its stream was revoked.
+// Located is one live registration of the session or, with registration 0, the record that it was revoked.
 type Located struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Shard         uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	Registration  uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	StreamGen     uint64                 `protobuf:"varint,4,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Located) Reset() {
 	*x = Located{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3522,7 +3087,7 @@ func (x *Located) String() string {
 func (*Located) ProtoMessage() {}
 
 func (x *Located) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3535,7 +3100,7 @@ func (x *Located) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Located.ProtoReflect.Descriptor instead.
 func (*Located) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Located) GetShard() uint32 {
@@ -3552,20 +3117,6 @@ func (x *Located) GetRegistration() uint64 {
 	return 0
 }
 
-func (x *Located) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-func (x *Located) GetStreamGen() uint64 {
-	if x != nil {
-		return x.StreamGen
-	}
-	return 0
-}
-
 type ListRegistrationsResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The first `max` matches, ordered by client name and then session ID.
@@ -3578,7 +3129,7 @@ type ListRegistrationsResult struct {
 
 func (x *ListRegistrationsResult) Reset() {
 	*x = ListRegistrationsResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3590,7 +3141,7 @@ func (x *ListRegistrationsResult) String() string {
 func (*ListRegistrationsResult) ProtoMessage() {}
 
 func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3603,7 +3154,7 @@ func (x *ListRegistrationsResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrationsResult.ProtoReflect.Descriptor instead.
 func (*ListRegistrationsResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListRegistrationsResult) GetRegistrations() []*RegistrationInfo {
@@ -3634,7 +3185,7 @@ type RegistrationInfo struct {
 
 func (x *RegistrationInfo) Reset() {
 	*x = RegistrationInfo{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3646,7 +3197,7 @@ func (x *RegistrationInfo) String() string {
 func (*RegistrationInfo) ProtoMessage() {}
 
 func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3659,7 +3210,7 @@ func (x *RegistrationInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegistrationInfo.ProtoReflect.Descriptor instead.
 func (*RegistrationInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RegistrationInfo) GetSessionId() []byte {
@@ -3714,7 +3265,7 @@ type RenewBatch struct {
 
 func (x *RenewBatch) Reset() {
 	*x = RenewBatch{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3726,7 +3277,7 @@ func (x *RenewBatch) String() string {
 func (*RenewBatch) ProtoMessage() {}
 
 func (x *RenewBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3739,7 +3290,7 @@ func (x *RenewBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewBatch.ProtoReflect.Descriptor instead.
 func (*RenewBatch) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RenewBatch) GetRenewals() []*Renew {
@@ -3749,10 +3300,12 @@ func (x *RenewBatch) GetRenewals() []*Renew {
 	return nil
 }
 
+// Renew renews the registrations in `known`. With stream_gen 0 these are the tags of a KeepAlive: a shard can then have
+// several entries, no list is cached, and the results are Renewed.unchanged and Renewed.tags instead of acks.
 type Renew struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	SessionId []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// The client's RenewOp.number.
+	// The client's RenewOp.number. For a KeepAlive, a number that identifies this message at the gateway.
 	Number    uint64            `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
 	StreamGen uint64            `protobuf:"varint,3,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
 	Known     []*v11.KnownEpoch `protobuf:"bytes,4,rep,name=known,proto3" json:"known,omitempty"`
@@ -3761,14 +3314,17 @@ type Renew struct {
 	// the ID. An ID that is not cached is ignored.
 	ListId uint64 `protobuf:"varint,15,opt,name=list_id,json=listId,proto3" json:"list_id,omitempty"`
 	// See Request.account.
-	Account       string `protobuf:"bytes,5,opt,name=account,proto3" json:"account,omitempty"`
+	Account string `protobuf:"bytes,5,opt,name=account,proto3" json:"account,omitempty"`
+	// For a KeepAlive: as in Probe and in mortise.lock.v1.KeepAliveRequest.
+	AgeMs         uint64 `protobuf:"varint,6,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	ChecksumBelow uint64 `protobuf:"varint,7,opt,name=checksum_below,json=checksumBelow,proto3" json:"checksum_below,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Renew) Reset() {
 	*x = Renew{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3780,7 +3336,7 @@ func (x *Renew) String() string {
 func (*Renew) ProtoMessage() {}
 
 func (x *Renew) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3793,7 +3349,7 @@ func (x *Renew) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renew.ProtoReflect.Descriptor instead.
 func (*Renew) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Renew) GetSessionId() []byte {
@@ -3838,6 +3394,20 @@ func (x *Renew) GetAccount() string {
 	return ""
 }
 
+func (x *Renew) GetAgeMs() uint64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+func (x *Renew) GetChecksumBelow() uint64 {
+	if x != nil {
+		return x.ChecksumBelow
+	}
+	return 0
+}
+
 // Renewed acknowledges a Renew for the registrations in acks. One Renew can produce several, one per worker
 // and ReadIndex round. Shards that this node does not lead appear in leader_hints instead.
 type Renewed struct {
@@ -3847,17 +3417,18 @@ type Renewed struct {
 	Acks        []*v11.RenewAck        `protobuf:"bytes,3,rep,name=acks,proto3" json:"acks,omitempty"`
 	LeaderHints []*LeaderHint          `protobuf:"bytes,4,rep,name=leader_hints,json=leaderHints,proto3" json:"leader_hints,omitempty"`
 	StreamGen   uint64                 `protobuf:"varint,5,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
-	// Set in response to a Renew that sent only a list ID. Bit i%8 of unchanged[i/8] stands for a RenewAck with
-	// the shard, registration and epoch of entry i of the cached list, and no other field.
-	ListId        uint64 `protobuf:"varint,14,opt,name=list_id,json=listId,proto3" json:"list_id,omitempty"`
-	Unchanged     []byte `protobuf:"bytes,15,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	// Set in response to a Renew that sent only a list ID, or tags. Bit i%8 of unchanged[i/8] means that entry i of the
+	// list was renewed at its epoch.
+	ListId        uint64       `protobuf:"varint,14,opt,name=list_id,json=listId,proto3" json:"list_id,omitempty"`
+	Unchanged     []byte       `protobuf:"bytes,15,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	Tags          []*TagResult `protobuf:"bytes,6,rep,name=tags,proto3" json:"tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Renewed) Reset() {
 	*x = Renewed{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3869,7 +3440,7 @@ func (x *Renewed) String() string {
 func (*Renewed) ProtoMessage() {}
 
 func (x *Renewed) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3882,7 +3453,7 @@ func (x *Renewed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renewed.ProtoReflect.Descriptor instead.
 func (*Renewed) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Renewed) GetSessionId() []byte {
@@ -3934,6 +3505,85 @@ func (x *Renewed) GetUnchanged() []byte {
 	return nil
 }
 
+func (x *Renewed) GetTags() []*TagResult {
+	if x != nil {
+		return x.Tags
+	}
+	return nil
+}
+
+// TagResult is the result for a tag of which there is more to report than its renewal.
+type TagResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The index in Renew.known.
+	Entry uint32 `protobuf:"varint,1,opt,name=entry,proto3" json:"entry,omitempty"`
+	// The epoch at which the registration was renewed. 0 means that all acquires with the tag are affected.
+	Epoch uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// The seqs that the events between the tag's epoch and this one have affected.
+	Affected      []uint64      `protobuf:"varint,3,rep,packed,name=affected,proto3" json:"affected,omitempty"`
+	Orphans       []*v11.Orphan `protobuf:"bytes,4,rep,name=orphans,proto3" json:"orphans,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TagResult) Reset() {
+	*x = TagResult{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TagResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TagResult) ProtoMessage() {}
+
+func (x *TagResult) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TagResult.ProtoReflect.Descriptor instead.
+func (*TagResult) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *TagResult) GetEntry() uint32 {
+	if x != nil {
+		return x.Entry
+	}
+	return 0
+}
+
+func (x *TagResult) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *TagResult) GetAffected() []uint64 {
+	if x != nil {
+		return x.Affected
+	}
+	return nil
+}
+
+func (x *TagResult) GetOrphans() []*v11.Orphan {
+	if x != nil {
+		return x.Orphans
+	}
+	return nil
+}
+
 // Push is an unsolicited notification for a session.
 type Push struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -3950,7 +3600,7 @@ type Push struct {
 
 func (x *Push) Reset() {
 	*x = Push{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3962,7 +3612,7 @@ func (x *Push) String() string {
 func (*Push) ProtoMessage() {}
 
 func (x *Push) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3975,7 +3625,7 @@ func (x *Push) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Push.ProtoReflect.Descriptor instead.
 func (*Push) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Push) GetSessionId() []byte {
@@ -4055,7 +3705,7 @@ type Moved struct {
 
 func (x *Moved) Reset() {
 	*x = Moved{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4067,7 +3717,7 @@ func (x *Moved) String() string {
 func (*Moved) ProtoMessage() {}
 
 func (x *Moved) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4080,7 +3730,7 @@ func (x *Moved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moved.ProtoReflect.Descriptor instead.
 func (*Moved) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Moved) GetShard() uint32 {
@@ -4115,7 +3765,7 @@ type QuotaSubject struct {
 
 func (x *QuotaSubject) Reset() {
 	*x = QuotaSubject{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4127,7 +3777,7 @@ func (x *QuotaSubject) String() string {
 func (*QuotaSubject) ProtoMessage() {}
 
 func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4140,7 +3790,7 @@ func (x *QuotaSubject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaSubject.ProtoReflect.Descriptor instead.
 func (*QuotaSubject) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *QuotaSubject) GetScope() v1.QuotaScope {
@@ -4176,7 +3826,7 @@ type SyncUsageRequest struct {
 
 func (x *SyncUsageRequest) Reset() {
 	*x = SyncUsageRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4188,7 +3838,7 @@ func (x *SyncUsageRequest) String() string {
 func (*SyncUsageRequest) ProtoMessage() {}
 
 func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4201,7 +3851,7 @@ func (x *SyncUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageRequest.ProtoReflect.Descriptor instead.
 func (*SyncUsageRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SyncUsageRequest) GetClusterId() string {
@@ -4267,7 +3917,7 @@ type AccountReport struct {
 
 func (x *AccountReport) Reset() {
 	*x = AccountReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4279,7 +3929,7 @@ func (x *AccountReport) String() string {
 func (*AccountReport) ProtoMessage() {}
 
 func (x *AccountReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4292,7 +3942,7 @@ func (x *AccountReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountReport.ProtoReflect.Descriptor instead.
 func (*AccountReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AccountReport) GetSubject() *QuotaSubject {
@@ -4356,7 +4006,7 @@ type Traffic struct {
 
 func (x *Traffic) Reset() {
 	*x = Traffic{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4368,7 +4018,7 @@ func (x *Traffic) String() string {
 func (*Traffic) ProtoMessage() {}
 
 func (x *Traffic) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4381,7 +4031,7 @@ func (x *Traffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Traffic.ProtoReflect.Descriptor instead.
 func (*Traffic) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Traffic) GetSubject() *QuotaSubject {
@@ -4420,7 +4070,7 @@ type SyncUsageResponse struct {
 
 func (x *SyncUsageResponse) Reset() {
 	*x = SyncUsageResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4432,7 +4082,7 @@ func (x *SyncUsageResponse) String() string {
 func (*SyncUsageResponse) ProtoMessage() {}
 
 func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4445,7 +4095,7 @@ func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageResponse.ProtoReflect.Descriptor instead.
 func (*SyncUsageResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SyncUsageResponse) GetAccounts() []*AccountTotal {
@@ -4495,7 +4145,7 @@ type AccountTotal struct {
 
 func (x *AccountTotal) Reset() {
 	*x = AccountTotal{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4507,7 +4157,7 @@ func (x *AccountTotal) String() string {
 func (*AccountTotal) ProtoMessage() {}
 
 func (x *AccountTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4520,7 +4170,7 @@ func (x *AccountTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountTotal.ProtoReflect.Descriptor instead.
 func (*AccountTotal) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *AccountTotal) GetBacklogUs() uint64 {
@@ -4586,7 +4236,7 @@ type RaftRequest struct {
 
 func (x *RaftRequest) Reset() {
 	*x = RaftRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4598,7 +4248,7 @@ func (x *RaftRequest) String() string {
 func (*RaftRequest) ProtoMessage() {}
 
 func (x *RaftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4611,7 +4261,7 @@ func (x *RaftRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftRequest.ProtoReflect.Descriptor instead.
 func (*RaftRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RaftRequest) GetHello() *RaftHello {
@@ -4650,7 +4300,7 @@ type Position struct {
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4662,7 +4312,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4675,7 +4325,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Position) GetRun() uint64 {
@@ -4712,7 +4362,7 @@ type Positions struct {
 
 func (x *Positions) Reset() {
 	*x = Positions{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4724,7 +4374,7 @@ func (x *Positions) String() string {
 func (*Positions) ProtoMessage() {}
 
 func (x *Positions) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4737,7 +4387,7 @@ func (x *Positions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Positions.ProtoReflect.Descriptor instead.
 func (*Positions) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Positions) GetRuns() []*Position {
@@ -4770,7 +4420,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4782,7 +4432,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4795,7 +4445,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -4851,7 +4501,7 @@ type RaftResponse struct {
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4863,7 +4513,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4876,7 +4526,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -4905,7 +4555,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4917,7 +4567,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4930,7 +4580,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -4969,7 +4619,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4981,7 +4631,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4994,7 +4644,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -5047,7 +4697,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5059,7 +4709,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5072,7 +4722,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 type BootstrapRequest struct {
@@ -5087,7 +4737,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5099,7 +4749,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5112,7 +4762,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *BootstrapRequest) GetMap() *v1.Map {
@@ -5144,7 +4794,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5156,7 +4806,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5169,7 +4819,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 type StatusRequest struct {
@@ -5180,7 +4830,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5192,7 +4842,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5205,7 +4855,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 type HashReplicaRequest struct {
@@ -5221,7 +4871,7 @@ type HashReplicaRequest struct {
 
 func (x *HashReplicaRequest) Reset() {
 	*x = HashReplicaRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5233,7 +4883,7 @@ func (x *HashReplicaRequest) String() string {
 func (*HashReplicaRequest) ProtoMessage() {}
 
 func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5246,7 +4896,7 @@ func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaRequest.ProtoReflect.Descriptor instead.
 func (*HashReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *HashReplicaRequest) GetClusterId() string {
@@ -5291,7 +4941,7 @@ type HashReplicaResponse struct {
 
 func (x *HashReplicaResponse) Reset() {
 	*x = HashReplicaResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5303,7 +4953,7 @@ func (x *HashReplicaResponse) String() string {
 func (*HashReplicaResponse) ProtoMessage() {}
 
 func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5316,7 +4966,7 @@ func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaResponse.ProtoReflect.Descriptor instead.
 func (*HashReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *HashReplicaResponse) GetHash() uint64 {
@@ -5353,7 +5003,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5365,7 +5015,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5378,7 +5028,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *StatusResponse) GetStatus() *v1.NodeStatus {
@@ -5410,7 +5060,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5422,7 +5072,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5435,7 +5085,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 type IdentifyResponse struct {
@@ -5454,7 +5104,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5466,7 +5116,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5479,7 +5129,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -5525,7 +5175,7 @@ type PredecessorRequest struct {
 
 func (x *PredecessorRequest) Reset() {
 	*x = PredecessorRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5537,7 +5187,7 @@ func (x *PredecessorRequest) String() string {
 func (*PredecessorRequest) ProtoMessage() {}
 
 func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5550,7 +5200,7 @@ func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorRequest.ProtoReflect.Descriptor instead.
 func (*PredecessorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 type PredecessorResponse struct {
@@ -5565,7 +5215,7 @@ type PredecessorResponse struct {
 
 func (x *PredecessorResponse) Reset() {
 	*x = PredecessorResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5577,7 +5227,7 @@ func (x *PredecessorResponse) String() string {
 func (*PredecessorResponse) ProtoMessage() {}
 
 func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5590,7 +5240,7 @@ func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorResponse.ProtoReflect.Descriptor instead.
 func (*PredecessorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *PredecessorResponse) GetLiveLeases() string {
@@ -5620,7 +5270,7 @@ type ReportExitRequest struct {
 
 func (x *ReportExitRequest) Reset() {
 	*x = ReportExitRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5632,7 +5282,7 @@ func (x *ReportExitRequest) String() string {
 func (*ReportExitRequest) ProtoMessage() {}
 
 func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5645,7 +5295,7 @@ func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitRequest.ProtoReflect.Descriptor instead.
 func (*ReportExitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ReportExitRequest) GetClusterId() string {
@@ -5684,7 +5334,7 @@ type ReportExitResponse struct {
 
 func (x *ReportExitResponse) Reset() {
 	*x = ReportExitResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5696,7 +5346,7 @@ func (x *ReportExitResponse) String() string {
 func (*ReportExitResponse) ProtoMessage() {}
 
 func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5709,7 +5359,7 @@ func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitResponse.ProtoReflect.Descriptor instead.
 func (*ReportExitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 type UpdateNodeRequest struct {
@@ -5722,7 +5372,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5734,7 +5384,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5747,7 +5397,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *UpdateNodeRequest) GetClusterId() string {
@@ -5772,7 +5422,7 @@ type UpdateNodeResponse struct {
 
 func (x *UpdateNodeResponse) Reset() {
 	*x = UpdateNodeResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5784,7 +5434,7 @@ func (x *UpdateNodeResponse) String() string {
 func (*UpdateNodeResponse) ProtoMessage() {}
 
 func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5797,7 +5447,7 @@ func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNodeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
 type SetMembersRequest struct {
@@ -5819,7 +5469,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5831,7 +5481,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5844,7 +5494,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -5895,7 +5545,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5907,7 +5557,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5920,7 +5570,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -5995,7 +5645,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6007,7 +5657,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6020,7 +5670,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -6097,7 +5747,7 @@ type DriveMigrationRequest struct {
 
 func (x *DriveMigrationRequest) Reset() {
 	*x = DriveMigrationRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6109,7 +5759,7 @@ func (x *DriveMigrationRequest) String() string {
 func (*DriveMigrationRequest) ProtoMessage() {}
 
 func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6122,7 +5772,7 @@ func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
 func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DriveMigrationRequest) GetClusterId() string {
@@ -6161,7 +5811,7 @@ type DriveMigrationResponse struct {
 
 func (x *DriveMigrationResponse) Reset() {
 	*x = DriveMigrationResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6173,7 +5823,7 @@ func (x *DriveMigrationResponse) String() string {
 func (*DriveMigrationResponse) ProtoMessage() {}
 
 func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6186,7 +5836,7 @@ func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
 func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
@@ -6256,7 +5906,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6268,7 +5918,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6281,7 +5931,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -6316,7 +5966,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6328,7 +5978,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6341,7 +5991,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -6378,7 +6028,7 @@ type MigrationStepRequest struct {
 
 func (x *MigrationStepRequest) Reset() {
 	*x = MigrationStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6390,7 +6040,7 @@ func (x *MigrationStepRequest) String() string {
 func (*MigrationStepRequest) ProtoMessage() {}
 
 func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6403,7 +6053,7 @@ func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
 func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *MigrationStepRequest) GetClusterId() string {
@@ -6444,7 +6094,7 @@ type MigrationStepResponse struct {
 
 func (x *MigrationStepResponse) Reset() {
 	*x = MigrationStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6456,7 +6106,7 @@ func (x *MigrationStepResponse) String() string {
 func (*MigrationStepResponse) ProtoMessage() {}
 
 func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6469,7 +6119,7 @@ func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
 func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *MigrationStepResponse) GetStatus() uint32 {
@@ -6530,7 +6180,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6542,7 +6192,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6555,7 +6205,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -6602,7 +6252,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6614,7 +6264,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6627,7 +6277,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -6749,7 +6399,7 @@ type ReportMemoryRequest struct {
 
 func (x *ReportMemoryRequest) Reset() {
 	*x = ReportMemoryRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6761,7 +6411,7 @@ func (x *ReportMemoryRequest) String() string {
 func (*ReportMemoryRequest) ProtoMessage() {}
 
 func (x *ReportMemoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6774,7 +6424,7 @@ func (x *ReportMemoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMemoryRequest.ProtoReflect.Descriptor instead.
 func (*ReportMemoryRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ReportMemoryRequest) GetClusterId() string {
@@ -6813,7 +6463,7 @@ type ReportMemoryResponse struct {
 
 func (x *ReportMemoryResponse) Reset() {
 	*x = ReportMemoryResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6825,7 +6475,7 @@ func (x *ReportMemoryResponse) String() string {
 func (*ReportMemoryResponse) ProtoMessage() {}
 
 func (x *ReportMemoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6838,7 +6488,7 @@ func (x *ReportMemoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMemoryResponse.ProtoReflect.Descriptor instead.
 func (*ReportMemoryResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
 }
 
 type RegionRTT struct {
@@ -6851,7 +6501,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6863,7 +6513,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6876,7 +6526,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -6908,7 +6558,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6920,7 +6570,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6933,7 +6583,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -6992,7 +6642,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7004,7 +6654,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7017,7 +6667,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -7114,7 +6764,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7126,7 +6776,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7139,7 +6789,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -7200,7 +6850,7 @@ type HotName struct {
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7212,7 +6862,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[93]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7225,7 +6875,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{93}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *HotName) GetName() string {
@@ -7283,7 +6933,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7295,7 +6945,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[94]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7308,7 +6958,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{94}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -7343,7 +6993,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7355,7 +7005,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[95]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7368,7 +7018,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{95}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -7399,7 +7049,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[96]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7411,7 +7061,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[96]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7424,7 +7074,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{96}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *InitPlan) GetMap() *v1.Map {
@@ -7497,7 +7147,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\xe9\b\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\xa6\b\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12%\n" +
@@ -7520,8 +7170,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\vcheck_token\x18\x0f \x01(\v2\x1b.mortise.node.v1.CheckTokenH\x00R\n" +
 	"checkToken\x12S\n" +
 	"\x12list_registrations\x18\x10 \x01(\v2\".mortise.node.v1.ListRegistrationsH\x00R\x11listRegistrations\x12.\n" +
-	"\x05probe\x18\x14 \x01(\v2\x16.mortise.node.v1.ProbeH\x00R\x05probe\x12A\n" +
-	"\fupdate_links\x18\x15 \x01(\v2\x1c.mortise.node.v1.UpdateLinksH\x00R\vupdateLinks\x12+\n" +
+	"\x05probe\x18\x14 \x01(\v2\x16.mortise.node.v1.ProbeH\x00R\x05probe\x12+\n" +
 	"\x04fast\x18\x16 \x01(\v2\x15.mortise.node.v1.FastH\x00R\x04fast\x128\n" +
 	"\tset_limit\x18\x17 \x01(\v2\x19.mortise.node.v1.SetLimitH\x00R\bsetLimitB\x04\n" +
 	"\x02op\"\x8e\x01\n" +
@@ -7530,12 +7179,16 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x04R\x05token\x12\x15\n" +
 	"\x06ttl_ms\x18\x04 \x01(\x04R\x05ttlMs\x12\x16\n" +
-	"\x06client\x18\x05 \x01(\tR\x06client\"\x84\x01\n" +
+	"\x06client\x18\x05 \x01(\tR\x06client\"\xd2\x01\n" +
 	"\rSessionHeader\x12\"\n" +
 	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1d\n" +
 	"\n" +
 	"stream_gen\x18\x02 \x01(\x04R\tstreamGen\x120\n" +
-	"\x14first_incomplete_seq\x18\x03 \x01(\x04R\x12firstIncompleteSeq\"\xa8\x01\n" +
+	"\x14first_incomplete_seq\x18\x03 \x01(\x04R\x12firstIncompleteSeq\x12\x1d\n" +
+	"\n" +
+	"session_id\x18\x04 \x01(\fR\tsessionId\x12\x16\n" +
+	"\x06client\x18\x05 \x01(\tR\x06client\x12\x15\n" +
+	"\x06ttl_ms\x18\x06 \x01(\x04R\x05ttlMs\"\x94\x01\n" +
 	"\bRegister\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
@@ -7543,9 +7196,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x12\x1d\n" +
 	"\n" +
 	"stream_gen\x18\x04 \x01(\x04R\tstreamGen\x12\x1b\n" +
-	"\thas_state\x18\x05 \x01(\bR\bhasState\x12\x12\n" +
-	"\x04root\x18\n" +
-	" \x01(\bR\x04root\"\xe3\x02\n" +
+	"\thas_state\x18\x05 \x01(\bR\bhasState\"\xe3\x02\n" +
 	"\aAcquire\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
@@ -7608,7 +7259,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\"J\n" +
 	"\x11ListRegistrations\x12\x10\n" +
 	"\x03max\x18\x01 \x01(\rR\x03max\x12#\n" +
-	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\"\xd8\b\n" +
+	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\"\x8f\b\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x122\n" +
 	"\afailure\x18\x02 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\x123\n" +
@@ -7627,8 +7278,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\rforce_release\x18\f \x01(\v2%.mortise.lock.v1.ForceReleaseResponseH\x00R\fforceRelease\x12Y\n" +
 	"\x12list_registrations\x18\r \x01(\v2(.mortise.node.v1.ListRegistrationsResultH\x00R\x11listRegistrations\x124\n" +
 	"\x05close\x18\x0e \x01(\v2\x1c.mortise.node.v1.CloseResultH\x00R\x05close\x124\n" +
-	"\x05probe\x18\x14 \x01(\v2\x1c.mortise.node.v1.ProbeResultH\x00R\x05probe\x12G\n" +
-	"\fupdate_links\x18\x15 \x01(\v2\".mortise.node.v1.UpdateLinksResultH\x00R\vupdateLinks\x120\n" +
+	"\x05probe\x18\x14 \x01(\v2\x1c.mortise.node.v1.ProbeResultH\x00R\x05probe\x120\n" +
 	"\x04fast\x18\x16 \x01(\v2\x1a.mortise.lock.v1.FastEventH\x00R\x04fast\x12@\n" +
 	"\tset_limit\x18\x17 \x01(\v2!.mortise.lock.v1.SetLimitResponseH\x00R\bsetLimitB\b\n" +
 	"\x06result\"\x06\n" +
@@ -7658,68 +7308,34 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\fLocateResult\x122\n" +
 	"\alocated\x18\x01 \x03(\v2\x18.mortise.node.v1.LocatedR\alocated\x12>\n" +
 	"\fleader_hints\x18\x02 \x03(\v2\x1b.mortise.node.v1.LeaderHintR\vleaderHints\x12%\n" +
-	"\x0emap_generation\x18\x04 \x01(\x04R\rmapGeneration\"\xe1\x01\n" +
-	"\x11EndedRegistration\x12\"\n" +
-	"\fregistration\x18\x02 \x01(\x04R\fregistration\x123\n" +
-	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
-	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x18\n" +
-	"\acomment\x18\x05 \x01(\tR\acomment\x12\x14\n" +
-	"\x05holds\x18\a \x01(\x04R\x05holds\x12-\n" +
-	"\x04lost\x18\b \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lost\"\xe6\x01\n" +
+	"\x0emap_generation\x18\x04 \x01(\x04R\rmapGeneration\"\xc5\x01\n" +
 	"\x05Probe\x12\x1d\n" +
 	"\n" +
-	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x14\n" +
-	"\x05renew\x18\x02 \x01(\bR\x05renew\x12>\n" +
-	"\flosses_after\x18\x03 \x01(\v2\x1b.mortise.lock.v1.KnownEpochR\vlossesAfter\x12.\n" +
-	"\x05holds\x18\x04 \x03(\v2\x18.mortise.lock.v1.HoldRefR\x05holds\x12!\n" +
-	"\ffind_orphans\x18\x05 \x01(\bR\vfindOrphans\x12\x15\n" +
-	"\x06age_ms\x18\x06 \x01(\x04R\x05ageMs\";\n" +
-	"\aHoldSum\x12\x14\n" +
-	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1a\n" +
-	"\bchecksum\x18\x02 \x01(\x04R\bchecksum\"Y\n" +
+	"session_id\x18\x01 \x01(\fR\tsessionId\x127\n" +
+	"\arenewal\x18\x02 \x01(\x0e2\x1d.mortise.node.v1.ProbeRenewalR\arenewal\x12.\n" +
+	"\x05holds\x18\x03 \x03(\v2\x18.mortise.lock.v1.HoldRefR\x05holds\x12\x1d\n" +
+	"\n" +
+	"list_holds\x18\x04 \x01(\bR\tlistHolds\x12\x15\n" +
+	"\x06age_ms\x18\x05 \x01(\x04R\x05ageMs\"\xbe\x01\n" +
 	"\n" +
 	"ProbedHold\x120\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x1a.mortise.lock.v1.HoldStateR\x05state\x12\x19\n" +
-	"\bmoved_to\x18\x02 \x01(\rR\amovedTo\"\xa4\x04\n" +
+	"\bmoved_to\x18\x02 \x01(\rR\amovedTo\x123\n" +
+	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
+	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x18\n" +
+	"\acomment\x18\x05 \x01(\tR\acomment\"\x9d\x02\n" +
 	"\vProbeResult\x12\"\n" +
 	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x19\n" +
-	"\blease_ms\x18\x03 \x01(\x04R\aleaseMs\x12\x14\n" +
-	"\x05holds\x18\x04 \x01(\x04R\x05holds\x12\x14\n" +
-	"\x05waits\x18\x05 \x01(\x04R\x05waits\x121\n" +
-	"\x05named\x18\x06 \x03(\v2\x1b.mortise.node.v1.ProbedHoldR\x05named\x128\n" +
-	"\x05ended\x18\a \x01(\v2\".mortise.node.v1.EndedRegistrationR\x05ended\x123\n" +
-	"\x06losses\x18\b \x03(\v2\x1b.mortise.lock.v1.EpochEventR\x06losses\x12\x19\n" +
-	"\bmoved_to\x18\t \x03(\rR\amovedTo\x12\x1b\n" +
-	"\tfrozen_to\x18\n" +
-	" \x03(\rR\bfrozenTo\x12+\n" +
-	"\x05links\x18\v \x03(\v2\x15.mortise.node.v1.LinkR\x05links\x12,\n" +
-	"\x12unnamed_loss_epoch\x18\f \x01(\x04R\x10unnamedLossEpoch\x12,\n" +
-	"\x04sums\x18\r \x03(\v2\x18.mortise.node.v1.HoldSumR\x04sums\x121\n" +
-	"\aorphans\x18\x0e \x03(\v2\x17.mortise.lock.v1.OrphanR\aorphans\"`\n" +
-	"\x04Link\x12\x14\n" +
-	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x03R\aversion\x12\x16\n" +
-	"\x06active\x18\x03 \x01(\bR\x06active\x12\x10\n" +
-	"\x03old\x18\x04 \x01(\bR\x03old\"\x87\x01\n" +
-	"\vUpdateLinks\x12\x1d\n" +
-	"\n" +
-	"session_id\x18\x01 \x01(\fR\tsessionId\x12\"\n" +
-	"\fregistration\x18\x02 \x01(\x04R\fregistration\x125\n" +
-	"\aupdates\x18\x03 \x03(\v2\x1b.mortise.node.v1.LinkUpdateR\aupdates\"e\n" +
-	"\n" +
-	"LinkUpdate\x12\x14\n" +
-	"\x05shard\x18\x01 \x01(\rR\x05shard\x12'\n" +
-	"\x02op\x18\x02 \x01(\x0e2\x17.mortise.node.v1.LinkOpR\x02op\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x03R\aversion\".\n" +
-	"\x11UpdateLinksResult\x12\x19\n" +
-	"\blease_ms\x18\x01 \x01(\x04R\aleaseMs\"x\n" +
+	"\blease_ms\x18\x03 \x01(\x04R\aleaseMs\x121\n" +
+	"\x05named\x18\x04 \x03(\v2\x1b.mortise.node.v1.ProbedHoldR\x05named\x120\n" +
+	"\x06listed\x18\x05 \x03(\v2\x18.mortise.lock.v1.HoldRefR\x06listed\x12\x1c\n" +
+	"\ttruncated\x18\x06 \x01(\bR\ttruncated\x12\x19\n" +
+	"\bmoved_to\x18\a \x03(\rR\amovedTo\x12\x1b\n" +
+	"\tfrozen_to\x18\b \x03(\rR\bfrozenTo\"C\n" +
 	"\aLocated\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
-	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x1d\n" +
-	"\n" +
-	"stream_gen\x18\x04 \x01(\x04R\tstreamGen\"v\n" +
+	"\fregistration\x18\x02 \x01(\x04R\fregistration\"v\n" +
 	"\x17ListRegistrationsResult\x12G\n" +
 	"\rregistrations\x18\x01 \x03(\v2!.mortise.node.v1.RegistrationInfoR\rregistrations\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\"\xb0\x01\n" +
@@ -7733,7 +7349,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05waits\x18\x06 \x01(\x04R\x05waits\"@\n" +
 	"\n" +
 	"RenewBatch\x122\n" +
-	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\xc3\x01\n" +
+	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\x81\x02\n" +
 	"\x05Renew\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
@@ -7742,7 +7358,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"stream_gen\x18\x03 \x01(\x04R\tstreamGen\x121\n" +
 	"\x05known\x18\x04 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05known\x12\x17\n" +
 	"\alist_id\x18\x0f \x01(\x04R\x06listId\x12\x18\n" +
-	"\aaccount\x18\x05 \x01(\tR\aaccount\"\x85\x02\n" +
+	"\aaccount\x18\x05 \x01(\tR\aaccount\x12\x15\n" +
+	"\x06age_ms\x18\x06 \x01(\x04R\x05ageMs\x12%\n" +
+	"\x0echecksum_below\x18\a \x01(\x04R\rchecksumBelow\"\xb5\x02\n" +
 	"\aRenewed\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
@@ -7752,7 +7370,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"stream_gen\x18\x05 \x01(\x04R\tstreamGen\x12\x17\n" +
 	"\alist_id\x18\x0e \x01(\x04R\x06listId\x12\x1c\n" +
-	"\tunchanged\x18\x0f \x01(\fR\tunchanged\"\xea\x01\n" +
+	"\tunchanged\x18\x0f \x01(\fR\tunchanged\x12.\n" +
+	"\x04tags\x18\x06 \x03(\v2\x1a.mortise.node.v1.TagResultR\x04tags\"\x86\x01\n" +
+	"\tTagResult\x12\x14\n" +
+	"\x05entry\x18\x01 \x01(\rR\x05entry\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1a\n" +
+	"\baffected\x18\x03 \x03(\x04R\baffected\x121\n" +
+	"\aorphans\x18\x04 \x03(\v2\x17.mortise.lock.v1.OrphanR\aorphans\"\xea\x01\n" +
 	"\x04Push\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x120\n" +
@@ -8042,13 +7666,11 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\x12\x1f\n" +
 	"\vtoken_floor\x18\x02 \x01(\x04R\n" +
 	"tokenFloor\x12-\n" +
-	"\x12bootstrapped_nodes\x18\x03 \x03(\x04R\x11bootstrappedNodes*t\n" +
-	"\x06LinkOp\x12\x17\n" +
-	"\x13LINK_OP_UNSPECIFIED\x10\x00\x12\x0f\n" +
-	"\vLINK_OP_ADD\x10\x01\x12\x14\n" +
-	"\x10LINK_OP_ACTIVATE\x10\x02\x12\x16\n" +
-	"\x12LINK_OP_DEACTIVATE\x10\x03\x12\x12\n" +
-	"\x0eLINK_OP_REMOVE\x10\x042\x96\x02\n" +
+	"\x12bootstrapped_nodes\x18\x03 \x03(\x04R\x11bootstrappedNodes*i\n" +
+	"\fProbeRenewal\x12\x1d\n" +
+	"\x19PROBE_RENEWAL_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14PROBE_RENEWAL_ALWAYS\x10\x01\x12 \n" +
+	"\x1cPROBE_RENEWAL_UNLESS_HOLDING\x10\x022\x96\x02\n" +
 	"\vNodeService\x12S\n" +
 	"\bExchange\x12 .mortise.node.v1.ExchangeRequest\x1a!.mortise.node.v1.ExchangeResponse(\x010\x01\x12R\n" +
 	"\tSyncUsage\x12!.mortise.node.v1.SyncUsageRequest\x1a\".mortise.node.v1.SyncUsageResponse\x12^\n" +
@@ -8089,9 +7711,9 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 93)
 var file_mortise_node_v1_node_proto_goTypes = []any{
-	(LinkOp)(0),                        // 0: mortise.node.v1.LinkOp
+	(ProbeRenewal)(0),                  // 0: mortise.node.v1.ProbeRenewal
 	(*ReportGatewayRequest)(nil),       // 1: mortise.node.v1.ReportGatewayRequest
 	(*FastNames)(nil),                  // 2: mortise.node.v1.FastNames
 	(*ReportGatewayResponse)(nil),      // 3: mortise.node.v1.ReportGatewayResponse
@@ -8123,120 +7745,114 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*AcquireResult)(nil),              // 29: mortise.node.v1.AcquireResult
 	(*ListResult)(nil),                 // 30: mortise.node.v1.ListResult
 	(*LocateResult)(nil),               // 31: mortise.node.v1.LocateResult
-	(*EndedRegistration)(nil),          // 32: mortise.node.v1.EndedRegistration
-	(*Probe)(nil),                      // 33: mortise.node.v1.Probe
-	(*HoldSum)(nil),                    // 34: mortise.node.v1.HoldSum
-	(*ProbedHold)(nil),                 // 35: mortise.node.v1.ProbedHold
-	(*ProbeResult)(nil),                // 36: mortise.node.v1.ProbeResult
-	(*Link)(nil),                       // 37: mortise.node.v1.Link
-	(*UpdateLinks)(nil),                // 38: mortise.node.v1.UpdateLinks
-	(*LinkUpdate)(nil),                 // 39: mortise.node.v1.LinkUpdate
-	(*UpdateLinksResult)(nil),          // 40: mortise.node.v1.UpdateLinksResult
-	(*Located)(nil),                    // 41: mortise.node.v1.Located
-	(*ListRegistrationsResult)(nil),    // 42: mortise.node.v1.ListRegistrationsResult
-	(*RegistrationInfo)(nil),           // 43: mortise.node.v1.RegistrationInfo
-	(*RenewBatch)(nil),                 // 44: mortise.node.v1.RenewBatch
-	(*Renew)(nil),                      // 45: mortise.node.v1.Renew
-	(*Renewed)(nil),                    // 46: mortise.node.v1.Renewed
-	(*Push)(nil),                       // 47: mortise.node.v1.Push
-	(*Moved)(nil),                      // 48: mortise.node.v1.Moved
-	(*QuotaSubject)(nil),               // 49: mortise.node.v1.QuotaSubject
-	(*SyncUsageRequest)(nil),           // 50: mortise.node.v1.SyncUsageRequest
-	(*AccountReport)(nil),              // 51: mortise.node.v1.AccountReport
-	(*Traffic)(nil),                    // 52: mortise.node.v1.Traffic
-	(*SyncUsageResponse)(nil),          // 53: mortise.node.v1.SyncUsageResponse
-	(*AccountTotal)(nil),               // 54: mortise.node.v1.AccountTotal
-	(*RaftRequest)(nil),                // 55: mortise.node.v1.RaftRequest
-	(*Position)(nil),                   // 56: mortise.node.v1.Position
-	(*Positions)(nil),                  // 57: mortise.node.v1.Positions
-	(*RaftHello)(nil),                  // 58: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),               // 59: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),            // 60: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),             // 61: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),           // 62: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),           // 63: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),          // 64: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),              // 65: mortise.node.v1.StatusRequest
-	(*HashReplicaRequest)(nil),         // 66: mortise.node.v1.HashReplicaRequest
-	(*HashReplicaResponse)(nil),        // 67: mortise.node.v1.HashReplicaResponse
-	(*StatusResponse)(nil),             // 68: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),            // 69: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),           // 70: mortise.node.v1.IdentifyResponse
-	(*PredecessorRequest)(nil),         // 71: mortise.node.v1.PredecessorRequest
-	(*PredecessorResponse)(nil),        // 72: mortise.node.v1.PredecessorResponse
-	(*ReportExitRequest)(nil),          // 73: mortise.node.v1.ReportExitRequest
-	(*ReportExitResponse)(nil),         // 74: mortise.node.v1.ReportExitResponse
-	(*UpdateNodeRequest)(nil),          // 75: mortise.node.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),         // 76: mortise.node.v1.UpdateNodeResponse
-	(*SetMembersRequest)(nil),          // 77: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),         // 78: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),               // 79: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),      // 80: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),     // 81: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),          // 82: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),         // 83: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),       // 84: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),      // 85: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),                // 86: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),               // 87: mortise.node.v1.LoadResponse
-	(*ReportMemoryRequest)(nil),        // 88: mortise.node.v1.ReportMemoryRequest
-	(*ReportMemoryResponse)(nil),       // 89: mortise.node.v1.ReportMemoryResponse
-	(*RegionRTT)(nil),                  // 90: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),               // 91: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),            // 92: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),                // 93: mortise.node.v1.CallerCount
-	(*HotName)(nil),                    // 94: mortise.node.v1.HotName
-	(*JoinRequest)(nil),                // 95: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),               // 96: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                   // 97: mortise.node.v1.InitPlan
-	nil,                                // 98: mortise.node.v1.Positions.PeersEntry
-	(*v1.GatewayStatus)(nil),           // 99: mortise.placement.v1.GatewayStatus
-	(*v1.NameLoad)(nil),                // 100: mortise.placement.v1.NameLoad
-	(*v1.GatewayVersion)(nil),          // 101: mortise.placement.v1.GatewayVersion
-	(*v11.Failure)(nil),                // 102: mortise.lock.v1.Failure
-	(v11.FastVerb)(0),                  // 103: mortise.lock.v1.FastVerb
-	(v11.Mode)(0),                      // 104: mortise.lock.v1.Mode
-	(v11.LostReason)(0),                // 105: mortise.lock.v1.LostReason
-	(*v11.DescribeResponse)(nil),       // 106: mortise.lock.v1.DescribeResponse
-	(*v11.InventoryEvent)(nil),         // 107: mortise.lock.v1.InventoryEvent
-	(*v11.CheckTokenResponse)(nil),     // 108: mortise.lock.v1.CheckTokenResponse
-	(*v11.ForceReleaseResponse)(nil),   // 109: mortise.lock.v1.ForceReleaseResponse
-	(*v11.FastEvent)(nil),              // 110: mortise.lock.v1.FastEvent
-	(*v11.SetLimitResponse)(nil),       // 111: mortise.lock.v1.SetLimitResponse
-	(*v11.LostHold)(nil),               // 112: mortise.lock.v1.LostHold
-	(*v11.GrantedEvent)(nil),           // 113: mortise.lock.v1.GrantedEvent
-	(*v11.WaitingEvent)(nil),           // 114: mortise.lock.v1.WaitingEvent
-	(*v11.EndedEvent)(nil),             // 115: mortise.lock.v1.EndedEvent
-	(*v1.Selector)(nil),                // 116: mortise.placement.v1.Selector
-	(*v11.KnownEpoch)(nil),             // 117: mortise.lock.v1.KnownEpoch
-	(*v11.HoldRef)(nil),                // 118: mortise.lock.v1.HoldRef
-	(v11.HoldState)(0),                 // 119: mortise.lock.v1.HoldState
-	(*v11.EpochEvent)(nil),             // 120: mortise.lock.v1.EpochEvent
-	(*v11.Orphan)(nil),                 // 121: mortise.lock.v1.Orphan
-	(*v11.RenewAck)(nil),               // 122: mortise.lock.v1.RenewAck
-	(*v11.LostEvent)(nil),              // 123: mortise.lock.v1.LostEvent
-	(*v11.RegistrationEndedEvent)(nil), // 124: mortise.lock.v1.RegistrationEndedEvent
-	(v1.QuotaScope)(0),                 // 125: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                     // 126: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),              // 127: mortise.placement.v1.NodeStatus
-	(*v1.UpdateNodeCommand)(nil),       // 128: mortise.placement.v1.UpdateNodeCommand
-	(*v1.Replica)(nil),                 // 129: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),               // 130: mortise.placement.v1.Migration
-	(*v1.Node)(nil),                    // 131: mortise.placement.v1.Node
+	(*Probe)(nil),                      // 32: mortise.node.v1.Probe
+	(*ProbedHold)(nil),                 // 33: mortise.node.v1.ProbedHold
+	(*ProbeResult)(nil),                // 34: mortise.node.v1.ProbeResult
+	(*Located)(nil),                    // 35: mortise.node.v1.Located
+	(*ListRegistrationsResult)(nil),    // 36: mortise.node.v1.ListRegistrationsResult
+	(*RegistrationInfo)(nil),           // 37: mortise.node.v1.RegistrationInfo
+	(*RenewBatch)(nil),                 // 38: mortise.node.v1.RenewBatch
+	(*Renew)(nil),                      // 39: mortise.node.v1.Renew
+	(*Renewed)(nil),                    // 40: mortise.node.v1.Renewed
+	(*TagResult)(nil),                  // 41: mortise.node.v1.TagResult
+	(*Push)(nil),                       // 42: mortise.node.v1.Push
+	(*Moved)(nil),                      // 43: mortise.node.v1.Moved
+	(*QuotaSubject)(nil),               // 44: mortise.node.v1.QuotaSubject
+	(*SyncUsageRequest)(nil),           // 45: mortise.node.v1.SyncUsageRequest
+	(*AccountReport)(nil),              // 46: mortise.node.v1.AccountReport
+	(*Traffic)(nil),                    // 47: mortise.node.v1.Traffic
+	(*SyncUsageResponse)(nil),          // 48: mortise.node.v1.SyncUsageResponse
+	(*AccountTotal)(nil),               // 49: mortise.node.v1.AccountTotal
+	(*RaftRequest)(nil),                // 50: mortise.node.v1.RaftRequest
+	(*Position)(nil),                   // 51: mortise.node.v1.Position
+	(*Positions)(nil),                  // 52: mortise.node.v1.Positions
+	(*RaftHello)(nil),                  // 53: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),               // 54: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),            // 55: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),             // 56: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),           // 57: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),           // 58: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),          // 59: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),              // 60: mortise.node.v1.StatusRequest
+	(*HashReplicaRequest)(nil),         // 61: mortise.node.v1.HashReplicaRequest
+	(*HashReplicaResponse)(nil),        // 62: mortise.node.v1.HashReplicaResponse
+	(*StatusResponse)(nil),             // 63: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),            // 64: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),           // 65: mortise.node.v1.IdentifyResponse
+	(*PredecessorRequest)(nil),         // 66: mortise.node.v1.PredecessorRequest
+	(*PredecessorResponse)(nil),        // 67: mortise.node.v1.PredecessorResponse
+	(*ReportExitRequest)(nil),          // 68: mortise.node.v1.ReportExitRequest
+	(*ReportExitResponse)(nil),         // 69: mortise.node.v1.ReportExitResponse
+	(*UpdateNodeRequest)(nil),          // 70: mortise.node.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),         // 71: mortise.node.v1.UpdateNodeResponse
+	(*SetMembersRequest)(nil),          // 72: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),         // 73: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),               // 74: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),      // 75: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),     // 76: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),          // 77: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),         // 78: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),       // 79: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),      // 80: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),                // 81: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),               // 82: mortise.node.v1.LoadResponse
+	(*ReportMemoryRequest)(nil),        // 83: mortise.node.v1.ReportMemoryRequest
+	(*ReportMemoryResponse)(nil),       // 84: mortise.node.v1.ReportMemoryResponse
+	(*RegionRTT)(nil),                  // 85: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),               // 86: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),            // 87: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),                // 88: mortise.node.v1.CallerCount
+	(*HotName)(nil),                    // 89: mortise.node.v1.HotName
+	(*JoinRequest)(nil),                // 90: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),               // 91: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                   // 92: mortise.node.v1.InitPlan
+	nil,                                // 93: mortise.node.v1.Positions.PeersEntry
+	(*v1.GatewayStatus)(nil),           // 94: mortise.placement.v1.GatewayStatus
+	(*v1.NameLoad)(nil),                // 95: mortise.placement.v1.NameLoad
+	(*v1.GatewayVersion)(nil),          // 96: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),                // 97: mortise.lock.v1.Failure
+	(v11.FastVerb)(0),                  // 98: mortise.lock.v1.FastVerb
+	(v11.Mode)(0),                      // 99: mortise.lock.v1.Mode
+	(v11.LostReason)(0),                // 100: mortise.lock.v1.LostReason
+	(*v11.DescribeResponse)(nil),       // 101: mortise.lock.v1.DescribeResponse
+	(*v11.InventoryEvent)(nil),         // 102: mortise.lock.v1.InventoryEvent
+	(*v11.CheckTokenResponse)(nil),     // 103: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil),   // 104: mortise.lock.v1.ForceReleaseResponse
+	(*v11.FastEvent)(nil),              // 105: mortise.lock.v1.FastEvent
+	(*v11.SetLimitResponse)(nil),       // 106: mortise.lock.v1.SetLimitResponse
+	(*v11.LostHold)(nil),               // 107: mortise.lock.v1.LostHold
+	(*v11.GrantedEvent)(nil),           // 108: mortise.lock.v1.GrantedEvent
+	(*v11.WaitingEvent)(nil),           // 109: mortise.lock.v1.WaitingEvent
+	(*v11.EndedEvent)(nil),             // 110: mortise.lock.v1.EndedEvent
+	(*v1.Selector)(nil),                // 111: mortise.placement.v1.Selector
+	(*v11.HoldRef)(nil),                // 112: mortise.lock.v1.HoldRef
+	(v11.HoldState)(0),                 // 113: mortise.lock.v1.HoldState
+	(*v11.KnownEpoch)(nil),             // 114: mortise.lock.v1.KnownEpoch
+	(*v11.RenewAck)(nil),               // 115: mortise.lock.v1.RenewAck
+	(*v11.Orphan)(nil),                 // 116: mortise.lock.v1.Orphan
+	(*v11.LostEvent)(nil),              // 117: mortise.lock.v1.LostEvent
+	(*v11.RegistrationEndedEvent)(nil), // 118: mortise.lock.v1.RegistrationEndedEvent
+	(v1.QuotaScope)(0),                 // 119: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                     // 120: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),              // 121: mortise.placement.v1.NodeStatus
+	(*v1.UpdateNodeCommand)(nil),       // 122: mortise.placement.v1.UpdateNodeCommand
+	(*v1.Replica)(nil),                 // 123: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),               // 124: mortise.placement.v1.Migration
+	(*v1.Node)(nil),                    // 125: mortise.placement.v1.Node
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
-	99,  // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
+	94,  // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
 	2,   // 1: mortise.node.v1.ReportGatewayRequest.fast_names:type_name -> mortise.node.v1.FastNames
-	100, // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
+	95,  // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
 	9,   // 3: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
-	44,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	101, // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	38,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
+	96,  // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
 	5,   // 6: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
 	25,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
-	46,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
-	47,  // 9: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
+	40,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
+	42,  // 9: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
 	7,   // 10: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	102, // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	97,  // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
 	12,  // 12: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
 	13,  // 13: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
 	14,  // 14: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
@@ -8249,144 +7865,137 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	22,  // 21: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
 	23,  // 22: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
 	24,  // 23: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	33,  // 24: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
-	38,  // 25: mortise.node.v1.Request.update_links:type_name -> mortise.node.v1.UpdateLinks
-	10,  // 26: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
-	18,  // 27: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
-	103, // 28: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
-	11,  // 29: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
-	8,   // 30: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	104, // 31: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	11,  // 32: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
-	8,   // 33: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	11,  // 34: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
-	8,   // 35: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	105, // 36: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	12,  // 37: mortise.node.v1.CloseRegistration.register:type_name -> mortise.node.v1.Register
-	102, // 38: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	7,   // 39: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	28,  // 40: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
-	29,  // 41: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	26,  // 42: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	106, // 43: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	30,  // 44: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	107, // 45: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	31,  // 46: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	108, // 47: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	109, // 48: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	42,  // 49: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	27,  // 50: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	36,  // 51: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
-	40,  // 52: mortise.node.v1.Response.update_links:type_name -> mortise.node.v1.UpdateLinksResult
-	110, // 53: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
-	111, // 54: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	112, // 55: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	113, // 56: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	114, // 57: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	115, // 58: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	106, // 59: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	116, // 60: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	41,  // 61: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	7,   // 62: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	105, // 63: mortise.node.v1.EndedRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	112, // 64: mortise.node.v1.EndedRegistration.lost:type_name -> mortise.lock.v1.LostHold
-	117, // 65: mortise.node.v1.Probe.losses_after:type_name -> mortise.lock.v1.KnownEpoch
-	118, // 66: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
-	119, // 67: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
-	35,  // 68: mortise.node.v1.ProbeResult.named:type_name -> mortise.node.v1.ProbedHold
-	32,  // 69: mortise.node.v1.ProbeResult.ended:type_name -> mortise.node.v1.EndedRegistration
-	120, // 70: mortise.node.v1.ProbeResult.losses:type_name -> mortise.lock.v1.EpochEvent
-	37,  // 71: mortise.node.v1.ProbeResult.links:type_name -> mortise.node.v1.Link
-	34,  // 72: mortise.node.v1.ProbeResult.sums:type_name -> mortise.node.v1.HoldSum
-	121, // 73: mortise.node.v1.ProbeResult.orphans:type_name -> mortise.lock.v1.Orphan
-	39,  // 74: mortise.node.v1.UpdateLinks.updates:type_name -> mortise.node.v1.LinkUpdate
-	0,   // 75: mortise.node.v1.LinkUpdate.op:type_name -> mortise.node.v1.LinkOp
-	43,  // 76: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	45,  // 77: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	117, // 78: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	122, // 79: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
-	7,   // 80: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	123, // 81: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	124, // 82: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	48,  // 83: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	125, // 84: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
-	51,  // 85: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	52,  // 86: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
-	49,  // 87: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	49,  // 88: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	54,  // 89: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	49,  // 90: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	52,  // 91: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	58,  // 92: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	56,  // 93: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
-	98,  // 94: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
-	56,  // 95: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
-	56,  // 96: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
-	56,  // 97: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
-	61,  // 98: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	126, // 99: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	116, // 100: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
-	127, // 101: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	128, // 102: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
-	129, // 103: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	79,  // 104: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	130, // 105: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	116, // 106: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	116, // 107: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	91,  // 108: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	92,  // 109: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	90,  // 110: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	93,  // 111: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	2,   // 112: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
-	91,  // 113: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	94,  // 114: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	131, // 115: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
-	126, // 116: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	126, // 117: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	56,  // 118: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
-	4,   // 119: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	50,  // 120: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	1,   // 121: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
-	55,  // 122: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	60,  // 123: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	63,  // 124: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	65,  // 125: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	66,  // 126: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	69,  // 127: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	71,  // 128: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
-	73,  // 129: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
-	75,  // 130: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
-	77,  // 131: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	80,  // 132: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	82,  // 133: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	84,  // 134: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	86,  // 135: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	88,  // 136: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
-	95,  // 137: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	6,   // 138: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	53,  // 139: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	3,   // 140: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
-	59,  // 141: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	62,  // 142: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	64,  // 143: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	68,  // 144: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	67,  // 145: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	70,  // 146: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	72,  // 147: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
-	74,  // 148: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
-	76,  // 149: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
-	78,  // 150: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	81,  // 151: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	83,  // 152: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	85,  // 153: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	87,  // 154: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	89,  // 155: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
-	96,  // 156: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	138, // [138:157] is the sub-list for method output_type
-	119, // [119:138] is the sub-list for method input_type
-	119, // [119:119] is the sub-list for extension type_name
-	119, // [119:119] is the sub-list for extension extendee
-	0,   // [0:119] is the sub-list for field type_name
+	32,  // 24: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
+	10,  // 25: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
+	18,  // 26: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
+	98,  // 27: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	11,  // 28: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
+	8,   // 29: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
+	99,  // 30: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	11,  // 31: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
+	8,   // 32: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
+	11,  // 33: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
+	8,   // 34: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
+	100, // 35: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	12,  // 36: mortise.node.v1.CloseRegistration.register:type_name -> mortise.node.v1.Register
+	97,  // 37: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	7,   // 38: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	28,  // 39: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
+	29,  // 40: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	26,  // 41: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	101, // 42: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	30,  // 43: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	102, // 44: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	31,  // 45: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	103, // 46: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	104, // 47: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	36,  // 48: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	27,  // 49: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	34,  // 50: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
+	105, // 51: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
+	106, // 52: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	107, // 53: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	108, // 54: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	109, // 55: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	110, // 56: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	101, // 57: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	111, // 58: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	35,  // 59: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	7,   // 60: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	0,   // 61: mortise.node.v1.Probe.renewal:type_name -> mortise.node.v1.ProbeRenewal
+	112, // 62: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
+	113, // 63: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
+	100, // 64: mortise.node.v1.ProbedHold.reason:type_name -> mortise.lock.v1.LostReason
+	33,  // 65: mortise.node.v1.ProbeResult.named:type_name -> mortise.node.v1.ProbedHold
+	112, // 66: mortise.node.v1.ProbeResult.listed:type_name -> mortise.lock.v1.HoldRef
+	37,  // 67: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	39,  // 68: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	114, // 69: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	115, // 70: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
+	7,   // 71: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	41,  // 72: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
+	116, // 73: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
+	117, // 74: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	118, // 75: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	43,  // 76: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
+	119, // 77: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	46,  // 78: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	47,  // 79: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	44,  // 80: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	44,  // 81: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	49,  // 82: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	44,  // 83: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	47,  // 84: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	53,  // 85: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	51,  // 86: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
+	93,  // 87: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
+	51,  // 88: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
+	51,  // 89: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
+	51,  // 90: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
+	56,  // 91: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	120, // 92: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	111, // 93: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
+	121, // 94: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	122, // 95: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
+	123, // 96: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	74,  // 97: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	124, // 98: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	111, // 99: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	111, // 100: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	86,  // 101: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	87,  // 102: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	85,  // 103: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	88,  // 104: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	2,   // 105: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
+	86,  // 106: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	89,  // 107: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	125, // 108: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
+	120, // 109: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	120, // 110: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	51,  // 111: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
+	4,   // 112: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	45,  // 113: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	1,   // 114: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
+	50,  // 115: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	55,  // 116: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	58,  // 117: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	60,  // 118: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	61,  // 119: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	64,  // 120: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	66,  // 121: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
+	68,  // 122: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
+	70,  // 123: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
+	72,  // 124: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	75,  // 125: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	77,  // 126: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	79,  // 127: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	81,  // 128: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	83,  // 129: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
+	90,  // 130: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	6,   // 131: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	48,  // 132: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	3,   // 133: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
+	54,  // 134: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	57,  // 135: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	59,  // 136: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	63,  // 137: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	62,  // 138: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	65,  // 139: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	67,  // 140: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
+	69,  // 141: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
+	71,  // 142: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
+	73,  // 143: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	76,  // 144: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	78,  // 145: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	80,  // 146: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	82,  // 147: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	84,  // 148: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
+	91,  // 149: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	131, // [131:150] is the sub-list for method output_type
+	112, // [112:131] is the sub-list for method input_type
+	112, // [112:112] is the sub-list for extension type_name
+	112, // [112:112] is the sub-list for extension extendee
+	0,   // [0:112] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -8408,7 +8017,6 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Request_CheckToken)(nil),
 		(*Request_ListRegistrations)(nil),
 		(*Request_Probe)(nil),
-		(*Request_UpdateLinks)(nil),
 		(*Request_Fast)(nil),
 		(*Request_SetLimit)(nil),
 	}
@@ -8425,7 +8033,6 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Response_ListRegistrations)(nil),
 		(*Response_Close)(nil),
 		(*Response_Probe)(nil),
-		(*Response_UpdateLinks)(nil),
 		(*Response_Fast)(nil),
 		(*Response_SetLimit)(nil),
 	}
@@ -8434,19 +8041,19 @@ func file_mortise_node_v1_node_proto_init() {
 		(*AcquireResult_Waiting)(nil),
 		(*AcquireResult_Ended)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[46].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[41].OneofWrappers = []any{
 		(*Push_Lost)(nil),
 		(*Push_RegistrationEnded)(nil),
 		(*Push_Moved)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[66].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[61].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   98,
+			NumMessages:   93,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
