@@ -14,24 +14,17 @@ func (m *Machine) acquire(c *Command, res *Result) {
 	if !m.serves(c.Name, hash, res) {
 		return
 	}
-	if c.Acquire.Seq != 0 && c.Acquire.Seq < m.regs.At(slot).firstIncompleteSeq {
-		res.Status = StatusStaleSeq
-		return
-	}
 	if h := m.findAcquire(slot, c.Acquire, c.Name, hash); h != none {
-		a := m.acqs.At(h)
-		if !m.matchesName(a, c.Name, hash) || a.mode != 0 && (a.mode != c.Mode || !m.fingerprintMatches(a, c)) {
+		if !m.isDuplicate(m.acqs.At(h), c, hash) {
 			res.Status = StatusRequestMismatch
 			return
 		}
-		if c.Poll {
-			m.poll(h, c)
-		}
+		m.poll(h, c)
 		m.reportDuplicate(h, c.Name, hash, res)
 		return
 	}
-	if n := m.limits.ResultsPerRegistration; m.countResults(slot, n) >= n {
-		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, limitResultsPerRegistration, res)
+	if m.isStale(slot, c.Acquire) {
+		res.Status = StatusStaleSeq
 		return
 	}
 	if m.numHolds+m.numWaits >= uint64(m.limits.Holds) {
@@ -91,10 +84,8 @@ func (m *Machine) acquire(c *Command, res *Result) {
 	}
 	h := m.newAcquire(slot, c.Acquire)
 	m.setParams(h, c)
-	m.enqueue(lock, h, permitsOf(c), m.time+c.Wait)
-	if c.Poll {
-		m.poll(h, c)
-	}
+	m.enqueue(lock, h, permitsOf(c), m.waitDeadline(c))
+	m.poll(h, c)
 	// A lock in a lock-delay with no holder takes its mode and limit from its first waiter.
 	if y := m.exts.Mut(&m.cow, m.locks.At(lock).ext); y.waiters == 1 {
 		if y.holders == 0 {
@@ -166,11 +157,9 @@ func (m *Machine) reportGranted(h uint32, res *Result) {
 func (m *Machine) reject(
 	slot uint32, c *Command, hash uint64, reason Reason, status Status, code limitCode, res *Result,
 ) {
-	if code != limitResultsPerRegistration || m.canCacheResult(slot) {
-		h := m.newAcquire(slot, c.Acquire)
-		m.setParams(h, c)
-		m.cacheResult(h, hash, reason, status, code)
-	}
+	h := m.newAcquire(slot, c.Acquire)
+	m.setParams(h, c)
+	m.endAcquire(h, hash, reason, status, code)
 	m.reportEnded(c.Name, hash, reason, status, code, res)
 }
 
@@ -206,6 +195,11 @@ func (m *Machine) reportDuplicate(h uint32, name string, hash uint64, res *Resul
 	case acqCached:
 		m.reportEnded(name, hash, a.reason(), a.status(), a.limit(), res)
 	}
+}
+
+// isDuplicate reports whether c has the parameters of acquire a, whose ID it has.
+func (m *Machine) isDuplicate(a *acqRec, c *Command, hash uint64) bool {
+	return m.matchesName(a, c.Name, hash) && (a.mode == 0 || a.mode == c.Mode && m.fingerprintMatches(a, c))
 }
 
 // matchesName reports whether the acquire is for the named lock. A cached result keeps only the name's hash.

@@ -1,9 +1,42 @@
 package shard
 
-// A polled acquire stays queued between the calls of its unary client, and may be granted between them. The
-// grant is "uncollected" until a poll returns it. If the client stopped polling, its KeepAlives would
-// preserve a grant that it never saw. So the wait has a deadline that each poll extends, and an uncollected
+// A polled acquire stays queued between the calls of its unary client, and may be granted between them.
+//
+// With a seq it has no timeout, and a poll changes nothing: the client cancels the acquires that it abandons, and finds
+// any others as orphans.
+//
+// With a request ID the grant is "uncollected" until a poll returns it. If the client stopped polling, its KeepAlives
+// would preserve a grant that it never saw. So the wait has a deadline that each poll extends, and an uncollected
 // grant inherits that deadline. KindWaitTimeout enforces both.
+
+// waitDeadline returns the timeout of a new wait.
+func (m *Machine) waitDeadline(c *Command) int64 {
+	if c.Poll && c.Acquire.Seq != 0 {
+		return never
+	}
+	return m.time + c.Wait
+}
+
+// RepeatedWait returns the result of a unary acquire without applying it, if the acquire is queued already and applying
+// it would only advance the watermark. That excludes a poll with a request ID.
+func (m *Machine) RepeatedWait(c *Command) (res Result, ok bool) {
+	if c.Kind != KindAcquire || c.StreamGen != 0 || c.Poll && c.Acquire.Seq == 0 {
+		return res, false
+	}
+	slot, live := m.regByNumber[c.Registration]
+	if !live {
+		return res, false
+	}
+	hash := HashName(c.Name)
+	h := m.findAcquire(slot, c.Acquire, c.Name, hash)
+	if h == none || m.acqs.At(h).state() != acqWaiting || !m.isDuplicate(m.acqs.At(h), c, hash) ||
+		!m.serves(c.Name, hash, &res) {
+		return Result{}, false
+	}
+	m.reportRegistration(slot, &res)
+	m.reportDuplicate(h, c.Name, hash, &res)
+	return res, true
+}
 
 // pollDeadline returns the deadline of a polled wait or an uncollected grant, and 0 for any other acquire.
 func (s *state) pollDeadline(a *acqRec) int64 {
@@ -19,9 +52,11 @@ func (m *Machine) setPollDeadline(h uint32, at int64) {
 	}
 }
 
-// poll handles a poll for acquire h. It extends the deadline of a wait, or marks a grant as seen by its
-// client.
+// poll extends the deadline of wait h, or marks grant h as seen by its client, if c is a poll with a request ID.
 func (m *Machine) poll(h uint32, c *Command) {
+	if !c.Poll || c.Acquire.Seq != 0 {
+		return
+	}
 	a := m.acqs.At(h)
 	if a.state() != acqWaiting {
 		m.setPollDeadline(h, 0)

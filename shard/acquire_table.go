@@ -121,7 +121,6 @@ func (m *Machine) linkToRegistration(h uint32) {
 		m.armCollection(h)
 	}
 	r.checksum += a.checksum()
-	r.unaryHolds = r.unaryHolds.Plus(m.sumOf(a))
 	m.countAcquire(h, 1)
 	m.countOptions(r, h, 1)
 	acquireChain.push(&m.acqs, &m.cow, &l.head, &l.tail, h)
@@ -140,7 +139,6 @@ func (m *Machine) unlinkFromRegistration(h uint32) {
 		m.uncollected.drop(h)
 	}
 	r.checksum -= a.checksum()
-	r.unaryHolds = r.unaryHolds.minus(m.sumOf(a))
 	m.countAcquire(h, -1)
 	m.countOptions(r, h, -1)
 	acquireChain.remove(&m.acqs, &m.cow, &l.head, &l.tail, h)

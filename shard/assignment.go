@@ -21,7 +21,6 @@ func (m *Machine) assign(h *Migration, res *Result) {
 		m.gcSelector(&f.sel)
 		m.collectMembers(&f)
 		m.suspendTimers(&f)
-		m.reportDiscarded(&f)
 		m.disownSpan(&f)
 	}
 	if gained := WithoutAll(h.Owns, m.owns); len(gained) > 0 {
@@ -30,17 +29,5 @@ func (m *Machine) assign(h *Migration, res *Result) {
 			m.recordOwnershipChange(s)
 		}
 		m.nextToken = min(max(m.nextToken, h.Floor), MaxCounter)
-	}
-}
-
-// reportDiscarded records the unary holds of a span as lost. Unlike a stream session, a unary session has no inventory
-// from which to learn that a hold never reached the destination.
-func (m *Machine) reportDiscarded(f *frozenSpan) {
-	for _, x := range f.members {
-		if a := m.acqs.At(x.acq); !x.waits && a.bits&flagRequestID != 0 {
-			m.addEpochEvent(a.reg, nil, EpochEvent{Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token),
-				Acquire: m.acquireID(a), Reason: ReasonForced, Actor: "admin",
-				Comment: "promoted to another region"}, 0)
-		}
 	}
 }

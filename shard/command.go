@@ -2,7 +2,8 @@ package shard
 
 // Command is one operation in a Batch. Kind determines which fields are used; the others are zero.
 type Command struct {
-	Kind         Kind
+	Kind Kind
+	// Registration is 0 if Session identifies the sender instead, or if the command has no session.
 	Registration Registration
 	// StreamGen is the generation of the stream that sent the command. It is 0 for unary calls and for
 	// commands that the leader originates.
@@ -18,7 +19,7 @@ type Command struct {
 	Limit     uint32
 	Wait      int64 // ns of leader time; 0: do not queue
 	LockDelay int64 // ns of leader time
-	Poll      bool  // long poll: stay queued for Wait plus one TTL; see acquire_poll.go
+	Poll      bool  // stay queued after Wait; see acquire_poll.go
 	MinHold   int64 // ns of leader time from the grant until the lock may be granted again; exclusive mode only
 	Value     string
 
@@ -28,14 +29,10 @@ type Command struct {
 	// Owner, if not 0, restricts a KindRelease by token to the holds of that owner's sessions.
 	Owner Owner
 
-	// Parameters of KindRegister, and except for Root of a KindClose without a Registration.
+	// Parameters of KindRegister, and of an acquire, cancel, release or close without a Registration.
 	Session SessionID
 	Client  string
 	TTL     int64 // ns
-	Root    bool  // create the root registration of a unary session
-
-	// Links are the changes that KindUpdateLinks makes to the root registration of Session.
-	Links []LinkUpdate
 
 	// Epoch and Term fence KindExpire: it has no effect unless they equal the registration's epoch and the
 	// log entry's term.
@@ -129,7 +126,7 @@ const (
 	EventGranted EventKind = 1
 	// EventWaitEnded: a wait ended without a grant.
 	EventWaitEnded EventKind = 2
-	// EventLost: a hold ended without a release or cancel from its session's current stream.
+	// EventLost: a hold ended without its holder's release or cancel.
 	EventLost EventKind = 3
 	// EventRegistered: a registration was created. If Shard is set, an import from that shard created it, and
 	// its lease starts with a later EventImported.
@@ -266,7 +263,5 @@ type RegistrationView struct {
 }
 
 // NeedsLease reports whether the registration must expire when its deadline passes. Incoming holds and waits cannot
-// expire. An empty registration of a stream session protects no lock; KindDropIdle removes it.
-func (v *RegistrationView) NeedsLease() bool {
-	return v.Holds+v.Waits > v.Incoming || v.StreamGen == 0 && v.Incoming == 0
-}
+// expire. An empty registration protects no lock; KindDropIdle removes it.
+func (v *RegistrationView) NeedsLease() bool { return v.Holds+v.Waits > v.Incoming }

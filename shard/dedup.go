@@ -11,6 +11,14 @@ func (s *state) resultLive(a *acqRec) bool {
 	return a.at > s.time-int64(s.limits.Retention.Results) && s.regs.At(a.reg).state == regLive
 }
 
+// endAcquire is cacheResult for an acquire that a command has ended. It keeps the registration within its limit.
+func (m *Machine) endAcquire(h uint32, hash uint64, reason Reason, status Status, code limitCode) {
+	slot := m.acqs.At(h).reg
+	m.cacheResult(h, hash, reason, status, code)
+	m.evictResults(slot, bySeqList)
+	m.evictResults(slot, byRequestList)
+}
+
 // cacheResult converts an acquire into a cached result, or frees it if the client will not retry it. The
 // acquire must already be unlinked from its lock and its registration.
 func (m *Machine) cacheResult(h uint32, hash uint64, reason Reason, status Status, code limitCode) {
@@ -34,6 +42,11 @@ func (m *Machine) cacheResult(h uint32, hash uint64, reason Reason, status Statu
 	}
 }
 
+// isStale reports whether an acquire's seq is below the registration's watermark.
+func (m *Machine) isStale(slot uint32, id AcquireID) bool {
+	return id.Seq != 0 && id.Seq < m.regs.At(slot).firstIncompleteSeq
+}
+
 // resultObsolete reports whether the first incomplete seq allows a cached result to be dropped.
 //
 // The result of a force-released hold is kept. The watermark advances past granted acquires, so the client
@@ -42,8 +55,8 @@ func resultObsolete(seq, firstIncompleteSeq, token uint64, reason Reason) bool {
 	return seq != 0 && seq < firstIncompleteSeq && (token == 0 || isRelease(reason))
 }
 
-// resultIndexedByToken reports whether the acquire is the cached result of a unary hold. These are indexed by
-// fencing token, so that a repeated release by token succeeds.
+// resultIndexedByToken reports whether the acquire is the cached result of a hold with a request ID. These are
+// indexed by fencing token, so that a repeated release by token succeeds.
 func resultIndexedByToken(a *acqRec) bool {
 	return a.state() == acqCached && a.bits&flagRequestID != 0 && a.token != 0
 }
@@ -100,31 +113,21 @@ func (m *Machine) dropObsoleteResults(slot uint32, id AcquireID, firstIncomplete
 	}
 }
 
-// countResults returns the number of a registration's cached results. If the count reaches the limit, it
-// first drops the expired ones, so that limit checks do not depend on GC progress (invariant 9).
-func (m *Machine) countResults(slot uint32, limit uint32) uint32 {
-	r := m.regs.At(slot)
-	if r.numResults[0]+r.numResults[1] < limit {
-		return r.numResults[0] + r.numResults[1]
-	}
-	for k := range r.results {
-		for {
-			h := m.regs.At(slot).results[k].head
-			if h == none || m.resultLive(m.acqs.At(h)) {
-				break
-			}
-			m.dropResult(h)
+// evictResults drops the oldest results of one of a registration's lists while it exceeds the limit. The watermark
+// passes an evicted seq, so its duplicates are still rejected. Expired results are the oldest and go without any other
+// effect (invariant 9).
+func (m *Machine) evictResults(slot uint32, list int) {
+	for m.regs.At(slot).numResults[list] > m.limits.ResultsPerRegistration {
+		h := m.regs.At(slot).results[list].head
+		live, seq := m.resultLive(m.acqs.At(h)), m.acquireID(m.acqs.At(h)).Seq
+		m.dropResult(h)
+		if live {
+			m.discards[DiscardEvictedResult]++
+		}
+		if live && seq != 0 {
+			m.raiseFirstIncompleteSeq(slot, seq+1)
 		}
 	}
-	r = m.regs.At(slot)
-	return r.numResults[0] + r.numResults[1]
-}
-
-// canCacheResult reports whether the registration is below the hard cap on cached results, which is twice the
-// limit that rejects new acquires.
-func (m *Machine) canCacheResult(slot uint32) bool {
-	n := m.limits.ResultsPerRegistration
-	return uint64(m.countResults(slot, n)) < 2*uint64(n)
 }
 
 func (m *Machine) setFingerprint(h uint32, fingerprint uint32) {

@@ -27,8 +27,7 @@
 // free lock has no record. The Kind constants describe the commands.
 //
 // A command with a higher stream generation than its registration raises it. One with a lower, non-zero
-// generation is rejected. If a hold is released other than by its session's current stream, the
-// registration's epoch advances and an EpochEvent records the loss.
+// generation is rejected. A unary command has generation 0, and may name its session instead of a registration.
 //
 // To bound the cost of an entry, some records are deleted logically and freed later. This garbage consists of
 // the uncontended holds and cached results of ended registrations, expired cached results and tombstones, and
@@ -53,11 +52,11 @@
 //     retained under invariant 13.
 //  7. There is at most one acquire per registration, AcquireID and lock name. Only a
 //     force-released hold has a cached result below the first incomplete seq.
-//  8. No limit is exceeded. A registration's contended holds and waits together stay
-//     within ContendedPerRegistration.
+//  8. No limit is exceeded, except that imported results are evicted later. A registration's
+//     contended holds and waits together stay within ContendedPerRegistration.
 //  9. Results, events, reads, hashes and snapshot contents do not depend on GC progress,
 //     handles or index layout. Code either collects garbage first (findLiveLock,
-//     countResults) or skips it (findAcquire, logicalLock).
+//     evictResults) or skips it (findAcquire, logicalLock).
 //  10. A page shared with an open snapshot is never written.
 //  11. A session has at most one tombstone, which precedes its live registration.
 //  12. Owned selectors are disjoint. Frozen spans are disjoint and fully owned.
@@ -66,6 +65,9 @@
 //     or wait in an incoming span.
 //  14. Each transition of a span applies once, and is recorded until the migration
 //     completes. A new transition must carry the shard's current generation.
+//  15. A hold leaves a live registration, and a wait migrates, only together with a rise of
+//     the registration's epoch. The exception is the holder's own release or cancel under
+//     the acquire's ID.
 //
 // # Migrations
 //
@@ -94,8 +96,8 @@
 //   - Retry StatusFrozen after a backoff, and StatusMoved at Result.Shard, with the same AcquireID and the
 //     session's registration on that shard.
 //   - Close a session on all of Result.MigrationTargets before acknowledging the close. Imported holds and
-//     waits of a closed or revoked session end at the activation. After a revocation, their locks stay
-//     unavailable for the remaining lease and the lock-delay.
+//     waits of a closed or revoked session end at the activation. Their locks stay unavailable for
+//     the lease that remained at the source and, after a revocation, the lock-delay.
 //   - On EventImported, extend the lease to at least Event.LeaseRemaining from now. A registration created by
 //     the import gets only that time, until a new leader grants it a full TTL.
 //   - On EventMoved, resend waits and renewals to Event.Shard. MovedTo reports the same shards for

@@ -9,7 +9,8 @@ import (
 )
 
 // Check verifies the package's state invariants and that indexes, timers and counters agree with the records.
-// It reads the whole state and returns at most ten violations.
+// It reads the whole state and returns at most ten violations. It is for tests: from the first call on, the machine
+// keeps a copy of its holds and waits, against which the next call checks invariant 15.
 func (m *Machine) Check() error {
 	k := checker{m: m, retained: make(map[uint32]uint32)}
 	k.migrations()
@@ -21,6 +22,7 @@ func (m *Machine) Check() error {
 	k.totals()
 	k.usage()
 	k.values()
+	k.epochs()
 	if k.errs == nil {
 		return nil
 	}
@@ -91,14 +93,12 @@ func (k *checker) registrations() {
 			k.fail(6, "registration %d: counts differ from its lists", r.number)
 		}
 		var checksum uint64
-		var unaryHolds HoldSum
 		for _, l := range []list{r.uncontended, r.contended, r.waits} {
 			for h := l.head; h != none; h = m.acqs.At(h).next {
 				checksum += m.acquireID(m.acqs.At(h)).Seq
-				unaryHolds = unaryHolds.Plus(m.sumOf(m.acqs.At(h)))
 			}
 		}
-		if checksum != r.checksum || unaryHolds != r.unaryHolds {
+		if checksum != r.checksum {
 			k.fail(6, "registration %d: the checksum differs from its lists", r.number)
 		}
 		for i := range r.results {
@@ -268,7 +268,6 @@ func (k *checker) results() {
 func (k *checker) tombstones() {
 	m := k.m
 	var n uint32
-	var lost uint64
 	var at int64
 	prev := none
 	for h := m.tombstoneList.head; h != none; h = m.tombstones.At(h).next {
@@ -280,13 +279,13 @@ func (k *checker) tombstones() {
 		if slot, ok := m.regBySession[e.session]; ok && m.regs.At(slot).number <= e.number {
 			k.fail(11, "registration %d is live and has ended", e.number)
 		}
-		n, lost, at, prev = n+1, lost+uint64(len(e.lost)), e.at, h
+		n, at, prev = n+1, e.at, h
 	}
-	if n != m.numTombstones || lost != m.numLostHolds || len(m.tombstoneOf) != int(n) || m.tombstoneList.tail != prev {
-		k.fail(11, "%d tombstones with %d lost holds, counted %d with %d", m.numTombstones, m.numLostHolds, n, lost)
+	if n != m.numTombstones || len(m.tombstoneOf) != int(n) || m.tombstoneList.tail != prev {
+		k.fail(11, "%d tombstones, counted %d", m.numTombstones, n)
 	}
-	if n > m.limits.Tombstones || lost > uint64(m.limits.LostHolds) {
-		k.fail(8, "%d tombstones with %d lost holds exceed the limits", n, lost)
+	if n > m.limits.Tombstones {
+		k.fail(8, "%d tombstones exceed the limit", n)
 	}
 }
 

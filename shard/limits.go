@@ -24,16 +24,13 @@ type Limits struct {
 	// with waiters ("contended_per_registration"). Ending the registration processes all of these in one
 	// entry.
 	ContendedPerRegistration uint32
-	// ResultsPerRegistration is the number of cached results at which a registration's new acquires are
-	// rejected ("cached_results_per_registration"). Those rejections, and cancels that precede their acquire, are
-	// cached up to twice the limit. Results of holds and waits are always cached.
+	// ResultsPerRegistration bounds a registration's cached results with a seq and, separately, those with a request
+	// ID. The oldest are evicted.
 	ResultsPerRegistration uint32
 	// EventsPerRegistration bounds a registration's epoch events. The oldest are evicted.
 	EventsPerRegistration uint32
-	// Tombstones bounds the tombstones of ended registrations, and LostHolds the holds listed in all
-	// of them. The oldest tombstones of the owner that has most are evicted.
+	// Tombstones bounds the tombstones of ended registrations. The oldest of the owner that has most are evicted.
 	Tombstones uint32
-	LostHolds  uint32
 	// Holds and Waits bound the whole shard ("holds", "waits"). A wait also counts against Holds, since it
 	// may be granted.
 	Holds uint32
@@ -72,7 +69,6 @@ func DefaultLimits() Limits {
 		ResultsPerRegistration:   65_536,
 		EventsPerRegistration:    128,
 		Tombstones:               65_536,
-		LostHolds:                65_536,
 		Holds:                    10_000_000,
 		Waits:                    1_000_000,
 		Migrations:               64,
@@ -95,7 +91,7 @@ func (l *Limits) fields() []*uint32 {
 	return []*uint32{
 		&l.Registrations, &l.WaitersPerName, &l.WaitsPerRegistration, &l.HoldsPerRegistration,
 		&l.ContendedPerRegistration, &l.ResultsPerRegistration, &l.EventsPerRegistration,
-		&l.Tombstones, &l.LostHolds,
+		&l.Tombstones,
 		&l.Holds, &l.Waits, &l.Migrations, &l.SpansPerMigration, &l.FrozenSpans, &l.StagedBytes, &l.Selectors,
 		&l.MovedSpans, &l.ValueBytes, &l.ValueBytesPerRegistration, &l.ChunkBytes,
 	}
@@ -123,8 +119,6 @@ func (l Limits) Validate() error {
 	case r.Tombstones <= max(r.Idle, r.Redirects):
 		return errors.New("Retention.Tombstones must exceed Retention.Idle and Retention.Redirects: a client learns " +
 			"from the tombstone that its registration has ended, and where its holds have migrated")
-	case l.LostHolds < min(MaxLostListed, l.HoldsPerRegistration):
-		return errors.New("LostHolds must allow for the holds of one registration, or a new tombstone evicts itself")
 	case l.ChunkBytes > MaxImport*3/4:
 		return errors.New("ChunkBytes must leave a quarter of MaxImport for the last record of a chunk")
 	case l.StagedBytes < 2*max(l.ChunkBytes, l.ValueBytes):
@@ -143,7 +137,6 @@ const (
 	limitWaitsPerRegistration
 	limitHoldsPerRegistration
 	limitContendedPerRegistration
-	limitResultsPerRegistration
 	limitHolds
 	limitWaits
 	limitMigrations
@@ -168,8 +161,6 @@ func (l *Limits) name(c limitCode) (string, uint64) {
 		return "holds_per_registration", uint64(l.HoldsPerRegistration)
 	case limitContendedPerRegistration:
 		return "contended_per_registration", uint64(l.ContendedPerRegistration)
-	case limitResultsPerRegistration:
-		return "cached_results_per_registration", uint64(l.ResultsPerRegistration)
 	case limitHolds:
 		return "holds", uint64(l.Holds)
 	case limitWaits:
@@ -213,7 +204,7 @@ const (
 	// MinTTL and MaxTTL bound the TTL of a session.
 	MinTTL = int64(time.Second)
 	MaxTTL = int64(10 * time.Minute)
-	// MaxLostListed is the most lost holds that a tombstone lists. Above it, only their count is kept.
+	// MaxLostListed is the most lost holds that the end of a registration reports. Above it, they are only counted.
 	MaxLostListed = 1024
 	// MaxSpanLeases is the maximum length of Migration.Leases.
 	MaxSpanLeases = 8_192

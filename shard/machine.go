@@ -19,7 +19,7 @@ type Machine struct {
 	indexKey     indexhash.Key
 	byName       slab.Index // locks
 	byID         slab.Index // acquires, by registration and AcquireID
-	byToken      slab.Index // shared and counted holds, and cached results of unary holds
+	byToken      slab.Index // shared and counted holds, and cached results of holds with a request ID
 	regBySession map[SessionID]uint32
 	regByNumber  map[Registration]uint32
 	tombstoneOf  map[SessionID]uint32
@@ -44,6 +44,7 @@ type Machine struct {
 	restoredGen      uint64 // generation of the snapshot that this machine was restored from
 	gcBudget         gcBudget
 	discards         [NumDiscards]uint64
+	audit            *epochAudit // nil until the first Check
 
 	// Scratch state of the current Apply call.
 	batch   Batch
@@ -152,6 +153,7 @@ func (m *Machine) Apply(index, term uint64, data []byte, out *ApplyResult) error
 	for i := range m.batch.Commands {
 		m.cmd = &m.batch.Commands[i]
 		m.applyCommand(m.cmd, &out.Results[i])
+		m.audit.observe(m.cmd)
 	}
 	m.out, m.cmd = nil, nil
 	clear(m.batch.Commands)
@@ -167,8 +169,6 @@ func (m *Machine) applyCommand(c *Command, res *Result) {
 	switch c.Kind {
 	case KindRegister:
 		m.register(c, res)
-	case KindUpdateLinks:
-		m.updateLinks(c, res)
 	case KindAcquire:
 		m.acquire(c, res)
 	case KindWaitTimeout:

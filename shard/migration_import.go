@@ -159,7 +159,12 @@ func (m *Machine) merge(t *Machine) {
 }
 
 // translateTime converts the source's leader time to the destination's, preserving the offset from now.
-func (in *merger) translateTime(at int64) int64 { return at - in.from.time + in.time }
+func (in *merger) translateTime(at int64) int64 {
+	if at == never {
+		return never
+	}
+	return at - in.from.time + in.time
+}
 
 // registrations finds or creates a destination registration for each imported one.
 func (in *merger) registrations() {
@@ -188,7 +193,7 @@ func (in *merger) registrations() {
 			}
 		}
 		d := in.regs.Mut(&in.cow, slot)
-		d.streamGen = max(d.streamGen, r.streamGen)
+		d.streamGen, d.highestSeq = max(d.streamGen, r.streamGen), max(d.highestSeq, r.highestSeq)
 		in.raiseFirstIncompleteSeq(slot, r.firstIncompleteSeq)
 	}
 	for s := uint32(1); s < t.regs.End(); s++ {

@@ -192,8 +192,8 @@ func (m *Machine) endRetained(f *frozenSpan, leases spanLeases) {
 		if a.state() == acqGranted {
 			r := m.regs.At(slot)
 			endedAt := r.endedAt
-			if f.incoming && r.reason == ReasonRevoked && r.session != (SessionID{}) {
-				// The revocation may have missed the source, which then renewed the hold until the purge.
+			if f.incoming && r.session != (SessionID{}) {
+				// The close or revocation may have missed the source, which then renewed the hold until the purge.
 				endedAt = m.time + leases.remaining(r)
 			}
 			m.endContended(x.acq, m.delayAfter(x.acq, endedAt, r.reason))

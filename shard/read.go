@@ -221,8 +221,8 @@ func (m *Machine) Queue(name string) (waiters int, taken bool) {
 // Stats returns the size of the state without scanning it.
 func (m *Machine) Stats() Stats {
 	b := m.locks.Bytes(20) + m.exts.Bytes(72) + m.acqs.Bytes(64) + m.waits.Bytes(24) + m.requests.Bytes(32) +
-		m.regs.Bytes(240) + m.tombstones.Bytes(136) + m.names.Bytes() + m.options.Bytes(24) + m.valueBytes +
-		int(m.numLostHolds)*96 + int(m.numTombstones)*128 + int(m.numRegs)*64 +
+		m.regs.Bytes(208) + m.tombstones.Bytes(96) + m.names.Bytes() + m.options.Bytes(24) + m.valueBytes +
+		int(m.numTombstones)*128 + int(m.numRegs)*64 +
 		m.byName.Bytes() + m.byID.Bytes() + m.byToken.Bytes() +
 		m.waitTimers.bytes() + m.delayTimers.bytes() + m.gcDelayTimers.bytes() + m.idleTimers.bytes()
 	return Stats{Holds: m.numHolds, Waits: m.numWaits, Registrations: m.numRegs, Bytes: uint64(b)}
@@ -242,14 +242,21 @@ func (m *Machine) Trim(budget int) {
 	}
 }
 
-// UnlistedLossEpoch returns the latest epoch at which a live registration may have lost a hold
-// without Events listing it, because the event was evicted or the shard was recovered. It returns 0 if there
-// is none.
-func (m *Machine) UnlistedLossEpoch(r Registration) uint64 {
-	if slot, live := m.regByNumber[r]; live {
-		return m.regs.At(slot).lossEpoch
+// EachHold calls yield for the holds of a live registration, in no particular order, until it returns false.
+func (m *Machine) EachHold(r Registration, yield func(InventoryHold) bool) {
+	slot, live := m.regByNumber[r]
+	if !live {
+		return
 	}
-	return 0
+	for _, l := range []list{m.regs.At(slot).uncontended, m.regs.At(slot).contended} {
+		for h := l.head; h != none; h = m.acqs.At(h).next {
+			a := m.acqs.At(h)
+			name := string(m.nameOf(m.locks.At(a.lock)))
+			if !yield(InventoryHold{m.acquireID(a), name, Token(a.token), m.isIncoming(name)}) {
+				return
+			}
+		}
+	}
 }
 
 // Holds reports whether the live registration r holds the lock with fencing token t. A grant that its polling

@@ -42,6 +42,26 @@ func (f *frozenSpan) seqs(r Registration) (seqs []uint64) {
 	return seqs
 }
 
+// affectedSince returns the seqs that a live registration's events after an epoch have affected, with 0 for each acquire
+// that has a request ID. It returns false if they are no longer cached, or exceed the limit.
+func (m *Machine) affectedSince(r Registration, since uint64, limit int) (affected []uint64, ok bool) {
+	slot, ok := m.regByNumber[r]
+	if !ok || since == 0 {
+		return nil, false
+	}
+	for epoch := m.regs.At(slot).epoch; epoch > since; epoch-- {
+		seqs, ok := m.changes.recent[changeKey{r, epoch}]
+		if !ok {
+			seqs, ok = m.changes.old[changeKey{r, epoch}]
+		}
+		if !ok || len(affected)+len(seqs) > limit {
+			return nil, false
+		}
+		affected = append(affected, seqs...)
+	}
+	return affected, true
+}
+
 // Delta is the part of a registration's inventory that epoch events have affected.
 type Delta struct {
 	Epoch uint64
@@ -58,24 +78,13 @@ type Delta struct {
 // number. It returns false if a full inventory is needed instead: the changes are no longer cached, or the
 // number of affected seqs exceeds either the limit or the size of the full inventory.
 func (m *Machine) InventorySince(r Registration, since uint64, limit int) (Delta, bool) {
-	slot, ok := m.regByNumber[r]
-	if !ok || since == 0 {
+	scope, ok := m.affectedSince(r, since, limit)
+	if !ok {
 		return Delta{}, false
 	}
+	slot := m.regByNumber[r]
 	g := m.regs.At(slot)
-	d := Delta{Epoch: g.epoch, Checksum: g.checksum}
-	for epoch := g.epoch; epoch > since; epoch-- {
-		seqs, ok := m.changes.recent[changeKey{r, epoch}]
-		if !ok {
-			if seqs, ok = m.changes.old[changeKey{r, epoch}]; !ok {
-				return Delta{}, false
-			}
-		}
-		if len(d.Scope)+len(seqs) > limit {
-			return Delta{}, false
-		}
-		d.Scope = append(d.Scope, seqs...)
-	}
+	d := Delta{Epoch: g.epoch, Scope: scope, Checksum: g.checksum}
 	for _, x := range m.incoming(r) {
 		d.Scope = append(d.Scope, x.seq)
 	}

@@ -61,21 +61,6 @@ func (m *Machine) Recover(minCounter, completedBelow uint64, owners []Ownership)
 	m.restoredGen = m.generation
 	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
 		r := m.regs.Mut(&m.cow, slot)
-		r.epoch, r.lossEpoch, r.events = m.firstEpoch+1, m.firstEpoch+1, nil
-	}
-}
-
-// RecoverLinks activates a link from every root registration to each of the shards, because the replica may
-// have missed activations. Gateways later deactivate the links that a session does not use. Call it together
-// with Recover.
-func (m *Machine) RecoverLinks(shards []ID) {
-	var updates []LinkUpdate
-	for _, id := range shards {
-		updates = append(updates, LinkUpdate{Shard: id, Op: LinkActivate})
-	}
-	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
-		if r := m.regs.Mut(&m.cow, slot); r.isRoot() {
-			r.links = ApplyLinkUpdates(r.links, updates, m.Time())
-		}
+		r.epoch, r.events = m.firstEpoch+1, nil
 	}
 }

@@ -6,9 +6,18 @@ import (
 )
 
 // useRegistration returns the slot of a command's registration, after updating its stream generation, last
-// use and first incomplete seq. If the registration is not live or the stream is superseded, it fills res and
-// returns false.
+// use and seqs. If the command names its session, it first registers that and sets c.Registration. If the registration
+// is not live or the stream is superseded, it fills res and returns false.
 func (m *Machine) useRegistration(c *Command, res *Result) (slot uint32, ok bool) {
+	if c.NamesSession() {
+		if c.Kind != KindClose && !m.serves(c.Name, HashName(c.Name), res) {
+			return none, false
+		}
+		if m.register(c, res); res.Status != StatusOK {
+			return none, false
+		}
+		c.Registration = res.Registration
+	}
 	slot, ok = m.regByNumber[c.Registration]
 	if !ok || m.regs.At(slot).dormant {
 		m.redirectUnregistered(c, res)
@@ -21,7 +30,7 @@ func (m *Machine) useRegistration(c *Command, res *Result) (slot uint32, ok bool
 		return none, false
 	}
 	r = m.regs.Mut(&m.cow, slot)
-	r.streamGen = max(r.streamGen, c.StreamGen)
+	r.streamGen, r.highestSeq = max(r.streamGen, c.StreamGen), max(r.highestSeq, c.Acquire.Seq)
 	r.lastUsed = m.time
 	m.raiseFirstIncompleteSeq(slot, c.FirstIncompleteSeq)
 	return slot, true
@@ -31,12 +40,6 @@ func (m *Machine) useRegistration(c *Command, res *Result) (slot uint32, ok bool
 func (m *Machine) reportRegistration(slot uint32, res *Result) {
 	r := m.regs.At(slot)
 	res.Registration, res.Epoch, res.StreamGen = r.number, r.epoch, r.streamGen
-}
-
-// fromHolder reports whether a release or cancel came from the holder itself: it has an acquire ID and the
-// current stream generation. The client then knows that the hold ends, and needs no epoch event.
-func (m *Machine) fromHolder(slot uint32, c *Command) bool {
-	return c.Acquire != (AcquireID{}) && c.StreamGen == m.regs.At(slot).streamGen
 }
 
 func (m *Machine) register(c *Command, res *Result) {
@@ -62,20 +65,19 @@ func (m *Machine) register(c *Command, res *Result) {
 	if !m.mayRegister(c, res) || m.exceedsLimit(int(m.numRegs)+1, limitRegistrations, res) {
 		return
 	}
-	r := regRec{
+	slot := m.addRegistration(regRec{
 		session: c.Session, client: c.Client, ttl: c.TTL, streamGen: c.StreamGen,
 		firstIncompleteSeq: c.FirstIncompleteSeq,
-	}
-	if c.Root {
-		r.links = []Link{{Shard: m.id, Active: true}}
-	}
-	slot := m.addRegistration(r)
+	})
 	m.reportRegistration(slot, res)
 	m.emitRegistered(slot, 0)
 }
 
 // addRegistration adds r as a live registration with the next number, and returns its slot.
 func (m *Machine) addRegistration(r regRec) uint32 {
+	if h := m.findTombstone(r.session); h != none {
+		r.firstIncompleteSeq = max(r.firstIncompleteSeq, m.tombstones.At(h).firstIncompleteSeq)
+	}
 	r.number, r.client = Registration(m.nextReg), strings.Clone(r.client)
 	r.epoch, r.lastUsed, r.state = m.firstEpoch, m.time, regLive
 	m.nextReg++
@@ -122,16 +124,8 @@ func (m *Machine) addEpochEvent(slot uint32, seqs []uint64, e EpochEvent, leaseR
 	m.changes.add(changeKey{r.number, r.epoch}, seqs)
 	r.events = append(r.events, e)
 	if n := len(r.events) - int(m.limits.EventsPerRegistration); n > 0 {
-		for _, evicted := range r.events[:n] {
-			if evicted.Change == ChangeLost {
-				r.lossEpoch = evicted.Epoch
-			}
-		}
 		m.discards[DiscardEvictedEvent]++
 		r.events = r.events[n:]
-	}
-	if e.Change == ChangeLost && r.streamGen == 0 {
-		r.lastUsed = m.time // postpone the idle timeout, so that the next KeepAlive can still report the loss
 	}
 	if e.Change == ChangeLost && e.Reason == ReasonForced {
 		m.reportLoss(slot, Loss{
@@ -158,12 +152,6 @@ func (m *Machine) expire(c *Command, res *Result) {
 }
 
 func (m *Machine) close(c *Command, res *Result) {
-	if c.Registration == 0 && c.Session != (SessionID{}) {
-		if m.register(c, res); res.Status != StatusOK {
-			return
-		}
-		c.Registration = res.Registration
-	}
 	slot, ok := m.useRegistration(c, res)
 	if !ok {
 		return
@@ -174,12 +162,10 @@ func (m *Machine) close(c *Command, res *Result) {
 		reason = ReasonClosed
 	}
 	res.Client, res.Waits = m.regs.At(slot).client, int(m.regs.At(slot).numWaits)
-	session := m.regs.At(slot).session
 	res.MigrationTargets = m.MigrationTargets(c.Registration)
+	res.Actor, res.Comment = strings.Clone(c.Actor), strings.Clone(c.Comment)
+	res.Lost = m.lostHolds(m.regs.At(slot), reason)
 	res.NumEnded = m.endRegistration(slot, reason)
-	if e, ok := m.Ended(session); ok {
-		res.Lost, res.Actor, res.Comment = e.Lost, e.Actor, e.Comment
-	}
 }
 
 func (m *Machine) dropIdle(c *Command, res *Result) {
@@ -195,7 +181,7 @@ func (m *Machine) dropIdle(c *Command, res *Result) {
 func (m *Machine) idleTimeout() int64 { return int64(m.limits.Retention.Idle) }
 
 func (m *Machine) isIdle(r *regRec, now int64) bool {
-	return r.numHolds == 0 && r.numWaits == 0 && !r.isRoot() && now-r.lastUsed >= m.idleTimeout()
+	return r.numHolds == 0 && r.numWaits == 0 && now-r.lastUsed >= m.idleTimeout()
 }
 
 // endRegistration ends a registration and returns the number of holds it had.
@@ -210,13 +196,12 @@ func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 		Kind: EventRegistrationEnded, Session: r.session, Registration: r.number, Epoch: r.epoch, Reason: reason,
 		Actor: m.cmd.Actor, Comment: m.cmd.Comment, Client: r.client,
 	})
-	lost := m.lostHolds(r, reason)
 	if isInvoluntary(reason) && ended > 0 {
-		m.reportLoss(slot, Loss{Reason: reason, Actor: m.cmd.Actor, Comment: m.cmd.Comment, Holds: ended, Listed: lost})
+		m.reportLoss(slot, Loss{
+			Reason: reason, Actor: m.cmd.Actor, Comment: m.cmd.Comment, Holds: ended, Listed: m.lostHolds(r, reason),
+		})
 	}
-	m.putTombstone(tombstone{session: r.session, number: r.number, at: m.time, reason: reason, streamGen: r.streamGen,
-		actor: strings.Clone(m.cmd.Actor), comment: strings.Clone(m.cmd.Comment), holds: r.numHolds,
-		lost: lost, links: m.Links(r.session)})
+	m.putTombstone(r, reason)
 	r.state, r.endedAt, r.reason = regEnded, m.time, reason
 	r.events = nil
 	m.numHolds -= uint64(r.numHolds)

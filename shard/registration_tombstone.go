@@ -4,24 +4,24 @@ import (
 	"cmp"
 	linked "container/list"
 	"slices"
+	"strings"
 )
 
-// tombstone records how a session's last registration ended and which holds it lost. It is kept for
-// Retention.Tombstones. Beyond Limits.Tombstones or Limits.LostHolds, the oldest of the owner that has most are
-// evicted.
+// tombstone records how a session's last registration ended. It is kept for Retention.Tombstones. Beyond
+// Limits.Tombstones, the oldest of the owner that has most are evicted.
 type tombstone struct {
 	session SessionID
 	number  Registration
 	at      int64 // leader time of the end
 	reason  Reason
 	// streamGen is the registration's last stream generation.
-	streamGen      uint64
-	actor, comment string // audit fields of a revocation
-	holds          uint32 // number of holds at the end
-	lost           []LostHold
-	links          []Link // a root registration's links, kept so that a retried close reaches those shards
-	next           uint32 // neighbours in state.tombstoneList
-	prev           uint32
+	streamGen uint64
+	// firstIncompleteSeq is the least watermark of the session's next registration. It replaces the cached results of
+	// the ended one. It is 0 for a stream session, which repeats a wait under its old seq.
+	firstIncompleteSeq uint64
+	actor, comment     string // audit fields of a revocation
+	next               uint32 // neighbours in state.tombstoneList
+	prev               uint32
 }
 
 // LostHold names a hold that ended with its registration.
@@ -39,14 +39,9 @@ type EndedView struct {
 	Reason         Reason
 	StreamGen      uint64 // last stream generation
 	Actor, Comment string
-	// Holds is the number of holds at the end. After an expiry or a revocation, Lost lists them in token
-	// order, unless there were more than MaxLostListed.
-	Holds int
-	Lost  []LostHold
 }
 
-// Ended returns the tombstone of a session's last ended registration, or false if there is none. The caller
-// must not modify Lost.
+// Ended returns the tombstone of a session's last ended registration, or false if there is none.
 func (m *Machine) Ended(s SessionID) (EndedView, bool) {
 	h := m.findTombstone(s)
 	if h == none {
@@ -54,7 +49,7 @@ func (m *Machine) Ended(s SessionID) (EndedView, bool) {
 	}
 	e := m.tombstones.At(h)
 	return EndedView{Session: s, Registration: e.number, At: LeaderTime(e.at), Reason: e.reason, StreamGen: e.streamGen,
-		Actor: e.actor, Comment: e.comment, Holds: int(e.holds), Lost: e.lost}, true
+		Actor: e.actor, Comment: e.comment}, true
 }
 
 // tombstoneLive reports whether e is within Retention.Tombstones.
@@ -73,24 +68,27 @@ func (m *Machine) findTombstone(s SessionID) uint32 {
 
 // mayRegister checks a new registration against the session's tombstone, and fills res if it is rejected.
 //
-// A close or revocation is final. An expiry is final for a unary session, because the cached results that
-// deduplicate its requests are gone; a stream session is notified and may register again. A superseded stream
-// may not, because a partitioned gateway can still deliver its old requests.
+// A close or revocation is final. An expiry is final for unary commands without a seq, because the cached results that
+// deduplicate them are gone. A superseded stream may not register, because a partitioned gateway can still deliver its
+// old requests.
 func (m *Machine) mayRegister(c *Command, res *Result) bool {
-	h := m.findTombstone(c.Session)
-	if h == none {
+	e, ended := m.Ended(c.Session)
+	switch {
+	case !ended:
 		return true
-	}
-	e := m.tombstones.At(h)
-	if c.StreamGen != 0 && c.StreamGen < e.streamGen && (e.reason == ReasonIdle || e.reason == ReasonExpired) {
-		res.Status, res.StreamGen = StatusOldStreamGen, e.streamGen
+	case e.Reason == ReasonClosed || e.Reason == ReasonRevoked:
+	case c.StreamGen != 0 && c.StreamGen < e.StreamGen:
+		res.Status, res.StreamGen = StatusOldStreamGen, e.StreamGen
 		return false
-	}
-	if e.reason == ReasonIdle || e.reason == ReasonExpired && c.StreamGen != 0 {
+	case e.Reason == ReasonIdle, c.StreamGen != 0, c.Acquire.Seq != 0, c.Kind == KindClose:
 		return true
 	}
-	res.Status, res.Reason, res.Actor, res.Comment = StatusSessionEnded, e.reason, e.actor, e.comment
+	reportSessionEnded(&e, res)
 	return false
+}
+
+func reportSessionEnded(e *EndedView, res *Result) {
+	res.Status, res.Reason, res.Actor, res.Comment = StatusSessionEnded, e.Reason, e.Actor, e.Comment
 }
 
 // lostHolds lists the holds that r loses by ending, in token order. It returns nil if the end is voluntary or
@@ -118,20 +116,24 @@ func (m *Machine) lostHolds(r *regRec, reason Reason) []LostHold {
 // be running, so its holds count as lost and their lock-delays apply.
 func isInvoluntary(reason Reason) bool { return reason == ReasonExpired || reason == ReasonRevoked }
 
-// putTombstone replaces the session's tombstone, then evicts others while a limit is exceeded.
-func (m *Machine) putTombstone(e tombstone) {
+// putTombstone replaces the tombstone of r's session, then evicts others while the limit is exceeded.
+func (m *Machine) putTombstone(r *regRec, reason Reason) {
+	e := tombstone{session: r.session, number: r.number, at: m.time, reason: reason, streamGen: r.streamGen,
+		actor: strings.Clone(m.cmd.Actor), comment: strings.Clone(m.cmd.Comment)}
+	if r.streamGen == 0 {
+		e.firstIncompleteSeq = max(r.firstIncompleteSeq, r.highestSeq+1)
+	}
 	if h := m.tombstoneOf[e.session]; h != none {
 		m.dropTombstone(h)
 	}
 	m.appendTombstone(e)
-	for m.numTombstones > m.limits.Tombstones || m.numLostHolds > uint64(m.limits.LostHolds) {
-		h := m.nextEviction()
+	for m.numTombstones > m.limits.Tombstones {
 		m.discards[DiscardEvictedTombstone]++
-		m.dropTombstone(h)
+		m.dropTombstone(m.nextEviction())
 	}
 }
 
-// nextEviction returns the oldest tombstone of the owner that uses most of the exceeded limit, so that one identity
+// nextEviction returns the oldest tombstone of the owner that has most, so that one identity
 // cannot evict those of the others. It spares the newest tombstone. It takes time linear in the number of owners.
 func (m *Machine) nextEviction() uint32 {
 	victim := m.tombstoneList.head
@@ -140,11 +142,7 @@ func (m *Machine) nextEviction() uint32 {
 	}
 	most, first := -1, uint64(0)
 	for _, o := range m.tombstonesBy.owners {
-		used := o.lost
-		if m.numTombstones > m.limits.Tombstones {
-			used = o.queue.Len()
-		}
-		oldest := o.queue.Front().Value.(queuedTombstone)
+		used, oldest := o.Len(), o.Front().Value.(queuedTombstone)
 		if oldest.handle != m.tombstoneList.tail && (used > most || used == most && oldest.arrival < first) {
 			victim, most, first = oldest.handle, used, oldest.arrival
 		}
@@ -154,14 +152,9 @@ func (m *Machine) nextEviction() uint32 {
 
 // tombstoneIndex groups the tombstones by the owner of their session. It is derived from the state.
 type tombstoneIndex struct {
-	owners   map[Owner]*ownerTombstones
+	owners   map[Owner]*linked.List     // of queuedTombstone, oldest first
 	elements map[uint32]*linked.Element // by handle
 	arrivals uint64
-}
-
-type ownerTombstones struct {
-	queue linked.List // of queuedTombstone, oldest first
-	lost  int         // listed holds
 }
 
 type queuedTombstone struct {
@@ -171,23 +164,22 @@ type queuedTombstone struct {
 
 func (x *tombstoneIndex) add(h uint32, e *tombstone) {
 	if x.owners == nil {
-		x.owners, x.elements = map[Owner]*ownerTombstones{}, map[uint32]*linked.Element{}
+		x.owners, x.elements = map[Owner]*linked.List{}, map[uint32]*linked.Element{}
 	}
 	o := x.owners[e.session.Owner()]
 	if o == nil {
-		o = new(ownerTombstones)
+		o = linked.New()
 		x.owners[e.session.Owner()] = o
 	}
 	x.arrivals++
-	x.elements[h] = o.queue.PushBack(queuedTombstone{h, x.arrivals})
-	o.lost += len(e.lost)
+	x.elements[h] = o.PushBack(queuedTombstone{h, x.arrivals})
 }
 
 func (x *tombstoneIndex) remove(h uint32, e *tombstone) {
 	o := x.owners[e.session.Owner()]
-	o.queue.Remove(x.elements[h])
+	o.Remove(x.elements[h])
 	delete(x.elements, h)
-	if o.lost -= len(e.lost); o.queue.Len() == 0 {
+	if o.Len() == 0 {
 		delete(x.owners, e.session.Owner())
 	}
 }
@@ -197,7 +189,6 @@ func (m *Machine) appendTombstone(e tombstone) {
 	*m.tombstones.Mut(&m.cow, h) = e
 	tombstoneChain.push(&m.tombstones, &m.cow, &m.tombstoneList.head, &m.tombstoneList.tail, h)
 	m.numTombstones++
-	m.numLostHolds += uint64(len(e.lost))
 	m.tombstoneOf[e.session] = h
 	m.tombstonesBy.add(h, &e)
 }
@@ -206,7 +197,6 @@ func (m *Machine) dropTombstone(h uint32) {
 	tombstoneChain.remove(&m.tombstones, &m.cow, &m.tombstoneList.head, &m.tombstoneList.tail, h)
 	e := m.tombstones.At(h)
 	m.numTombstones--
-	m.numLostHolds -= uint64(len(e.lost))
 	delete(m.tombstoneOf, e.session)
 	m.tombstonesBy.remove(h, e)
 	m.tombstones.Remove(&m.cow, h)

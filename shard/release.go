@@ -5,7 +5,11 @@ import "strings"
 func (m *Machine) release(c *Command, res *Result) {
 	hash := HashName(c.Name)
 	slot := none
-	if c.Registration != 0 {
+	if _, registered := m.regBySession[c.Session]; c.NamesSession() && !registered {
+		m.releaseUnregistered(c, hash, res)
+		return
+	}
+	if c.Registration != 0 || c.NamesSession() {
 		var ok bool
 		if slot, ok = m.useRegistration(c, res); !ok {
 			return
@@ -31,15 +35,34 @@ func (m *Machine) release(c *Command, res *Result) {
 		res.Status = StatusNotHolder
 		return
 	}
-	// A unary session (stream generation 0) that releases its own hold need not be notified of a loss.
-	if slot != none && c.StreamGen == 0 && m.regs.At(slot).streamGen == 0 {
-		m.endHold(h, hash, ReasonReleased, false)
-		return
-	}
-	m.endHold(h, hash, ReasonReleasedByToken, true)
+	m.endHold(h, hash, ReasonReleasedByToken)
 }
 
-// releasedBefore reports whether a cached result shows that the registration's unary hold with this token was
+// releaseUnregistered handles the release of a session that has no registration, and therefore no hold.
+func (m *Machine) releaseUnregistered(c *Command, hash uint64, res *Result) {
+	if !m.serves(c.Name, hash, res) {
+		return
+	}
+	if e, ended := m.Ended(c.Session); ended && e.Reason != ReasonIdle {
+		reportSessionEnded(&e, res)
+		return
+	}
+	m.releaseUnknown(none, c.FirstIncompleteSeq, c, hash, res)
+}
+
+// releaseUnknown handles the release of an acquire that has no record. A seq below the deduplication watermark has
+// already ended, so its release succeeds. Any other release fails.
+func (m *Machine) releaseUnknown(slot uint32, firstIncompleteSeq uint64, c *Command, hash uint64, res *Result) {
+	if c.Acquire.Seq != 0 && c.Acquire.Seq < firstIncompleteSeq {
+		return
+	}
+	res.Status = StatusTokenNotCurrent
+	if h := m.findHold(c.Name, hash, c.Token); h != none && m.acqs.At(h).reg != slot {
+		res.Status = StatusNotHolder
+	}
+}
+
+// releasedBefore reports whether a cached result shows that the registration's hold with this token was
 // released. It makes a release without a request ID idempotent.
 func (m *Machine) releasedBefore(slot uint32, token Token, hash uint64) bool {
 	return m.byToken.Find(m.tokenHash(token), func(h uint32) bool {
@@ -58,14 +81,7 @@ func isRelease(reason Reason) bool {
 func (m *Machine) releaseByID(slot uint32, c *Command, hash uint64, res *Result) {
 	h := m.findAcquire(slot, c.Acquire, c.Name, hash)
 	if h == none {
-		// An unknown seq below the deduplication watermark has already ended, so its release succeeds. The
-		// release of any other unknown acquire fails.
-		if c.Acquire.Seq == 0 || c.Acquire.Seq >= m.regs.At(slot).firstIncompleteSeq {
-			res.Status = StatusTokenNotCurrent
-			if h := m.findHold(c.Name, hash, c.Token); h != none && m.acqs.At(h).reg != slot {
-				res.Status = StatusNotHolder
-			}
-		}
+		m.releaseUnknown(slot, m.regs.At(slot).firstIncompleteSeq, c, hash, res)
 		return
 	}
 	a := m.acqs.At(h)
@@ -80,10 +96,10 @@ func (m *Machine) releaseByID(slot uint32, c *Command, hash uint64, res *Result)
 			res.Status = StatusTokenNotCurrent
 			return
 		}
-		if m.fromHolder(slot, c) {
-			m.endHold(h, hash, ReasonReleased, false)
+		if m.fromHolder(a) {
+			m.endHold(h, hash, ReasonReleased)
 		} else {
-			m.endHold(h, hash, ReasonReleasedByToken, true)
+			m.endHold(h, hash, ReasonReleasedByToken)
 		}
 	case acqWaiting:
 		res.Status = StatusTokenNotCurrent
@@ -121,19 +137,26 @@ func (m *Machine) holdByToken(lock uint32, token Token) uint32 {
 	})
 }
 
-// endHold ends a hold of a live registration and grants the lock to the next waiters. If notify is set, the
-// session gets an epoch event.
-func (m *Machine) endHold(h uint32, hash uint64, reason Reason, notify bool) {
+// endHold ends a hold of a live registration and grants the lock to the next waiters.
+func (m *Machine) endHold(h uint32, hash uint64, reason Reason) {
 	lock := m.acqs.At(h).lock
-	m.retireHold(h, hash, reason, notify)
+	m.retireHold(h, hash, reason)
 	m.settle(lock)
 }
 
+// fromHolder reports whether the current command is the holder's own release or cancel of an acquire: it has the
+// acquire's registration and ID, and the current stream generation. Only then does the client know that the hold ends.
+func (m *Machine) fromHolder(a *acqRec) bool {
+	c, r := m.cmd, m.regs.At(a.reg)
+	return (c.Kind == KindRelease || c.Kind == KindCancel) && c.Registration == r.number &&
+		c.Acquire == m.acquireID(a) && c.StreamGen == r.streamGen
+}
+
 // retireHold is endHold without granting the lock to waiters.
-func (m *Machine) retireHold(h uint32, hash uint64, reason Reason, notify bool) {
+func (m *Machine) retireHold(h uint32, hash uint64, reason Reason) {
 	a := m.acqs.At(h)
 	slot := a.reg
-	if notify {
+	if !m.fromHolder(a) { // invariant 15
 		m.addEpochEvent(slot, []uint64{a.checksum()}, EpochEvent{
 			Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token), Acquire: m.acquireID(a), Reason: reason,
 			Actor: strings.Clone(m.cmd.Actor), Comment: strings.Clone(m.cmd.Comment),
@@ -143,7 +166,7 @@ func (m *Machine) retireHold(h uint32, hash uint64, reason Reason, notify bool) 
 	m.extendDelay(a.lock, m.delayAfter(h, m.time, reason))
 	m.unlinkFromRegistration(h)
 	m.numHolds--
-	m.cacheResult(h, hash, reason, StatusOK, limitNone)
+	m.endAcquire(h, hash, reason, StatusOK, limitNone)
 }
 
 // endWait ends a wait of a live registration and grants any waiters that it was blocking.
@@ -154,7 +177,7 @@ func (m *Machine) endWait(h uint32, hash uint64, reason Reason) {
 	m.unlinkFromRegistration(h)
 	m.numWaits--
 	m.acqs.Mut(&m.cow, h).token = 0
-	m.cacheResult(h, hash, reason, StatusOK, limitNone)
+	m.endAcquire(h, hash, reason, StatusOK, limitNone)
 	m.settle(lock)
 }
 
@@ -170,7 +193,7 @@ func (m *Machine) cancel(c *Command, res *Result) {
 	}
 	h := m.findAcquire(slot, c.Acquire, c.Name, hash)
 	if h == none {
-		m.cancelUnseen(slot, c, hash, res)
+		m.cancelUnseen(slot, c, hash)
 		return
 	}
 	a := m.acqs.At(h)
@@ -181,7 +204,7 @@ func (m *Machine) cancel(c *Command, res *Result) {
 	switch a.state() {
 	case acqGranted:
 		res.NumEnded = 1
-		m.endHold(h, hash, ReasonCancelled, !m.fromHolder(slot, c))
+		m.endHold(h, hash, ReasonCancelled)
 	case acqWaiting:
 		m.endWait(h, hash, ReasonCancelled)
 	case acqCached:
@@ -190,16 +213,10 @@ func (m *Machine) cancel(c *Command, res *Result) {
 }
 
 // cancelUnseen caches a cancel that arrived before its acquire, so that the acquire is never granted.
-func (m *Machine) cancelUnseen(slot uint32, c *Command, hash uint64, res *Result) {
-	if c.Acquire.Seq != 0 && c.Acquire.Seq < m.regs.At(slot).firstIncompleteSeq {
-		return
+func (m *Machine) cancelUnseen(slot uint32, c *Command, hash uint64) {
+	if !m.isStale(slot, c.Acquire) {
+		m.endAcquire(m.newAcquire(slot, c.Acquire), hash, ReasonCancelled, StatusOK, limitNone)
 	}
-	if !m.canCacheResult(slot) {
-		res.Status = StatusLimitExceeded
-		res.LimitName, res.LimitValue = m.limits.name(limitResultsPerRegistration)
-		return
-	}
-	m.cacheResult(m.newAcquire(slot, c.Acquire), hash, ReasonCancelled, StatusOK, limitNone)
 }
 
 // forceRelease ends one or all holds of a lock for an admin. It starts no lock-delay, since the admin asserts
@@ -227,7 +244,7 @@ func (m *Machine) forceRelease(c *Command, res *Result) {
 		}
 		res.EndedHolds = append(res.EndedHolds, m.holderView(m.acqs.At(h)))
 		res.NumEnded = 1
-		m.endHold(h, hash, ReasonForced, true)
+		m.endHold(h, hash, ReasonForced)
 		return
 	}
 	for h := m.locks.At(lock).holder; h != none; h = m.locks.At(lock).holder {
@@ -235,7 +252,7 @@ func (m *Machine) forceRelease(c *Command, res *Result) {
 			res.EndedHolds = append(res.EndedHolds, m.holderView(m.acqs.At(h)))
 		}
 		res.NumEnded++
-		m.retireHold(h, hash, ReasonForced, true)
+		m.retireHold(h, hash, ReasonForced)
 	}
 	m.settle(lock)
 }

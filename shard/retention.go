@@ -49,6 +49,7 @@ const (
 	DiscardEvictedRedirect
 	DiscardEvictedTombstone
 	DiscardEvictedEvent
+	DiscardEvictedResult
 	NumDiscards
 )
 

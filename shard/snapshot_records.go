@@ -75,8 +75,7 @@ func (c *coder) registration(r *regRec) {
 	c.uvarint(&r.firstIncompleteSeq)
 	c.varint(&r.lastUsed)
 	c.flag(&r.dormant)
-	c.links(&r.links)
-	c.uvarint(&r.lossEpoch)
+	c.uvarint(&r.highestSeq)
 	for i := range listLen(c, &r.events) {
 		e := &r.events[i]
 		c.uvarint(&e.Epoch)
@@ -308,14 +307,7 @@ func (c *coder) tombstone(e *tombstone) {
 	c.varint(&e.at)
 	c.uint8((*uint8)(&e.reason))
 	c.uvarint(&e.streamGen)
-	c.links(&e.links)
+	c.uvarint(&e.firstIncompleteSeq)
 	c.text(&e.actor)
 	c.text(&e.comment)
-	c.uvarint32(&e.holds)
-	for i := range listLen(c, &e.lost) {
-		l := &e.lost[i]
-		c.text(&l.Name)
-		c.uvarint((*uint64)(&l.Token))
-		c.id(&l.Acquire)
-	}
 }

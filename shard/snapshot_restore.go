@@ -190,7 +190,7 @@ func (l *loader) registration(x *regRec) error {
 		return errors.New("a session is registered twice, or has no id")
 	}
 	if validateText("client", x.client, MaxClient) != nil || x.ttl < MinTTL || x.ttl > MaxTTL ||
-		x.lastUsed < 0 || x.lastUsed > m.time || x.epoch < m.firstEpoch || x.lossEpoch > x.epoch {
+		x.lastUsed < 0 || x.lastUsed > m.time || x.epoch < m.firstEpoch {
 		return errors.New("registration field out of range")
 	}
 	if uint64(len(x.events)) > min(uint64(m.limits.EventsPerRegistration), x.epoch-m.firstEpoch) {
@@ -369,7 +369,7 @@ func (l *loader) wait(h uint32, x *acquireRecord) error {
 		return errors.New("waits out of order")
 	}
 	l.lastArrival, l.lastPlace = x.token, x.place
-	if x.deadline <= x.at || x.deadline > x.at+MaxWait {
+	if x.deadline <= x.at || x.deadline > x.at+MaxWait && x.deadline != never {
 		return errors.New("wait deadline out of range")
 	}
 	if modesConflict(lk.mode, x.mode) || x.mode == Counted && x.permits > e.limit {
@@ -481,8 +481,6 @@ func (l *loader) tombstone(e *tombstone) error {
 		return errors.New("tombstone has an invalid reason")
 	case len(e.actor) > MaxText || len(e.comment) > MaxText:
 		return errors.New("tombstone actor or comment is too long")
-	case len(e.lost) > MaxLostListed || len(e.lost) > 0 && len(e.lost) != int(e.holds):
-		return errors.New("tombstone has the wrong number of lost holds")
 	case m.tombstoneOf[e.session] != none:
 		return errors.New("duplicate tombstone")
 	}
@@ -490,17 +488,10 @@ func (l *loader) tombstone(e *tombstone) error {
 		return errors.New("live registration has a tombstone")
 	}
 	e.actor, e.comment = strings.Clone(e.actor), strings.Clone(e.comment)
-	for i := range e.lost {
-		x := &e.lost[i]
-		if ValidateName(x.Name) != nil || uint64(x.Token) >= m.nextToken || !validID(x.Acquire) {
-			return errors.New("tombstone has an invalid lost hold")
-		}
-		x.Name = strings.Clone(x.Name)
-	}
 	m.appendTombstone(*e)
 	l.n.tombstones++
-	if m.numTombstones > m.limits.Tombstones || m.numLostHolds > uint64(m.limits.LostHolds) {
-		return errors.New("tombstones exceed the limits")
+	if m.numTombstones > m.limits.Tombstones {
+		return errors.New("tombstones exceed the limit")
 	}
 	return nil
 }

@@ -93,12 +93,12 @@ func (a *acqRec) limit() limitCode { return limitCode(a.permits >> 16) }
 
 // waitRec holds the fields that only a wait needs.
 type waitRec struct {
-	deadline int64  // leader time of the timeout
+	deadline int64  // leader time of the timeout, or never
 	place    uint64 // value of lockExt.enqueued when the wait was queued
 	acq      uint32
 }
 
-// requestRec holds the fields that only a unary acquire needs.
+// requestRec holds the fields that only an acquire with a request ID needs.
 type requestRec struct {
 	id [16]byte
 	// fingerprint is a hash of the request's parameters (see fingerprintOf), or 0 if they are unknown.
@@ -136,14 +136,12 @@ type regRec struct {
 	epoch              uint64
 	streamGen          uint64
 	firstIncompleteSeq uint64
-	lossEpoch          uint64  // see Machine.UnlistedLossEpoch
-	checksum           uint64  // see RegistrationView.Checksum; derived, not in snapshots
-	unaryHolds         HoldSum // derived, not in snapshots
-	valueBytes         int     // of the linked holds and waits; derived, not in snapshots
+	highestSeq         uint64 // of any command, also in the sources of migrations
+	checksum           uint64 // see RegistrationView.Checksum; derived, not in snapshots
+	valueBytes         int    // of the linked holds and waits; derived, not in snapshots
 	lastUsed           int64
 	endedAt            int64
 	events             []EpochEvent // oldest first; append-only, because snapshots share the array
-	links              []Link       // replaced, never modified, because snapshots share the array
 	uncontended        list         // exclusive holds without waiters, unordered
 	contended          list         // all other holds, unordered
 	waits              list         // in no particular order
@@ -185,7 +183,6 @@ type state struct {
 	tombstones    slab.Slab[tombstone]
 	tombstoneList list // oldest first
 	numTombstones uint32
-	numLostHolds  uint64 // lost holds listed in all tombstones
 
 	numHolds uint64 // of live registrations only
 	numWaits uint64

@@ -44,7 +44,7 @@ func (m *Machine) Due(now LeaderTime, maxCommands int) []Command {
 			out = append(out, Command{Kind: KindDropIdle, Registration: r.number})
 			m.idleTimers.drop(t.h)
 			stillDue = append(stillDue, t.h)
-		case r.numHolds == 0 && r.numWaits == 0 && !r.isRoot():
+		case r.numHolds == 0 && r.numWaits == 0:
 			m.idleTimers.set(t.h, r.lastUsed+m.idleTimeout())
 		default:
 			m.idleTimers.set(t.h, int64(now)+m.idleTimeout())
@@ -59,10 +59,10 @@ func (m *Machine) Due(now LeaderTime, maxCommands int) []Command {
 // HasClientTimers reports whether a wait timeout, a lock-delay with waiters, an uncollected grant or a minimum hold may
 // depend on leader time advancing. Idle timers are excluded, so that a shard with only idle sessions writes no entries.
 func (m *Machine) HasClientTimers() bool {
-	_, wait := m.waitTimers.first()
+	w, wait := m.waitTimers.first()
 	_, delay := m.delayTimers.first()
 	_, grant := m.uncollected.first()
-	return wait || delay || grant || m.time < m.minHoldsEnd || m.MinHolds() > 0
+	return wait && w.at != never || delay || grant || m.time < m.minHoldsEnd || m.MinHolds() > 0
 }
 
 // NextDue returns the earliest time at which Due may return a command, or false if no timer is set. It is
@@ -97,7 +97,7 @@ func (m *Machine) waitTimeout(c *Command, res *Result) {
 	}
 	a := m.acqs.At(h)
 	if at := m.pollDeadline(a); a.state() == acqGranted && at != 0 && at <= m.time && m.matchesName(a, c.Name, hash) {
-		m.endHold(h, hash, ReasonWaitTimeout, false)
+		m.endHold(h, hash, ReasonWaitTimeout)
 		res.Status = StatusOK
 		return
 	}

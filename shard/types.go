@@ -16,8 +16,8 @@ type Registration uint64
 // from the highest value in the log.
 type LeaderTime int64
 
-// AcquireID identifies an acquire within its registration. Exactly one field is set: Seq for a stream
-// session, RequestID for a unary call.
+// AcquireID identifies an acquire within its registration. Exactly one field is set. Stream sessions always use
+// Seq.
 type AcquireID struct {
 	Seq       uint64
 	RequestID [16]byte
@@ -62,8 +62,6 @@ const (
 	KindUnfreeze       Kind = 18
 	// KindAssign imposes the placement map's ownership on the shard without a migration.
 	KindAssign Kind = 19
-	// KindUpdateLinks changes the links of a unary session's root registration.
-	KindUpdateLinks Kind = 20
 	// KindSetLimit changes the limit of a counted lock in use on behalf of an admin.
 	KindSetLimit Kind = 21
 	// KindActivate is the last command of a span's migration: the destination starts to serve it.
@@ -79,7 +77,7 @@ const (
 	ReasonExpired           Reason = 1 // no renewal reached the leader in time
 	ReasonForced            Reason = 2 // an admin released the hold
 	ReasonRevoked           Reason = 3 // an admin ended the session
-	ReasonReleasedByToken   Reason = 4 // released by a request from outside the holder's current stream
+	ReasonReleasedByToken   Reason = 4 // released without the acquire's ID, or from outside the holder's stream
 	ReasonClosed            Reason = 5 // session closed
 	ReasonBusy              Reason = 6 // the lock was unavailable and the acquire did not wait
 	ReasonWaitTimeout       Reason = 7 // the wait timed out
@@ -100,8 +98,8 @@ const (
 	StatusNoRegistration Status = 1
 	// StatusOldStreamGen: the command came from a superseded stream.
 	StatusOldStreamGen Status = 2
-	// StatusStaleSeq: the acquire's seq is below the session's deduplication watermark, so it is a late
-	// duplicate.
+	// StatusStaleSeq: the acquire's seq is below the registration's deduplication watermark, and it has no hold, wait
+	// or cached result.
 	StatusStaleSeq Status = 3
 	// StatusRequestMismatch: an acquire ID was reused with another name or mode, or a request ID with other
 	// parameters.

@@ -31,9 +31,7 @@ func AccountOf(session SessionID, client string) Account {
 // Usage counts the live state of an account or a prefix in one shard. A prefix has only holds and waits, and its
 // holds include those that have ended but whose minimum hold is still recorded.
 type Usage struct {
-	// Roots counts the root registrations of unary sessions. They are included in Registrations.
-	Registrations, Roots int
-	Holds, Waits         int
+	Registrations, Holds, Waits int
 	// ValueBytes is the size of the values of the holds and waits.
 	ValueBytes int
 	// Bytes estimates the memory of the registrations, holds, waits and cached results. It depends on GC progress.
@@ -45,7 +43,6 @@ const registrationBytes, holdOrWaitBytes, resultBytes = 512, 128, 112
 
 func (u *Usage) add(v Usage, sign int) {
 	u.Registrations += sign * v.Registrations
-	u.Roots += sign * v.Roots
 	u.Holds += sign * v.Holds
 	u.Waits += sign * v.Waits
 	u.ValueBytes += sign * v.ValueBytes
@@ -170,12 +167,8 @@ func (m *Machine) eachHoldAndWait(r *regRec, f func(*acqRec)) {
 
 // usage returns a registration's contribution to its account, except for regUsage.bytes.
 func (r *regRec) usage() Usage {
-	u := Usage{Registrations: 1, Holds: int(r.numHolds), Waits: int(r.numWaits), ValueBytes: r.valueBytes,
+	return Usage{Registrations: 1, Holds: int(r.numHolds), Waits: int(r.numWaits), ValueBytes: r.valueBytes,
 		Bytes: registrationBytes + len(r.client)}
-	if r.isRoot() {
-		u.Roots = 1
-	}
-	return u
 }
 
 // openUsage starts counting a registration that has no holds or waits yet.

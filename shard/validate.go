@@ -3,7 +3,6 @@ package shard
 import (
 	"cmp"
 	"fmt"
-	"slices"
 )
 
 // Validate returns a *RuleError if a client's command is malformed. The state machine rejects such a command with
@@ -12,34 +11,38 @@ func (c *Command) Validate() error {
 	switch c.Kind {
 	case KindRegister:
 		return c.validateSession()
-	case KindUpdateLinks:
-		unknown := func(u LinkUpdate) bool { return u.Op < LinkAdd || u.Op > LinkRemove }
-		return require(!slices.ContainsFunc(c.Links, unknown), "op", "must be add, activate, deactivate or remove")
 	case KindAcquire:
-		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire),
-			require(!c.Poll || c.Acquire.Seq == 0, "poll", "needs a request_id"),
+		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire), c.validateSender(),
+			require(!c.Poll || c.StreamGen == 0, "poll", "is for unary calls only"),
 			require(validModeArgs(c), "mode", "must be exclusive, shared, or counted with 1 to limit permits"),
 			inRange("wait_ms", c.Wait, 0, MaxWait), inRange("lock_delay_ms", c.LockDelay, 0, MaxLockDelay),
 			acquireOptions{c.Value, c.MinHold}.validate(c.Mode))
 	case KindCancel:
-		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire))
+		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire), c.validateSender())
 	case KindRelease:
 		if c.Acquire == (AcquireID{}) {
-			return ValidateName(c.Name)
+			return cmp.Or(ValidateName(c.Name), c.validateSender())
 		}
-		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire),
-			require(c.Registration != 0, "registration", "must not be 0"))
+		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire), c.validateSender(),
+			require(c.Registration != 0 || c.NamesSession(), "registration", "must not be 0"))
 	case KindClose:
-		if c.Registration == 0 && c.Session != (SessionID{}) {
-			return cmp.Or(c.validateAudit(), c.validateSession())
-		}
-		return c.validateAudit()
+		return cmp.Or(c.validateAudit(), c.validateSender())
 	case KindForceRelease:
 		return cmp.Or(ValidateName(c.Name), c.validateAudit())
 	case KindSetLimit:
 		return cmp.Or(ValidateName(c.Name), require(c.Limit != 0, "limit", "must not be 0"))
 	}
 	return nil
+}
+
+// NamesSession reports whether the command identifies its sender by Session instead of by Registration.
+func (c *Command) NamesSession() bool { return c.Registration == 0 && c.Session != SessionID{} }
+
+func (c *Command) validateSender() error {
+	if !c.NamesSession() {
+		return nil
+	}
+	return c.validateSession()
 }
 
 func (c *Command) validateSession() error {

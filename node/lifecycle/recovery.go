@@ -85,7 +85,6 @@ func (mg *Manager) recoverReplica(
 	if lock != nil {
 		mig := placement.MigrationOf(m, s.Id)
 		lock.Recover(m.TokenMark, cmp.Or(mig.GetId(), m.NextOperatorId), owners(m, mig))
-		lock.RecoverLinks(shardsWithNames(m))
 		recovered.Machine = lock
 	}
 	if err == nil {
@@ -155,15 +154,6 @@ func (mg *Manager) Replay(
 		return nil, nil, err
 	}
 	return lock, meta, nil
-}
-
-func shardsWithNames(m *placementv1.Map) (ids []shard.ID) {
-	for _, s := range m.Shards {
-		if len(placement.Selectors(s)) > 0 {
-			ids = append(ids, shard.ID(s.Id))
-		}
-	}
-	return ids
 }
 
 // CheckRecoverable returns an error unless shard s has lost its quorum and the chosen replica has the most up-to-date

@@ -295,6 +295,10 @@ func (s *Session) handleEnded(e *lockv1.EndedEvent, now Time, out *Output) {
 			s.end(Loss{Reason: LostSession}, e.Failure, out)
 			return
 		}
+		if e.Failure.GetDetail().GetReason() == reason.StaleRequest { // the shard has evicted results up to this seq
+			s.retryWithNewSeq(a, false, s.retryDelay(a.tries), now, out)
+			return
+		}
 		shed := e.Failure.GetDetail().GetReason() == reason.Overloaded
 		// A try-lock waits out one retry delay of a quota, which also paces a caller that loops.
 		final := a.req.Wait == 0 && (shed || isOverQuota(e.Failure) && a.tries > 0)
