@@ -121,6 +121,9 @@ func shrink(r *worker.Reply) {
 	for _, ack := range r.Renewed.GetAcks() {
 		ack.EventsDropped, ack.Events, ack.Inventory = ack.EventsDropped || len(ack.Events) > 0, nil, nil
 	}
+	if r.Renewed != nil {
+		r.Renewed.Tags = nil // the client repeats the tags that have no result
+	}
 }
 
 // PutLeaders queues leader hints.
@@ -201,6 +204,9 @@ func replySize(r *worker.Reply) (size int, bulk bool) {
 		if ack.Inventory != nil || len(ack.Events) > 0 {
 			size += proto.Size(ack)
 		}
+	}
+	for _, tag := range r.Renewed.GetTags() {
+		size += proto.Size(tag)
 	}
 	return overhead + size, size > maxSmallBytes
 }

@@ -55,8 +55,10 @@ type leaseRecord struct {
 // leaseFile keeps what a new cluster must know of this one in a file that outlives the data directory. Nothing else
 // distinguishes a reinstallation, whose clients may still hold locks, from a first installation.
 //
-// A Register waits until the file covers its TTL, and each update covers the registrations in the node's replicas.
-// Acquires and renewals do not wait. docs/operate/recovery.md lists what the file can lack. Lock order: mu, demandMu.
+// A request that may register waits until the file covers its TTL, and each update covers the registrations in the
+// node's replicas. Other requests do not wait. docs/operate/recovery.md lists what the file can lack.
+//
+// Lock order: mu, demandMu.
 type leaseFile struct {
 	proc    *process
 	witness *witness
@@ -125,7 +127,7 @@ func (f *leaseFile) admit(stream worker.StreamID, requests []*nodev1.Request) ([
 }
 
 // observe notes the requests of a frame, and starts an update if the file does not cover them. It divides them into
-// those that are ready, and the Registers that must be delayed until done is closed.
+// those that are ready, and the registrations that must be delayed until done is closed.
 func (f *leaseFile) observe(requests []*nodev1.Request) (ready, delayed []*nodev1.Request, done <-chan struct{}) {
 	if f.proc.cfg.LeaseFile == "" || f.restored.Load() {
 		return requests, nil, nil
@@ -133,7 +135,7 @@ func (f *leaseFile) observe(requests []*nodev1.Request) (ready, delayed []*nodev
 	var ttl, tail uint64
 	used := false
 	for _, q := range requests {
-		ttl = max(ttl, q.GetRegister().GetTtlMs())
+		ttl = max(ttl, registrationTTL(q))
 		tail = max(tail, q.GetAcquire().GetLockDelayMs(), q.GetFast().GetTtlMs())
 		used = used || q.GetRegister() != nil || q.GetAcquire() != nil || q.GetFast() != nil
 	}
@@ -154,7 +156,7 @@ func (f *leaseFile) observe(requests []*nodev1.Request) (ready, delayed []*nodev
 		return requests, nil, nil
 	}
 	for _, q := range requests {
-		if r := q.GetRegister(); r != nil && !covers(r.TtlMs) {
+		if ms := registrationTTL(q); ms != 0 && !covers(ms) {
 			delayed = append(delayed, q)
 		} else {
 			ready = append(ready, q)
@@ -167,6 +169,12 @@ func (f *leaseFile) observe(requests []*nodev1.Request) (ready, delayed []*nodev
 		d.wait, d.endWait = context.WithTimeout(f.proc.ctx, leaseFileInterval)
 	}
 	return ready, delayed, d.wait.Done()
+}
+
+// registrationTTL returns the TTL in milliseconds of the registration that a request may create for a grant, or 0. The
+// acquire of a unary session registers by itself.
+func registrationTTL(q *nodev1.Request) uint64 {
+	return max(q.GetRegister().GetTtlMs(), q.GetAcquire().GetHeader().GetTtlMs())
 }
 
 // wholeSeconds rounds a TTL or lock-delay up, so that a client cannot cause many updates by raising it gradually.

@@ -45,15 +45,23 @@ type orderKey struct {
 	name         string
 }
 
+// keyOf returns the zero key for the command of a unary session, whose calls have no order.
+func keyOf(q *nodev1.Request, h *nodev1.SessionHeader, name string) orderKey {
+	if len(h.GetSessionId()) > 0 {
+		return orderKey{}
+	}
+	return orderKey{q.Shard, h.GetRegistration(), name}
+}
+
 // classify returns the request's priority, and a zero key if it needs no ordering.
 func classify(q *nodev1.Request) (priority, orderKey) {
 	switch op := q.GetOp().(type) {
 	case *nodev1.Request_Acquire:
-		return priorityNew, orderKey{q.Shard, op.Acquire.GetHeader().GetRegistration(), op.Acquire.GetName()}
+		return priorityNew, keyOf(q, op.Acquire.GetHeader(), op.Acquire.GetName())
 	case *nodev1.Request_Release:
-		return priorityLease, orderKey{q.Shard, op.Release.GetHeader().GetRegistration(), op.Release.GetName()}
+		return priorityLease, keyOf(q, op.Release.GetHeader(), op.Release.GetName())
 	case *nodev1.Request_Cancel:
-		return priorityLease, orderKey{q.Shard, op.Cancel.GetHeader().GetRegistration(), op.Cancel.GetName()}
+		return priorityLease, keyOf(q, op.Cancel.GetHeader(), op.Cancel.GetName())
 	case *nodev1.Request_Describe, *nodev1.Request_CheckToken:
 		return priorityNew, orderKey{}
 	case *nodev1.Request_List, *nodev1.Request_ListRegistrations:
@@ -151,7 +159,8 @@ func (w *Worker) admit(requests []Request) {
 	}
 	direct := w.admission.len() == 0 && weight <= w.cfg.Limits.StepRequests
 	for _, q := range requests {
-		if direct || q.Req.GetProbe().GetRenew() { // a renewal skips the queue, or its lease could expire there
+		// A renewal skips the queue, or its lease could expire there.
+		if direct || q.Req.GetProbe().GetRenewal() != nodev1.ProbeRenewal_PROBE_RENEWAL_UNSPECIFIED {
 			w.request(&arrival{Request: q, at: w.now})
 		} else {
 			w.enqueue(arrival{Request: q, at: w.now})
@@ -195,7 +204,7 @@ func concernsFastHold(op *nodev1.Fast) bool { return op.Verb == fast.Extend || o
 func (w *Worker) isNewAcquire(req *nodev1.Request) bool {
 	var c shard.Command
 	r := w.lockReplica(shard.ID(req.Shard))
-	return r != nil && r.readyLeader() && command(req, &c) == nil && r.leader.proposer.sheddable(&c)
+	return r != nil && r.readyLeader() && r.command(req, &c) == nil && r.leader.proposer.sheddable(&c)
 }
 
 // stepBudget returns the work budget of a step.

@@ -111,9 +111,10 @@
 //	W19 A recovered replica is created in the step that destroys the survivor, which has
 //	    exchanged no messages since its state was read.
 //	W20 Every registration with a hold or a wait that is not incoming expires at its
-//	    deadline. An acquire raises a deadline only if it is the first of those, and no
-//	    LeaseCheckpoint in flight records that deadline.
-//	W21 Commands of one registration and name are proposed in order of arrival.
+//	    deadline. An acquire raises a deadline only if it is the first of those, or waits
+//	    in a unary registration without holds, and only if no LeaseCheckpoint in flight
+//	    records that deadline.
+//	W21 Commands of one stream session and name are proposed in order of arrival.
 //	W22 A fast operation proposes nothing, and reads only the ownership of its name from
 //	    the state machine. No strict request reads the table of fast locks.
 //	W23 A round of beats counts as a ReadIndex round once a majority of the voters has

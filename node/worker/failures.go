@@ -163,7 +163,7 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 		f.Detail.Field = "stream_gen"
 	case shard.StatusStaleSeq:
 		f = fail(codes.FailedPrecondition, reason.StaleRequest,
-			"seq is below first_incomplete_seq: that acquire was declared finished")
+			"the acquire with this seq has ended, or was declared finished; retry with a new seq")
 		f.Detail.Field, f.Detail.Rule = "seq", "must not be below first_incomplete_seq"
 	case shard.StatusRequestMismatch:
 		field := "request_id"

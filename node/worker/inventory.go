@@ -8,6 +8,9 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
+// listedOverhead is the encoded size of a listed hold or wait without its name, in bytes.
+const listedOverhead = 24
+
 // inventory sends a registration's holds and waits in parts, and leaves the last part in resp.
 func (r *shardEnv) inventory(s StreamID, q *nodev1.Inventory, resp *nodev1.Response) {
 	reg := shard.Registration(q.Registration)
@@ -71,8 +74,7 @@ func (r *shardEnv) inventoryParts(
 		parts = append(parts, inv)
 	}
 	reserve := func(name string) {
-		const overhead = 24
-		if size += len(name) + overhead; size > r.cfg.Limits.InventoryBytes {
+		if size += len(name) + listedOverhead; size > r.cfg.Limits.InventoryBytes {
 			inv.More = true
 			startPart()
 		}

@@ -25,6 +25,8 @@ type lessor struct {
 	deferred []readItem
 	// deferredPause is the total length of the process pauses since the barrier was set, in nanoseconds.
 	deferredPause int64
+	// mismatches has the registrations whose latest tag came with a wrong checksum.
+	mismatches map[shard.Registration]mismatch
 }
 
 // leaseCheckpoint is an applied LeaseCheckpoint command and its log index.
@@ -38,6 +40,7 @@ type leaseCheckpoint struct {
 func (ls *lessor) start() {
 	now := int64(ls.now)
 	ls.table = lease.NewTable(int(ls.m.Stats().Registrations))
+	ls.mismatches = map[shard.Registration]mismatch{}
 	for v := range ls.m.Registrations {
 		ls.table.Grant(v.Registration, v.TTL, now)
 	}
@@ -67,8 +70,7 @@ func (ls *lessor) maybeUnblock(e *raftpb.Entry) {
 // their leases from the earlier send time.
 func (ls *lessor) resumeDeferred() {
 	for _, it := range ls.deferred {
-		ls.table.Renew(it.reg, int64(ls.now))
-		ls.reads.add(it)
+		ls.moveDeadline(it)
 		ls.reads.flush()
 	}
 	ls.deferred = nil
@@ -95,12 +97,21 @@ func (ls *lessor) observe(ev *shard.Event) {
 		ls.table.Extend(ev.Registration, ev.LeaseRemaining, now)
 	case shard.EventRegistrationEnded:
 		ls.table.Forget(ev.Registration)
+		delete(ls.mismatches, ev.Registration)
 	}
 }
 
 // activate starts the lease of a registration to which an acquire gave its first hold or wait (W20).
 func (ls *lessor) activate(reg shard.Registration, proposed Time) {
 	ls.table.Activate(reg, int64(proposed), ls.barrier != 0)
+}
+
+// renewWaits renews a unary registration for an acquire that waits in it, unless it has a hold: the caller of a waiting
+// call may have stalled (T9).
+func (ls *lessor) renewWaits(reg shard.Registration) {
+	if v, ok := ls.m.Get(reg); ok && v.Holds == 0 && !ls.blocked() {
+		ls.table.Renew(reg, int64(ls.now))
+	}
 }
 
 // remaining returns the lease time that a registration has left at the given time, in nanoseconds.
@@ -130,8 +141,8 @@ func (ls *lessor) expire() {
 			ls.table.Forget(reg)
 		case !v.NeedsLease() && v.Incoming > 0:
 			ls.table.Suspend(reg) // until the span is activated (W15)
-		case !v.NeedsLease() && ls.table.Len() < maxIdleRegistrations && len(m.MovedTo(reg)) == 0:
-			// A stream session's registration without holds or waits goes idle instead of expiring, unless its locks
+		case !v.NeedsLease() && ls.table.Len() < maxIdleRegistrations && (v.StreamGen == 0 || len(m.MovedTo(reg)) == 0):
+			// A registration without holds or waits goes idle instead of expiring, unless the locks of its stream
 			// migrated recently. In that case it expires, so that a client that missed the migration learns that its
 			// waits may have lost their queue positions.
 			ls.table.Suspend(reg)

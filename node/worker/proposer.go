@@ -76,8 +76,7 @@ type proposal struct {
 
 // commandSize estimates the encoded size of a command, in bytes.
 func commandSize(c *shard.Command) int {
-	n := 96 + len(c.Name) + len(c.Client) + len(c.Actor) + len(c.Comment) + 24*len(c.LeaseCheckpoint) + 16*len(c.Links)
-	n += len(c.Value)
+	n := 96 + len(c.Name) + len(c.Client) + len(c.Actor) + len(c.Comment) + 24*len(c.LeaseCheckpoint) + len(c.Value)
 	if h := c.Migration; h != nil {
 		n += len(h.Data) + 26*len(h.Leases) + len(h.Selector.Prefix)
 		for _, x := range h.Selector.Excluded {
@@ -250,10 +249,12 @@ func (p *proposer) delayEnqueues() bool {
 	return true
 }
 
-// hasPending reports whether an acquire with the command's registration, ID and name is admitted but not applied.
+// hasPending reports whether an acquire with the command's request ID and name is admitted but not applied. That
+// acquire has the command's registration, or will create one.
 func (p *proposer) hasPending(c *shard.Command) bool {
 	same := func(o op) bool {
-		return o.kind == shard.KindAcquire && o.reg == c.Registration && o.acq == c.Acquire && o.name == c.Name
+		return o.kind == shard.KindAcquire && o.acq == c.Acquire && o.name == c.Name &&
+			(o.reg == c.Registration || o.reg == 0)
 	}
 	for i := range p.queue {
 		if same(p.queue[i].op) {

@@ -51,20 +51,22 @@ func (w *Worker) setQuotas(t *quota.Table) {
 // the gateway's verdict on the quotas of the client and the prefixes.
 func (l *leader) checkQuotas(c *shard.Command, req *nodev1.Request) *lockv1.Failure {
 	if c.Kind == shard.KindRegister {
-		return l.shares.check(c, req.Account)
+		return l.shares.checkRegistration(c, req.Account)
 	}
 	f := req.OverQuota
+	if f == nil && c.NamesSession() && (c.Kind == shard.KindAcquire || c.Kind == shard.KindCancel) {
+		f = l.shares.checkRegistration(c, req.Account)
+	}
 	var detail *nameDetail
 	if c.Kind == shard.KindAcquire {
 		l.stats.recordAttempt(c.Name)
 	}
 	if c.Kind == shard.KindAcquire && f == nil {
 		if detail = l.stats.detail(c.Name); detail != nil {
-			reg, _ := l.m.Get(c.Registration)
-			detail.recordAttempt(l.now, reg.Client)
+			detail.recordAttempt(l.now, l.sender(c).Client)
 		}
-		if f = l.shares.check(c, req.Account); f == nil {
-			f = l.quotas.check(l.m, c)
+		if f = l.shares.checkAcquire(c, req.Account); f == nil {
+			f = l.quotas.check(l.shardEnv, c)
 		}
 	}
 	// Commands on a migrating lock or at a new leader take no exemption, because the gateway repeats them until the
@@ -101,22 +103,21 @@ func (l *leader) mayConcernHold(c *shard.Command) bool {
 	if c.Kind == shard.KindRelease {
 		return m.CheckToken(c.Name, c.Token)
 	}
-	// A stream marks its resent acquires, so their rejection is reported as ambiguous. A unary caller does not.
+	// A client that numbers its acquires repeats or cancels a rejected one. A caller with a request ID may not.
 	return m.HoldsOrWaits(c.Registration, c.Acquire, c.Name) || c.Acquire.Seq == 0 && l.proposer.hasPending(c)
 }
 
 // check charges an acquire to the quota of its lock.
-func (q *nameQuotas) check(m *shard.Machine, c *shard.Command) *lockv1.Failure {
+func (q *nameQuotas) check(r *shardEnv, c *shard.Command) *lockv1.Failure {
 	s := quota.Subject{Scope: quota.Name, Name: c.Name}
 	limits := q.table.Limits(s)
 	if limits.MaxTTL > 0 || c.MinHold > 0 {
-		reg, _ := m.Get(c.Registration)
-		if f := quota.CheckDurations(s, limits, time.Duration(reg.TTL), time.Duration(c.MinHold)); f != nil {
+		if f := quota.CheckDurations(s, limits, time.Duration(r.sender(c).TTL), time.Duration(c.MinHold)); f != nil {
 			return f
 		}
 	}
 	if limits.Holds > 0 || limits.Waiters > 0 {
-		switch u := m.NameUsage(c.Name); {
+		switch u := r.m.NameUsage(c.Name); {
 		case limits.Holds > 0 && u.Holds+u.Waits >= int(limits.Holds):
 			return quota.Exceeded(s, limits, quota.Holds, 0)
 		case limits.Waiters > 0 && c.Wait > 0 && u.Waits >= int(limits.Waiters):
@@ -161,7 +162,6 @@ func (w *Worker) AddCounts(accounts []*nodev1.AccountReport, totals []*nodev1.Ac
 			continue
 		}
 		add := func(u shard.Usage) {
-			totals[i].UnarySessions += uint64(u.Roots)
 			totals[i].Holds += uint64(u.Holds)
 			totals[i].Waits += uint64(u.Waits)
 		}

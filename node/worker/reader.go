@@ -34,11 +34,12 @@ type readItem struct {
 	renew  *renewal
 	call   *Call // a SetMembers or DriveMigration
 
-	stream StreamID           // source of req
-	entry  int                // index in renew.known
-	reg    shard.Registration // live when the renewal or probe arrived
-	charge charge
-	woken  bool // a Describe that has been blocked
+	stream  StreamID           // source of req
+	entry   int                // index in renew.known
+	reg     shard.Registration // live when the renewal or probe arrived
+	charge  charge
+	woken   bool // a Describe that has been blocked
+	renewed bool // a probe that has moved the deadline
 }
 
 // pendingRenewals is the number of renewals that may wait for a ReadIndex round without a charge, which would add to
@@ -167,15 +168,15 @@ func (l *leader) dispatchRead(it *readItem) {
 		l.leases.acknowledge(it)
 	case it.locate != nil:
 		if v, ok := l.m.Lookup(it.locate.session); ok {
-			it.locate.result.Located = append(it.locate.result.Located, &nodev1.Located{
-				Shard: uint32(l.shard), Registration: uint64(v.Registration), Epoch: v.Epoch,
-				StreamGen: v.StreamGen})
-		} else if e, _ := l.m.Ended(it.locate.session); e.Reason == shard.ReasonRevoked && e.StreamGen != 0 {
-			// Without a registration number, this lets a repeated revocation complete a partial one.
 			it.locate.result.Located = append(it.locate.result.Located,
-				&nodev1.Located{Shard: uint32(l.shard), StreamGen: e.StreamGen})
+				&nodev1.Located{Shard: uint32(l.shard), Registration: uint64(v.Registration)})
+		} else if e, _ := l.m.Ended(it.locate.session); e.Reason == shard.ReasonRevoked {
+			// Without a registration number, this lets a repeated revocation complete a partial one.
+			it.locate.result.Located = append(it.locate.result.Located, &nodev1.Located{Shard: uint32(l.shard)})
 		}
 		it.locate.done(l.env)
+	case it.req.GetAcquire() != nil:
+		l.serveRepeatedWait(it)
 	case it.req.GetFast() != nil:
 		l.serveRead(it) // at once, so that later operations do not overtake it
 	default:
@@ -203,7 +204,7 @@ func (l *leader) serveRead(it *readItem) {
 	case *nodev1.Request_Fast:
 		l.fast.serve(it.req, resp)
 	case *nodev1.Request_Probe:
-		l.leases.serveProbe(op.Probe, it.reg, resp)
+		l.leases.serveProbe(it, resp)
 	case *nodev1.Request_Inventory:
 		l.inventory(it.stream, op.Inventory, resp)
 	case *nodev1.Request_ListRegistrations:

@@ -15,12 +15,14 @@ func (w *Worker) renew(b *Renewals) {
 		if x == nil {
 			continue
 		}
-		if !x.abbreviated() {
+		if !x.abbreviated() && !x.hasTags() {
 			w.renewals.cache(x)
 		}
 		for i, k := range x.known {
 			switch r := w.lockReplica(shard.ID(k.Shard)); {
 			case r == nil:
+			case r.leader != nil && x.hasTags():
+				r.leader.leases.admit(readItem{renew: x, entry: i})
 			case r.leader != nil:
 				if reg := r.leader.leases.renew(x, i); reg != 0 {
 					r.leader.responder.bindStream(reg, x.stream)
@@ -70,18 +72,39 @@ func (ls *lessor) renew(x *renewal, entry int) shard.Registration {
 		ls.notifyIfEnded(x, x.known[entry])
 		v, ok = ls.m.Lookup(x.session)
 	}
-	it := readItem{renew: x, entry: entry, reg: v.Registration}
-	if !ok || superseded(x.req, &v) || !ls.reads.reserveRenewal(&it, len(ls.deferred)) {
+	if !ok || superseded(x.req, &v) || !ls.admit(readItem{renew: x, entry: entry, reg: v.Registration}) {
 		return 0 // safe: without an ack the client does not extend its lease
 	}
-	x.pending++
+	return v.Registration
+}
+
+// admit starts the renewal of one entry, or defers it. It returns false if the account has used its share of the queue.
+func (ls *lessor) admit(it readItem) bool {
+	if !ls.reads.reserveRenewal(&it, len(ls.deferred)) {
+		return false
+	}
+	it.renew.pending++
 	if ls.blocked() {
 		ls.deferred = append(ls.deferred, it)
 	} else {
-		ls.table.Renew(v.Registration, int64(ls.now))
-		ls.reads.add(it)
+		ls.moveDeadline(it)
 	}
-	return v.Registration
+	return true
+}
+
+// moveDeadline takes the first steps of W4: it raises the deadline, and then queues the item for a ReadIndex round.
+func (ls *lessor) moveDeadline(it readItem) {
+	from := int64(ls.now)
+	if x := it.renew; x.hasTags() {
+		// A tag is not signed. A leader that is not ready may lack its registration, so it is looked up only now.
+		it.reg = 0
+		if v, ok := ls.m.Get(shard.Registration(x.known[it.entry].Registration)); ok && v.Session == x.session {
+			it.reg = v.Registration
+			from -= renewalAge(x.req.AgeMs, v.TTL)
+		}
+	}
+	ls.table.Renew(it.reg, from)
+	ls.reads.add(it)
 }
 
 // superseded reports whether the session has resumed on a newer stream than the one that sent the renewal.
@@ -100,10 +123,17 @@ func (ls *lessor) acknowledge(it *readItem) {
 	x := it.renew
 	defer ls.renewals.done(x)
 	v, ok := ls.m.Get(it.reg)
+	if !ok && x.hasTags() {
+		x.addTagResult(&nodev1.TagResult{Entry: uint32(it.entry)})
+	}
 	if !ok || superseded(x.req, &v) || ls.table.Expiring(it.reg) {
 		return
 	}
 	ls.counters.Renewals++
+	if x.hasTags() {
+		ls.acknowledgeTag(x, it.entry, &v)
+		return
+	}
 	since, diff := uint64(0), v.Checksum
 	if x.known[it.entry].Registration == uint64(it.reg) {
 		since, diff = x.known[it.entry].Epoch, v.Checksum-x.known[it.entry].Checksum

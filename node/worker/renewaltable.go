@@ -16,8 +16,8 @@ const listRetention = 30 * time.Second
 // The memory of an entry of a cached list, and of an ack's event without its strings.
 const listEntryBytes, ackEventBytes = 96, 192
 
-// renewal is one RenewOp of one session. It collects the acknowledgements of
-// this worker's shards into one response.
+// renewal is one RenewOp or KeepAlive of one session. It collects the acknowledgements of this worker's shards into one
+// response.
 type renewal struct {
 	stream  StreamID
 	session shard.SessionID
@@ -29,6 +29,9 @@ type renewal struct {
 }
 
 func (x *renewal) abbreviated() bool { return len(x.req.Known) == 0 }
+
+// hasTags reports whether the entries are the tags of a unary session.
+func (x *renewal) hasTags() bool { return x.req.StreamGen == 0 }
 
 func (x *renewal) response() *nodev1.Renewed {
 	if x.reply == nil {

@@ -46,7 +46,7 @@ func (w *Worker) request(q *arrival) {
 		return
 	}
 	var c shard.Command
-	if f := command(req, &c); f != nil {
+	if f := r.command(req, &c); f != nil {
 		w.reject(q.Stream, req.Id, f, nil)
 		return
 	}
@@ -54,19 +54,73 @@ func (w *Worker) request(q *arrival) {
 		r.rejectNotLeader(q.Stream, req.Id)
 		return
 	}
-	if f := r.leader.checkShortage(req, &c); f != nil {
-		w.reject(q.Stream, req.Id, f, nil)
+	if _, ok := r.m.RepeatedWait(&c); ok {
+		if it := (readItem{stream: q.Stream, req: req}); r.leader.reads.reserve(&it) {
+			r.leader.reads.enqueue(it)
+			return
+		}
+	}
+	r.leader.submit(q.Stream, req, &c, w.now-q.at)
+}
+
+// submit queues a client command for its proposal, or rejects it. admissionDelay is as in proposer.admit.
+func (l *leader) submit(s StreamID, req *nodev1.Request, c *shard.Command, admissionDelay Time) {
+	if f := l.checkShortage(req, c); f != nil {
+		l.reject(s, req.Id, f, nil)
 		return
 	}
-	if f := r.leader.checkQuotas(&c, req); f != nil {
-		w.counters.QuotaRejected++
-		w.reject(q.Stream, req.Id, f, nil)
+	if f := l.checkQuotas(c, req); f != nil {
+		l.counters.QuotaRejected++
+		l.reject(s, req.Id, f, nil)
 		return
 	}
-	if r.leader.proposer.admit(q.Stream, req, &c, w.now-q.at) && c.Kind == shard.KindAcquire {
-		r.leader.stats.recordAdmitted(shard.HashName(c.Name))
-		w.counters.Acquires++
+	if l.proposer.admit(s, req, c, admissionDelay) && c.Kind == shard.KindAcquire {
+		l.stats.recordAdmitted(shard.HashName(c.Name))
+		l.counters.Acquires++
 	}
+}
+
+// serveRepeatedWait responds to the duplicate of a queued acquire after its ReadIndex round. It proposes the acquire only
+// if the wait has ended meanwhile (T9).
+func (l *leader) serveRepeatedWait(it *readItem) {
+	var c shard.Command
+	_ = l.command(it.req, &c) // it was valid on arrival
+	if res, ok := l.m.RepeatedWait(&c); ok {
+		o := op{stream: it.stream, id: it.req.Id, kind: c.Kind, reg: c.Registration, acq: c.Acquire, name: c.Name}
+		l.responder.sendAcquire(o.stream, o.id, l.responder.trackAcquire(&o, &res, 0))
+	} else {
+		l.submit(it.stream, it.req, &c, 0)
+	}
+}
+
+// command is like the function command. It also replaces a unary session by its live registration, if it has one, which
+// shortens the entry. Should that registration end first, the gateway repeats the request.
+func (r *shardEnv) command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
+	if f := command(req, c); f != nil || !c.NamesSession() || c.Kind == shard.KindRegister || c.Kind == shard.KindClose {
+		return f
+	}
+	if v, ok := r.m.Lookup(c.Session); ok {
+		c.Registration, c.Session, c.Client, c.TTL = v.Registration, shard.SessionID{}, "", 0
+	}
+	return nil
+}
+
+// sender describes the registration of a command, or the one that the command would create.
+func (r *shardEnv) sender(c *shard.Command) shard.RegistrationView {
+	if c.NamesSession() {
+		return shard.RegistrationView{Session: c.Session, Client: c.Client, TTL: c.TTL}
+	}
+	v, _ := r.m.Get(c.Registration)
+	return v
+}
+
+// usageOf returns the name and the usage of the account that a command's state is charged to.
+func (r *shardEnv) usageOf(c *shard.Command) (string, shard.Usage) {
+	if c.NamesSession() {
+		a := shard.AccountOf(c.Session, c.Client)
+		return a.String(), r.m.AccountUsage(a)
+	}
+	return r.m.UsageOf(c.Registration)
 }
 
 func isRead(req *nodev1.Request) bool {
@@ -84,16 +138,8 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 	var f *lockv1.Failure
 	switch op := req.Op.(type) {
 	case *nodev1.Request_Register:
-		c.Kind, c.Root = shard.KindRegister, op.Register.Root
+		c.Kind = shard.KindRegister
 		f = copyRegister(op.Register, c)
-	case *nodev1.Request_UpdateLinks:
-		q := op.UpdateLinks
-		c.Kind, c.Registration = shard.KindUpdateLinks, shard.Registration(q.Registration)
-		for _, u := range q.Updates {
-			c.Links = append(c.Links,
-				shard.LinkUpdate{Shard: shard.ID(u.Shard), Op: narrow[shard.LinkOp](u.Op), Version: u.Version})
-		}
-		f = copySession(q.SessionId, c)
 	case *nodev1.Request_Acquire:
 		q := op.Acquire
 		c.Kind, c.Name, c.Poll, c.Value = shard.KindAcquire, q.Name, q.Poll, q.Value
@@ -139,7 +185,11 @@ func copyAcquireID(h *nodev1.SessionHeader, id *nodev1.AcquireId, c *shard.Comma
 		return invalid("request_id", "must be 16 bytes")
 	}
 	copy(c.Acquire.RequestID[:], id.GetRequestId())
-	return nil
+	if c.Registration != 0 || len(h.GetSessionId()) == 0 {
+		return nil
+	}
+	c.Client, c.TTL = h.Client, nanos(h.TtlMs)
+	return copySession(h.SessionId, c)
 }
 
 func copyRegister(q *nodev1.Register, c *shard.Command) *lockv1.Failure {

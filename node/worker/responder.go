@@ -38,7 +38,8 @@ type waiter struct {
 	stream StreamID
 	id     uint64
 	name   string
-	since  Time
+	since  Time // of the acquire's first request
+	added  Time // of this one
 }
 
 // EndedWait describes an acquire that has left the queue of a lock, with or without a grant.
@@ -67,9 +68,6 @@ func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 			Registration: uint64(res.Registration), Epoch: res.Epoch, StreamGen: res.StreamGen}}
 	case shard.KindCancel, shard.KindRelease:
 		resp.Result = &nodev1.Response_Done{Done: &nodev1.Done{}}
-	case shard.KindUpdateLinks:
-		left := rs.leases.remaining(o.reg, proposedAt)
-		resp.Result = &nodev1.Response_UpdateLinks{UpdateLinks: &nodev1.UpdateLinksResult{LeaseMs: uint64(left / ms)}}
 	case shard.KindClose:
 		resp.Result = &nodev1.Response_Close{Close: &nodev1.CloseResult{
 			HoldsReleased: uint64(res.NumEnded),
@@ -85,7 +83,14 @@ func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 		resp.Result = &nodev1.Response_SetLimit{SetLimit: &lockv1.SetLimitResponse{
 			PreviousLimit: res.Limit, PermitsHeld: res.Permits}}
 	case shard.KindAcquire:
-		rs.bindStream(o.reg, o.stream)
+		o.reg = res.Registration // the command may have created it
+		if res.StreamGen != 0 {
+			rs.bindStream(o.reg, o.stream)
+		}
+		if res.State == shard.AcquireWaiting {
+			rs.stats.recordQueued()
+			rs.counters.Waits++
+		}
 		if res.Activated {
 			rs.leases.activate(o.reg, proposedAt)
 		}
@@ -110,10 +115,11 @@ func (rs *responder) bindStream(reg shard.Registration, s StreamID) {
 func (rs *responder) trackAcquire(o *op, res *shard.Result, proposedAt Time) *nodev1.AcquireResult {
 	key := waitKey{o.reg, o.acq}
 	if res.State == shard.AcquireWaiting {
-		rs.stats.recordQueued()
-		rs.counters.Waits++
+		if res.StreamGen == 0 {
+			rs.leases.renewWaits(o.reg)
+		}
 		if !rs.closed.set[o.stream] {
-			w, earlier := waiter{o.stream, o.id, o.name, rs.now}, rs.waiters[key]
+			w, earlier := waiter{o.stream, o.id, o.name, rs.now, rs.now}, rs.waiters[key]
 			if len(earlier) > 0 {
 				w.since = earlier[0].since
 			}
@@ -121,7 +127,7 @@ func (rs *responder) trackAcquire(o *op, res *shard.Result, proposedAt Time) *no
 		}
 		return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Waiting{Waiting: &lockv1.WaitingEvent{
 			Seq: o.acq.Seq, Position: uint64(max(res.Position, 0)), Shard: uint32(rs.shard),
-			Registration: uint64(o.reg), Holders: holders(res.Holders)}}}
+			Registration: uint64(o.reg), Epoch: res.Epoch, Holders: holders(res.Holders)}}}
 	}
 	delete(rs.waiters, key)
 	if res.State == shard.AcquireGranted {
@@ -164,7 +170,12 @@ func (rs *responder) notify(ev *shard.Event, proposedAt Time) {
 			rs.shares.chargeMinHold(shard.AccountOf(ev.Session, ev.Client).String(), time.Duration(ev.MinHold))
 		}
 		for _, w := range rs.takeWaitersOf(ev) {
-			rs.sendAcquire(w.stream, w.id, rs.granted(ev.Registration, ev.Acquire, ev.Token, ev.Epoch, proposedAt))
+			// The client counts the lease from its request, which can follow the proposal if it was served as a read.
+			from := proposedAt
+			if from != 0 {
+				from = max(from, w.added)
+			}
+			rs.sendAcquire(w.stream, w.id, rs.granted(ev.Registration, ev.Acquire, ev.Token, ev.Epoch, from))
 		}
 	case shard.EventWaitEnded:
 		for _, w := range rs.takeWaitersOf(ev) {

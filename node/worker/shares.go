@@ -47,33 +47,38 @@ type stateShares struct {
 	second         int64 // all earlier seconds have been released
 }
 
-// check returns the rejection of a register or acquire command that would exceed a share, or nil. caller is the account
-// of its request, whose unapplied commands are assumed to be like this one.
-func (s *stateShares) check(c *shard.Command, caller string) *lockv1.Failure {
+// checkRegistration returns the rejection of a command that would register its session beyond a share, or nil. caller
+// is the account of its request, whose unapplied commands are assumed to be like this one.
+func (s *stateShares) checkRegistration(c *shard.Command, caller string) *lockv1.Failure {
+	_, own := s.usageOf(c)
+	pending := s.proposer.pendingOf(caller, c.Kind != shard.KindAcquire)
+	if _, registered := s.m.Lookup(c.Session); registered || !s.ready ||
+		!overShare(own.Registrations, s.m.TotalUsage().Registrations, pending, 1, int(s.m.Limits().Registrations)) {
+		return nil
+	}
+	return s.deny(sharedRegistrations)
+}
+
+func (s *stateShares) deny(x stateResource) *lockv1.Failure {
+	limits := s.m.Limits()
+	s.denials[x]++
+	return s.exceeded(stateResourceNames[x], x.limit(&limits))
+}
+
+// checkAcquire is like checkRegistration for the hold or wait of an acquire.
+func (s *stateShares) checkAcquire(c *shard.Command, caller string) *lockv1.Failure {
 	m := s.m
 	limits, total := m.Limits(), m.TotalUsage()
-	pending := s.proposer.pendingOf(caller, c.Kind == shard.KindRegister)
-	var own shard.Usage
+	pending := s.proposer.pendingOf(caller, false)
+	account, own := s.usageOf(c)
 	exceeds := func(x stateResource, amount int) bool {
 		return amount > 0 && overShare(x.usedBy(&own), x.usedBy(&total), pending, amount, x.limit(&limits))
 	}
-	deny := func(x stateResource) *lockv1.Failure {
-		s.denials[x]++
-		return s.exceeded(stateResourceNames[x], x.limit(&limits))
-	}
-	if c.Kind == shard.KindRegister {
-		own = m.AccountUsage(shard.AccountOf(c.Session, c.Client))
-		if _, registered := m.Lookup(c.Session); !registered && s.ready && exceeds(sharedRegistrations, 1) {
-			return deny(sharedRegistrations)
-		}
-		return nil
-	}
-	account, own := m.UsageOf(c.Registration)
 	switch {
 	case exceeds(sharedHolds, 1):
-		return deny(sharedHolds)
+		return s.deny(sharedHolds)
 	case exceeds(sharedValueBytes, len(c.Value)):
-		return deny(sharedValueBytes)
+		return s.deny(sharedValueBytes)
 	case c.MinHold > 0 && !s.admitsMinHold(account, pending+own.Waits): // any wait may start one
 		s.minHolds.Deny(account)
 		return s.exceeded("min_holds", int(s.minHolds.Capacity))
@@ -84,7 +89,7 @@ func (s *stateShares) check(c *shard.Command, caller string) *lockv1.Failure {
 	switch lock := m.NameUsage(c.Name); {
 	case lock.Holds+lock.Waits == 0:
 	case exceeds(sharedWaits, 1):
-		return deny(sharedWaits)
+		return s.deny(sharedWaits)
 	case overShare(min(own.Waits, lock.Waits), lock.Waits, pending, 1, int(limits.WaitersPerName)):
 		s.denials[sharedWaits]++
 		return s.exceeded("waiters_per_name", int(limits.WaitersPerName))

@@ -90,20 +90,18 @@ func (w *Worker) Trim() {
 // commands that add state: new acquires, the registrations of sessions without state, and the cancels of unknown
 // acquires, whose results are cached. Existing holds and waits continue and can be ended.
 func (l *leader) checkShortage(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
-	in, account := l.in, ""
+	in := l.in
 	switch {
 	case !in.LowOnSpace && len(in.LowOnMemory) == 0:
 		return nil
 	case c.Kind == shard.KindAcquire && !l.mayConcernHold(c),
 		c.Kind == shard.KindCancel && !l.m.HasAcquire(c.Registration, c.Acquire, c.Name) && !l.mayConcernHold(c):
-		account, _ = l.m.UsageOf(c.Registration)
-	case c.Kind == shard.KindRegister && (c.Root || !req.GetRegister().HasState):
-		account = shard.AccountOf(c.Session, c.Client).String()
+	case c.Kind == shard.KindRegister && !req.GetRegister().HasState:
 	default:
 		return nil
 	}
-	// A unary session needs its root to use any other shard, so only the cause of a shortage is denied one.
-	if in.LowOnSpace && !c.Root && c.Kind != shard.KindCancel &&
+	account, _ := l.usageOf(c)
+	if in.LowOnSpace && c.Kind != shard.KindCancel &&
 		l.successor(load.Rejecting, 0) == 0 { // otherwise a handover is imminent
 		return shortage(reason.DiskFull,
 			"the disk of this shard's leader is nearly full; new locks are rejected until space is freed")
@@ -113,7 +111,7 @@ func (l *leader) checkShortage(req *nodev1.Request, c *shard.Command) *lockv1.Fa
 		case slices.Contains(s.Accounts, account):
 			return shortage(reason.MemoryLow, "a node is low on memory, and this client has more than its share of "+
 				"it; release the locks and end the waits that the client no longer needs")
-		case s.Critical && !c.Root:
+		case s.Critical:
 			return shortage(reason.MemoryLow,
 				"a node is nearly out of memory; new locks are rejected until memory is freed")
 		}
