@@ -59,7 +59,7 @@ func (b backend) lockCall(
 	in := core.Input{Kind: core.CallStarted, Caller: caller.String(), Request: req}
 	in.Owner = shard.OwnerOf(caller.Identity)
 	in.OverQuota = quota.Deferred(ctx)
-	if acquire, ok := req.(*lockv1.AcquireRequest); ok && acquire.RequestId == "" {
+	if acquire, ok := req.(*lockv1.AcquireRequest); ok && acquire.RequestId == "" && acquire.Seq == 0 {
 		var id [16]byte
 		rand.Read(id[:]) // never fails
 		acquire.RequestId, in.GeneratedID = hex.EncodeToString(id[:]), true

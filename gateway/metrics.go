@@ -72,7 +72,6 @@ func (g *Gateway) export(m scrape.Metrics) {
 	m.Add("calls", "Unary calls in progress.", s.Calls)
 	m.Add("outstanding_requests", "Accepted requests that have not completed, including waits.", s.Outstanding)
 	m.Add("inflight_requests", "Requests in flight at a node.", s.InFlight)
-	m.Add("unary_sessions", "Cached unary sessions.", s.UnarySessions)
 	m.Add("nodes_connected", "Nodes whose stream is up.", s.Nodes)
 	m.Add("nodes_relayed", "Nodes that this gateway reaches through another node.", g.conns.Stats().Relayed)
 	m.Add("shards", "Lock shards in the placement map.", s.shards)

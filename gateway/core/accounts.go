@@ -12,7 +12,7 @@ import (
 // A request is charged one unit, and another for each of these amounts. Each is about the memory of a plain request.
 const (
 	opUnitBytes       = 512      // of the name and value of a stream's operation
-	callUnitBytes     = 16 << 10 // of a KeepAlive
+	callUnitBytes     = 16 << 10 // of a KeepAlive or CloseSession
 	streamUnitEntries = 256      // of a renewal, beyond one per shard
 )
 

@@ -95,7 +95,7 @@ func (c *Core) sessionLimit() int {
 
 // manySessions reports whether the gateway has enough sessions to be the cause of queueing.
 func (c *Core) manySessions() bool {
-	return len(c.streams.bySession)+len(c.unary.sessions) >= route.MinInFlight
+	return len(c.streams.bySession)+c.unary.sessions.estimate(c.now()) >= route.MinInFlight
 }
 
 // admissionPaused reports whether admission is paused, after extending the pause if renewals are slow.

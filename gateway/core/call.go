@@ -57,10 +57,10 @@ type call struct {
 func (cl *call) admit(request any) (f *lockv1.Failure) {
 	p, units := &cl.pools.calls, 1
 	switch r := request.(type) {
-	case *lockv1.KeepAliveRequest:
-		p, units = &cl.pools.upkeepCalls, 1+proto.Size(r)/callUnitBytes
-	case *lockv1.ReleaseRequest, *lockv1.CancelRequest, *lockv1.ExtendRequest, *lockv1.CloseSessionRequest,
-		*lockv1.ForceReleaseRequest, *lockv1.RevokeSessionRequest:
+	case *lockv1.KeepAliveRequest, *lockv1.CloseSessionRequest:
+		p, units = &cl.pools.upkeepCalls, 1+proto.Size(r.(proto.Message))/callUnitBytes
+	case *lockv1.ReleaseRequest, *lockv1.CancelRequest, *lockv1.ExtendRequest, *lockv1.ForceReleaseRequest,
+		*lockv1.RevokeSessionRequest:
 		p = &cl.pools.upkeepCalls
 	}
 	cl.charge, f = p.take(cl.account, units)

@@ -2,7 +2,8 @@ package core
 
 import (
 	"cmp"
-	"math"
+	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -16,20 +17,60 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// rootTimeout is how long CloseSession waits for the root shard to list the session's other shards. After
-// that, it searches all shards.
-const rootTimeout = time.Second
+// fenceDelay is how long a revocation waits for its search to complete before it is recorded in the shards that have
+// responded.
+const fenceDelay = time.Second
 
 // revokeRetryDelay is the time after which a revocation repeats the steps that shards have rejected.
 const revokeRetryDelay = time.Second
 
-func closeSession(cl *call, unary *unaryTable, r *lockv1.CloseSessionRequest) *lockv1.Failure {
+func closeSession(cl *call, r *lockv1.CloseSessionRequest) *lockv1.Failure {
 	id, f := cl.verify(r.SessionId)
+	if f = cmp.Or(f, checkCount("tags", len(r.Tags), maxTags), checkCount("names", len(r.Names), maxTags)); f != nil {
+		return f
+	}
+	shards, f := cl.shardsToClose(r)
 	if f != nil {
 		return f
 	}
-	(&closer{env: cl.env, cl: cl, id: id, unary: unary}).start()
+	x := &closer{env: cl.env, cl: cl, id: id}
+	x.start()
+	if len(shards) == 0 {
+		x.startSearch()
+		return nil
+	}
+	for _, to := range slices.Sorted(maps.Keys(shards)) {
+		x.add(&closeStep{shard: to, names: shards[to]})
+	}
+	x.progress() // all of the shards may have been removed
 	return nil
+}
+
+// shardsToClose returns the shards of a request's tags and names, each with the names that the map routes to it.
+func (e *env) shardsToClose(r *lockv1.CloseSessionRequest) (map[shard.ID][]*lockv1.HoldRef, *lockv1.Failure) {
+	shards := map[shard.ID][]*lockv1.HoldRef{}
+	for _, text := range r.Tags {
+		t, f := parseTag(text)
+		if f != nil {
+			return nil, f
+		}
+		if e.routes.Shard(t.shard) == nil && !e.routes.Removed(t.shard) {
+			e.out.WantMap = true
+			return nil, route.NoMap()
+		}
+		shards[t.shard] = nil
+	}
+	for i, name := range r.Names {
+		if f := checkName(name); f != nil {
+			return nil, invalid(fmt.Sprintf("names[%d]", i), f.Detail.Rule)
+		}
+		id, ok := e.routes.Owner(name)
+		if !ok {
+			return nil, route.NoMap()
+		}
+		shards[id] = append(shards[id], &lockv1.HoldRef{Name: name})
+	}
+	return shards, nil
 }
 
 func revokeSession(cl *call, r *lockv1.RevokeSessionRequest) *lockv1.Failure {
@@ -46,7 +87,9 @@ func revokeSession(cl *call, r *lockv1.RevokeSessionRequest) *lockv1.Failure {
 	// The session's real TTL and client name are unknown. Placeholders suffice, because any registration
 	// created with them is closed by the same log command.
 	id := Identity{Session: session, TTL: lockv1.DefaultTTL, Client: cl.caller}
-	(&closer{env: cl.env, cl: cl, id: id, revoke: r}).start()
+	x := &closer{env: cl.env, cl: cl, id: id, revoke: r}
+	x.start()
+	x.startSearch()
 	return nil
 }
 
@@ -61,30 +104,29 @@ type closer struct {
 	charge charge
 	id     Identity
 	revoke *lockv1.RevokeSessionRequest // nil for CloseSession
-	unary  *unaryTable                  // nil for RevokeSession
 
 	search    *route.Locate // nil unless a search of all shards is running
 	steps     []*closeStep
 	timeout   timer.Timer
-	fallback  timer.Timer // starts the search if the root shard does not respond, or the fencing if any shard does not
+	fallback  timer.Timer // starts the fencing if a shard does not respond to the search
 	retry     timer.Timer // repeats the failed steps of a revocation
-	fencing   bool        // a stream session is being revoked
+	fencing   bool        // a revocation has found the session
 	responded bool
 	total     lockv1.RevokeSessionResponse
 }
 
-// closeStep ends the session in one shard. It sends Close, and then a Probe to find the session's other shards. If the
-// session has no registration there, Close still leaves a record that the session has ended, with which the shard
-// rejects a Register or an import that is still in flight.
+// closeStep ends the session in one shard. It sends Close, and then a Probe to find the destinations of migrations.
+// If the session has no registration there, Close still leaves a record that the session has ended, with which the
+// shard rejects an acquire or an import that is still in flight.
 type closeStep struct {
 	shard shard.ID
 	// source is the shard that migrated holds here, or 0. Each source gets its own step, because its import may
 	// have created a registration after an earlier step.
-	source   shard.ID
-	optional bool // the call's response does not wait for this step
-	fence    bool // the search found no registration in this shard
-	rpc      *route.RPC
-	failure  *lockv1.Failure
+	source  shard.ID
+	names   []*lockv1.HoldRef // locks of the session that may have migrated from this shard
+	fence   bool              // the search found no registration in this shard
+	rpc     *route.RPC
+	failure *lockv1.Failure
 }
 
 func (x *closer) start() {
@@ -100,23 +142,16 @@ func (x *closer) start() {
 	if x.retry.Fire = x.retryFailed; x.revoke != nil {
 		x.timers.After(&x.retry, revokeRetryDelay)
 	}
-	if root := x.id.Root; root != (Root{}) && !x.routes.Removed(root.Shard) {
-		x.add(&closeStep{shard: root.Shard}, root.Registration)
-		x.fallback.Fire = x.startSearch
-		x.timers.After(&x.fallback, min(rootTimeout, (x.cl.softDeadline-x.now())/2))
-		return
-	}
-	x.startSearch()
 }
 
 func (x *closer) startSearch() {
 	x.search = x.routes.Locate(x.cl.account, x.id.Session, func(l *nodev1.Located) {
-		if x.revoke != nil && l.StreamGen != 0 && !x.fencing { // a unary session ends with its root
+		if x.revoke != nil && !x.fencing {
 			x.fencing, x.fallback.Fire = true, x.fenceShards
-			x.timers.After(&x.fallback, min(rootTimeout, (x.cl.softDeadline-x.now())/2))
+			x.timers.After(&x.fallback, min(fenceDelay, (x.cl.softDeadline-x.now())/2))
 		}
 		if l.Registration != 0 {
-			x.add(&closeStep{shard: shard.ID(l.Shard)}, l.Registration)
+			x.add(&closeStep{shard: shard.ID(l.Shard)})
 		}
 	}, func() {
 		if x.search = nil; x.fencing {
@@ -126,24 +161,23 @@ func (x *closer) startSearch() {
 	})
 }
 
-// fenceShards records the revocation in the shards in which the search found no registration. A stream client may have
-// missed the notification. It could otherwise acquire a lock in such a shard, and lose it without notice when the lock
-// migrates to a shard that has the record.
+// fenceShards records the revocation in the shards in which the search found no registration. The client may not know of
+// the revocation, and could otherwise acquire locks there.
 func (x *closer) fenceShards() {
 	for _, sh := range x.routes.Shards {
 		if !sh.Skippable() && (x.search == nil || !x.search.Awaits(sh.ID)) {
-			x.add(&closeStep{shard: sh.ID, fence: true}, 0)
+			x.add(&closeStep{shard: sh.ID, fence: true})
 		}
 	}
 }
 
-func (x *closer) add(s *closeStep, registration uint64) {
+func (x *closer) add(s *closeStep) {
 	if x.routes.Removed(s.shard) ||
 		slices.ContainsFunc(x.steps, func(t *closeStep) bool { return t.shard == s.shard && t.source == s.source }) {
 		return
 	}
 	x.steps = append(x.steps, s)
-	x.close(s, registration)
+	x.close(s)
 }
 
 func (x *closer) send(s *closeStep, q *nodev1.Request, next route.OwnerFunc) {
@@ -169,23 +203,19 @@ func (x *closer) retryFailed() {
 			return true
 		case s.failure != nil:
 			s.failure = nil
-			x.close(s, 0)
+			x.close(s)
 		}
 		return false
 	})
 	x.progress()
 }
 
-// close ends a registration. registration is 0 if its number is unknown.
-func (x *closer) close(s *closeStep, registration uint64) {
-	op := &nodev1.CloseRegistration{Registration: registration, Reason: lockv1.LostReason_LOST_REASON_CLOSED}
-	if registration == 0 {
-		// A separate Register would outlive an interrupted call. The session could then use a registration with the
-		// placeholder TTL, or be locked out by the stream generation of a fence.
-		op.Register = registerRequest(x.id.Session, x.id.Client, x.id.TTL).GetRegister()
-		if s.fence { // the record of an expiry admits only a stream that is not superseded
-			op.Register.StreamGen = math.MaxInt64
-		}
+// close ends the session's registration, whatever its number. A separate Register would outlive an interrupted call, and
+// the session could then use a registration with the placeholder TTL.
+func (x *closer) close(s *closeStep) {
+	op := &nodev1.CloseRegistration{
+		Reason:   lockv1.LostReason_LOST_REASON_CLOSED,
+		Register: &nodev1.Register{SessionId: x.id.Session[:], Client: x.id.Client, TtlMs: millis(x.id.TTL)},
 	}
 	if x.revoke != nil {
 		op.Reason, op.Actor, op.Comment = lockv1.LostReason_LOST_REASON_REVOKED, x.cl.caller, x.revoke.Reason
@@ -203,42 +233,37 @@ func (x *closer) close(s *closeStep, registration uint64) {
 }
 
 func (x *closer) probe(s *closeStep) {
-	q := probeRequest(&nodev1.Probe{SessionId: x.id.Session[:]})
+	q := probeRequest(&nodev1.Probe{SessionId: x.id.Session[:], Holds: s.names})
 	x.send(s, q, func(resp *nodev1.Response) {
 		p := resp.GetProbe()
 		if p.GetRegistration() != 0 { // a migration has created a new registration
-			x.close(s, p.Registration)
+			x.close(s)
 		}
-		if len(p.GetLinks()) > 0 || s.shard == x.id.Root.Shard {
-			x.stopSearch()
-		}
-		for _, l := range p.GetLinks() {
-			sh := x.routes.Shard(shard.ID(l.Shard))
-			quick := sh != nil && sh.Local && sh.Ready()
-			x.add(&closeStep{shard: shard.ID(l.Shard), optional: !l.Active && !quick}, 0)
-		}
+		moved := map[shard.ID][]*lockv1.HoldRef{}
 		for _, to := range slices.Concat(p.GetMovedTo(), p.GetFrozenTo()) {
-			x.add(&closeStep{shard: shard.ID(to), source: s.shard}, 0)
+			moved[shard.ID(to)] = nil
+		}
+		for i, h := range p.GetNamed()[:min(len(p.GetNamed()), len(s.names))] {
+			if to := shard.ID(h.MovedTo); to != 0 {
+				moved[to] = append(moved[to], s.names[i])
+			}
+		}
+		for _, to := range slices.Sorted(maps.Keys(moved)) {
+			x.add(&closeStep{shard: to, source: s.shard, names: moved[to]})
 		}
 	})
 }
 
 func (x *closer) progress() {
-	awaited := func(s *closeStep) bool { return s.rpc.Pending() && !s.optional }
+	awaited := func(s *closeStep) bool { return s.rpc.Pending() }
 	if x.search != nil || slices.ContainsFunc(x.steps, awaited) {
 		return
 	}
 	x.respond()
-	continues := func(s *closeStep) bool { return s.rpc.Pending() || x.revoke != nil && s.failure != nil }
+	continues := func(s *closeStep) bool { return x.revoke != nil && s.failure != nil }
 	if !slices.ContainsFunc(x.steps, continues) {
 		x.stop()
 	}
-}
-
-func (x *closer) stopSearch() {
-	x.timers.Stop(&x.fallback)
-	x.search.Stop()
-	x.search = nil
 }
 
 func (x *closer) stop() {
@@ -248,7 +273,9 @@ func (x *closer) stop() {
 	}
 	x.timers.Stop(&x.timeout)
 	x.timers.Stop(&x.retry)
-	x.stopSearch()
+	x.timers.Stop(&x.fallback)
+	x.search.Stop()
+	x.search = nil
 	for _, s := range x.steps {
 		s.rpc.Stop()
 	}
@@ -257,7 +284,7 @@ func (x *closer) stop() {
 // unfinished returns the shards in which the session may still have holds, and the error for one of them.
 func (x *closer) unfinished() (shards []uint32, f *lockv1.Failure) {
 	for _, s := range x.steps {
-		if !s.optional && (s.rpc.Pending() || s.failure != nil) {
+		if s.rpc.Pending() || s.failure != nil {
 			shards, f = append(shards, uint32(s.shard)), cmp.Or(f, s.failure)
 		}
 	}
@@ -288,9 +315,6 @@ func (x *closer) respond() {
 	}
 	switch {
 	case x.revoke == nil:
-		if s := x.unary.sessions[x.id.Session]; s != nil && s.ended == nil && f == nil {
-			s.ended = sessionEndedBy(lockv1.LostReason_LOST_REASON_CLOSED, "", "")
-		}
 		x.cl.respond(&lockv1.CloseSessionResponse{}, f)
 	case f != nil && t.Shards == 0:
 		f = proto.CloneOf(f)
@@ -303,7 +327,7 @@ func (x *closer) respond() {
 		}
 		x.cl.fail(fail(codes.NotFound, reason.SessionEnded, "id", "must be a live session", message))
 	default:
-		// Respond with a copy: optional steps may still add to x.total while another goroutine encodes the
+		// Respond with a copy: a continued revocation may still add to x.total while another goroutine encodes the
 		// response.
 		x.cl.respond(&lockv1.RevokeSessionResponse{HoldsReleased: t.HoldsReleased, Client: t.Client, Shards: t.Shards,
 			WaitsEnded: t.WaitsEnded, Released: slices.Clone(t.Released), UnreachableShards: unfinished}, nil)

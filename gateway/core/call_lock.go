@@ -34,8 +34,8 @@ func releaseByToken(cl *call, r *lockv1.ReleaseRequest) *lockv1.Failure {
 	if f := cmp.Or(checkName(r.Name), checkToken(r.Token)); f != nil {
 		return f
 	}
-	if r.RequestId != "" {
-		return invalid("session_id", "must be set when request_id is")
+	if r.RequestId != "" || r.Seq != 0 {
+		return invalid("session_id", "must be set when request_id or seq is")
 	}
 	release := &nodev1.Release{Name: r.Name, Token: r.Token, Owner: uint64(cl.owner)}
 	msg := &nodev1.Request{Op: &nodev1.Request_Release{Release: release}}

@@ -53,10 +53,8 @@ func New(cfg Config) *Core {
 		streams: streamTable{env: e, byID: map[StreamID]*stream{}, bySession: map[shard.SessionID]*stream{},
 			renewals: renewals{env: e}},
 		calls: callTable{env: e, byID: map[CallID]*call{}, revoking: map[shard.SessionID]*closer{}},
-		unary: unaryTable{
-			env: e, sessions: map[shard.SessionID]*unarySession{}, acquires: map[acquireKey]*acquireCall{},
-		},
 	}
+	c.unary.init(e, &c.streams.renewals)
 	c.fast, c.streams.fast = fastTable{env: e, external: map[uint64]*fastOp{}}, &c.fast
 	c.streams.renewals.timer.Fire = c.streams.renewals.fire
 	e.shed = func(account, name string) *lockv1.Failure {
@@ -127,6 +125,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 		c.unary.shutdown()
 		c.calls.shutdown()
 	}
+	c.unary.observeRoutes()
 	c.timers.FireDue()
 }
 
@@ -156,7 +155,7 @@ func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
 		}
 		return c.unary.release(cl, r)
 	case *lockv1.CloseSessionRequest:
-		return closeSession(cl, &c.unary, r)
+		return closeSession(cl, r)
 	case *lockv1.RevokeSessionRequest:
 		return revokeSession(cl, r)
 	case *lockv1.DescribeRequest:
@@ -183,9 +182,6 @@ func (c *Core) handleNodeFrame(n *route.Node, f *nodev1.ExchangeResponse) {
 		if st := c.streams.bySession[id]; ok && st != nil {
 			st.handlePush(p)
 		}
-		if s, e := c.unary.sessions[id], p.GetRegistrationEnded(); ok && s != nil && e != nil {
-			s.handleRegistrationEnded(e)
-		}
 	}
 	for _, resp := range f.Responses {
 		n.HandleResponse(resp)
@@ -195,7 +191,9 @@ func (c *Core) handleNodeFrame(n *route.Node, f *nodev1.ExchangeResponse) {
 			c.routes.ApplyHint(h)
 		}
 		id, _ := sessionID(r.SessionId)
-		if st := c.streams.bySession[id]; st != nil && st.sess.streamGen == r.StreamGen {
+		if r.StreamGen == 0 {
+			c.unary.acknowledged(n, r)
+		} else if st := c.streams.bySession[id]; st != nil && st.sess.streamGen == r.StreamGen {
 			c.streams.renewals.acknowledged(st, n, r)
 		}
 	}
@@ -218,7 +216,7 @@ func (c *Core) Next() (Time, bool) { return c.timers.Next() }
 
 // Stats holds the sizes of a Core's tables, for metrics and leak tests.
 type Stats struct {
-	Streams, Calls, UnarySessions int
+	Streams, Calls int
 	// Outstanding counts incomplete requests to shards. InFlight counts requests sent to nodes and not yet completed.
 	InFlight, Outstanding int
 	// FastOps counts incomplete operations of the fast tier.
@@ -234,8 +232,7 @@ type Stats struct {
 
 // Stats returns the current table sizes.
 func (c *Core) Stats() Stats {
-	s := Stats{Streams: len(c.streams.byID), Calls: len(c.calls.byID), UnarySessions: len(c.unary.sessions),
-		Unrouted: len(c.routes.Unrouted), Timers: c.timers.Len(),
+	s := Stats{Streams: len(c.streams.byID), Calls: len(c.calls.byID), Unrouted: len(c.routes.Unrouted), Timers: c.timers.Len(),
 		FastOps: int(c.pools.fastOps.Used() + c.pools.upkeepFastOps.Used())}
 	s.InFlight, s.Outstanding, s.Locates, s.Nodes = c.routes.Stats()
 	return s

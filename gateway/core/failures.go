@@ -44,21 +44,6 @@ func registrationEnded() *lockv1.Failure {
 			"were released")
 }
 
-// sessionEndedBy returns the failure for a session that has ended. actor and comment describe a revocation.
-func sessionEndedBy(cause lockv1.LostReason, actor, comment string) *lockv1.Failure {
-	detail := "it expired, or was closed or revoked"
-	switch cause {
-	case lockv1.LostReason_LOST_REASON_EXPIRED:
-		detail = "it expired because it was not renewed in time"
-	case lockv1.LostReason_LOST_REASON_CLOSED:
-		detail = "it was closed"
-	case lockv1.LostReason_LOST_REASON_REVOKED:
-		detail = fmt.Sprintf("it was revoked by %s: %s", actor, comment)
-	}
-	return fail(codes.FailedPrecondition, reason.SessionEnded, "session_id", "must be live",
-		"the session has ended: "+detail+"; its locks are lost; open a new session")
-}
-
 func superseded() *lockv1.Failure {
 	return fail(codes.Aborted, reason.StreamGenSuperseded, "stream_gen", "must be the session's newest",
 		"the session was resumed on a newer stream, which replaces this one")

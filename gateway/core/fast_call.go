@@ -96,6 +96,9 @@ func failureUnlessHeld(e *lockv1.FastEvent) *lockv1.Failure {
 // acquireOp validates a unary acquire. The token is a hash of the request's identity, so that a retry at any gateway
 // finds its own hold. The hash is keyed through a session token, because a request ID may be predictable.
 func (t *fastTable) acquireOp(r *lockv1.AcquireRequest, caller string) (fast.Op, *lockv1.Failure) {
+	if r.Seq != 0 || r.FirstIncompleteSeq != 0 {
+		return fast.Op{}, invalid("seq", "is for the strict tier only; use request_id")
+	}
 	id, badSession := Identity{Client: caller}, (*lockv1.Failure)(nil)
 	if r.SessionId != "" {
 		id, badSession = t.verify(r.SessionId)

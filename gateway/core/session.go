@@ -11,14 +11,13 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// session is the state that stream and unary sessions have in common. A session ID that is used both ways has two
-// independent instances, because their requests carry different stream generations.
+// session is a stream's view of its session's registrations.
 type session struct {
 	id                 shard.SessionID
 	ttl                time.Duration
 	client             string
 	account            string
-	streamGen          uint64 // 0 for unary calls
+	streamGen          uint64
 	firstIncompleteSeq uint64
 	regs               []*registration // sorted by shard
 	requests           route.Group
@@ -48,7 +47,7 @@ func (s *session) findOrAdd(sh *route.Shard) *registration {
 }
 
 // resolve routes an operation and sets o.reg. It returns false if the operation has to wait for a newer map.
-func (s *session) resolve(routes *route.Dispatcher, o *op) bool {
+func (s *session) resolve(routes *route.Dispatcher, o *streamOp) bool {
 	sh := routes.Resolve(&o.Request)
 	if sh != nil && (o.reg == nil || o.reg.state == regEnded || o.reg.shard != sh) {
 		o.reg = s.findOrAdd(sh)
@@ -82,7 +81,7 @@ type registration struct {
 	shard *route.Shard
 	state regState
 	num   uint64
-	queue []operation // operations waiting for state regLive
+	queue []*streamOp // operations waiting for state regLive
 	streamRegistration
 }
 
@@ -106,8 +105,8 @@ func (q *regRequest) OnResponse(resp *nodev1.Response) {
 
 // OnAssignment reroutes the queued operations whose lock names the map has assigned to another shard.
 func (q *regRequest) OnAssignment(s *route.Shard) {
-	q.reg.queue = slices.DeleteFunc(q.reg.queue, func(o operation) bool {
-		return !o.base().done && s.Evict(&o.base().Request)
+	q.reg.queue = slices.DeleteFunc(q.reg.queue, func(o *streamOp) bool {
+		return !o.done && s.Evict(&o.Request)
 	})
 }
 
@@ -117,7 +116,7 @@ func (q *regRequest) OnAssignment(s *route.Shard) {
 func (q *regRequest) fail(f *lockv1.Failure) (onlyNewWork bool) {
 	q.reg.remove()
 	onlyNewWork = route.IsNotAdmitted(f) && q.Msg.GetRegister() != nil && !q.Msg.GetRegister().HasState
-	q.reg.drainQueue(func(o operation) {
+	q.reg.drainQueue(func(o *streamOp) {
 		if onlyNewWork && o.mayHaveState() {
 			o.submit()
 		} else {
@@ -134,17 +133,17 @@ func (g *registration) register(hasState bool, handle func(*regRequest, *nodev1.
 	s, q := g.sess, &regRequest{reg: g, handle: handle}
 	q.Msg.Op = &nodev1.Request_Register{Register: &nodev1.Register{
 		SessionId: s.id[:], Client: s.client, TtlMs: millis(s.ttl), StreamGen: s.streamGen,
-		HasState: hasState || slices.ContainsFunc(g.queue, operation.mayHaveState),
+		HasState: hasState || slices.ContainsFunc(g.queue, (*streamOp).mayHaveState),
 	}}
 	q.start()
 }
 
 // drainQueue empties the queue and calls f for each incomplete operation, in order.
-func (g *registration) drainQueue(f func(operation)) {
+func (g *registration) drainQueue(f func(*streamOp)) {
 	queue := g.queue
 	g.queue = nil // f may modify g.queue
 	for _, o := range queue {
-		if !o.base().done {
+		if !o.done {
 			f(o)
 		}
 	}
@@ -170,103 +169,22 @@ func (g *registration) end(e *lockv1.RegistrationEndedEvent) (migrated bool) {
 	}
 	g.remove()
 	migrated = len(e.GetMovedToShards()) > 0 && !endsSession(e.GetReason())
-	var stopped []operation
+	var stopped []*streamOp
 	for _, r := range slices.Clone(g.sess.requests.Requests) {
 		if q, ok := r.Owner.(*regRequest); ok && q.reg == g {
 			r.Stop()
-		} else if o, ok := r.Owner.(operation); ok && !migrated && o.base().reg == g && o.base().regNum == g.num {
+		} else if o, ok := r.Owner.(*streamOp); ok && !migrated && o.reg == g && o.regNum == g.num {
 			r.Stop()
 			stopped = append(stopped, o)
 		}
 	}
 	if migrated {
-		g.drainQueue(operation.submit)
+		g.drainQueue((*streamOp).submit)
 		return true
 	}
 	// The client gets the results in the order of its requests.
-	slices.SortFunc(stopped, func(a, b operation) int { return cmp.Compare(a.base().Seq, b.base().Seq) })
+	slices.SortFunc(stopped, func(a, b *streamOp) int { return cmp.Compare(a.Seq, b.Seq) })
 	g.queue = append(stopped, g.queue...)
-	g.drainQueue(operation.onRegistrationEnded)
+	g.drainQueue((*streamOp).onRegistrationEnded)
 	return false
-}
-
-// operation is an acquire, cancel or release of a session: a *streamOp or a *unaryOp.
-type operation interface {
-	route.Command
-	base() *op
-	mayHaveState() bool
-	// submit routes the operation, and sends it or queues it until the session is registered in its shard.
-	submit()
-	// send starts the request under the operation's current registration.
-	send()
-	// reject completes the operation with a permanent failure.
-	reject(*lockv1.Failure)
-	// onRegistrationEnded completes or resubmits the operation after its registration has ended.
-	onRegistrationEnded()
-}
-
-type opKind uint8
-
-const (
-	opAcquire opKind = iota + 1
-	opCancel
-	opRelease
-)
-
-// op is the state that stream and unary operations have in common.
-type op struct {
-	route.Request
-	kind   opKind
-	params acquireParams // opAcquire only
-	token  uint64        // fencing token; opRelease only
-
-	reg    *registration
-	regNum uint64 // the registration number in the latest request; 0 if none was started
-	done   bool
-	// retried is set once the operation has been resubmitted because its registration ended.
-	retried bool
-}
-
-func (o *op) base() *op { return o }
-
-// mayHaveState reports whether the operation may concern an existing hold or wait, as opposed to being new work.
-func (o *op) mayHaveState() bool { return o.kind != opAcquire || o.Ambiguous }
-
-// encode builds the request of the given kind under the registration number o.regNum.
-// The acquire is identified by seq or by requestID. A release may have neither.
-func (o *op) encode(kind opKind, seq uint64, requestID []byte) {
-	var header *nodev1.SessionHeader
-	var id *nodev1.AcquireId
-	switch p := &o.params; kind {
-	case opAcquire:
-		msg := nodev1.NewAcquireOp()
-		o.Msg.Op, header, id = msg, msg.Acquire.Header, msg.Acquire.Id
-		*msg.Acquire = nodev1.Acquire{Header: header, Id: id, Name: o.Name, Mode: p.mode,
-			Permits: p.permits, Limit: p.limit, WaitMs: p.waitMS, LockDelayMs: p.delayMS, Poll: p.poll,
-			Value: p.value, MinHoldMs: p.minHoldMS}
-	case opCancel:
-		header, id = new(nodev1.SessionHeader), new(nodev1.AcquireId)
-		o.Msg.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Header: header, Id: id, Name: o.Name}}
-	case opRelease:
-		msg := nodev1.NewReleaseOp()
-		o.Msg.Op, header, id = msg, msg.Release.Header, msg.Release.Id
-		msg.Release.Name, msg.Release.Token = o.Name, o.token
-	}
-	s := o.reg.sess
-	header.Registration, header.StreamGen, header.FirstIncompleteSeq = o.regNum, s.streamGen, s.firstIncompleteSeq
-	id.Seq, id.RequestId = seq, requestID
-}
-
-func (o *op) start(kind opKind, seq uint64, requestID []byte) {
-	o.regNum, o.Group = o.reg.num, &o.reg.sess.requests
-	o.Msg.Account = o.reg.sess.account
-	o.encode(kind, seq, requestID)
-	o.reg.shard.Start(&o.Request)
-}
-
-// OnAssignment reroutes the operation if the map has assigned its lock name to another shard.
-func (o *op) OnAssignment(s *route.Shard) {
-	if !o.done {
-		s.Evict(&o.Request)
-	}
 }

@@ -289,7 +289,7 @@ func (st *stream) resume(r *lockv1.ResumeOp, following []*lockv1.SessionOp) *loc
 	switch previous := st.table.bySession[id.Session]; {
 	case f != nil:
 		return f
-	case id.Root != Root{}:
+	case id.Unary:
 		return invalid("session_id", "must come from a stream; a session from OpenSession cannot be resumed")
 	case r.StreamGen == 0:
 		return invalid("stream_gen", "must be 1 plus the number of streams that the session had before")

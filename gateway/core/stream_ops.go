@@ -19,7 +19,11 @@ const minRefreshInterval = 500 * time.Millisecond
 type streamOp struct {
 	op
 	stream *stream
-	seq    uint64 // of the acquire that the operation starts, cancels or releases
+	reg    *registration
+	regNum uint64 // the registration number in the latest request; 0 if none was started
+	// retried is set once the operation has been resubmitted because its registration ended.
+	retried bool
+	seq     uint64 // of the acquire that the operation starts, cancels or releases
 	// waitReported suppresses duplicate WaitingEvents when the gateway resends an acquire.
 	waitReported bool
 	nextRefresh  Time  // see minRefreshInterval
@@ -108,9 +112,13 @@ func (st *stream) chargeFor(kind opKind) *charge {
 	return &st.upkeepCharge
 }
 
+// mayHaveState reports whether the operation may concern an existing hold or wait, as opposed to being new work.
+func (o *streamOp) mayHaveState() bool { return o.kind != opAcquire || o.Ambiguous }
+
+// submit routes the operation, and sends it or queues it until the session is registered in its shard.
 func (o *streamOp) submit() {
 	st := o.stream
-	if !st.sess.resolve(st.routes, &o.op) {
+	if !st.sess.resolve(st.routes, o) {
 		return
 	}
 	if st.invalidateIfIdle(o.reg); o.reg.state == regLive {
@@ -125,9 +133,15 @@ func (o *streamOp) submit() {
 	}
 }
 
+// send starts the request under the operation's current registration.
 func (o *streamOp) send() {
+	s := o.reg.sess
 	o.reg.usedAt = o.stream.now()
-	o.start(o.kind, o.seq, nil)
+	o.regNum, o.Group, o.Msg.Account = o.reg.num, &s.requests, s.account
+	header, id := o.encode(o.kind)
+	header.Registration, header.StreamGen, header.FirstIncompleteSeq = o.regNum, s.streamGen, s.firstIncompleteSeq
+	id.Seq = o.seq
+	o.reg.shard.Start(&o.Request)
 }
 
 func (o *streamOp) Reroute() {

@@ -101,7 +101,7 @@ func (st *stream) activate(g *registration) {
 		st.handlePush(p)
 	}
 	if g.state == regLive { // a push may have ended it
-		g.drainQueue(operation.send)
+		g.drainQueue((*streamOp).send)
 		st.renewal.registered(uint32(g.shard.ID), g.num)
 	}
 }

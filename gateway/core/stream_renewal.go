@@ -191,6 +191,8 @@ type renewals struct {
 	streams  []*stream // streams whose renewal still awaits acks
 	timer    timer.Timer
 	lastList uint64
+	// keepAlives counts the unary renewals in progress.
+	keepAlives int
 	// slowest is the highest recent latency of a node's response to a renewal, observed at slowestAt.
 	slowest, slowestAt Time
 }
@@ -402,7 +404,9 @@ func (b *renewals) observe(n *route.Node, t *renewTarget) {
 }
 
 // loaded reports whether the gateway has enough requests or renewals in flight to cause queueing.
-func (b *renewals) loaded() bool { return b.routes.Busy() || len(b.streams) >= route.MinInFlight }
+func (b *renewals) loaded() bool {
+	return b.routes.Busy() || len(b.streams)+b.keepAlives >= route.MinInFlight
+}
 
 // ackDelay returns the time within which all acknowledgements of a renewal normally arrive.
 func (st *stream) ackDelay() time.Duration { return min(st.sess.ttl/32, maxAckDelay) }

@@ -55,9 +55,9 @@ func (h *renewal) unreported(shard uint32) bool {
 // clientAwaits reports whether r is, or delays, an acquire or a release. A cancel is not worth a failover: what it
 // would end expires without renewals.
 func clientAwaits(r *route.Request) bool {
-	awaited := func(o operation) bool { return !o.base().done && o.base().kind != opCancel }
+	awaited := func(o *streamOp) bool { return !o.done && o.kind != opCancel }
 	switch owner := r.Owner.(type) {
-	case operation:
+	case *streamOp:
 		return awaited(owner)
 	case *regRequest:
 		return slices.ContainsFunc(owner.reg.queue, awaited)

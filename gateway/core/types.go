@@ -184,14 +184,8 @@ type Identity struct {
 	Session shard.SessionID
 	TTL     time.Duration
 	Client  string
-	Root    Root
-}
-
-// Root is the registration that decides whether a unary session is live and that links to the other shards it uses. It
-// is zero for a stream session. See docs/internals/unary-sessions.md.
-type Root struct {
-	Shard        shard.ID
-	Registration uint64
+	// Unary is set for a session from OpenSession.
+	Unary bool
 }
 
 // Config configures a Core. Tokens and Random are required.
@@ -223,18 +217,15 @@ type Limits struct {
 	// Calls limits the concurrent unary calls that renew or free locks and, separately, all others. The default is
 	// 20,000.
 	Calls int
-	// UnarySessions limits the cached unary sessions that are idle. The default is 100,000.
-	UnarySessions int
 }
 
 // WithDefaults returns l with defaults in place of zero or negative fields.
 func (l Limits) WithDefaults() Limits {
 	return Limits{
-		Streams:       cmp.Or(max(l.Streams, 0), 20_000),
-		StreamOps:     cmp.Or(max(l.StreamOps, 0), 65_536),
-		Ops:           cmp.Or(max(l.Ops, 0), 262_144),
-		Calls:         cmp.Or(max(l.Calls, 0), 20_000),
-		UnarySessions: cmp.Or(max(l.UnarySessions, 0), 100_000),
+		Streams:   cmp.Or(max(l.Streams, 0), 20_000),
+		StreamOps: cmp.Or(max(l.StreamOps, 0), 65_536),
+		Ops:       cmp.Or(max(l.Ops, 0), 262_144),
+		Calls:     cmp.Or(max(l.Calls, 0), 20_000),
 	}
 }
 

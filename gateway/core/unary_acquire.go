@@ -16,72 +16,73 @@ import (
 // acquireCall is a unary Acquire call in progress.
 type acquireCall struct {
 	*call
-	sess        *unarySession
-	key         acquireKey
-	generatedID bool // the caller supplied no request ID, so only this gateway can cancel the acquire (G8)
+	unary       *unaryTable
+	generatedID bool // the caller supplied no ID, so only this gateway can cancel the acquire (G8)
 	op          *unaryOp
 	cancel      *unaryOp // sent at the soft deadline; the call's response waits for it
 
-	queued    bool             // a shard has reported the acquire as waiting
-	holders   []*lockv1.Holder // from the latest such report
-	pollTimer timer.Timer      // responds to a poll that is still queued
+	queued      bool             // a shard has reported the acquire as waiting
+	holders     []*lockv1.Holder // from the latest such report
+	tag         tag              // from the latest report of the wait or the hold
+	pollEnd     Time
+	pollTimer   timer.Timer // responds to a poll that is still queued
+	repeatTimer timer.Timer // see repeat
 
-	grant    *lockv1.GrantedEvent
-	leaseEnd Time   // end of the grant's lease; set once the root shard's link to the lock's shard is active
-	sweep    *sweep // see confirmLease
+	grant        *lockv1.GrantedEvent
+	leaseEnd     Time    // of the grant
+	confirmation *prober // see confirmLease
+	confirmTimer timer.Timer
 }
 
 // acquireKey identifies a unary acquire across the caller's retries.
 type acquireKey struct {
-	session   shard.SessionID
-	requestID [16]byte
+	session shard.SessionID
+	id      acquireID
 }
 
 func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID bool) *lockv1.Failure {
-	id, badSession := t.verifyUnary(r.SessionId)
+	session, badSession := t.verifyUnary(r.SessionId)
 	params, badParams := checkAcquire(r, r.Permits, r.Limit)
-	requestID, badID := checkRequestID(r.RequestId)
+	id, badID := checkAcquireID(r.Seq, r.FirstIncompleteSeq, r.RequestId)
 	if f := cmp.Or(badSession, badParams, badID); f != nil {
 		return f
 	}
 	if r.TtlMs != nil {
 		return invalid("ttl_ms", "is for the fast tier only; a strict lock uses its session's TTL")
 	}
-	s := t.session(id, cl.account)
 	if params.poll = r.Poll; params.poll && generatedID {
-		return invalid("request_id", "is required with poll")
+		return invalid("request_id", "is required with poll, unless seq is set")
 	}
-	if s.ended != nil {
-		return s.ended
-	}
-	if generatedID { // a caller-supplied ID may belong to an acquire that was already proposed, which must not be shed
+	if generatedID { // a caller's ID may belong to an acquire that was already proposed, which must not be shed
 		if f := t.shed(cl.account, r.Name); f != nil {
 			return f
 		}
 	}
-	key := acquireKey{s.id, [16]byte(requestID)}
+	key := acquireKey{session.Session, id}
 	// A retry replaces the earlier call, because the shard reports a grant only to the latest request.
 	earlier := t.acquires[key]
 	if earlier != nil {
+		field := "request_id"
+		if id.seq != 0 {
+			field = "seq"
+		}
 		if !earlier.op.params.matches(params) {
-			return fail(codes.InvalidArgument, reason.RequestIDReused, "request_id",
-				"must not be used for two acquires",
-				"request_id is in use by an acquire with different parameters (name, mode, permits, limit, wait_ms, "+
+			return fail(codes.InvalidArgument, reason.RequestIDReused, field, "must not be used for two acquires",
+				field+" is in use by an acquire with different parameters (name, mode, permits, limit, wait_ms, "+
 					"lock_delay_ms, poll, value, min_hold_ms)")
 		}
-		earlier.fail(fail(codes.Aborted, reason.CallSuperseded, "request_id", "",
-			"a newer call with the same request_id replaced this one and will receive the result"))
+		earlier.fail(fail(codes.Aborted, reason.CallSuperseded, field, "",
+			"a newer call with the same "+field+" replaced this one and will receive the result"))
 	}
-	a := &acquireCall{call: cl, sess: s, key: key, generatedID: generatedID, op: s.newOp(opAcquire, r.Name, requestID)}
-	a.op.params, a.op.call, a.op.acquire = params, cl, a
-	a.op.Msg.OverQuota, a.op.Ambiguous = cl.overQuota, earlier != nil
+	o := t.newOp(opAcquire, cl.account, r.Name, session, id)
+	a := &acquireCall{call: cl, unary: t, generatedID: generatedID, op: o,
+		pollEnd: min(cl.arrived+fromMillis(params.waitMS), cl.softDeadline)}
+	o.params, o.firstIncompleteSeq, o.call, o.acquire = params, r.FirstIncompleteSeq, cl, a
+	o.Msg.OverQuota, o.Ambiguous = cl.overQuota, earlier != nil
 	cl.timer.Fire, cl.onDisconnect, cl.cleanup = a.onDeadline, a.abandon, a.stop
-	t.acquires[key], s.acquires = a, append(s.acquires, a)
-	if !s.renewTimer.Active() { // reaching the queue takes several commits, which may outlast a short TTL
-		t.timers.After(&s.renewTimer, s.ttl/10)
-	}
+	t.acquires[key] = a
 	t.timers.Set(&cl.timer, cl.softDeadline)
-	a.op.submit()
+	o.submit()
 	return nil
 }
 
@@ -99,13 +100,14 @@ func (t *unaryTable) shutdown() {
 // stop releases the resources of a completed call.
 func (a *acquireCall) stop() {
 	a.timers.Stop(&a.pollTimer)
-	a.sweep.detach()
+	a.timers.Stop(&a.repeatTimer)
+	a.timers.Stop(&a.confirmTimer)
+	a.confirmation.stop()
 	a.op.drop()
 	if a.cancel != nil {
 		a.cancel.drop()
 	}
-	delete(a.sess.table.acquires, a.key)
-	a.sess.acquires = slices.DeleteFunc(a.sess.acquires, func(other *acquireCall) bool { return other == a })
+	delete(a.unary.acquires, acquireKey{a.op.session.Session, a.op.id})
 }
 
 func (a *acquireCall) onResult(result *nodev1.AcquireResult) {
@@ -127,99 +129,107 @@ func (a *acquireCall) onEnded(e *lockv1.EndedEvent) {
 	case lockv1.EndReason_END_REASON_BUSY, lockv1.EndReason_END_REASON_WAIT_TIMEOUT:
 		a.respond(&lockv1.AcquireResponse{Holders: e.Holders, Fenced: true}, nil)
 	case lockv1.EndReason_END_REASON_CANCELLED:
-		a.fail(fail(codes.Aborted, reason.Cancelled, "request_id", "",
-			"this acquire was cancelled; retry with a new request_id"))
+		a.fail(fail(codes.Aborted, reason.Cancelled, "", "",
+			"this acquire was cancelled; retry with a new seq or request_id"))
 	case lockv1.EndReason_END_REASON_HOLD_ENDED:
-		a.fail(fail(codes.FailedPrecondition, reason.HoldEnded, "request_id", "",
-			"this acquire was granted, but the hold has since ended; retry with a new request_id"))
+		a.fail(fail(codes.FailedPrecondition, reason.HoldEnded, "", "",
+			"this acquire was granted, but the hold has since ended; retry with a new seq or request_id"))
 	case lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
-		a.op.endRegistration()
+		a.op.submit() // the shard then decides whether the session may register again
 	default:
 		a.fail(cmp.Or(e.Failure, fail(codes.Internal, reason.Internal, "", "",
 			"the shard rejected the acquire without a reason")))
 	}
 }
 
-// onQueued activates the root shard's link to the lock's shard, so that renewals and CloseSession reach the
-// wait.
 func (a *acquireCall) onQueued(e *lockv1.WaitingEvent) {
-	a.queued, a.holders = true, e.Holders
-	a.op.link(nodev1.LinkOp_LINK_OP_ACTIVATE, func(Time) {
-		a.sess.renewWhileWaiting()
-		if a.op.params.poll {
-			a.pollTimer.Fire = a.endPoll
-			a.timers.Set(&a.pollTimer, min(a.arrived+fromMillis(a.op.params.waitMS), a.softDeadline))
+	a.queued, a.holders, a.tag = true, e.Holders, tag{shard.ID(e.Shard), e.Registration, e.Epoch}
+	a.repeatTimer.Fire = a.repeat
+	a.timers.After(&a.repeatTimer, a.op.session.TTL/3)
+	if a.op.params.poll {
+		a.pollTimer.Fire = a.endPoll
+		a.timers.Set(&a.pollTimer, a.pollEnd)
+	}
+}
+
+// repeat resends a queued acquire, which renews its registration (T9). The shard's response restarts the timer.
+func (a *acquireCall) repeat() {
+	o := a.op
+	if o.done || o.withdrawn != nil {
+		return
+	}
+	if o.params.poll { // the repeat must not postpone the timeout of an abandoned poll
+		if a.pollEnd-a.now() < o.session.TTL/10 {
+			return
 		}
-	})
+		o.params.waitMS = millis(a.pollEnd - a.now())
+		o.build()
+	}
+	a.timers.After(&a.repeatTimer, o.session.TTL/10) // RefreshWait does nothing while the shard backs off
+	o.RefreshWait()
 }
 
 // endPoll responds to a polling call that its acquire is still queued. It does nothing while the acquire is
 // being resent, because that attempt may collect a grant, which the call must then return.
 func (a *acquireCall) endPoll() {
 	if a.op.Waiting && a.op.InFlight() {
-		a.respond(&lockv1.AcquireResponse{Queued: true, Holders: a.holders, Fenced: true}, nil)
+		a.respond(&lockv1.AcquireResponse{Queued: true, Tag: a.tag.String(), Holders: a.holders, Fenced: true}, nil)
 	}
 }
 
-// onGranted activates the root shard's link to the lock's shard before the caller learns of the grant, so
-// that every later KeepAlive renews the hold.
 func (a *acquireCall) onGranted(grant *lockv1.GrantedEvent) {
 	o := a.op
-	o.check.Stop()
-	if o.params.poll && o.Waiting {
+	if o.params.poll && o.id.seq == 0 && o.Waiting {
 		o.Ambiguous = true // a grant to a queued poll is provisional until a repeated request collects it
 		o.submit()
 		return
 	}
 	o.done, a.grant = true, grant
-	o.link(nodev1.LinkOp_LINK_OP_ACTIVATE, func(rootDeadline Time) {
-		a.leaseEnd = min(a.arrived+fromMillis(grant.LeaseMs), rootDeadline)
-		if a.leaseEnd-a.now() >= a.sess.ttl/2 || a.now() >= a.softDeadline {
-			a.respondWithGrant()
-		} else {
-			a.confirmLease()
-		}
-	})
+	a.tag, a.leaseEnd = tag{shard.ID(grant.Shard), grant.Registration, grant.Epoch}, a.arrived+fromMillis(grant.LeaseMs)
+	if a.leaseEnd-a.now() >= o.session.TTL/2 || a.now() >= a.softDeadline {
+		a.respondWithGrant()
+	} else {
+		a.confirmLease()
+	}
 }
 
 // confirmLease obtains a longer lease for the grant, and then responds. If the acquire had to wait, the
-// client may have stalled in the meantime, and the gateway must not keep its other holds alive. A session
+// client may have stalled in the meantime, and the gateway must not keep its other holds alive. A registration
 // with other holds is then not renewed, and the grant gets the lease that remains from the client's own
 // KeepAlives.
 func (a *acquireCall) confirmLease() {
-	s := a.sess
-	w := s.newSweep(renewAlways, &lockv1.HoldRef{Name: a.op.Name, Token: a.grant.Token})
+	p := newProber(a.call, a.op.session.Session)
 	if a.queued {
-		w.mode = renewUnlessHolding
-	} else {
-		w.waited = a.waited
+		p.renewal, p.waited = nodev1.ProbeRenewal_PROBE_RENEWAL_UNLESS_HOLDING, 0
 	}
-	w.done = func() {
-		switch hold, root := w.holds[0], w.shards[s.root.Shard]; {
-		case s.ended != nil:
-			a.abort(s.ended)
-		case hold.state == lockv1.HoldState_HOLD_STATE_LOST:
+	hold := &namedHold{HoldRef: &lockv1.HoldRef{Name: a.op.Name, Token: a.grant.Token}}
+	p.onResponse = func() {
+		switch {
+		case len(p.awaited()) > 0:
+		case hold.result.GetState() == lockv1.HoldState_HOLD_STATE_LOST:
 			a.onEnded(&lockv1.EndedEvent{Reason: lockv1.EndReason_END_REASON_HOLD_ENDED})
+		case hold.result.GetState() == lockv1.HoldState_HOLD_STATE_HELD:
+			a.tag, a.leaseEnd = hold.tag, max(a.leaseEnd, hold.leaseEnd)
+			a.respondWithGrant()
 		default:
-			if hold.state == lockv1.HoldState_HOLD_STATE_HELD {
-				a.leaseEnd = max(a.leaseEnd, w.started+fromMillis(min(hold.leaseMS, root.GetLeaseMs())))
-			}
 			a.respondWithGrant()
 		}
 	}
-	a.sweep = w
-	w.start()
+	a.confirmation, a.confirmTimer.Fire = p, a.respondWithGrant
+	a.timers.After(&a.confirmTimer, renewalTimeout(a.op.session.TTL))
+	p.name(a.tag.shard, []*namedHold{hold}, 0)
 }
 
 // respondWithGrant returns the grant to the caller, unless its confirmed lease has already run out.
 func (a *acquireCall) respondWithGrant() {
 	if a.leaseEnd > a.now() {
 		a.respond(&lockv1.AcquireResponse{
-			Granted: true, Token: a.grant.Token, Fenced: true, LeaseForMs: millis(a.leaseEnd - a.arrived),
+			Granted: true, Token: a.grant.Token, Tag: a.tag.String(), Fenced: true,
+			LeaseForMs: millis(a.leaseEnd - a.arrived),
 		}, nil)
 		return
 	}
-	advice := "retry with the same request_id, or cancel the acquire"
+	advice := "retry with the same seq or request_id, or cancel the acquire"
 	if a.generatedID {
 		advice = "the gateway is releasing it"
 	}
@@ -238,11 +248,9 @@ func (a *acquireCall) onDeadline() {
 	a.timers.Set(&a.timer, a.deadline)
 	switch {
 	case a.grant != nil:
-		if !a.op.check.Pending() {
-			a.respondWithGrant()
-		}
+		a.respondWithGrant()
 	case !a.generatedID: // only the caller may cancel (G8)
-	case a.op.regNum == 0: // never sent, so there is nothing to cancel
+	case !a.mayHaveReachedShard():
 		a.fail(timeoutFailure(a.op))
 	default:
 		a.cancel = a.replaceWithCancel()
@@ -250,10 +258,15 @@ func (a *acquireCall) onDeadline() {
 	}
 }
 
+// mayHaveReachedShard reports whether the acquire may hold or wait, now or later.
+func (a *acquireCall) mayHaveReachedShard() bool {
+	return a.op.Ambiguous || a.op.InFlight() || a.queued || a.grant != nil
+}
+
 // replaceWithCancel drops the acquire operation and returns an unsubmitted cancel with the same route.
 func (a *acquireCall) replaceWithCancel() *unaryOp {
-	o := a.sess.newOp(opCancel, a.op.Name, a.op.requestID)
-	o.reg, o.Redirect, o.call, o.acquire = a.op.reg, a.op.Redirect, a.call, a
+	o := a.unary.newOp(opCancel, a.account, a.op.Name, a.op.session, a.op.id)
+	o.Redirect, o.call, o.acquire = a.op.Redirect, a.call, a
 	a.op.drop()
 	return o
 }
@@ -279,7 +292,7 @@ func (a *acquireCall) abandon() {
 	if a.cancel != nil && !a.cancel.done {
 		a.cancel.moveToBackground()
 		a.cancel = nil
-	} else if a.cancel == nil && a.generatedID && a.op.regNum != 0 {
+	} else if a.cancel == nil && a.generatedID && a.mayHaveReachedShard() {
 		o := a.replaceWithCancel()
 		o.moveToBackground()
 		o.submit()

@@ -181,6 +181,37 @@ func checkRequestID(s string) ([]byte, *lockv1.Failure) {
 	return id, nil
 }
 
+// acquireID identifies a unary acquire across its caller's retries. At most one field is set.
+type acquireID struct {
+	seq       uint64
+	requestID [16]byte
+}
+
+// checkAcquireID validates the fields that identify a unary acquire. It returns the zero value if none is set.
+func checkAcquireID(seq, firstIncompleteSeq uint64, requestID string) (id acquireID, f *lockv1.Failure) {
+	switch {
+	case seq > lockv1.MaxSeq:
+		return id, invalid("seq", fmt.Sprintf("must be 1 to %d (is %d)", uint64(lockv1.MaxSeq), seq))
+	case seq != 0 && requestID != "":
+		return id, invalid("request_id", "must not be set together with seq")
+	case seq == 0 && firstIncompleteSeq != 0:
+		return id, invalid("seq", "must be set when first_incomplete_seq is")
+	case requestID == "":
+		return acquireID{seq: seq}, nil
+	}
+	raw, f := checkRequestID(requestID)
+	copy(id.requestID[:], raw)
+	return id, f
+}
+
+// checkCount bounds the length of a list in a request.
+func checkCount(field string, n, limit int) *lockv1.Failure {
+	if n > limit {
+		return invalid(field, fmt.Sprintf("must have at most %d entries (has %d)", limit, n))
+	}
+	return nil
+}
+
 // checkPageToken decodes a page token into the last name of the previous page.
 func checkPageToken(s string) (string, *lockv1.Failure) {
 	after, err := base64.RawURLEncoding.DecodeString(s)

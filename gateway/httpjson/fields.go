@@ -94,6 +94,7 @@ type bounds struct {
 // integerBounds is keyed by a field's name or, for an exception, by its full name.
 var integerBounds = map[string]bounds{
 	"token":         {1, lockv1.MaxToken, ""},
+	"seq":           {1, lockv1.MaxSeq, ""},
 	"permits":       {1, lockv1.MaxPermits, ""},
 	"limit":         {1, lockv1.MaxPermits, ""},
 	"page_size":     {1, core.MaxPageSize, ""},
@@ -102,6 +103,9 @@ var integerBounds = map[string]bounds{
 	"ttl_ms":        millis(fast.MinTTL, fast.MaxTTL),
 	"lock_delay_ms": millis(0, lockv1.MaxLockDelay),
 	"min_hold_ms":   millis(0, lockv1.MaxMinHold),
+
+	"first_incomplete_seq": {0, lockv1.MaxSeq, ""},
+	"checksum_below":       {0, lockv1.MaxSeq, ""},
 
 	"mortise.lock.v1.OpenSessionRequest.ttl_ms": millis(lockv1.MinTTL, lockv1.MaxTTL),
 	"mortise.lock.v1.DescribeRequest.wait_ms":   millis(0, lockv1.MaxDescribeWait),
@@ -153,6 +157,12 @@ func fieldsOf(m protoreflect.Message) fields {
 
 // store decodes v into a field of m. After a violation of the rule that it returns, m must be discarded.
 func (v value) store(m protoreflect.Message, f protoreflect.FieldDescriptor) (rule string) {
+	switch {
+	case f.IsMap():
+		return v.checksums(m.Mutable(f).Map())
+	case f.IsList() && f.Kind() == protoreflect.StringKind:
+		return v.strings(m.Mutable(f).List())
+	}
 	var decoded any
 	switch b := cmp.Or(integerBounds[string(f.FullName())], integerBounds[string(f.Name())]); f.Kind() {
 	case protoreflect.StringKind:
@@ -189,6 +199,38 @@ func (v value) enum(values protoreflect.EnumValueDescriptors) (protoreflect.Enum
 	}
 	return 0, fmt.Sprintf("must be %s or %s (is %s)",
 		strings.Join(names[:len(names)-1], ", "), names[len(names)-1], clip(cmp.Or(string(v.raw), s)))
+}
+
+// checksums decodes KeepAliveRequest.tags.
+func (v value) checksums(into protoreflect.Map) (rule string) {
+	var sums map[string]uint64
+	if json.Unmarshal(v.raw, &sums) != nil {
+		return "must be an object that maps each tag to a whole number"
+	}
+	for tag, sum := range sums {
+		into.Set(protoreflect.ValueOfString(tag).MapKey(), protoreflect.ValueOfUint64(sum))
+	}
+	return ""
+}
+
+func (v value) strings(list protoreflect.List) (rule string) {
+	d := json.NewDecoder(bytes.NewReader(v.raw))
+	if t, err := d.Token(); err != nil || t != json.Delim('[') {
+		return "must be an array of strings"
+	}
+	for i := 0; d.More(); i++ {
+		var entry value
+		_ = d.Decode(&entry.raw) // readObject has checked the syntax
+		s, rule := entry.string()
+		if rule == "" && s == "" {
+			rule = "must not be empty"
+		}
+		if rule != "" {
+			return fmt.Sprintf("entry %d: %s", i, rule)
+		}
+		list.Append(protoreflect.ValueOfString(s))
+	}
+	return ""
 }
 
 func (v value) holdRefs(list protoreflect.List) (rule string) {

@@ -3,17 +3,16 @@
 //
 // Describe and List are GET requests with query parameters; the other calls are POST requests with a JSON
 // object. Field names are snake_case, integers are JSON numbers, and unknown fields are rejected. Responses
-// contain every field, except that "holds", "queued" and "fenced" appear only if the request opted in, and
-// "value", "min_hold_token" and "min_hold_ended" only if an acquire used a value or a minimum hold. Errors have the
-// standard HTTP status for their gRPC code and this body:
+// contain every field, except those that belong to an option that the request, or the acquire of a reported hold, did
+// not use; see docs/reference/openapi.yaml. Errors have the standard HTTP status for their gRPC code and this body:
 //
 //	{"error":{"code":"FAILED_PRECONDITION","message":"…","field":"token",
 //		"reason":"TOKEN_NOT_CURRENT","retry_after_ms":0}}
 //
 // The error for an exceeded limit also has "limit_name" and "limit_value".
 //
-// wait_ms is at most 30,000, and a call takes at most wait_ms plus 5 s. An Acquire without a request_id is
-// cancelled if the client disconnects before any byte of the response is written.
+// wait_ms is at most 30,000, and a call takes at most wait_ms plus 5 s. An Acquire without a seq or a request_id
+// is cancelled if the client disconnects before any byte of the response is written.
 package httpjson
 
 import (
@@ -38,8 +37,8 @@ import (
 const (
 	// maxBody bounds a request's body in bytes.
 	maxBody = 64 << 10
-	// maxKeepAliveBody replaces maxBody for KeepAlive, which may name all holds of a session. It is gRPC's limit.
-	maxKeepAliveBody = 1 << 20
+	// maxSessionBody replaces maxBody for the calls that list a session's tags or holds. It is gRPC's limit.
+	maxSessionBody = 1 << 20
 	// maxWaitMS bounds a wait over HTTP.
 	maxWaitMS     = 30_000
 	prefix        = "/v1/LockService/"
@@ -218,11 +217,12 @@ func (h *handler) invoke(w http.ResponseWriter, r *http.Request, e endpoint) (er
 		}
 	}
 	req, fs := e.newRequest()
-	switch _, isKeepAlive := req.(*lockv1.KeepAliveRequest); {
+	switch {
 	case r.Method == http.MethodGet:
 		err = readQuery(r, fs)
-	case isKeepAlive:
-		err = readBody(w, r, fs, maxKeepAliveBody)
+	case e.method == lockv1.LockService_KeepAlive_FullMethodName,
+		e.method == lockv1.LockService_CloseSession_FullMethodName:
+		err = readBody(w, r, fs, maxSessionBody)
 	default:
 		err = readBody(w, r, fs, maxBody)
 	}

@@ -10,7 +10,7 @@ import (
 // object is a JSON object that keeps the order of its members.
 type object []member
 
-// member is omitted if its value is nil. A value is an object, a list of them, or a string, bool or integers.
+// member is omitted if its value is nil. A value is an object, a list of them, or a bool, strings or integers.
 type member struct {
 	key   string
 	value any

@@ -10,18 +10,27 @@ func openSessionOut(_ *lockv1.OpenSessionRequest, a *lockv1.OpenSessionResponse)
 }
 
 func keepAliveOut(q *lockv1.KeepAliveRequest, a *lockv1.KeepAliveResponse) object {
-	holds := each(a.Holds, func(h *lockv1.HoldStatus) object {
-		return object{{"name", h.Name}, {"token", h.Token}, {"state", enumName(h.State, "HOLD_STATE_")}}
+	changed := each(a.ChangedTags, func(c *lockv1.ChangedTag) object {
+		return object{{"tag", c.Tag}, {"next_tag", c.NextTag}, {"affected", append([]uint64{}, c.Affected...)}}
 	})
-	orphans := each(a.Orphans, func(o *lockv1.Orphan) object {
-		return object{{"name", o.Name}, {"token", o.Token}, {"request_id", o.RequestId}}
-	})
+	orphans := each(a.Orphans, func(o *lockv1.Orphan) object { return object{{"name", o.Name}, {"seq", o.Seq}} })
+	tags, search := len(q.Tags) > 0, len(q.Tags)+len(q.Holds) == 0
 	return object{
-		{"renewed", a.Renewed}, {"lease_for_ms", a.LeaseForMs},
-		{"lost", each(a.Lost, lostOut)}, {"lost_unnamed", a.LostUnnamed},
-		{"hold_count", a.HoldCount}, {"checksum", a.Checksum},
-		{"holds", onlyIf(len(holds) > 0, holds)}, {"orphans", onlyIf(q.FindOrphans || len(orphans) > 0, orphans)},
-		{"root_unavailable", nonzero(a.RootUnavailable)}, {"session_id", nonzero(a.SessionId)},
+		{"lease_for_ms", a.LeaseForMs},
+		{"renewed_tags", onlyIf(tags, append([]string{}, a.RenewedTags...))},
+		{"changed_tags", onlyIf(tags, changed)}, {"orphans", onlyIf(tags, orphans)},
+		{"holds", onlyIf(search || len(q.Holds) > 0, each(a.Holds, holdStatusOut))},
+		{"unreachable_shards", onlyIf(search, append([]uint32{}, a.UnreachableShards...))},
+		{"truncated", nonzero(a.Truncated)}, {"session_id", nonzero(a.SessionId)},
+	}
+}
+
+func holdStatusOut(h *lockv1.HoldStatus) object {
+	lost := h.State == lockv1.HoldState_HOLD_STATE_LOST
+	return object{
+		{"name", h.Name}, {"token", h.Token}, {"state", enumName(h.State, "HOLD_STATE_")}, {"tag", nonzero(h.Tag)},
+		{"reason", onlyIf(lost, enumName(h.Reason, "LOST_REASON_"))},
+		{"actor", onlyIf(lost, h.Actor)}, {"comment", onlyIf(lost, h.Comment)},
 	}
 }
 
@@ -34,12 +43,13 @@ func lostOut(l *lockv1.LostHold) object {
 
 func acquireOut(q *lockv1.AcquireRequest, a *lockv1.AcquireResponse) object {
 	queued := member{"queued", onlyIf(q.Poll, a.Queued)}
+	tag := member{"tag", nonzero(a.Tag)}
 	if h := first(a.Holders); !a.Granted {
-		return object{{"granted", false}, {"holder", h.GetClient()}, {"value", nonzero(h.GetValue())}, queued}
+		return object{{"granted", false}, {"holder", h.GetClient()}, {"value", nonzero(h.GetValue())}, queued, tag}
 	}
 	return object{
 		{"granted", true}, {"token", a.Token}, {"lease_until_ms", a.LeaseUntilUnixMs}, {"lease_for_ms", a.LeaseForMs},
-		queued, {"fenced", onlyIf(q.Tier == lockv1.Tier_TIER_FAST, a.Fenced)},
+		queued, tag, {"fenced", onlyIf(q.Tier == lockv1.Tier_TIER_FAST, a.Fenced)},
 	}
 }
 

@@ -4,7 +4,7 @@
 // Format: "s_" + base64url(payload || MAC), without padding.
 //
 //	payload = version 1 (1 byte) | session id (16) | TTL in ms (uvarint) |
-//	          root shard and registration (uvarint each; 0 for a stream) |
+//	          1 for a unary session, or 0 for a stream (1 byte) |
 //	          client name (uvarint length, bytes) |
 //	          cluster ID (uvarint length, bytes)
 //	MAC     = first 16 bytes of HMAC-SHA256(key, "mortise session" || payload)
@@ -84,8 +84,11 @@ func (c *Codec) Mint(id core.Identity) string {
 	b = append(b, version)
 	b = append(b, id.Session[:]...)
 	b = binary.AppendUvarint(b, uint64(id.TTL/time.Millisecond))
-	b = binary.AppendUvarint(b, uint64(id.Root.Shard))
-	b = binary.AppendUvarint(b, id.Root.Registration)
+	if id.Unary {
+		b = append(b, 1)
+	} else {
+		b = append(b, 0)
+	}
 	b = binary.AppendUvarint(b, uint64(len(id.Client)))
 	b = append(b, id.Client...)
 	b = binary.AppendUvarint(b, uint64(len(id.Cluster)))
@@ -160,15 +163,11 @@ func (c *Codec) Verify(s string) (core.Identity, error) {
 	}
 	copy(id.Session[:], b[1:])
 	b = b[17:]
-	var n [3]uint64
-	for i := range n {
-		v, k := binary.Uvarint(b)
-		if k <= 0 {
-			return core.Identity{}, ErrMalformed
-		}
-		n[i], b = v, b[k:]
+	ttl, k := binary.Uvarint(b)
+	if k <= 0 || k == len(b) {
+		return core.Identity{}, ErrMalformed
 	}
-	id.TTL, id.Root = time.Duration(n[0])*time.Millisecond, core.Root{Shard: shard.ID(n[1]), Registration: n[2]}
+	id.TTL, id.Unary, b = time.Duration(ttl)*time.Millisecond, b[k] == 1, b[k+1:]
 	for _, field := range []*string{&id.Client, &id.Cluster} {
 		size, k := binary.Uvarint(b)
 		if k <= 0 || size > uint64(len(b)-k) {

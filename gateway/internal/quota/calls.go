@@ -137,7 +137,7 @@ func (c call) close(ctx context.Context, s session) (api.Response, error) {
 func (c call) acquire(ctx context.Context, req *lockv1.AcquireRequest) (api.Response, error) {
 	r := acquireRequest(c.sessionOf(c.caller, req.SessionId), req)
 	f, counted := c.admit(&r)
-	if f != nil && req.RequestId == "" { // without an ID, it cannot be a retry
+	if f != nil && req.RequestId == "" && req.Seq == 0 { // without an ID, it cannot be a retry
 		return api.Response{}, f.Err()
 	}
 	resp, err := c.forward(ctx, f)

@@ -108,7 +108,7 @@ type Config struct {
 	Log Log `yaml:"log"`
 
 	// Per-gateway resource limits. Requests over a limit are rejected with RESOURCE_EXHAUSTED and a retry
-	// delay. The defaults of streams, calls, unary_sessions and ops are lower under a memory limit below 4 GiB; see
+	// delay. The defaults of streams, calls and ops are lower under a memory limit below 4 GiB; see
 	// docs/operate/operations.md.
 	Limits Limits `yaml:"limits"`
 }
@@ -265,9 +265,6 @@ type Limits struct {
 	// the same size. One identity can use 80% of each.
 	Calls int `yaml:"calls"`
 
-	// Maximum cached unary sessions, 1 to 10,000,000. Beyond it, the least recently used idle one is dropped.
-	UnarySessions int `yaml:"unary_sessions"`
-
 	// Maximum in-flight acquires across all session streams, including waits, 1 to 10,000,000. Releases and cancels
 	// have another limit of the same size. One identity can use 80% of each.
 	Ops int `yaml:"ops"`
@@ -286,7 +283,7 @@ func Default() Config {
 		Redis:   Redis{TimeoutMS: 500, PoolSize: 64},
 		Log:     Log{Level: "info", Format: "text"},
 		Limits: Limits{
-			Streams: 20_000, StreamOps: 65_536, Calls: 20_000, UnarySessions: 100_000, Ops: 262_144,
+			Streams: 20_000, StreamOps: 65_536, Calls: 20_000, Ops: 262_144,
 		},
 	}
 }

@@ -37,7 +37,6 @@ func (l *loader) check() {
 	l.checkLimit("limits.streams", c.Limits.Streams, 1_000_000)
 	l.checkLimit("limits.stream_ops", c.Limits.StreamOps, 1_000_000)
 	l.checkLimit("limits.calls", c.Limits.Calls, 1_000_000)
-	l.checkLimit("limits.unary_sessions", c.Limits.UnarySessions, 10_000_000)
 	l.checkLimit("limits.ops", c.Limits.Ops, 10_000_000)
 	if m := c.MemoryLimitMiB; m != 0 && (m < 128 || m > 1<<30) {
 		l.errorAtSetting("memory_limit_mib", "memory_limit_mib must be 0, or 128 to 2^30, got %d", m)

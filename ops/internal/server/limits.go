@@ -18,7 +18,6 @@ func gatewayLimits(c *config.Loaded, memoryLimit int64) core.Limits {
 	return core.Limits{
 		Streams: fit("streams", c.Limits.Streams, 32<<10), Calls: fit("calls", c.Limits.Calls, 32<<10),
 		Ops: fit("ops", c.Limits.Ops, 2<<10), StreamOps: c.Limits.StreamOps,
-		UnarySessions: fit("unary_sessions", c.Limits.UnarySessions, 4<<10),
 	}
 }
 

@@ -1,0 +1,108 @@
+package core
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// prober renews a unary session with probes, on behalf of one call (T7). Its owner must stop it within renewalTimeout.
+type prober struct {
+	*env
+	account string
+	session shard.SessionID
+	renewal nodev1.ProbeRenewal
+	started Time
+	// waited is subtracted from the renewed leases; see call.waited.
+	waited Time
+	// onResponse is called after each response has been handled, and any further probe has been sent.
+	onResponse func()
+
+	rpcs   []*route.RPC
+	failed []shard.ID
+}
+
+// namedHold is a hold to renew by name.
+type namedHold struct {
+	*lockv1.HoldRef
+	result *nodev1.ProbedHold // nil until a shard has responded
+	// These are valid if the hold is held.
+	tag      tag
+	leaseEnd Time
+}
+
+func newProber(cl *call, session shard.SessionID) *prober {
+	return &prober{env: cl.env, account: cl.account, session: session, started: cl.now(), waited: cl.waited,
+		renewal: nodev1.ProbeRenewal_PROBE_RENEWAL_ALWAYS}
+}
+
+func probeRequest(q *nodev1.Probe) *nodev1.Request {
+	return &nodev1.Request{Op: &nodev1.Request_Probe{Probe: q}}
+}
+
+// send completes q and sends it to a shard. The callback runs only if the probe succeeds.
+func (p *prober) send(to shard.ID, q *nodev1.Probe, done func(*nodev1.ProbeResult)) {
+	if p.routes.Removed(to) {
+		return
+	}
+	q.SessionId, q.Renewal, q.AgeMs = p.session[:], p.renewal, millis(p.now()-p.started+p.waited)
+	msg := probeRequest(q)
+	msg.Account = p.account
+	p.rpcs = append(p.rpcs, p.routes.Call(to, msg, func(resp *nodev1.Response) {
+		if result := resp.GetProbe(); result != nil {
+			done(result)
+		} else {
+			p.failed = append(p.failed, to)
+		}
+		p.onResponse()
+	}))
+}
+
+// name probes holds in a shard, and follows those whose locks have migrated. They have followed the given number of
+// redirects already.
+func (p *prober) name(to shard.ID, holds []*namedHold, redirects int) {
+	q := &nodev1.Probe{Holds: make([]*lockv1.HoldRef, len(holds))}
+	for i, h := range holds {
+		q.Holds[i] = h.HoldRef
+	}
+	p.send(to, q, func(r *nodev1.ProbeResult) {
+		moved := map[shard.ID][]*namedHold{}
+		for i, result := range r.Named[:min(len(r.Named), len(holds))] {
+			h := holds[i]
+			h.result, h.tag, h.leaseEnd = result, tag{to, r.Registration, r.Epoch}, p.started+fromMillis(r.LeaseMs)
+			if result.State == lockv1.HoldState_HOLD_STATE_UNKNOWN {
+				p.out.WantMap = true
+			}
+			if next := shard.ID(result.MovedTo); next != 0 && redirects < route.MaxRedirects {
+				moved[next] = append(moved[next], h)
+			}
+		}
+		for _, next := range slices.Sorted(maps.Keys(moved)) {
+			p.name(next, moved[next], redirects+1)
+		}
+	})
+}
+
+// awaited returns the shard of each probe that has no response yet.
+func (p *prober) awaited() (shards []shard.ID) {
+	p.rpcs = slices.DeleteFunc(p.rpcs, func(r *route.RPC) bool { return !r.Pending() })
+	for _, r := range p.rpcs {
+		shards = append(shards, r.Target)
+	}
+	return shards
+}
+
+// stop abandons the probes. p may be nil.
+func (p *prober) stop() {
+	if p == nil {
+		return
+	}
+	for _, r := range p.rpcs {
+		r.Stop()
+	}
+	p.rpcs = nil
+}
