@@ -39,7 +39,8 @@ inline activate(id, lease) {
 #endif
 #if !defined(NO_ADMIN) && !defined(NO_REVOKED_DELAY)
     /* The hold ends, but the lock is delayed by the lease. */
-    :: shard[id].hold == REVOKED && lease -> shard[id].hold = NONE; reach("a delay after a revocation")
+    :: shard[id].hold == REVOKED && lease ->
+        dropHold(id); shard[id].hold = DELAYED; reachInSpan("a delay after a revocation")
 #endif
     :: else
     fi;
@@ -50,9 +51,14 @@ inline import(state) {
     step = IMPORTED;
     shard[dst].name = INCOMING;
     shard[dst].hold = state;
+    shard[dst].token = shard[src].token;
+    shard[dst].uncollected = shard[src].uncollected;
+#ifndef NO_IMPORT_COUNTER
+    shard[dst].counter = (shard[src].counter > shard[dst].counter -> shard[src].counter : shard[dst].counter);
+#endif
     if
-    :: shard[dst].hold != LIVE -> keep(shard[dst].lossKept)
     :: shard[dst].hold == LIVE && !shard[dst].reg -> register(dst)
+    :: shard[dst].hold == LIVE && shard[dst].reg -> shard[dst].idle = 0
     :: else
     fi;
 #ifdef LEASE_AT_FREEZE
@@ -103,11 +109,10 @@ end:
         remainder = shard[src].covered;
 #endif
 #ifndef NO_PURGE_EPOCH
-        raiseEpoch(src);
+        reportRemoval(src);
 #endif
         shard[src].name = ABSENT;
-        shard[src].hold = NONE;
-        keep(shard[src].moveKept) }
+        dropHold(src) }
 
 #ifdef LEASE_AT_FREEZE
     :: d_step { step == PURGED -> finishSpan(); src = dst }

@@ -9,11 +9,15 @@ import (
 	"testing"
 )
 
+// The configurations with tags; README.md describes them. A mutant is one of them plus one switch, so TestProtocol
+// shows that this switch causes the violation.
 const (
-	// trustRenewed selects a unary client that ignores the checksum. It depends on the records of losses and moves.
-	trustRenewed = "SWEEP NO_CHECKSUM NO_EVICTION "
-	// emptyRegistration selects a protocol that renews a frozen hold through an empty registration at the destination.
-	emptyRegistration = trustRenewed + "NO_ADMIN LEASE_AT_FREEZE NO_SECOND_PROBE "
+	tagsMigration  = "TAGS SPANS=1 "
+	tagsRegrant    = "TAGS SPANS=0 GRANTS=2 "
+	tagsCompact    = "TAGS COMPACT GRANTS=2 "
+	tagsRecovery   = "TAGS RECOVERY SPANS=0 GRANTS=2 "
+	tagsSeal       = "TAGS RECOVERY COMPACT SPANS=1 "
+	doubleRecovery = "TAGS RECOVERY COMPACT BY_NAME LOSSES=2 "
 )
 
 var (
@@ -25,11 +29,12 @@ var (
 func TestProtocol(t *testing.T) {
 	for _, c := range []struct{ name, switches, optimize string }{
 		{"Stream", "STREAM", "-O1"},
-		{"Unary", "SWEEP", "-O0"},
-		{"UnaryWithoutChecksum", trustRenewed, "-O0"},
-		{"Recovery", "RECOVERY", "-O0"},
-		// The control of TestRemovedFix/IdleTimeoutBeforeImport: that violation needs the idle timeout.
-		{"EmptyRegistrationWithoutIdleTimeout", emptyRegistration + "NO_IDLE_TIMEOUT SPANS=1", "-O0"},
+		{"TagsMigration", tagsMigration, "-O0"},
+		{"TagsRegrant", tagsRegrant, "-O0"},
+		{"TagsCompact", tagsCompact, "-O1"},
+		{"TagsRecovery", tagsRecovery, "-O0"},
+		{"TagsSeal", tagsSeal, "-O1"},
+		{"DoubleRecovery", doubleRecovery, "-O1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -56,24 +61,41 @@ func TestProtocol(t *testing.T) {
 
 // TestRemovedFix checks that the protocol violates a property without each of its rules.
 func TestRemovedFix(t *testing.T) {
+	const stream = "STREAM SPANS=1 "
 	for _, c := range []struct{ name, switches, property string }{
-		{"FrozenSpanNotRenewed", "STREAM LEASE_AT_FREEZE", "RENEWAL"},
-		{"IncomingHoldNotListed", "STREAM OMIT_INCOMING", "RENEWAL"},
-		{"IncomingHoldExpires", "STREAM NO_ADMIN EXPIRE_INCOMING", "EXCLUSION"},
-		{"IncomingSpanServed", "STREAM SERVE_INCOMING", "EXCLUSION"},
-		{"NoRemainder", "STREAM NO_ADMIN NO_REMAINDER", "EXCLUSION"},
-		{"PurgeKeepsEpoch", "STREAM NO_ADMIN NO_PURGE_EPOCH", "EXCLUSION"},
-		{"ActivateKeepsEpoch", "NO_ADMIN NO_ACTIVATE_EPOCH", "EXCLUSION"},
-		{"RevokedHoldEndsAtOnce", "STREAM NO_REVOKED_DELAY", "EXCLUSION"},
-		{"IdleTimeoutBeforeImport", emptyRegistration, "EXCLUSION"},
-		{"IdleTimeoutDuringSweep", trustRenewed + "NO_ADMIN NO_SECOND_PROBE", "EXCLUSION"},
-		{"EvictionWithoutChecksum", "SWEEP NO_ADMIN NO_CHECKSUM", "EXCLUSION"},
-		{"RecoveryWithoutPeer", "RECOVERY RECOVER_ALONE", "SINGLE_OWNER"},
-		{"ImportAfterSeal", "RECOVERY NO_FENCE", "MAP_OWNER"},
+		{"FrozenSpanNotRenewed", stream + "LEASE_AT_FREEZE", "RENEWAL"},
+		{"IncomingHoldNotListed", stream + "OMIT_INCOMING", "RENEWAL"},
+		{"IncomingHoldExpires", stream + "NO_ADMIN EXPIRE_INCOMING", "EXCLUSION"},
+		{"IncomingSpanServed", stream + "SERVE_INCOMING", "EXCLUSION"},
+		{"NoRemainder", stream + "NO_ADMIN NO_REMAINDER", "EXCLUSION"},
+		{"PurgeKeepsEpoch", stream + "NO_ADMIN NO_PURGE_EPOCH", "EXCLUSION"},
+		{"RevokedHoldEndsAtOnce", stream + "NO_REVOKED_DELAY", "EXCLUSION"},
+
+		// The cases of T4.
+		{"ForcedReleaseKeepsTag", tagsRegrant + "NO_FORCE_EPOCH", "EXCLUSION"},
+		{"ReleaseByTokenKeepsTag", tagsRegrant + "NO_RELEASE_EPOCH", "EXCLUSION"},
+		{"PurgeKeepsTag", tagsMigration + "NO_PURGE_EPOCH", "EXCLUSION"},
+		{"PromotionKeepsTag", tagsMigration + "NO_ASSIGN_EPOCH", "EXCLUSION"},
+		{"RecoveryKeepsTag", tagsRecovery + "NO_EPOCH_JUMP", "EXCLUSION"},
+		{"GatewayCancelsUnderCallerID", tagsRegrant + "GATEWAY_CANCELS", "EXCLUSION"},
+
+		{"RegistrationNumberReused", tagsRegrant + "REUSE_REGISTRATION", "EXCLUSION"},
+		{"CacheMissAffectsNone", tagsRegrant + "MISS_AFFECTS_NONE", "EXCLUSION"},
+		{"ProbeIgnoresToken", tagsRegrant + "PROBE_ANY_TOKEN", "EXCLUSION"},
+		{"ProbeReportsUncollectedGrant", tagsRecovery + "PROBE_UNCOLLECTED", "EXCLUSION"},
+		{"FirstHoldStartsNoLease", tagsRegrant + "NO_FIRST_HOLD_LEASE", "EXCLUSION"},
+		{"ActivateKeepsEpoch", tagsMigration + "NO_ACTIVATE_EPOCH", "EXCLUSION"},
+
+		{"ImportKeepsTokenCounter", tagsMigration + "NO_IMPORT_COUNTER", "TOKENS"},
+		{"PromotionKeepsTokenCounter", tagsMigration + "NO_ASSIGN_COUNTER", "TOKENS"},
+		{"RecoveryKeepsTokenCounter", tagsRecovery + "NO_RECOVERY_COUNTER", "TOKENS"},
+
+		{"RecoveryWithoutPeer", doubleRecovery + "RECOVER_ALONE", "SINGLE_OWNER"},
+		{"ImportAfterSeal", doubleRecovery + "NO_FENCE", "MAP_OWNER"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			report, _ := search(t, c.switches+" SPANS=1 PROPERTY="+c.property, "-O0")
+			report, _ := search(t, c.switches+" PROPERTY="+c.property, "-O0")
 			if !strings.Contains(report, "assertion violated") || strings.Contains(report, "invalid array index") {
 				t.Fatalf("-D %s: want a violation of %s:\n%s", c.switches, c.property, report)
 			}

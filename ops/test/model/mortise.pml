@@ -1,10 +1,23 @@
-/* One hold of one session, on a lock that migrates between two shards. See README.md. */
+/* A session holds a lock that migrates between two shards. See README.md. */
 
 #ifndef SPANS
-#define SPANS 2  /* the number of Freezes */
+#define SPANS 2  /* the number of Freezes and promotions */
+#endif
+#ifndef GRANTS
+#define GRANTS 1  /* to a unary session */
+#endif
+#ifndef LOSSES
+#define LOSSES 1  /* the number of shards that lose their quorum */
 #endif
 
-mtype = { EXCLUSION, RENEWAL, SINGLE_OWNER, MAP_OWNER };
+#if defined(STREAM) == defined(TAGS)
+#error "define either STREAM or TAGS"
+#endif
+#if defined(STREAM) && (defined(RECOVERY) || defined(COMPACT))
+#error "RECOVERY and COMPACT need TAGS"
+#endif
+
+mtype = { EXCLUSION, TOKENS, RENEWAL, SINGLE_OWNER, MAP_OWNER };
 
 #ifdef PROPERTY
 #define check(property, holds) assert(property != PROPERTY || (holds))
@@ -15,31 +28,49 @@ mtype = { EXCLUSION, RENEWAL, SINGLE_OWNER, MAP_OWNER };
 /* A search that finds no violation must pass every such marker, or the test fails. Spin's own report of unreached
    statements omits those in a d_step. */
 #define reach(what) c_code { static int seen; if (!seen) { seen = 1; puts("reached: " what); } }
+#if SPANS > 0
+#define reachInSpan(what) reach(what)
+#else
+#define reachInSpan(what) skip
+#endif
 
+#ifdef TAGS
+#include "tag_state.pml"
+#endif
 #include "shard.pml"
 #include "migration.pml"
 #ifdef STREAM
 #include "stream.pml"
 #else
-#include "unary.pml"
+#include "tags.pml"
 #endif
 #ifdef RECOVERY
-#if defined(STREAM) || defined(SWEEP)
-#error "recovery is modelled only with a client that names its hold"
-#endif
 #include "recovery.pml"
 #endif
 
 proctype coverage() {
 end:
     do
-    :: d_step { promised && step == REJECTED -> reach("a lease in an aborted span") }
-    :: d_step { promised && shard[1].name == SERVED && shard[1].hold == LIVE -> reach("a lease after a move") }
-    :: d_step { sent && free && !excused && shard[1].name == SERVED -> reach("a free lock after a move") }
+    :: d_step { promised && step == REJECTED -> reachInSpan("a lease in an aborted span") }
+    :: d_step { promised && shard[1].name == SERVED && shard[1].hold == LIVE -> reachInSpan("a lease after a move") }
+    :: d_step { sent && taken && !excused && shard[1].name == SERVED -> reachInSpan("a second holder after a move") }
+    :: d_step { sent && taken && !excused -> reach("a second holder") }
 #if SPANS > 1
     :: d_step { promised && shard[1].name == FROZEN && shard[0].hold == LIVE -> reach("a lease in a move back") }
 #endif
     od
+}
+
+inline startShard(id) {
+    run leader(id);
+    run client(id);
+#ifdef TAGS
+    run tagShard(id);
+    run rival(id);
+#endif
+#ifdef RECOVERY
+    run recovery(id);
+#endif
 }
 
 init {
@@ -48,15 +79,13 @@ init {
         shard[0].hold = LIVE;
         register(0);
         startClient();
-        run leader(0);
-        run leader(1);
-        run migration();
-        run client(0);
-        run client(1);
 #ifdef RECOVERY
         replicate(0);
-        run recovery(0);
-        run recovery(1);
+#endif
+        startShard(0);
+#if SPANS > 0
+        startShard(1);
+        run migration();
 #endif
         run coverage()
     }

@@ -2,8 +2,9 @@
 
 /* The lock name in one shard. It is FROZEN at the source of a migration, and INCOMING at the destination. */
 mtype = { ABSENT, SERVED, FROZEN, INCOMING };
-/* The hold in one shard. A frozen span retains it if its registration ENDED or was REVOKED at the destination. */
-mtype = { NONE, LIVE, ENDED, REVOKED };
+/* The session's hold in one shard. A frozen span retains it if its registration ENDED or was REVOKED at the
+   destination. Without it the lock is free, DELAYED until T + TTL, or held by the RIVAL. */
+mtype = { NONE, LIVE, ENDED, REVOKED, DELAYED, RIVAL };
 
 typedef Shard {
     bit down;      /* the shard has lost its quorum */
@@ -11,8 +12,13 @@ typedef Shard {
     mtype hold = NONE;
     byte reg;      /* the session's live registration, or 0 */
     byte epoch;
-    bit lossKept;  /* a tombstone or an epoch event reports the loss of the hold */
-    bit moveKept;  /* a redirect reports that the hold has moved to the other shard */
+
+    /* These stay zero with a stream session, which shortens its search. */
+    byte counter;     /* the last token that the shard has issued */
+    byte token;       /* of the session's hold */
+    bit uncollected;  /* no poll has returned the hold yet */
+    byte removedAt;   /* the epoch of the last event that removed a hold of this lock */
+    bit idle;         /* the registration has no deadline */
 
     /* The leader's memory. */
     bit covered;   /* the registration's deadline is T + TTL or later */
@@ -24,13 +30,15 @@ byte lastReg[2];
 
 bit sent;      /* the time is T or later */
 bit promised;  /* the client relies on the hold until T + TTL */
-bit free;      /* another session can be granted the lock */
-bit excused;   /* an admin has cut a lease short, which ends the run */
+bit taken;     /* another session has been granted the lock since */
+bit excused;   /* a recovery has cut a lease short, which ends the run */
 
 #define other(s) (1 - (s))
 #define up(s) (!shard[s].down)
 #define reachable(s) (up(s) && shard[s].reg)
 #define canRenew(s) (reachable(s) && !shard[s].expiring)
+/* EXCLUSION exempts a lease that is running when a third party ends the hold, so the search omits those runs. */
+#define mayCutShort(s) (shard[s].hold == LIVE && !shard[s].covered)
 #define frozenHold(s) (shard[s].name != SERVED && shard[s].hold == LIVE)
 
 #ifdef EXPIRE_INCOMING
@@ -45,42 +53,50 @@ bit excused;   /* an admin has cut a lease short, which ends the run */
 #define serves(s) (shard[s].name == SERVED)
 #endif
 
-/* State that the client under test does not read stays zero, which shortens the search. */
-#ifdef SWEEP
-#define keep(record) record = 1
+#ifdef COMPACT
+#define mayRegister(s) true
 #else
-#define keep(record) skip
+#define mayRegister(s) (lastReg[s] < 2)
+#define epochMatters(s) true
 #endif
 
 inline raiseEpoch(s) {
-#ifdef STREAM
-    shard[s].epoch = (shard[s].reg -> shard[s].epoch + 1 : 0);
-#endif
+    shard[s].epoch = (shard[s].reg && epochMatters(s) -> shard[s].epoch + 1 : shard[s].epoch);
     shard[s].expiring = 0  /* the Expire names the previous epoch (W5) */
 }
 
-inline register(s) {
-#ifdef STREAM
-    lastReg[s]++;
-    shard[s].reg = lastReg[s];
-    shard[s].epoch = 1
-#else
-    shard[s].reg = 1
+/* T4 */
+inline reportRemoval(s) {
+    raiseEpoch(s);
+#ifdef TAGS
+    shard[s].removedAt = shard[s].epoch
 #endif
 }
 
-#define mayRegister(s) (lastReg[s] < 2)
+inline register(s) {
+#if defined(COMPACT) || defined(REUSE_REGISTRATION)
+    shard[s].reg = 1;
+#else
+    lastReg[s]++;
+    shard[s].reg = lastReg[s];
+#endif
+    shard[s].epoch = 1
+}
 
 inline unregister(s) {
-    shard[s].reg = 0; shard[s].epoch = 0; shard[s].covered = 0; shard[s].expiring = 0
+#ifdef COMPACT
+    eraseTags(s);
+#endif
+    shard[s].reg = 0; shard[s].epoch = 0; shard[s].removedAt = 0;
+    shard[s].idle = 0; shard[s].covered = 0; shard[s].expiring = 0
 }
 
 inline renew(s) {
-    shard[s].covered = sent
+    shard[s].covered = sent && !shard[s].idle
 }
 
 inline checkExclusion() {
-    check(EXCLUSION, !(promised && free) || excused)
+    check(EXCLUSION, !(promised && taken) || excused)
 }
 
 inline promise() {
@@ -88,17 +104,24 @@ inline promise() {
     checkExclusion()
 }
 
+inline dropHold(s) {
+    shard[s].hold = NONE; shard[s].token = 0; shard[s].uncollected = 0
+}
+
 inline endHold(s) {
-    shard[s].hold = NONE;
-    free = 1;
+    dropHold(s);
+#ifdef STREAM
+    /* The stream model has no rival process, so a free lock counts as taken. */
+    taken = 1;
     checkExclusion()
+#endif
 }
 
 inline endRegistration(s) {
     unregister(s);
     if
-    :: shard[s].hold == LIVE && shard[s].name == SERVED -> keep(shard[s].lossKept); endHold(s)
-    :: frozenHold(s) -> keep(shard[s].lossKept); shard[s].hold = ENDED
+    :: shard[s].hold == LIVE && shard[s].name == SERVED -> endHold(s)
+    :: frozenHold(s) -> shard[s].hold = ENDED
     :: else
     fi
 }
@@ -112,11 +135,11 @@ end:
     /* An expiry. The time between its proposal and its commit matters only in a frozen span. */
     :: d_step { canRenew(s) && !shard[s].covered && !frozenHold(s) -> endRegistration(s) }
     :: d_step { canRenew(s) && !shard[s].covered && frozenHold(s) -> shard[s].expiring = 1 }
-    :: d_step { shard[s].expiring && !spared(s) -> endRegistration(s); reach("an expiry in a frozen span") }
+    :: d_step { shard[s].expiring && !spared(s) -> endRegistration(s); reachInSpan("an expiry in a frozen span") }
 #ifndef LEASE_AT_FREEZE
     /* If the registration has other holds, they expire, and the incoming hold joins a new registration. */
     :: d_step { shard[s].expiring && spared(s) && mayRegister(s) ->
-        unregister(s); register(s); reach("an expiry that spares an incoming hold") }
+        unregister(s); register(s); reachInSpan("an expiry that spares an incoming hold") }
 #endif
 
     /* The Expire has no effect, or a new leader restores the deadline from a lease checkpoint. */
@@ -124,25 +147,18 @@ end:
     /* A new leader starts with a full TTL. */
     :: d_step { shard[s].reg && !shard[s].covered -> shard[s].expiring = 0; renew(s) }
 
-#ifndef NO_IDLE_TIMEOUT
     /* The idle timeout disregards the deadline. */
     :: d_step { shard[s].reg && shard[s].hold != LIVE -> unregister(s); reach("an idle timeout") }
-#endif
-#if defined(SWEEP) && !defined(NO_EVICTION)
-    :: d_step { shard[s].lossKept -> shard[s].lossKept = 0; reach("an evicted loss") }
-    :: d_step { shard[s].moveKept -> shard[s].moveKept = 0; reach("an evicted redirect") }
-#endif
 
 #ifndef NO_ADMIN
-    :: d_step { serves(s) && shard[s].hold == LIVE ->
-        excused = shard[s].covered;
-        keep(shard[s].lossKept);
-        raiseEpoch(s);
+    :: d_step { serves(s) && mayCutShort(s) ->
+#ifndef NO_FORCE_EPOCH
+        reportRemoval(s);
+#endif
         endHold(s);
         reach("a forced release") }
     /* A revocation need not reach the other shard. */
-    :: d_step { shard[s].hold == LIVE ->
-        excused = shard[s].covered;
+    :: d_step { mayCutShort(s) ->
         endRegistration(s);
         shard[s].hold = (shard[s].name == INCOMING -> REVOKED : shard[s].hold);
         reach("a revocation") }
