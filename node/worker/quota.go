@@ -147,8 +147,8 @@ func (q *nameQuotas) checkFast(name string, ttl time.Duration) *lockv1.Failure {
 	return nil
 }
 
-// AddCounts adds the sessions, holds and waits in the shards that this worker leads to the totals of the accounts that
-// ask for them. totals is parallel to accounts. Call it only between steps.
+// AddCounts adds the holds and waits in the shards that this worker leads to the totals of the accounts that ask for
+// them. totals is parallel to accounts. Call it only between steps.
 func (w *Worker) AddCounts(accounts []*nodev1.AccountReport, totals []*nodev1.AccountTotal) {
 	var machines []*shard.Machine
 	for _, r := range w.replicas {

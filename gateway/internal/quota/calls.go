@@ -58,6 +58,13 @@ func (e *Enforcer) countRejection(d *lockv1.ErrorDetail) {
 }
 
 func (c call) run(ctx context.Context) (api.Response, error) {
+	var s session
+	if r, ok := c.req.(interface{ GetSessionId() string }); ok {
+		s = c.sessionOf(c.caller, r.GetSessionId())
+	}
+	if _, closes := c.req.(*lockv1.CloseSessionRequest); !closes {
+		c.observe(s, (*quota.Meter).SessionUsed)
+	}
 	var f *lockv1.Failure
 	switch r := c.req.(type) {
 	case *placementv1.GetUsageRequest:
@@ -66,24 +73,24 @@ func (c call) run(ctx context.Context) (api.Response, error) {
 	case *lockv1.OpenSessionRequest:
 		return c.open(ctx, newSession(c.caller, r.Client, r.TtlMs))
 	case *lockv1.CloseSessionRequest:
-		return c.close(ctx, c.sessionOf(c.caller, r.SessionId))
+		return c.close(ctx, s)
 	case *lockv1.KeepAliveRequest:
-		f = c.admitRenewal(c.sessionOf(c.caller, r.SessionId))
+		f = c.admitRenewal(s)
 	case *lockv1.AcquireRequest:
 		if r.Tier != lockv1.Tier_TIER_FAST {
-			return c.acquire(ctx, r)
+			return c.acquire(ctx, s, r)
 		}
-		f = c.admitFast(c.sessionOf(c.caller, r.SessionId).client,
+		f = c.admitFast(s.client,
 			&lockv1.FastOp{Verb: fast.Acquire, Name: r.Name, TtlMs: r.GetTtlMs()})
 	case *lockv1.ExtendRequest:
 		f = c.admitFast(c.caller.String(),
 			&lockv1.FastOp{Verb: fast.Extend, Name: r.Name, Token: r.Token, TtlMs: r.GetTtlMs()})
 	case *lockv1.ReleaseRequest:
 		if r.Tier != lockv1.Tier_TIER_FAST {
-			return c.free(ctx, r.SessionId, r.Name)
+			return c.free(ctx, s, r.Name)
 		}
 	case *lockv1.CancelRequest:
-		return c.free(ctx, r.SessionId, r.Name)
+		return c.free(ctx, s, r.Name)
 	case *lockv1.ForceReleaseRequest, *lockv1.RevokeSessionRequest: // the remedies for a client that is over quota
 	case *lockv1.SetLimitRequest: // limited like all audited calls
 	case *lockv1.ListStrictOnlyRequest: // served from the gateway's map
@@ -110,15 +117,35 @@ func (c call) run(ctx context.Context) (api.Response, error) {
 }
 
 func (c call) open(ctx context.Context, s session) (api.Response, error) {
-	r := quota.Request{Kind: quota.Open, Client: s.client, TTL: s.ttl, Adds: quota.Counts{UnarySessions: 1}}
-	if f, _ := c.admit(&r); f != nil {
+	if f := c.reserveSession(s); f != nil {
 		return api.Response{}, f.Err()
 	}
 	resp, err := c.forward(ctx, nil)
-	if err != nil {
-		c.adjust(s.client, "", quota.Counts{UnarySessions: -1})
-	}
+	result, _ := resp.Message.(*lockv1.OpenSessionResponse)
+	c.endReservation(s.client, c.sessionOf(c.caller, result.GetSessionId()))
 	return resp, err
+}
+
+// reserveSession admits a new unary session. Until it has an ID, it counts as a stream, so that concurrent calls cannot
+// exceed the limit.
+func (e *Enforcer) reserveSession(s session) *lockv1.Failure {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	f, _ := e.meter.Admit(e.now(), &quota.Request{Kind: quota.Open, Client: s.client, TTL: s.ttl})
+	if f == nil {
+		e.meter.AddStreams(s.client, 1)
+	}
+	return f
+}
+
+// endReservation replaces a client's reservation with the session that was opened, if any.
+func (e *Enforcer) endReservation(client string, opened session) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.meter.AddStreams(client, -1)
+	if opened.unary {
+		e.meter.SessionOpened(e.now(), opened.metered())
+	}
 }
 
 // close treats repeated closes of a session like renewals, but with a separate allowance.
@@ -129,13 +156,13 @@ func (c call) close(ctx context.Context, s session) (api.Response, error) {
 	}
 	resp, err := c.forward(ctx, nil)
 	if err == nil {
-		c.adjust(s.client, "", quota.Counts{UnarySessions: -1})
+		c.observe(s, (*quota.Meter).SessionClosed)
 	}
 	return resp, err
 }
 
-func (c call) acquire(ctx context.Context, req *lockv1.AcquireRequest) (api.Response, error) {
-	r := acquireRequest(c.sessionOf(c.caller, req.SessionId), req)
+func (c call) acquire(ctx context.Context, s session, req *lockv1.AcquireRequest) (api.Response, error) {
+	r := acquireRequest(s, req)
 	f, counted := c.admit(&r)
 	if f != nil && req.RequestId == "" && req.Seq == 0 { // without an ID, it cannot be a retry
 		return api.Response{}, f.Err()
@@ -149,8 +176,8 @@ func (c call) acquire(ctx context.Context, req *lockv1.AcquireRequest) (api.Resp
 }
 
 // free handles a release or cancel.
-func (c call) free(ctx context.Context, token, name string) (api.Response, error) {
-	r := quota.Request{Kind: quota.Upkeep, Client: c.sessionOf(c.caller, token).client, Name: lockName(name)}
+func (c call) free(ctx context.Context, s session, name string) (api.Response, error) {
+	r := quota.Request{Kind: quota.Upkeep, Client: s.client, Name: lockName(name)}
 	f, counted := c.admit(&r)
 	resp, err := c.forward(ctx, f)
 	if _, isRelease := c.req.(*lockv1.ReleaseRequest); err != nil {

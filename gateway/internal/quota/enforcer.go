@@ -5,6 +5,7 @@ package quota
 
 import (
 	"cmp"
+	"encoding/binary"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -98,6 +99,14 @@ type session struct {
 	client string
 	ttl    time.Duration
 	key    renewalKey
+	// unary is set for a valid token from OpenSession. A stream's token may also appear in unary calls.
+	unary bool
+}
+
+// metered describes a unary session to the meter.
+func (s session) metered() quota.UnarySession {
+	digest := binary.LittleEndian.Uint64(s.key.session[:]) // these bytes of the ID are random
+	return quota.UnarySession{Client: s.client, Digest: digest, TTL: s.ttl}
 }
 
 // renewalKey identifies an allowance of renewals.
@@ -130,7 +139,10 @@ func millis(ms uint64) time.Duration { return time.Duration(min(ms, 1<<32)) * ti
 func (e *Enforcer) sessionOf(caller api.Caller, token string) session {
 	if token != "" {
 		if id, err := e.cfg.Tokens.Verify(token); err == nil {
-			return session{cmp.Or(caller.Identity, id.Client), id.TTL, renewalKey{session: id.Session}}
+			return session{
+				client: cmp.Or(caller.Identity, id.Client), ttl: id.TTL, key: renewalKey{session: id.Session},
+				unary: id.Unary,
+			}
 		}
 	}
 	return session{client: caller.String()}
@@ -194,6 +206,16 @@ func (e *Enforcer) adjust(client, name string, change quota.Counts) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.meter.Adjust(client, name, change)
+}
+
+// observe passes a unary session to record, which is a method of the meter. It ignores any other session.
+func (e *Enforcer) observe(s session, record func(*quota.Meter, time.Duration, quota.UnarySession)) {
+	if !s.unary {
+		return
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	record(e.meter, e.now(), s.metered())
 }
 
 // countUpkeep adds a request that Meter.Admit does not count, such as a failed release, to the traffic reports.

@@ -18,7 +18,8 @@ func (e *Enforcer) admitFast(client string, op *lockv1.FastOp) *lockv1.Failure {
 		return nil
 	case fast.Extend:
 		// The SDK extends a hold every third of its TTL or of the session's, whichever is shorter.
-		return e.admitRenewal(session{client, min(ttl, lockv1.MinTTL), renewalKey{name: r.Name, token: op.GetToken()}})
+		key := renewalKey{name: r.Name, token: op.GetToken()}
+		return e.admitRenewal(session{client: client, ttl: min(ttl, lockv1.MinTTL), key: key})
 	case fast.Acquire:
 		r.TTL = ttl
 	default:

@@ -44,17 +44,23 @@ func (e *Enforcer) Run(ctx context.Context) {
 	})
 }
 
-// recipients returns the nodes that must get q: all of them if it asks for counts, and otherwise the ledgers. Every
-// gateway selects the same ledgers, because the map is sorted by node ID.
-func recipients(m *placementv1.Map, q *nodev1.SyncUsageRequest) (addresses []string) {
-	all := slices.ContainsFunc(q.Accounts, (*nodev1.AccountReport).GetWantCounts)
-	perRegion := map[string]int{}
+// recipients returns the request for each node's address. The ledgers get q, and the other nodes are involved only if
+// it asks for counts. Every gateway selects the same ledgers, because the map is sorted by node ID.
+func recipients(m *placementv1.Map, q *nodev1.SyncUsageRequest) map[string]*nodev1.SyncUsageRequest {
+	var forOthers *nodev1.SyncUsageRequest
+	if slices.ContainsFunc(q.Accounts, (*nodev1.AccountReport).GetWantCounts) {
+		forOthers = quota.WithoutSessions(q)
+	}
+	requests, perRegion := map[string]*nodev1.SyncUsageRequest{}, map[string]int{}
 	for _, n := range m.GetNodes() {
-		if perRegion[n.Region]++; all || perRegion[n.Region] <= ledgersPerRegion {
-			addresses = append(addresses, n.Address)
+		perRegion[n.Region]++
+		if perRegion[n.Region] <= ledgersPerRegion {
+			requests[n.Address] = q
+		} else if forOthers != nil {
+			requests[n.Address] = forOthers
 		}
 	}
-	return addresses
+	return requests
 }
 
 // broadcast sends q to its recipients and returns the responses. Once it has one, it waits for the others only until
@@ -64,20 +70,20 @@ func (e *Enforcer) broadcast(ctx context.Context, q *nodev1.SyncUsageRequest) []
 	m := e.m
 	e.mu.Unlock()
 	q.ClusterId = m.GetClusterId()
-	addresses := recipients(m, q)
+	requests := recipients(m, q)
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	due := time.Now().Add(quota.SyncInterval)
-	results := make(chan *nodev1.SyncUsageResponse, len(addresses))
-	for _, address := range addresses {
+	results := make(chan *nodev1.SyncUsageResponse, len(requests))
+	for address, request := range requests {
 		go func() {
 			// The other nodes make up for a failure.
-			r, _ := nodev1.NewNodeServiceClient(e.cfg.Conn(address)).SyncUsage(ctx, q)
+			r, _ := nodev1.NewNodeServiceClient(e.cfg.Conn(address)).SyncUsage(ctx, request)
 			results <- r
 		}()
 	}
 	var responses []*nodev1.SyncUsageResponse
-	for range addresses {
+	for range requests {
 		if r := <-results; r != nil {
 			if responses = append(responses, r); len(responses) == 1 {
 				defer time.AfterFunc(time.Until(due), cancel).Stop()

@@ -36,6 +36,7 @@ func TestQuotas(t *testing.T) {
 	t.Run("GreedyClient", c.testGreedyClient)
 	t.Run("ContendedName", c.testContendedName)
 	t.Run("Counts", c.testCounts)
+	t.Run("UnarySessions", c.testUnarySessions)
 	t.Run("Upkeep", c.testUpkeep)
 	t.Run("ManyNames", c.testManyNames)
 	t.Run("MetaShardDown", c.testMetaShardDown)
@@ -144,11 +145,11 @@ func (c quotaCluster) bystanders(t *testing.T, client string) (stop func()) {
 
 // reportRow has the fields of the hot and usage reports that the tests check.
 type reportRow struct {
-	Name, Subject string
-	RejectedPerS  float64 `json:"rejected_rate"`
-	MeanWaitMS    float64 `json:"mean_wait_ms"`
-	BusiestClient string  `json:"busiest_client"`
-	Holds         int
+	Name, Subject   string
+	RejectedPerS    float64 `json:"rejected_rate"`
+	MeanWaitMS      float64 `json:"mean_wait_ms"`
+	BusiestClient   string  `json:"busiest_client"`
+	Holds, Sessions int
 }
 
 // awaitReport waits until the first row of a hot report has the name and shows rejections.
@@ -367,6 +368,55 @@ func (c quotaCluster) testCounts(t *testing.T) {
 		_, err := other.Lock(ctx, "counted/2")
 		return err
 	})
+}
+
+// A unary session counts once at all gateways, until it is closed or idle.
+func (c quotaCluster) testUnarySessions(t *testing.T) {
+	c.set(t, "client unary --sessions 2")
+	ctx, gateways := t.Context(), []lockv1.LockServiceClient{c.locks(t, 0), c.locks(t, 1), c.locks(t, 2)}
+	open := func(gateway int, ttlMS uint64) (string, error) {
+		s, err := gateways[gateway].OpenSession(ctx, &lockv1.OpenSessionRequest{Client: "unary", TtlMs: &ttlMS})
+		return s.GetSessionId(), err
+	}
+	mustOpen := func(ttlMS uint64) string {
+		t.Helper()
+		id, err := open(0, ttlMS)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return id
+	}
+	closeAt := func(gateway int, id string) {
+		t.Helper()
+		if _, err := gateways[gateway].CloseSession(ctx, &lockv1.CloseSessionRequest{SessionId: id}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	awaitCount := func(want int) {
+		t.Helper()
+		cluster.Eventually(t, time.Minute, fmt.Sprint(want, " sessions"), func() error {
+			var r map[string][]reportRow
+			c.cli(t, &r, "quota", "usage", "client", "unary")
+			if len(r["usage"]) != 1 || r["usage"][0].Sessions != want {
+				return fmt.Errorf("got %+v", r)
+			}
+			return nil
+		})
+	}
+	first, second := mustOpen(600_000), mustOpen(600_000)
+	if _, err := open(0, 600_000); reason.FromError(err) != reason.QuotaExceeded {
+		t.Fatalf("third session: got %v", err)
+	}
+	for _, g := range gateways {
+		if _, err := g.KeepAlive(ctx, &lockv1.KeepAliveRequest{SessionId: first}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	awaitCount(2)
+	closeAt(0, second)
+	mustOpen(1000)
+	closeAt(1, first)
+	awaitCount(0)
 }
 
 // A client far over its rate keeps and frees its locks, but cannot flood renewals or invalid releases.

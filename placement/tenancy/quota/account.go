@@ -1,6 +1,7 @@
 package quota
 
 import (
+	"slices"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -8,10 +9,10 @@ import (
 )
 
 // Counts is an amount, or a change, of the resources that shards store. Holds include waits.
-type Counts struct{ UnarySessions, Holds, Waiters int64 }
+type Counts struct{ Holds, Waiters int64 }
 
 func (c Counts) plus(d Counts) Counts {
-	return Counts{c.UnarySessions + d.UnarySessions, c.Holds + d.Holds, c.Waiters + d.Waiters}
+	return Counts{c.Holds + d.Holds, c.Waiters + d.Waiters}
 }
 
 // account is a gateway's estimate of the cluster-wide usage of one client or prefix.
@@ -30,6 +31,7 @@ type account struct {
 	upkeep Bucket
 
 	streams, otherStreams int64
+	sessions              meterSessions
 	// counted is the shards' total at the last sync. reported is this gateway's change until the report of a sync that
 	// has not succeeded yet, and recent is the change since then.
 	counted, reported, recent Counts
@@ -46,17 +48,16 @@ func (a *account) estimate() Counts {
 	if a.counted.Holds > int64(a.limits.Holds) {
 		c.Holds = max(c.Holds, a.counted.Holds)
 	}
-	if a.counted.UnarySessions > int64(a.limits.Sessions) {
-		c.UnarySessions = max(c.UnarySessions, a.counted.UnarySessions)
-	}
 	return c
 }
+
+func (a *account) sessionCount() int64 { return a.sessions.count() + a.streams + a.otherStreams }
 
 // reached returns the counted resource of which r cannot get one more, or "".
 func (a *account) reached(r *Request) Resource {
 	l, c := &a.limits, a.estimate()
 	switch {
-	case r.Kind == Open && l.Sessions > 0 && c.UnarySessions+a.streams+a.otherStreams >= int64(l.Sessions):
+	case r.Kind == Open && l.Sessions > 0 && a.sessionCount() >= int64(l.Sessions):
 		return Sessions
 	case r.Adds.Holds > 0 && l.Holds > 0 && c.Holds >= int64(l.Holds):
 		return Holds
@@ -99,14 +100,15 @@ func (a *account) admit(now time.Duration, r *Request) {
 func (a *account) needsSync(now time.Duration) bool {
 	c := a.estimate()
 	return a.used || a.bucket.backlog(now) > 0 || a.limits.countsLocks() && c.Holds > 0 ||
-		a.limits.Sessions > 0 && c.UnarySessions+a.streams+a.otherStreams > 0
+		a.limits.Sessions > 0 && (a.sessionCount() > 0 || len(a.sessions.seen.byDigest) > 0)
 }
 
-// report returns the activity since the previous call.
-func (a *account) report(now time.Duration) *nodev1.AccountReport {
+// report returns the activity since the previous call, with at most maxSessions unary sessions.
+func (a *account) report(now time.Duration, maxSessions int) *nodev1.AccountReport {
 	r := &nodev1.AccountReport{
 		Subject: a.subject.Encode(), Rate: a.limits.Rate, Offered: a.offered, Admitted: a.admitted,
-		Streams: uint64(a.streams), WantCounts: a.limits.countsLocks() || a.limits.Sessions > 0,
+		Streams: uint64(a.streams), WantCounts: a.limits.countsLocks(),
+		WantSessions: a.limits.Sessions > 0, Sessions: a.sessions.report(now, maxSessions),
 		Exhausted: a.bucket.wait(now, a.limits.Pace()) > 0 ||
 			a.reached(&Request{Kind: Open, Adds: Counts{Holds: 1, Waiters: 1}}) != "",
 	}
@@ -124,15 +126,19 @@ func (a *account) sync(reportedAt time.Duration, report *nodev1.AccountReport, t
 			time.Duration(float64(a.limits.Pace().Cost)*a.weight*float64(a.admitted))
 	}
 	a.otherStreams, a.counted, a.reported = int64(t.OtherStreams), countsOf(t), Counts{}
+	if t.UnarySessions != nil {
+		a.sessions.sync(reportedAt, report.Sessions, t.GetUnarySessions())
+	}
 }
 
 func countsOf(t *nodev1.AccountTotal) Counts {
-	return Counts{int64(t.UnarySessions), int64(t.Holds + t.Waits), int64(t.Waits)}
+	return Counts{int64(t.Holds + t.Waits), int64(t.Waits)}
 }
 
 // combine merges the nodes' responses on account i. The ledgers are redundant, whereas the nodes' counts are disjoint.
 func combine(responses []*nodev1.SyncUsageResponse, i int) *nodev1.AccountTotal {
 	sum := new(nodev1.AccountTotal)
+	var sessions []uint64
 	for _, r := range responses {
 		if i >= len(r.Accounts) {
 			continue
@@ -142,9 +148,16 @@ func combine(responses []*nodev1.SyncUsageResponse, i int) *nodev1.AccountTotal 
 		sum.OtherGateways = max(sum.OtherGateways, t.OtherGateways)
 		sum.OtherOffered = max(sum.OtherOffered, t.OtherOffered)
 		sum.OtherStreams = max(sum.OtherStreams, t.OtherStreams)
-		sum.UnarySessions += t.UnarySessions
 		sum.Holds += t.Holds
 		sum.Waits += t.Waits
+		if t.UnarySessions != nil {
+			sessions = append(sessions, t.GetUnarySessions())
+		}
+	}
+	if len(sessions) > 0 {
+		// A ledger counts too few sessions after a restart, and too many after it has missed a close.
+		slices.Sort(sessions)
+		sum.UnarySessions = &sessions[(len(sessions)-1)/2]
 	}
 	return sum
 }

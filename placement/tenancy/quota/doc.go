@@ -7,4 +7,7 @@
 //   - Meter enforces the quotas of clients and prefixes at a gateway, without a round trip.
 //   - Ledger, at a node, sums the reports of all gateways. Each Meter exchanges a report with the ledgers once per
 //     SyncInterval. Several nodes keep a ledger independently, so there is no leader and no persistent state.
+//
+// Shards count holds and waits, but do not know a unary session that has none. Meters therefore report the unary
+// sessions that make calls, and a ledger counts their union.
 package quota

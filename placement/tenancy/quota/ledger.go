@@ -26,13 +26,15 @@ type Ledger struct {
 	accounts          map[Subject]*ledgerAccount
 	exhausted         map[Subject]share // the latest report that flagged the subject
 	offered, rejected [len(trafficScopes)]*sketch.Window
+	sessions          sessionTotals
 	nextSweep         time.Duration
 }
 
 type ledgerAccount struct {
-	rate   uint32
-	bucket Bucket
-	shares []share
+	rate     uint32
+	bucket   Bucket
+	shares   []share
+	sessions ledgerSessions
 }
 
 // share is the latest report of one gateway on one subject.
@@ -63,6 +65,9 @@ func (l *Ledger) Sync(now time.Duration, q *nodev1.SyncUsageRequest) *nodev1.Syn
 			l.record(now, s, q, report)
 		}
 		r.Accounts[i] = l.accounts[s].total(now, q.Gateway)
+		if report.WantSessions {
+			r.Accounts[i].UnarySessions = new(l.accounts[s].unarySessions())
+		}
 	}
 	for _, s := range slices.SortedFunc(maps.Keys(l.exhausted), compareSubjects) {
 		if l.exhausted[s].gateway != q.Gateway {
@@ -98,7 +103,7 @@ func (l *Ledger) record(now time.Duration, s Subject, q *nodev1.SyncUsageRequest
 	}
 	a := l.accounts[s]
 	if a == nil {
-		if report.Offered+report.Streams == 0 || len(l.accounts) >= maxLedgerAccounts {
+		if report.Offered+report.Streams == 0 && len(report.Sessions) == 0 || len(l.accounts) >= maxLedgerAccounts {
 			return
 		}
 		a = new(ledgerAccount)
@@ -110,6 +115,17 @@ func (l *Ledger) record(now time.Duration, s Subject, q *nodev1.SyncUsageRequest
 	// The operations were spread over the past interval. Charging them as of now would look like a burst.
 	a.bucket.add(since, time.Duration(report.Admitted)*Limits{Rate: a.rate}.Pace().Cost)
 	a.shares = append(slices.DeleteFunc(a.shares, func(old share) bool { return old.gateway == gateway }), latest)
+	for _, session := range report.Sessions {
+		a.sessions.record(now, session, &l.sessions)
+	}
+}
+
+// unarySessions returns the number of unary sessions that count. a may be nil.
+func (a *ledgerAccount) unarySessions() uint64 {
+	if a == nil {
+		return 0
+	}
+	return uint64(len(a.sessions.live.byDigest))
 }
 
 // total returns the account's state as seen by one gateway. a may be nil.
@@ -135,6 +151,7 @@ func (l *Ledger) sweep(now time.Duration) {
 	maps.DeleteFunc(l.exhausted, func(_ Subject, s share) bool { return expired(s) })
 	maps.DeleteFunc(l.accounts, func(_ Subject, a *ledgerAccount) bool {
 		a.shares = slices.DeleteFunc(a.shares, expired)
-		return len(a.shares) == 0 && a.bucket.backlog(now) == 0
+		a.sessions.sweep(now, &l.sessions)
+		return len(a.shares) == 0 && a.bucket.backlog(now) == 0 && a.sessions.isEmpty()
 	})
 }

@@ -54,6 +54,7 @@ type Meter struct {
 	table    *Table
 	accounts map[Subject]*account
 	streams  map[string]int64 // open streams by client, with or without a quota
+	sessions int              // unary sessions in all accounts
 	clients  trafficCounter
 	prefixes trafficCounter
 	matched  []*account // scratch
@@ -79,6 +80,10 @@ func (m *Meter) SetTable(t *Table) {
 		l := t.Limits(s)
 		if l.Rate != a.limits.Rate {
 			a.bucket, a.upkeep, a.admitted = Bucket{}, Bucket{}, 0
+		}
+		if l.Sessions == 0 {
+			m.sessions -= len(a.sessions.seen.byDigest)
+			a.sessions = meterSessions{}
 		}
 		a.limits, a.used = l, true
 		return l == Limits{}
@@ -179,6 +184,21 @@ func (m *Meter) AddStreams(client string, n int64) {
 	}
 }
 
+// SessionOpened counts a new unary session until its TTL has passed.
+func (m *Meter) SessionOpened(now time.Duration, s UnarySession) { m.observe(now, s, sessionOpened) }
+
+// SessionUsed counts a unary session for another TTL, even if that exceeds the limit.
+func (m *Meter) SessionUsed(now time.Duration, s UnarySession) { m.observe(now, s, sessionUsed) }
+
+// SessionClosed stops counting a unary session.
+func (m *Meter) SessionClosed(now time.Duration, s UnarySession) { m.observe(now, s, sessionClosed) }
+
+func (m *Meter) observe(now time.Duration, s UnarySession, event sessionEvent) {
+	if a := m.account(Subject{Client, s.Client}); a != nil && a.limits.Sessions > 0 {
+		a.sessions.observe(now, s, event, &m.sessions)
+	}
+}
+
 // Report returns the activity since the previous call, in no particular order, and drops idle accounts. The caller
 // sends each request to the ledgers and passes their responses to Sync. A gateway that has quotas reports even while it
 // is idle, in order to learn of exhausted subjects.
@@ -192,7 +212,9 @@ func (m *Meter) Report(now time.Duration) []*nodev1.SyncUsageRequest {
 		return nil
 	}
 	requests := []*nodev1.SyncUsageRequest{q}
+	room := maxReportSessions
 	for s, a := range m.accounts {
+		a.sessions.sweep(now, &m.sessions)
 		if !a.needsSync(now) {
 			if a.upkeep.backlog(now) == 0 {
 				delete(m.accounts, s)
@@ -203,7 +225,9 @@ func (m *Meter) Report(now time.Duration) []*nodev1.SyncUsageRequest {
 			q = &nodev1.SyncUsageRequest{Gateway: m.id, IntervalUs: interval}
 			requests = append(requests, q)
 		}
-		q.Accounts = append(q.Accounts, a.report(now))
+		report := a.report(now, room)
+		room -= len(report.Sessions)
+		q.Accounts = append(q.Accounts, report)
 	}
 	return requests
 }

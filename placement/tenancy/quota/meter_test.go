@@ -17,6 +17,8 @@ type cluster struct {
 	ledger     *Ledger
 	ledgerDown bool
 	holds      map[string]uint64 // the shards' counts, by subject
+	// sessionReports counts the unary sessions in the reports that the ledger has received.
+	sessionReports int
 }
 
 func newCluster(t testing.TB, gateways int, quotas ...string) *cluster {
@@ -51,6 +53,7 @@ func (c *cluster) sync(m *Meter) {
 		r := c.ledger.Sync(c.now, q)
 		for i, a := range q.Accounts {
 			r.Accounts[i].Holds = c.holds[a.Subject.Name]
+			c.sessionReports += len(a.Sessions)
 		}
 		m.Sync(q, []*nodev1.SyncUsageResponse{r, {}})
 	}

@@ -54,12 +54,14 @@ func (t *Table) Busiest(q *placementv1.GetUsageRequest, ledgers []*nodev1.SyncUs
 	return sorted[:min(len(sorted), int(cmp.Or(q.Limit, defaultRows)), maxRows)]
 }
 
-// CountsQuery returns the query to all nodes whose responses AddCounts needs.
+// CountsQuery returns the query whose responses AddCounts needs.
 func CountsQuery(scope Scope, rows []*placementv1.Usage) *nodev1.SyncUsageRequest {
 	q := new(nodev1.SyncUsageRequest)
 	for _, u := range rows {
-		q.Accounts = append(q.Accounts,
-			&nodev1.AccountReport{Subject: Subject{scope, u.Subject}.Encode(), WantCounts: u.Quota != nil})
+		l := limitsOf(u.Quota)
+		q.Accounts = append(q.Accounts, &nodev1.AccountReport{
+			Subject: Subject{scope, u.Subject}.Encode(), WantCounts: l.countsLocks(), WantSessions: l.Sessions > 0,
+		})
 	}
 	return q
 }
@@ -69,7 +71,7 @@ func AddCounts(rows []*placementv1.Usage, responses []*nodev1.SyncUsageResponse)
 	for i, u := range rows {
 		t, l := combine(responses, i), limitsOf(u.Quota)
 		if l.Sessions > 0 {
-			u.Sessions = new(t.UnarySessions + t.OtherStreams)
+			u.Sessions = new(t.GetUnarySessions() + t.OtherStreams)
 		}
 		if l.Holds > 0 {
 			u.Holds = new(t.Holds + t.Waits)

@@ -3910,7 +3910,11 @@ type AccountReport struct {
 	// The subject has reached a limit, so all gateways should track it.
 	Exhausted bool `protobuf:"varint,6,opt,name=exhausted,proto3" json:"exhausted,omitempty"`
 	// Return the subject's counts in the shards that the node leads.
-	WantCounts    bool `protobuf:"varint,7,opt,name=want_counts,json=wantCounts,proto3" json:"want_counts,omitempty"`
+	WantCounts bool `protobuf:"varint,7,opt,name=want_counts,json=wantCounts,proto3" json:"want_counts,omitempty"`
+	// Return the number of the client's unary sessions.
+	WantSessions bool `protobuf:"varint,8,opt,name=want_sessions,json=wantSessions,proto3" json:"want_sessions,omitempty"`
+	// The unary sessions with calls that the gateway has not reported yet.
+	Sessions      []*SessionReport `protobuf:"bytes,9,rep,name=sessions,proto3" json:"sessions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3994,6 +3998,83 @@ func (x *AccountReport) GetWantCounts() bool {
 	return false
 }
 
+func (x *AccountReport) GetWantSessions() bool {
+	if x != nil {
+		return x.WantSessions
+	}
+	return false
+}
+
+func (x *AccountReport) GetSessions() []*SessionReport {
+	if x != nil {
+		return x.Sessions
+	}
+	return nil
+}
+
+// SessionReport is the latest call of a unary session at one gateway. Repeating it is safe.
+type SessionReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 64 random bits of the session's ID.
+	Digest uint64 `protobuf:"fixed64,1,opt,name=digest,proto3" json:"digest,omitempty"`
+	// The time for which the session counts, unless it is closed.
+	RemainingMs   uint32 `protobuf:"varint,2,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
+	Closed        bool   `protobuf:"varint,3,opt,name=closed,proto3" json:"closed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SessionReport) Reset() {
+	*x = SessionReport{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SessionReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SessionReport) ProtoMessage() {}
+
+func (x *SessionReport) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SessionReport.ProtoReflect.Descriptor instead.
+func (*SessionReport) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *SessionReport) GetDigest() uint64 {
+	if x != nil {
+		return x.Digest
+	}
+	return 0
+}
+
+func (x *SessionReport) GetRemainingMs() uint32 {
+	if x != nil {
+		return x.RemainingMs
+	}
+	return 0
+}
+
+func (x *SessionReport) GetClosed() bool {
+	if x != nil {
+		return x.Closed
+	}
+	return false
+}
+
 // Traffic counts the operations of one subject.
 type Traffic struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4006,7 +4087,7 @@ type Traffic struct {
 
 func (x *Traffic) Reset() {
 	*x = Traffic{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4018,7 +4099,7 @@ func (x *Traffic) String() string {
 func (*Traffic) ProtoMessage() {}
 
 func (x *Traffic) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[46]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4031,7 +4112,7 @@ func (x *Traffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Traffic.ProtoReflect.Descriptor instead.
 func (*Traffic) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{46}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Traffic) GetSubject() *QuotaSubject {
@@ -4070,7 +4151,7 @@ type SyncUsageResponse struct {
 
 func (x *SyncUsageResponse) Reset() {
 	*x = SyncUsageResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4082,7 +4163,7 @@ func (x *SyncUsageResponse) String() string {
 func (*SyncUsageResponse) ProtoMessage() {}
 
 func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[47]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4095,7 +4176,7 @@ func (x *SyncUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncUsageResponse.ProtoReflect.Descriptor instead.
 func (*SyncUsageResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{47}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SyncUsageResponse) GetAccounts() []*AccountTotal {
@@ -4135,8 +4216,9 @@ type AccountTotal struct {
 	OtherGateways uint64 `protobuf:"varint,2,opt,name=other_gateways,json=otherGateways,proto3" json:"other_gateways,omitempty"`
 	OtherOffered  uint64 `protobuf:"varint,3,opt,name=other_offered,json=otherOffered,proto3" json:"other_offered,omitempty"`
 	OtherStreams  uint64 `protobuf:"varint,4,opt,name=other_streams,json=otherStreams,proto3" json:"other_streams,omitempty"`
+	// Set with want_sessions: the distinct unary sessions that count, according to the reports of all gateways.
+	UnarySessions *uint64 `protobuf:"varint,5,opt,name=unary_sessions,json=unarySessions,proto3,oneof" json:"unary_sessions,omitempty"`
 	// With want_counts: the totals of the shards that the node leads.
-	UnarySessions uint64 `protobuf:"varint,5,opt,name=unary_sessions,json=unarySessions,proto3" json:"unary_sessions,omitempty"`
 	Holds         uint64 `protobuf:"varint,6,opt,name=holds,proto3" json:"holds,omitempty"`
 	Waits         uint64 `protobuf:"varint,7,opt,name=waits,proto3" json:"waits,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -4145,7 +4227,7 @@ type AccountTotal struct {
 
 func (x *AccountTotal) Reset() {
 	*x = AccountTotal{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4157,7 +4239,7 @@ func (x *AccountTotal) String() string {
 func (*AccountTotal) ProtoMessage() {}
 
 func (x *AccountTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[48]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4170,7 +4252,7 @@ func (x *AccountTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccountTotal.ProtoReflect.Descriptor instead.
 func (*AccountTotal) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{48}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *AccountTotal) GetBacklogUs() uint64 {
@@ -4202,8 +4284,8 @@ func (x *AccountTotal) GetOtherStreams() uint64 {
 }
 
 func (x *AccountTotal) GetUnarySessions() uint64 {
-	if x != nil {
-		return x.UnarySessions
+	if x != nil && x.UnarySessions != nil {
+		return *x.UnarySessions
 	}
 	return 0
 }
@@ -4236,7 +4318,7 @@ type RaftRequest struct {
 
 func (x *RaftRequest) Reset() {
 	*x = RaftRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4248,7 +4330,7 @@ func (x *RaftRequest) String() string {
 func (*RaftRequest) ProtoMessage() {}
 
 func (x *RaftRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[49]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4261,7 +4343,7 @@ func (x *RaftRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftRequest.ProtoReflect.Descriptor instead.
 func (*RaftRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{49}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RaftRequest) GetHello() *RaftHello {
@@ -4300,7 +4382,7 @@ type Position struct {
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4312,7 +4394,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[50]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4325,7 +4407,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{50}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Position) GetRun() uint64 {
@@ -4362,7 +4444,7 @@ type Positions struct {
 
 func (x *Positions) Reset() {
 	*x = Positions{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4374,7 +4456,7 @@ func (x *Positions) String() string {
 func (*Positions) ProtoMessage() {}
 
 func (x *Positions) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[51]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4387,7 +4469,7 @@ func (x *Positions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Positions.ProtoReflect.Descriptor instead.
 func (*Positions) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{51}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Positions) GetRuns() []*Position {
@@ -4420,7 +4502,7 @@ type RaftHello struct {
 
 func (x *RaftHello) Reset() {
 	*x = RaftHello{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4432,7 +4514,7 @@ func (x *RaftHello) String() string {
 func (*RaftHello) ProtoMessage() {}
 
 func (x *RaftHello) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[52]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4445,7 +4527,7 @@ func (x *RaftHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftHello.ProtoReflect.Descriptor instead.
 func (*RaftHello) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{52}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RaftHello) GetClusterId() string {
@@ -4501,7 +4583,7 @@ type RaftResponse struct {
 
 func (x *RaftResponse) Reset() {
 	*x = RaftResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4513,7 +4595,7 @@ func (x *RaftResponse) String() string {
 func (*RaftResponse) ProtoMessage() {}
 
 func (x *RaftResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[53]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4526,7 +4608,7 @@ func (x *RaftResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftResponse.ProtoReflect.Descriptor instead.
 func (*RaftResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{53}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RaftResponse) GetAccepted() bool {
@@ -4555,7 +4637,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4567,7 +4649,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[54]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4580,7 +4662,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{54}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SnapshotRequest) GetHeader() *SnapshotHeader {
@@ -4619,7 +4701,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4631,7 +4713,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[55]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4644,7 +4726,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{55}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SnapshotHeader) GetClusterId() string {
@@ -4697,7 +4779,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4709,7 +4791,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[56]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4722,7 +4804,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{56}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
 }
 
 type BootstrapRequest struct {
@@ -4737,7 +4819,7 @@ type BootstrapRequest struct {
 
 func (x *BootstrapRequest) Reset() {
 	*x = BootstrapRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4749,7 +4831,7 @@ func (x *BootstrapRequest) String() string {
 func (*BootstrapRequest) ProtoMessage() {}
 
 func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[57]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4762,7 +4844,7 @@ func (x *BootstrapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapRequest.ProtoReflect.Descriptor instead.
 func (*BootstrapRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{57}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *BootstrapRequest) GetMap() *v1.Map {
@@ -4794,7 +4876,7 @@ type BootstrapResponse struct {
 
 func (x *BootstrapResponse) Reset() {
 	*x = BootstrapResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4806,7 +4888,7 @@ func (x *BootstrapResponse) String() string {
 func (*BootstrapResponse) ProtoMessage() {}
 
 func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[58]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4819,7 +4901,7 @@ func (x *BootstrapResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootstrapResponse.ProtoReflect.Descriptor instead.
 func (*BootstrapResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{58}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
 }
 
 type StatusRequest struct {
@@ -4830,7 +4912,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4842,7 +4924,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[59]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4855,7 +4937,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{59}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
 }
 
 type HashReplicaRequest struct {
@@ -4871,7 +4953,7 @@ type HashReplicaRequest struct {
 
 func (x *HashReplicaRequest) Reset() {
 	*x = HashReplicaRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4883,7 +4965,7 @@ func (x *HashReplicaRequest) String() string {
 func (*HashReplicaRequest) ProtoMessage() {}
 
 func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[60]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4896,7 +4978,7 @@ func (x *HashReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaRequest.ProtoReflect.Descriptor instead.
 func (*HashReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{60}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *HashReplicaRequest) GetClusterId() string {
@@ -4941,7 +5023,7 @@ type HashReplicaResponse struct {
 
 func (x *HashReplicaResponse) Reset() {
 	*x = HashReplicaResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4953,7 +5035,7 @@ func (x *HashReplicaResponse) String() string {
 func (*HashReplicaResponse) ProtoMessage() {}
 
 func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[61]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4966,7 +5048,7 @@ func (x *HashReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashReplicaResponse.ProtoReflect.Descriptor instead.
 func (*HashReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{61}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *HashReplicaResponse) GetHash() uint64 {
@@ -5003,7 +5085,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5015,7 +5097,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[62]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5028,7 +5110,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{62}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *StatusResponse) GetStatus() *v1.NodeStatus {
@@ -5060,7 +5142,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5072,7 +5154,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[63]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5085,7 +5167,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{63}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
 }
 
 type IdentifyResponse struct {
@@ -5104,7 +5186,7 @@ type IdentifyResponse struct {
 
 func (x *IdentifyResponse) Reset() {
 	*x = IdentifyResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5116,7 +5198,7 @@ func (x *IdentifyResponse) String() string {
 func (*IdentifyResponse) ProtoMessage() {}
 
 func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[64]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5129,7 +5211,7 @@ func (x *IdentifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyResponse.ProtoReflect.Descriptor instead.
 func (*IdentifyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{64}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *IdentifyResponse) GetClusterId() string {
@@ -5175,7 +5257,7 @@ type PredecessorRequest struct {
 
 func (x *PredecessorRequest) Reset() {
 	*x = PredecessorRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5187,7 +5269,7 @@ func (x *PredecessorRequest) String() string {
 func (*PredecessorRequest) ProtoMessage() {}
 
 func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[65]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5200,7 +5282,7 @@ func (x *PredecessorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorRequest.ProtoReflect.Descriptor instead.
 func (*PredecessorRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{65}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
 }
 
 type PredecessorResponse struct {
@@ -5215,7 +5297,7 @@ type PredecessorResponse struct {
 
 func (x *PredecessorResponse) Reset() {
 	*x = PredecessorResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5227,7 +5309,7 @@ func (x *PredecessorResponse) String() string {
 func (*PredecessorResponse) ProtoMessage() {}
 
 func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[66]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5240,7 +5322,7 @@ func (x *PredecessorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredecessorResponse.ProtoReflect.Descriptor instead.
 func (*PredecessorResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{66}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *PredecessorResponse) GetLiveLeases() string {
@@ -5270,7 +5352,7 @@ type ReportExitRequest struct {
 
 func (x *ReportExitRequest) Reset() {
 	*x = ReportExitRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5282,7 +5364,7 @@ func (x *ReportExitRequest) String() string {
 func (*ReportExitRequest) ProtoMessage() {}
 
 func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[67]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5295,7 +5377,7 @@ func (x *ReportExitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitRequest.ProtoReflect.Descriptor instead.
 func (*ReportExitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{67}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReportExitRequest) GetClusterId() string {
@@ -5334,7 +5416,7 @@ type ReportExitResponse struct {
 
 func (x *ReportExitResponse) Reset() {
 	*x = ReportExitResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5346,7 +5428,7 @@ func (x *ReportExitResponse) String() string {
 func (*ReportExitResponse) ProtoMessage() {}
 
 func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[68]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5359,7 +5441,7 @@ func (x *ReportExitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportExitResponse.ProtoReflect.Descriptor instead.
 func (*ReportExitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{68}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
 }
 
 type UpdateNodeRequest struct {
@@ -5372,7 +5454,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5384,7 +5466,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[69]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5397,7 +5479,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{69}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *UpdateNodeRequest) GetClusterId() string {
@@ -5422,7 +5504,7 @@ type UpdateNodeResponse struct {
 
 func (x *UpdateNodeResponse) Reset() {
 	*x = UpdateNodeResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5434,7 +5516,7 @@ func (x *UpdateNodeResponse) String() string {
 func (*UpdateNodeResponse) ProtoMessage() {}
 
 func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[70]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5447,7 +5529,7 @@ func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNodeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{70}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
 }
 
 type SetMembersRequest struct {
@@ -5469,7 +5551,7 @@ type SetMembersRequest struct {
 
 func (x *SetMembersRequest) Reset() {
 	*x = SetMembersRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5481,7 +5563,7 @@ func (x *SetMembersRequest) String() string {
 func (*SetMembersRequest) ProtoMessage() {}
 
 func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[71]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5494,7 +5576,7 @@ func (x *SetMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersRequest.ProtoReflect.Descriptor instead.
 func (*SetMembersRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{71}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SetMembersRequest) GetClusterId() string {
@@ -5545,7 +5627,7 @@ type SetMembersResponse struct {
 
 func (x *SetMembersResponse) Reset() {
 	*x = SetMembersResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5557,7 +5639,7 @@ func (x *SetMembersResponse) String() string {
 func (*SetMembersResponse) ProtoMessage() {}
 
 func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[72]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5570,7 +5652,7 @@ func (x *SetMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMembersResponse.ProtoReflect.Descriptor instead.
 func (*SetMembersResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{72}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SetMembersResponse) GetMembers() []*MemberStatus {
@@ -5645,7 +5727,7 @@ type MemberStatus struct {
 
 func (x *MemberStatus) Reset() {
 	*x = MemberStatus{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5657,7 +5739,7 @@ func (x *MemberStatus) String() string {
 func (*MemberStatus) ProtoMessage() {}
 
 func (x *MemberStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[73]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5670,7 +5752,7 @@ func (x *MemberStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberStatus.ProtoReflect.Descriptor instead.
 func (*MemberStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{73}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *MemberStatus) GetReplica() uint64 {
@@ -5747,7 +5829,7 @@ type DriveMigrationRequest struct {
 
 func (x *DriveMigrationRequest) Reset() {
 	*x = DriveMigrationRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5759,7 +5841,7 @@ func (x *DriveMigrationRequest) String() string {
 func (*DriveMigrationRequest) ProtoMessage() {}
 
 func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[74]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5772,7 +5854,7 @@ func (x *DriveMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationRequest.ProtoReflect.Descriptor instead.
 func (*DriveMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{74}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DriveMigrationRequest) GetClusterId() string {
@@ -5811,7 +5893,7 @@ type DriveMigrationResponse struct {
 
 func (x *DriveMigrationResponse) Reset() {
 	*x = DriveMigrationResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5823,7 +5905,7 @@ func (x *DriveMigrationResponse) String() string {
 func (*DriveMigrationResponse) ProtoMessage() {}
 
 func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[75]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5836,7 +5918,7 @@ func (x *DriveMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DriveMigrationResponse.ProtoReflect.Descriptor instead.
 func (*DriveMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{75}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DriveMigrationResponse) GetLeaderNode() uint64 {
@@ -5906,7 +5988,7 @@ type CountNamesRequest struct {
 
 func (x *CountNamesRequest) Reset() {
 	*x = CountNamesRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5918,7 +6000,7 @@ func (x *CountNamesRequest) String() string {
 func (*CountNamesRequest) ProtoMessage() {}
 
 func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[76]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5931,7 +6013,7 @@ func (x *CountNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesRequest.ProtoReflect.Descriptor instead.
 func (*CountNamesRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{76}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *CountNamesRequest) GetClusterId() string {
@@ -5966,7 +6048,7 @@ type CountNamesResponse struct {
 
 func (x *CountNamesResponse) Reset() {
 	*x = CountNamesResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5978,7 +6060,7 @@ func (x *CountNamesResponse) String() string {
 func (*CountNamesResponse) ProtoMessage() {}
 
 func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[77]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5991,7 +6073,7 @@ func (x *CountNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CountNamesResponse.ProtoReflect.Descriptor instead.
 func (*CountNamesResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{77}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *CountNamesResponse) GetNames() uint64 {
@@ -6028,7 +6110,7 @@ type MigrationStepRequest struct {
 
 func (x *MigrationStepRequest) Reset() {
 	*x = MigrationStepRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6040,7 +6122,7 @@ func (x *MigrationStepRequest) String() string {
 func (*MigrationStepRequest) ProtoMessage() {}
 
 func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[78]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6053,7 +6135,7 @@ func (x *MigrationStepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepRequest.ProtoReflect.Descriptor instead.
 func (*MigrationStepRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{78}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *MigrationStepRequest) GetClusterId() string {
@@ -6094,7 +6176,7 @@ type MigrationStepResponse struct {
 
 func (x *MigrationStepResponse) Reset() {
 	*x = MigrationStepResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6106,7 +6188,7 @@ func (x *MigrationStepResponse) String() string {
 func (*MigrationStepResponse) ProtoMessage() {}
 
 func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[79]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6119,7 +6201,7 @@ func (x *MigrationStepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MigrationStepResponse.ProtoReflect.Descriptor instead.
 func (*MigrationStepResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{79}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *MigrationStepResponse) GetStatus() uint32 {
@@ -6180,7 +6262,7 @@ type LoadRequest struct {
 
 func (x *LoadRequest) Reset() {
 	*x = LoadRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6192,7 +6274,7 @@ func (x *LoadRequest) String() string {
 func (*LoadRequest) ProtoMessage() {}
 
 func (x *LoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[80]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6205,7 +6287,7 @@ func (x *LoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
 func (*LoadRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{80}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *LoadRequest) GetClusterId() string {
@@ -6252,7 +6334,7 @@ type LoadResponse struct {
 
 func (x *LoadResponse) Reset() {
 	*x = LoadResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6264,7 +6346,7 @@ func (x *LoadResponse) String() string {
 func (*LoadResponse) ProtoMessage() {}
 
 func (x *LoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[81]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6277,7 +6359,7 @@ func (x *LoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
 func (*LoadResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{81}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *LoadResponse) GetNode() uint64 {
@@ -6399,7 +6481,7 @@ type ReportMemoryRequest struct {
 
 func (x *ReportMemoryRequest) Reset() {
 	*x = ReportMemoryRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6411,7 +6493,7 @@ func (x *ReportMemoryRequest) String() string {
 func (*ReportMemoryRequest) ProtoMessage() {}
 
 func (x *ReportMemoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[82]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6424,7 +6506,7 @@ func (x *ReportMemoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMemoryRequest.ProtoReflect.Descriptor instead.
 func (*ReportMemoryRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{82}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ReportMemoryRequest) GetClusterId() string {
@@ -6463,7 +6545,7 @@ type ReportMemoryResponse struct {
 
 func (x *ReportMemoryResponse) Reset() {
 	*x = ReportMemoryResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6475,7 +6557,7 @@ func (x *ReportMemoryResponse) String() string {
 func (*ReportMemoryResponse) ProtoMessage() {}
 
 func (x *ReportMemoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[83]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6488,7 +6570,7 @@ func (x *ReportMemoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportMemoryResponse.ProtoReflect.Descriptor instead.
 func (*ReportMemoryResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{83}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
 }
 
 type RegionRTT struct {
@@ -6501,7 +6583,7 @@ type RegionRTT struct {
 
 func (x *RegionRTT) Reset() {
 	*x = RegionRTT{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6513,7 +6595,7 @@ func (x *RegionRTT) String() string {
 func (*RegionRTT) ProtoMessage() {}
 
 func (x *RegionRTT) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[84]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6526,7 +6608,7 @@ func (x *RegionRTT) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegionRTT.ProtoReflect.Descriptor instead.
 func (*RegionRTT) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{84}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *RegionRTT) GetRegion() string {
@@ -6558,7 +6640,7 @@ type LoadCounters struct {
 
 func (x *LoadCounters) Reset() {
 	*x = LoadCounters{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6570,7 +6652,7 @@ func (x *LoadCounters) String() string {
 func (*LoadCounters) ProtoMessage() {}
 
 func (x *LoadCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[85]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6583,7 +6665,7 @@ func (x *LoadCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadCounters.ProtoReflect.Descriptor instead.
 func (*LoadCounters) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{85}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *LoadCounters) GetCommands() uint64 {
@@ -6642,7 +6724,7 @@ type ShardLoadReport struct {
 
 func (x *ShardLoadReport) Reset() {
 	*x = ShardLoadReport{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6654,7 +6736,7 @@ func (x *ShardLoadReport) String() string {
 func (*ShardLoadReport) ProtoMessage() {}
 
 func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[86]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6667,7 +6749,7 @@ func (x *ShardLoadReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoadReport.ProtoReflect.Descriptor instead.
 func (*ShardLoadReport) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{86}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ShardLoadReport) GetShard() uint32 {
@@ -6764,7 +6846,7 @@ type CallerCount struct {
 
 func (x *CallerCount) Reset() {
 	*x = CallerCount{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6776,7 +6858,7 @@ func (x *CallerCount) String() string {
 func (*CallerCount) ProtoMessage() {}
 
 func (x *CallerCount) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[87]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6789,7 +6871,7 @@ func (x *CallerCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerCount.ProtoReflect.Descriptor instead.
 func (*CallerCount) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{87}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *CallerCount) GetPrefix() string {
@@ -6850,7 +6932,7 @@ type HotName struct {
 
 func (x *HotName) Reset() {
 	*x = HotName{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6862,7 +6944,7 @@ func (x *HotName) String() string {
 func (*HotName) ProtoMessage() {}
 
 func (x *HotName) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[88]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6875,7 +6957,7 @@ func (x *HotName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotName.ProtoReflect.Descriptor instead.
 func (*HotName) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{88}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *HotName) GetName() string {
@@ -6933,7 +7015,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6945,7 +7027,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[89]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6958,7 +7040,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{89}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *JoinRequest) GetClusterId() string {
@@ -6993,7 +7075,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7005,7 +7087,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[90]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7018,7 +7100,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{90}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *JoinResponse) GetNode() uint64 {
@@ -7049,7 +7131,7 @@ type InitPlan struct {
 
 func (x *InitPlan) Reset() {
 	*x = InitPlan{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7061,7 +7143,7 @@ func (x *InitPlan) String() string {
 func (*InitPlan) ProtoMessage() {}
 
 func (x *InitPlan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[91]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7074,7 +7156,7 @@ func (x *InitPlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitPlan.ProtoReflect.Descriptor instead.
 func (*InitPlan) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{91}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *InitPlan) GetMap() *v1.Map {
@@ -7399,7 +7481,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\atraffic\x18\x04 \x03(\v2\x18.mortise.node.v1.TrafficR\atraffic\x12!\n" +
 	"\fwant_traffic\x18\x05 \x01(\bR\vwantTraffic\x12\x1f\n" +
 	"\vinterval_us\x18\x06 \x01(\x04R\n" +
-	"intervalUs\"\xeb\x01\n" +
+	"intervalUs\"\xcc\x02\n" +
 	"\rAccountReport\x127\n" +
 	"\asubject\x18\x01 \x01(\v2\x1d.mortise.node.v1.QuotaSubjectR\asubject\x12\x12\n" +
 	"\x04rate\x18\x02 \x01(\rR\x04rate\x12\x18\n" +
@@ -7408,7 +7490,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\astreams\x18\x05 \x01(\x04R\astreams\x12\x1c\n" +
 	"\texhausted\x18\x06 \x01(\bR\texhausted\x12\x1f\n" +
 	"\vwant_counts\x18\a \x01(\bR\n" +
-	"wantCounts\"x\n" +
+	"wantCounts\x12#\n" +
+	"\rwant_sessions\x18\b \x01(\bR\fwantSessions\x12:\n" +
+	"\bsessions\x18\t \x03(\v2\x1e.mortise.node.v1.SessionReportR\bsessions\"b\n" +
+	"\rSessionReport\x12\x16\n" +
+	"\x06digest\x18\x01 \x01(\x06R\x06digest\x12!\n" +
+	"\fremaining_ms\x18\x02 \x01(\rR\vremainingMs\x12\x16\n" +
+	"\x06closed\x18\x03 \x01(\bR\x06closed\"x\n" +
 	"\aTraffic\x127\n" +
 	"\asubject\x18\x01 \x01(\v2\x1d.mortise.node.v1.QuotaSubjectR\asubject\x12\x18\n" +
 	"\aoffered\x18\x02 \x01(\x04R\aoffered\x12\x1a\n" +
@@ -7417,16 +7505,17 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\baccounts\x18\x01 \x03(\v2\x1d.mortise.node.v1.AccountTotalR\baccounts\x12;\n" +
 	"\texhausted\x18\x02 \x03(\v2\x1d.mortise.node.v1.QuotaSubjectR\texhausted\x122\n" +
 	"\atraffic\x18\x03 \x03(\v2\x18.mortise.node.v1.TrafficR\atraffic\x12*\n" +
-	"\x11traffic_window_ms\x18\x04 \x01(\x04R\x0ftrafficWindowMs\"\xf1\x01\n" +
+	"\x11traffic_window_ms\x18\x04 \x01(\x04R\x0ftrafficWindowMs\"\x89\x02\n" +
 	"\fAccountTotal\x12\x1d\n" +
 	"\n" +
 	"backlog_us\x18\x01 \x01(\x04R\tbacklogUs\x12%\n" +
 	"\x0eother_gateways\x18\x02 \x01(\x04R\rotherGateways\x12#\n" +
 	"\rother_offered\x18\x03 \x01(\x04R\fotherOffered\x12#\n" +
-	"\rother_streams\x18\x04 \x01(\x04R\fotherStreams\x12%\n" +
-	"\x0eunary_sessions\x18\x05 \x01(\x04R\runarySessions\x12\x14\n" +
+	"\rother_streams\x18\x04 \x01(\x04R\fotherStreams\x12*\n" +
+	"\x0eunary_sessions\x18\x05 \x01(\x04H\x00R\runarySessions\x88\x01\x01\x12\x14\n" +
 	"\x05holds\x18\x06 \x01(\x04R\x05holds\x12\x14\n" +
-	"\x05waits\x18\a \x01(\x04R\x05waits\"q\n" +
+	"\x05waits\x18\a \x01(\x04R\x05waitsB\x11\n" +
+	"\x0f_unary_sessions\"q\n" +
 	"\vRaftRequest\x120\n" +
 	"\x05hello\x18\x01 \x01(\v2\x1a.mortise.node.v1.RaftHelloR\x05hello\x12\x1a\n" +
 	"\bmessages\x18\x02 \x01(\fR\bmessages\x12\x14\n" +
@@ -7711,7 +7800,7 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 93)
+var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 94)
 var file_mortise_node_v1_node_proto_goTypes = []any{
 	(ProbeRenewal)(0),                  // 0: mortise.node.v1.ProbeRenewal
 	(*ReportGatewayRequest)(nil),       // 1: mortise.node.v1.ReportGatewayRequest
@@ -7760,99 +7849,100 @@ var file_mortise_node_v1_node_proto_goTypes = []any{
 	(*QuotaSubject)(nil),               // 44: mortise.node.v1.QuotaSubject
 	(*SyncUsageRequest)(nil),           // 45: mortise.node.v1.SyncUsageRequest
 	(*AccountReport)(nil),              // 46: mortise.node.v1.AccountReport
-	(*Traffic)(nil),                    // 47: mortise.node.v1.Traffic
-	(*SyncUsageResponse)(nil),          // 48: mortise.node.v1.SyncUsageResponse
-	(*AccountTotal)(nil),               // 49: mortise.node.v1.AccountTotal
-	(*RaftRequest)(nil),                // 50: mortise.node.v1.RaftRequest
-	(*Position)(nil),                   // 51: mortise.node.v1.Position
-	(*Positions)(nil),                  // 52: mortise.node.v1.Positions
-	(*RaftHello)(nil),                  // 53: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),               // 54: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),            // 55: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),             // 56: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),           // 57: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),           // 58: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),          // 59: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),              // 60: mortise.node.v1.StatusRequest
-	(*HashReplicaRequest)(nil),         // 61: mortise.node.v1.HashReplicaRequest
-	(*HashReplicaResponse)(nil),        // 62: mortise.node.v1.HashReplicaResponse
-	(*StatusResponse)(nil),             // 63: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),            // 64: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),           // 65: mortise.node.v1.IdentifyResponse
-	(*PredecessorRequest)(nil),         // 66: mortise.node.v1.PredecessorRequest
-	(*PredecessorResponse)(nil),        // 67: mortise.node.v1.PredecessorResponse
-	(*ReportExitRequest)(nil),          // 68: mortise.node.v1.ReportExitRequest
-	(*ReportExitResponse)(nil),         // 69: mortise.node.v1.ReportExitResponse
-	(*UpdateNodeRequest)(nil),          // 70: mortise.node.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),         // 71: mortise.node.v1.UpdateNodeResponse
-	(*SetMembersRequest)(nil),          // 72: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),         // 73: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),               // 74: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),      // 75: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),     // 76: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),          // 77: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),         // 78: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),       // 79: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),      // 80: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),                // 81: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),               // 82: mortise.node.v1.LoadResponse
-	(*ReportMemoryRequest)(nil),        // 83: mortise.node.v1.ReportMemoryRequest
-	(*ReportMemoryResponse)(nil),       // 84: mortise.node.v1.ReportMemoryResponse
-	(*RegionRTT)(nil),                  // 85: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),               // 86: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),            // 87: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),                // 88: mortise.node.v1.CallerCount
-	(*HotName)(nil),                    // 89: mortise.node.v1.HotName
-	(*JoinRequest)(nil),                // 90: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),               // 91: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                   // 92: mortise.node.v1.InitPlan
-	nil,                                // 93: mortise.node.v1.Positions.PeersEntry
-	(*v1.GatewayStatus)(nil),           // 94: mortise.placement.v1.GatewayStatus
-	(*v1.NameLoad)(nil),                // 95: mortise.placement.v1.NameLoad
-	(*v1.GatewayVersion)(nil),          // 96: mortise.placement.v1.GatewayVersion
-	(*v11.Failure)(nil),                // 97: mortise.lock.v1.Failure
-	(v11.FastVerb)(0),                  // 98: mortise.lock.v1.FastVerb
-	(v11.Mode)(0),                      // 99: mortise.lock.v1.Mode
-	(v11.LostReason)(0),                // 100: mortise.lock.v1.LostReason
-	(*v11.DescribeResponse)(nil),       // 101: mortise.lock.v1.DescribeResponse
-	(*v11.InventoryEvent)(nil),         // 102: mortise.lock.v1.InventoryEvent
-	(*v11.CheckTokenResponse)(nil),     // 103: mortise.lock.v1.CheckTokenResponse
-	(*v11.ForceReleaseResponse)(nil),   // 104: mortise.lock.v1.ForceReleaseResponse
-	(*v11.FastEvent)(nil),              // 105: mortise.lock.v1.FastEvent
-	(*v11.SetLimitResponse)(nil),       // 106: mortise.lock.v1.SetLimitResponse
-	(*v11.LostHold)(nil),               // 107: mortise.lock.v1.LostHold
-	(*v11.GrantedEvent)(nil),           // 108: mortise.lock.v1.GrantedEvent
-	(*v11.WaitingEvent)(nil),           // 109: mortise.lock.v1.WaitingEvent
-	(*v11.EndedEvent)(nil),             // 110: mortise.lock.v1.EndedEvent
-	(*v1.Selector)(nil),                // 111: mortise.placement.v1.Selector
-	(*v11.HoldRef)(nil),                // 112: mortise.lock.v1.HoldRef
-	(v11.HoldState)(0),                 // 113: mortise.lock.v1.HoldState
-	(*v11.KnownEpoch)(nil),             // 114: mortise.lock.v1.KnownEpoch
-	(*v11.RenewAck)(nil),               // 115: mortise.lock.v1.RenewAck
-	(*v11.Orphan)(nil),                 // 116: mortise.lock.v1.Orphan
-	(*v11.LostEvent)(nil),              // 117: mortise.lock.v1.LostEvent
-	(*v11.RegistrationEndedEvent)(nil), // 118: mortise.lock.v1.RegistrationEndedEvent
-	(v1.QuotaScope)(0),                 // 119: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                     // 120: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),              // 121: mortise.placement.v1.NodeStatus
-	(*v1.UpdateNodeCommand)(nil),       // 122: mortise.placement.v1.UpdateNodeCommand
-	(*v1.Replica)(nil),                 // 123: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),               // 124: mortise.placement.v1.Migration
-	(*v1.Node)(nil),                    // 125: mortise.placement.v1.Node
+	(*SessionReport)(nil),              // 47: mortise.node.v1.SessionReport
+	(*Traffic)(nil),                    // 48: mortise.node.v1.Traffic
+	(*SyncUsageResponse)(nil),          // 49: mortise.node.v1.SyncUsageResponse
+	(*AccountTotal)(nil),               // 50: mortise.node.v1.AccountTotal
+	(*RaftRequest)(nil),                // 51: mortise.node.v1.RaftRequest
+	(*Position)(nil),                   // 52: mortise.node.v1.Position
+	(*Positions)(nil),                  // 53: mortise.node.v1.Positions
+	(*RaftHello)(nil),                  // 54: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),               // 55: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),            // 56: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),             // 57: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),           // 58: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),           // 59: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),          // 60: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),              // 61: mortise.node.v1.StatusRequest
+	(*HashReplicaRequest)(nil),         // 62: mortise.node.v1.HashReplicaRequest
+	(*HashReplicaResponse)(nil),        // 63: mortise.node.v1.HashReplicaResponse
+	(*StatusResponse)(nil),             // 64: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),            // 65: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),           // 66: mortise.node.v1.IdentifyResponse
+	(*PredecessorRequest)(nil),         // 67: mortise.node.v1.PredecessorRequest
+	(*PredecessorResponse)(nil),        // 68: mortise.node.v1.PredecessorResponse
+	(*ReportExitRequest)(nil),          // 69: mortise.node.v1.ReportExitRequest
+	(*ReportExitResponse)(nil),         // 70: mortise.node.v1.ReportExitResponse
+	(*UpdateNodeRequest)(nil),          // 71: mortise.node.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),         // 72: mortise.node.v1.UpdateNodeResponse
+	(*SetMembersRequest)(nil),          // 73: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),         // 74: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),               // 75: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),      // 76: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),     // 77: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),          // 78: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),         // 79: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),       // 80: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),      // 81: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),                // 82: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),               // 83: mortise.node.v1.LoadResponse
+	(*ReportMemoryRequest)(nil),        // 84: mortise.node.v1.ReportMemoryRequest
+	(*ReportMemoryResponse)(nil),       // 85: mortise.node.v1.ReportMemoryResponse
+	(*RegionRTT)(nil),                  // 86: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),               // 87: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),            // 88: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),                // 89: mortise.node.v1.CallerCount
+	(*HotName)(nil),                    // 90: mortise.node.v1.HotName
+	(*JoinRequest)(nil),                // 91: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),               // 92: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                   // 93: mortise.node.v1.InitPlan
+	nil,                                // 94: mortise.node.v1.Positions.PeersEntry
+	(*v1.GatewayStatus)(nil),           // 95: mortise.placement.v1.GatewayStatus
+	(*v1.NameLoad)(nil),                // 96: mortise.placement.v1.NameLoad
+	(*v1.GatewayVersion)(nil),          // 97: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),                // 98: mortise.lock.v1.Failure
+	(v11.FastVerb)(0),                  // 99: mortise.lock.v1.FastVerb
+	(v11.Mode)(0),                      // 100: mortise.lock.v1.Mode
+	(v11.LostReason)(0),                // 101: mortise.lock.v1.LostReason
+	(*v11.DescribeResponse)(nil),       // 102: mortise.lock.v1.DescribeResponse
+	(*v11.InventoryEvent)(nil),         // 103: mortise.lock.v1.InventoryEvent
+	(*v11.CheckTokenResponse)(nil),     // 104: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil),   // 105: mortise.lock.v1.ForceReleaseResponse
+	(*v11.FastEvent)(nil),              // 106: mortise.lock.v1.FastEvent
+	(*v11.SetLimitResponse)(nil),       // 107: mortise.lock.v1.SetLimitResponse
+	(*v11.LostHold)(nil),               // 108: mortise.lock.v1.LostHold
+	(*v11.GrantedEvent)(nil),           // 109: mortise.lock.v1.GrantedEvent
+	(*v11.WaitingEvent)(nil),           // 110: mortise.lock.v1.WaitingEvent
+	(*v11.EndedEvent)(nil),             // 111: mortise.lock.v1.EndedEvent
+	(*v1.Selector)(nil),                // 112: mortise.placement.v1.Selector
+	(*v11.HoldRef)(nil),                // 113: mortise.lock.v1.HoldRef
+	(v11.HoldState)(0),                 // 114: mortise.lock.v1.HoldState
+	(*v11.KnownEpoch)(nil),             // 115: mortise.lock.v1.KnownEpoch
+	(*v11.RenewAck)(nil),               // 116: mortise.lock.v1.RenewAck
+	(*v11.Orphan)(nil),                 // 117: mortise.lock.v1.Orphan
+	(*v11.LostEvent)(nil),              // 118: mortise.lock.v1.LostEvent
+	(*v11.RegistrationEndedEvent)(nil), // 119: mortise.lock.v1.RegistrationEndedEvent
+	(v1.QuotaScope)(0),                 // 120: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                     // 121: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),              // 122: mortise.placement.v1.NodeStatus
+	(*v1.UpdateNodeCommand)(nil),       // 123: mortise.placement.v1.UpdateNodeCommand
+	(*v1.Replica)(nil),                 // 124: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),               // 125: mortise.placement.v1.Migration
+	(*v1.Node)(nil),                    // 126: mortise.placement.v1.Node
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
-	94,  // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
+	95,  // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
 	2,   // 1: mortise.node.v1.ReportGatewayRequest.fast_names:type_name -> mortise.node.v1.FastNames
-	95,  // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
+	96,  // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
 	9,   // 3: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
 	38,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	96,  // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	97,  // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
 	5,   // 6: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
 	25,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
 	40,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
 	42,  // 9: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
 	7,   // 10: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	97,  // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	98,  // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
 	12,  // 12: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
 	13,  // 13: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
 	14,  // 14: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
@@ -7868,134 +7958,135 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	32,  // 24: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
 	10,  // 25: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
 	18,  // 26: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
-	98,  // 27: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	99,  // 27: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
 	11,  // 28: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
 	8,   // 29: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	99,  // 30: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	100, // 30: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
 	11,  // 31: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
 	8,   // 32: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
 	11,  // 33: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
 	8,   // 34: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	100, // 35: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	101, // 35: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
 	12,  // 36: mortise.node.v1.CloseRegistration.register:type_name -> mortise.node.v1.Register
-	97,  // 37: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	98,  // 37: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
 	7,   // 38: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
 	28,  // 39: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
 	29,  // 40: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
 	26,  // 41: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	101, // 42: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	102, // 42: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
 	30,  // 43: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	102, // 44: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
+	103, // 44: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
 	31,  // 45: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	103, // 46: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	104, // 47: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	104, // 46: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	105, // 47: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
 	36,  // 48: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
 	27,  // 49: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
 	34,  // 50: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
-	105, // 51: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
-	106, // 52: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	107, // 53: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	108, // 54: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	109, // 55: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	110, // 56: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	101, // 57: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	111, // 58: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	106, // 51: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
+	107, // 52: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	108, // 53: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	109, // 54: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
+	110, // 55: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
+	111, // 56: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
+	102, // 57: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	112, // 58: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
 	35,  // 59: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
 	7,   // 60: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
 	0,   // 61: mortise.node.v1.Probe.renewal:type_name -> mortise.node.v1.ProbeRenewal
-	112, // 62: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
-	113, // 63: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
-	100, // 64: mortise.node.v1.ProbedHold.reason:type_name -> mortise.lock.v1.LostReason
+	113, // 62: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
+	114, // 63: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
+	101, // 64: mortise.node.v1.ProbedHold.reason:type_name -> mortise.lock.v1.LostReason
 	33,  // 65: mortise.node.v1.ProbeResult.named:type_name -> mortise.node.v1.ProbedHold
-	112, // 66: mortise.node.v1.ProbeResult.listed:type_name -> mortise.lock.v1.HoldRef
+	113, // 66: mortise.node.v1.ProbeResult.listed:type_name -> mortise.lock.v1.HoldRef
 	37,  // 67: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
 	39,  // 68: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	114, // 69: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	115, // 70: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
+	115, // 69: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
+	116, // 70: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
 	7,   // 71: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
 	41,  // 72: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
-	116, // 73: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
-	117, // 74: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	118, // 75: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
+	117, // 73: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
+	118, // 74: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
+	119, // 75: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
 	43,  // 76: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	119, // 77: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	120, // 77: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
 	46,  // 78: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	47,  // 79: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	48,  // 79: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
 	44,  // 80: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	44,  // 81: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	49,  // 82: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	44,  // 83: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	47,  // 84: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	53,  // 85: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	51,  // 86: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
-	93,  // 87: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
-	51,  // 88: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
-	51,  // 89: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
-	51,  // 90: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
-	56,  // 91: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	120, // 92: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	111, // 93: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
-	121, // 94: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	122, // 95: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
-	123, // 96: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	74,  // 97: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	124, // 98: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	111, // 99: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	111, // 100: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	86,  // 101: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	87,  // 102: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	85,  // 103: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	88,  // 104: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	2,   // 105: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
-	86,  // 106: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	89,  // 107: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	125, // 108: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
-	120, // 109: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	120, // 110: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	51,  // 111: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
-	4,   // 112: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	45,  // 113: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	1,   // 114: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
-	50,  // 115: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	55,  // 116: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	58,  // 117: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	60,  // 118: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	61,  // 119: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	64,  // 120: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	66,  // 121: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
-	68,  // 122: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
-	70,  // 123: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
-	72,  // 124: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	75,  // 125: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	77,  // 126: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	79,  // 127: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	81,  // 128: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	83,  // 129: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
-	90,  // 130: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	6,   // 131: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	48,  // 132: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	3,   // 133: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
-	54,  // 134: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	57,  // 135: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	59,  // 136: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	63,  // 137: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	62,  // 138: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	65,  // 139: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	67,  // 140: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
-	69,  // 141: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
-	71,  // 142: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
-	73,  // 143: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	76,  // 144: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	78,  // 145: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	80,  // 146: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	82,  // 147: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	84,  // 148: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
-	91,  // 149: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	131, // [131:150] is the sub-list for method output_type
-	112, // [112:131] is the sub-list for method input_type
-	112, // [112:112] is the sub-list for extension type_name
-	112, // [112:112] is the sub-list for extension extendee
-	0,   // [0:112] is the sub-list for field type_name
+	47,  // 81: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
+	44,  // 82: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	50,  // 83: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	44,  // 84: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	48,  // 85: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	54,  // 86: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	52,  // 87: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
+	94,  // 88: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
+	52,  // 89: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
+	52,  // 90: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
+	52,  // 91: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
+	57,  // 92: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	121, // 93: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	112, // 94: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
+	122, // 95: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	123, // 96: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
+	124, // 97: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	75,  // 98: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	125, // 99: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	112, // 100: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	112, // 101: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	87,  // 102: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	88,  // 103: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	86,  // 104: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	89,  // 105: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	2,   // 106: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
+	87,  // 107: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	90,  // 108: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	126, // 109: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
+	121, // 110: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	121, // 111: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	52,  // 112: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
+	4,   // 113: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	45,  // 114: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	1,   // 115: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
+	51,  // 116: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	56,  // 117: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	59,  // 118: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	61,  // 119: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	62,  // 120: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	65,  // 121: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	67,  // 122: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
+	69,  // 123: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
+	71,  // 124: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
+	73,  // 125: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	76,  // 126: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	78,  // 127: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	80,  // 128: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	82,  // 129: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	84,  // 130: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
+	91,  // 131: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	6,   // 132: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	49,  // 133: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	3,   // 134: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
+	55,  // 135: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	58,  // 136: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	60,  // 137: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	64,  // 138: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	63,  // 139: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	66,  // 140: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	68,  // 141: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
+	70,  // 142: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
+	72,  // 143: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
+	74,  // 144: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	77,  // 145: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	79,  // 146: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	81,  // 147: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	83,  // 148: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	85,  // 149: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
+	92,  // 150: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	132, // [132:151] is the sub-list for method output_type
+	113, // [113:132] is the sub-list for method input_type
+	113, // [113:113] is the sub-list for extension type_name
+	113, // [113:113] is the sub-list for extension extendee
+	0,   // [0:113] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -8046,14 +8137,15 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Push_RegistrationEnded)(nil),
 		(*Push_Moved)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[61].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[49].OneofWrappers = []any{}
+	file_mortise_node_v1_node_proto_msgTypes[62].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   93,
+			NumMessages:   94,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
