@@ -70,7 +70,7 @@ async def test_random_cancellations(a, b, name):
     engine = a._driver.engine
     await asyncio.gather(*(cancel(random.Random(seed)) for seed in range(4)))
     await until(lambda: not list(b.list(name)))
-    await until(lambda: not any(lease._requests for lease in list(engine.leases)))
+    await until(lambda: not any(lease._acquires for lease in list(engine.leases)))
 
 
 @with_client

@@ -50,9 +50,7 @@ def test_shared_and_counted(a, b, name):
 def test_renewal_of_both_tiers_with_a_refreshed_token(connect, b, name):
     token = TOKEN
     client = connect(ttl=18, token=lambda: token, **NO_CERT)
-    # The KeepAlive that names these exceeds the size limit of other calls.
-    with ThreadPoolExecutor(8) as pool:
-        grants = list(pool.map(client.lock, [f"{name}/{i}/" + '"' * 430 for i in range(80)]))
+    grants = [client.lock(f"{name}/{i}") for i in range(20)]
     grants.append(client.lock(name, tier="fast", ttl=18))
     assert not grants[-1].fenced
     token = "expired"
@@ -120,6 +118,13 @@ def test_forced_release(a, connect, name):
     force_release(name)
     assert grant.wait(20)
     assert pytest.raises(mortise.LostError, grant.release).value.reason == "forced"
+
+
+def test_close_frees_locks_after_a_rejected_name(a, b, name):
+    a.lock(name)
+    pytest.raises(mortise.InvalidError, a.lock, "")
+    a.close()
+    b.lock(name, timeout=0)
 
 
 def test_close_ends_waits(a, b, name):

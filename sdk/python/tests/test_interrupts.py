@@ -106,7 +106,7 @@ def test_random_interrupts(a, b, name):
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, previous)
     eventually(lambda: not list(b.list(name)))
-    eventually(lambda: not any(lease._requests for lease in list(a._driver.engine.leases)))
+    eventually(lambda: not any(lease._acquires for lease in list(a._driver.engine.leases)))
     use(a, name)
 
 

@@ -10,11 +10,14 @@ from typing import Any, Generic, TypeVar
 
 from .._errors import HeldError, MortiseError, UnavailableError
 from .._options import Config, LockOptions
-from .lease import SESSION_OVER, FastLease, Hold, Lease, Session, lease_end
+from .lease import FastLease, Hold, Lease, lease_end
 from .scheduler import Scheduler, Task
+from .session import SESSION_OVER, Session
 from .transport import Json, Transport
 
 T = TypeVar("T")
+
+_ACQUIRE_OVER = ("HOLD_ENDED", "STALE_REQUEST", "CANCELLED")
 
 
 class Operation(Generic[T]):
@@ -25,10 +28,6 @@ class Operation(Generic[T]):
     ) -> None:
         self.run, self.on_done, self.cancellable = run, on_done, cancellable
         self.task: Task[T] | None = None
-
-
-class _Restart(Exception):
-    """An acquire must start again with a new request ID."""
 
 
 def _ms(seconds: float | None) -> int | None:
@@ -45,6 +44,7 @@ class Engine:
         self.closed = False
         self._config, self._name, self._rng = config, name, rng
         self._operations: dict[Task[Any], Operation[Any]] = {}
+        self._session: Session | None = None  # the latest
         self._opening: Task[None] | None = None  # lets concurrent acquires share a new session
         self._closing: Task[None] | None = None
 
@@ -64,7 +64,7 @@ class Engine:
             task.cancel(MortiseError("the call was abandoned"))
             if isinstance(hold := task.value, Hold) and not hold.reason:
                 hold.end("released")
-                hold.lease.discard(hold.request, None)  # H8
+                hold.lease.discard(hold.request, None)  # H9
 
     async def acquire(self, name: str, options: LockOptions, wrap: Callable[[Hold], object]) -> Hold:
         """Return the hold of a lock, whose handle wrap creates."""
@@ -75,24 +75,24 @@ class Engine:
         wait_until = math.inf if timeout is None else started + timeout
         until = max(wait_until + 1, self.transport.soon())
         while True:
-            request = {**fields, "name": name, "tier": tier, "request_id": self._rng.randbytes(16).hex()}  # H7
+            request = {**fields, "name": name, "tier": tier}
             if tier == "fast":
                 lease: Lease = FastLease(self.scheduler, self.transport, self.leases, options.get("ttl") or 8)
+                request["request_id"] = self._rng.randbytes(16).hex()
             else:
-                lease = await self._session_for(request, until)
+                lease = await self._current_session(until)
+                request["seq"] = lease.begin(name)
             try:
                 token, deadline = await self._acquire(lease, request, wait_until, until)
             except HeldError:
                 if self.scheduler.now >= wait_until:
                     raise
-            except _Restart:
-                pass
             except MortiseError as e:
                 # A new session cannot help if the one that this call opened is already rejected.
                 renewable = isinstance(lease, Session) and (e.reason == "SESSION_ENDED" or lease.opened < started)
                 if isinstance(lease, Session) and renewable and e.reason in SESSION_OVER:
-                    lease.retired = True  # H10
-                elif e.reason != "HOLD_ENDED":
+                    lease.retired = True  # H8
+                elif e.reason not in _ACQUIRE_OVER or isinstance(e, UnavailableError):  # status 499 is CANCELLED too
                     raise
             else:
                 hold = Hold(lease, request, options, token, deadline)
@@ -102,12 +102,9 @@ class Engine:
                 self.scheduler.log(logging.DEBUG, "lock %r granted with token %d", name, shown)
                 return hold
 
-    async def _session_for(self, request: Json, until: float) -> Session:
-        """Return a session that has admitted the request."""
-        while True:
-            for lease in self.leases:
-                if isinstance(lease, Session) and lease.admit(request):
-                    return lease
+    async def _current_session(self, until: float) -> Session:
+        """Return the session for new acquires, which it opens if necessary."""
+        while not self._session or self._session.retired:
             if not self._opening or self._opening.done.is_set:
                 self._opening = self.scheduler.spawn(self._open_session())
             opening = self._opening
@@ -119,36 +116,36 @@ class Engine:
                 if not (transient and self.transport.connected and retry_at < until):
                     raise error
                 await self.scheduler.wait(retry_at)
+        return self._session
 
     async def _open_session(self) -> None:
         ttl = self._config.ttl
         response, sent = await self.transport.call("OpenSession", lambda: {"client": self._name, "ttl_ms": _ms(ttl)})
-        Session(self.scheduler, self.transport, self.leases, ttl, response["session_id"], sent).start()
+        self._session = Session(self.scheduler, self.transport, self.leases, ttl, response["session_id"], sent)
+        self._session.start()
 
     async def _acquire(self, lease: Lease, request: Json, wait_until: float, until: float) -> tuple[int, float]:
-        """Run one request ID to its end, or return the token and deadline of its grant."""
+        """Run one seq or request ID to its end, or return the token and deadline of its grant."""
         scheduler, session = self.scheduler, lease if isinstance(lease, Session) else None
-        busy = False  # the lock was busy; in the strict tier, the acquire has a position to lose
-        block = False  # the next attempt waits at the gateway; any other shows at once whether the gateway works (H7)
+        block = False  # the next attempt waits at the gateway; any other shows at once whether the gateway works (H8)
         pending = True  # the service may have a hold or wait
         stale_until = math.inf
 
         def body() -> Json:
             nonlocal block
-            if session and session.stalled and not busy:
-                raise _Restart  # H10
             wait, block = min(wait_until - scheduler.now, self._config.ttl / 3, 10) if block else 0, False
-            return lease.sign({**request, "wait_ms": max(math.ceil(wait * 1000), int(request["poll"]))})
+            fields = {**request, "wait_ms": max(math.ceil(wait * 1000), int(request["poll"]))}
+            return session.sign(fields) if session else fields
 
         try:
             while True:
                 response, sent = await self.transport.call("Acquire", body, until)
+                if session:
+                    session.answered(request["seq"], response.get("tag", ""))
                 busy = block = response.get("queued", not session and not response["granted"])
                 if response["granted"]:
-                    if lease.stopped:
-                        raise _Restart
                     deadline = lease_end(sent, response["lease_for_ms"])
-                    if deadline - scheduler.now > lease.ttl / 3:  # H6
+                    if deadline - scheduler.now > lease.ttl / 3:  # H7
                         return response["token"], deadline
                     stale_until = self.transport.soon(stale_until)
                     if scheduler.now >= stale_until:
@@ -159,15 +156,15 @@ class Engine:
                     raise HeldError(f"lock {request['name']!r} is held{by}", holder, response.get("value", ""))
         except Exception:
             if pending:
-                lease.discard(request, None)  # H8
+                lease.discard(request, None)  # H9
             elif session:
-                session.forget(request)
+                session.forget(request["seq"])
             raise
 
     def release(self, hold: Hold) -> None:
         """Start the release of a hold, unless it has ended."""
         if hold.check():
-            hold.end("released")  # H9
+            hold.end("released")  # H10
             hold.releasing = self.scheduler.spawn(hold.lease.release(hold))
             self.scheduler.log(logging.DEBUG, "lock %r released", hold.name)
 

@@ -1,23 +1,20 @@
-"""Renewal of leases, and cleanup of the acquires that have ended."""
+"""Holds, the schedule of their renewals, and the leases of the fast tier."""
 
 from __future__ import annotations
 
-import hashlib
-import json
 import logging
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
-from .._errors import DeniedError, InvalidError, LostError, MortiseError, UnavailableError
+from .._errors import DeniedError, LostError, MortiseError
 from .._options import LockOptions
 from .scheduler import Callback, Flag, Scheduler, Task
 from .transport import Attempt, Gateway, Json, Transport
-
-SESSION_OVER = ("SESSION_ENDED", "SESSION_INVALID", "SESSION_FOREIGN")
-_MAX_NAMED_BYTES = 1_000_000  # per session, so that one KeepAlive can name all its holds (H5)
 
 
 def lease_end(sent: float, lease_for_ms: int) -> float:
@@ -31,7 +28,6 @@ class Hold:
     def __init__(self, lease: Lease, request: Json, options: LockOptions, token: int, deadline: float) -> None:
         self.lease, self.request, self.options, self.token, self.deadline = lease, request, options, token, deadline
         self.name: str = request["name"]
-        self.digest = int.from_bytes(hashlib.sha256(f"{token} {self.name}".encode()).digest()[:6], "big")
         self.limit = lease.scheduler.now + (options.get("max_hold") or math.inf)
         self.grant: Any = None  # the application's handle
         self.suspect = False
@@ -72,7 +68,7 @@ class Hold:
 
     def end(self, reason: str) -> None:
         self.reason = reason
-        del self.lease.holds[self]
+        self.lease.remove(self)
         self.ended.set()
 
     def lose(self, reason: str, detail: str = "") -> None:
@@ -82,27 +78,41 @@ class Hold:
         self.end(reason)
         if on_lost := self.options.get("on_lost"):
             self.lease.scheduler.effects.append(Callback(on_lost, self.error()))
-        if reason != "closed":
+        if not self.lease.stopped:
             self.lease.scheduler.log(logging.WARNING, "%s", self.error())
             self.lease.discard(self.request, self.token, self.options.get("lock_delay") or 0)
 
 
+@dataclass(frozen=True)
+class Renewal:
+    """A regular renewal or a retry. All its requests go to one gateway."""
+
+    gateway: Gateway
+    retry: bool
+
+
 class Lease(ABC):
-    """A set of holds that one call renews."""
+    """A set of holds that are renewed together (H5).
+
+    A regular renewal makes everything pending. Retries repeat what is still pending, and do not postpone the next
+    regular renewal. Earlier requests stay in flight.
+    """
 
     def __init__(self, scheduler: Scheduler, transport: Transport, leases: dict[Lease, None], ttl: float) -> None:
         self.scheduler, self.transport, self.ttl = scheduler, transport, ttl
         self.holds: dict[Hold, None] = {}
         self.stopped = False
         self.failure: MortiseError | None = None  # since the last renewal: the latest denial, or else error
-        self.interval = min(ttl / 3, 10)
+        self._interval = min(ttl / 3, 10)
         self._leases = leases  # those of the client that are being renewed
         self._tasks: dict[Task[None], None] = {}
         self._changed = Flag()
-        self._deadline = self._next_check = math.inf  # no hold has an earlier deadline; or warning
-        self._attempted = scheduler.now  # start of the latest renewal
-        self._latest: Attempt | None = None  # its request
-        self._confirmed = True  # it has succeeded for all holds
+        self._pending: dict[str | Hold, None] = {}  # the tags, and the holds to renew by name, that have no result
+        self._deadline = math.inf  # no hold that is not pending has an earlier one
+        self._next_check = math.inf  # no hold has an earlier deadline or warning
+        self._regular = scheduler.now  # start of the latest regular renewal
+        self._attempted = scheduler.now  # start of the latest renewal of either kind
+        self._latest: Attempt | None = None  # the next retry goes to the gateway after this one
         self._warned = False  # the log has reported the current outage
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
@@ -118,89 +128,122 @@ class Lease(ABC):
     def add(self, hold: Hold) -> None:
         self.start()
         self.holds[hold] = None
-        self._deadline = min(self._deadline, hold.deadline)
-        self._next_check = min(self._next_check, hold.deadline - self.ttl / 2)
+        self._check(hold)
         self._changed.set()
         if hold.limit < math.inf:
             self._spawn(self._limit(hold))
+
+    def remove(self, hold: Hold) -> None:
+        del self.holds[hold]
+        self._pending.pop(hold, None)
 
     async def _limit(self, hold: Hold) -> None:
         await self.scheduler.wait(hold.limit, hold.ended)
         hold.check()
 
-    def stop(self, reason: str) -> None:
+    def stop(self) -> None:
         """Stop renewing, and lose the remaining holds."""
         self.stopped = True
         self._leases.pop(self, None)
         for hold in list(self.holds):
-            hold.lose(reason)
+            hold.lose("closed")
         for task in list(self._tasks):
             task.cancel(MortiseError("the lease has ended"))
 
     async def _run(self) -> None:
         """Signal losses and start renewals. It never waits for the network (H3)."""
-        while True:
-            now = self.scheduler.now
+        while not self.stopped:
+            now, spacing = self.scheduler.now, self._interval / 3
             if self._next_check <= now:
                 self._check_holds()
-            regular = min(self._attempted + self.interval, self._deadline - 0.6 * self.ttl)
-            due = max(regular if self._confirmed else -math.inf, self._attempted + self.interval / 3)
-            if due <= now:  # H5: earlier renewals stay in flight
-                self._spawn(self._run_renewal(now, retry=not self._confirmed))
-                self._attempted, self._confirmed = now, False
-            else:
+            retry = self._attempted + spacing if self._pending else math.inf
+            scheduled = self._regular + self._interval
+            regular = min(scheduled, max(self._deadline - 0.6 * self.ttl, self._regular + spacing))
+            if retry <= now < scheduled:  # early regular renewals must not displace the retries at other gateways
+                self._start_renewal(retry=True)
+            if regular <= now:
+                if not self._pending:  # otherwise the retries continue with the gateways that they have not tried
+                    self._latest = None
+                self._regular, self._deadline = now, math.inf
+                self._begin_regular()
+                self._start_renewal(retry=False)
+            if now < min(retry, regular):
                 self._changed.is_set = False
-                await self.scheduler.wait(min(due, self._next_check), self._changed)
+                await self.scheduler.wait(min(retry, regular, self._next_check), self._changed)
 
     def _check_holds(self) -> None:
-        """End the holds whose time has run out, and warn about those with less than half a TTL."""
+        """End the holds whose time has run out, and check the others."""
         self._deadline = self._next_check = math.inf
         late = False
         for hold in list(self.holds):
-            if not hold.check():
-                continue
-            warning = hold.deadline - self.ttl / 2
-            warned, hold.suspect = hold.suspect, warning <= self.scheduler.now
-            if hold.suspect and not warned and (on_suspect := hold.options.get("on_suspect")):
-                self.scheduler.effects.append(Callback(on_suspect, hold.grant))
-            late |= hold.suspect
-            self._deadline = min(self._deadline, hold.deadline)
-            self._next_check = min(self._next_check, hold.deadline if hold.suspect else warning)
-        if late and not self._warned:
-            self.scheduler.log(logging.WARNING, "renewals are late: %s", self.failure or "no response")
+            if hold.check():
+                self._check(hold)
+                late |= hold.suspect
         self._warned = late
 
-    async def _run_renewal(self, started: float, retry: bool) -> None:
+    def _check(self, hold: Hold) -> None:
+        """Warn if a hold has less than half a TTL, and make the timers cover it."""
+        warning = hold.deadline - self.ttl / 2
+        warned, hold.suspect = hold.suspect, warning <= self.scheduler.now
+        if hold.suspect and not warned and (on_suspect := hold.options.get("on_suspect")):
+            self.scheduler.effects.append(Callback(on_suspect, hold.grant))
+        if hold.suspect and not self._warned:
+            self.scheduler.log(logging.WARNING, "renewals are late: %s", self.failure or "no response")
+            self._warned = True
+        if hold.deadline < self._deadline and not self._is_pending(hold):
+            self._deadline = hold.deadline
+        self._next_check = min(self._next_check, hold.deadline if hold.suspect else warning)
+
+    def _is_pending(self, hold: Hold) -> bool:
+        return hold in self._pending
+
+    def _start_renewal(self, retry: bool) -> None:
+        self._attempted = self.scheduler.now
+        if self._pending and not self.stopped:
+            try:
+                gateway = self.transport.choose(self._latest if retry else None)
+            except MortiseError as e:
+                self._fail(e)
+            else:
+                self._renew(Renewal(gateway, retry))
+
+    def _fail(self, error: MortiseError) -> None:
+        if isinstance(error, DeniedError) or not isinstance(self.failure, DeniedError):  # H14
+            self.failure = error
+
+    async def _run_request(self, request: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run one request of a renewal. The request raises MortiseError unless all that it lists has a result."""
         try:
-            gateway = self.transport.choose(self._latest if retry else None)
-            await self._renew(gateway, retry)
+            await request()
         except MortiseError as e:
-            if isinstance(e, DeniedError) or not isinstance(self.failure, DeniedError):  # H14
-                self.failure = e
+            self._fail(e)
         else:
             self.failure = None
-            if started == self._attempted:
-                self._confirmed = True
-                if retry:
-                    self.transport.prefer(gateway)
         self._check_holds()
         self._changed.set()
 
-    async def _attempt(self, gateway: Gateway, method: str, fields: Json, first: bool = True) -> tuple[Json, float]:
-        """Send the first or a further request of a renewal, and return the response and its deadline."""
-        attempt = self.transport.send(gateway, method, fields, min(self.ttl, 30), Flag())
-        if first:
+    async def _attempt(self, renewal: Renewal, method: str, fields: Json) -> tuple[Json, float]:
+        """Send a request of a renewal, and return the response and the time before the send."""
+        attempt = self.transport.send(renewal.gateway, method, fields, min(self.ttl, 30), Flag())
+        if renewal.retry or not self._latest:
             self._latest = attempt
-        response = await self.transport.response(attempt)
-        return response, lease_end(attempt.sent, response["lease_for_ms"])
+        return await self.transport.response(attempt), attempt.sent
 
-    def sign(self, fields: Json) -> Json:
-        """Return a request body with the fields that identify the lease."""
-        return fields
+    def _settle(self, renewal: Renewal, results: Iterable[str | Hold]) -> None:
+        """Record that some tags or holds have a result. A retry that is the first to get one wins the preference."""
+        settled = [key for key in results if key in self._pending]
+        for key in settled:
+            del self._pending[key]
+        if settled and renewal.retry:
+            self.transport.prefer(renewal.gateway)
 
     @abstractmethod
-    async def _renew(self, gateway: Gateway, retry: bool) -> None:
-        """Renew at one gateway, and raise MortiseError if another should be tried. retry is set if one has been."""
+    def _begin_regular(self) -> None:
+        """Make everything pending that a regular renewal covers."""
+
+    @abstractmethod
+    def _renew(self, renewal: Renewal) -> None:
+        """Start the requests for what is pending."""
 
     @abstractmethod
     async def release(self, hold: Hold) -> bool:
@@ -208,142 +251,38 @@ class Lease(ABC):
 
     @abstractmethod
     def discard(self, request: Json, token: int | None, delay: float = 0) -> None:
-        """End an acquire in the background, after a delay (H8). token is None unless the application has seen it."""
+        """End an acquire in the background, after a delay (H9). token is None unless the application has seen it."""
 
     @abstractmethod
     def close(self) -> None:
         """Stop the lease, and free its locks in the background."""
 
 
-class Session(Lease):
-    """A unary session. It closes itself after one TTL without use."""
-
-    def __init__(
-        self, scheduler: Scheduler, transport: Transport, leases: dict[Lease, None], ttl: float, id: str, sent: float
-    ) -> None:
-        super().__init__(scheduler, transport, leases, ttl)
-        self.opened = self._attempted = sent
-        self.retired = False  # it takes no new acquires (H10)
-        self._id = id
-        self._used = self._root_renewed = scheduler.now
-        self._requests: dict[str, int] = {}  # by request ID: the bytes that its hold takes in a KeepAlive
-        self._named_bytes = 0  # their sum
-        self._discarded: set[str] = set()  # the requests of which only the cleanup remains
-
-    @property
-    def stalled(self) -> bool:
-        """Whether the root shard, which every acquire needs, has missed a renewal (H10)."""
-        return self.scheduler.now - self._root_renewed > 2 * self.interval
-
-    def admit(self, request: Json) -> bool:
-        """Add an acquire if the session can take it."""
-        size = min(len(json.dumps(request["name"])) + 40, _MAX_NAMED_BYTES)  # the gateway rejects a longer name
-        if self.retired or self.stalled or self._named_bytes + size > _MAX_NAMED_BYTES:
-            return False
-        self._requests[request["request_id"]], self._used = size, self.scheduler.now
-        self._named_bytes += size
-        return True
-
-    def sign(self, fields: Json) -> Json:
-        return {**fields, "session_id": self._id}
-
-    def forget(self, request: Json) -> None:
-        """Record that the service has no hold or wait for an acquire."""
-        self._named_bytes -= self._requests.pop(request["request_id"], 0)
-        self._discarded.discard(request["request_id"])
-
-    async def _renew(self, gateway: Gateway, retry: bool) -> None:
-        if len(self._requests) > len(self._discarded):
-            self._used = self.scheduler.now
-        elif self.retired or self.scheduler.now - self._used > self.ttl:
-            return self.close()
-        try:
-            if not await self._keep_alive(gateway, by_name=retry, first=True) and not retry:
-                await self._keep_alive(gateway, by_name=True, first=False)
-        except MortiseError as e:
-            if e.reason not in SESSION_OVER:
-                raise
-            self.stop("expired")
-
-    async def _keep_alive(self, gateway: Gateway, by_name: bool, first: bool) -> bool:
-        """Send one KeepAlive (H5), and return whether the session's holds are exactly the client's."""
-        holds = list(self.holds)
-        body = {"holds": [{"name": h.name, "token": h.token} for h in holds], "find_orphans": True} if by_name else {}
-        response, deadline = await self._attempt(gateway, "KeepAlive", self.sign(body), first)
-        matches = response["checksum"] == sum(hold.digest for hold in holds) % 2**48
-        states = ["held"] * len(holds) if matches else [hold["state"] for hold in response.get("holds", [])]
-        reasons = {(lost["name"], lost["token"]): lost["reason"] for lost in response["lost"]}
-        self._id = response.get("session_id", self._id)
-        for hold, state in zip(holds, states, strict=False):
-            if state == "held":
-                hold.extend(deadline)
-            elif state == "lost":
-                hold.lose(reasons.get((hold.name, hold.token), "expired"))
-        for orphan in response.get("orphans", []):
-            if orphan["request_id"] not in self._requests:  # H8
-                self.discard(orphan, None)
-        if response.get("root_unavailable"):
-            raise UnavailableError("the gateway did not reach the session's root shard")
-        self._root_renewed = self.scheduler.now
-        if "unknown" in states or not (response["renewed"] or reasons or response["lost_unnamed"] or "lost" in states):
-            raise UnavailableError("the gateway did not reach all shards of the session")
-        return bool(matches)
-
-    async def _end(self, request: Json, token: int | None, until: float) -> None:
-        body = {"name": request["name"], "request_id": request["request_id"], "token": token}
-        await self.transport.call("Release" if token else "Cancel", lambda: self.sign(body), until)
-
-    async def release(self, hold: Hold) -> bool:
-        try:
-            await self._end(hold.request, hold.token, self.transport.soon(hold.deadline))
-        except MortiseError as e:
-            self.discard(hold.request, hold.token)
-            leased = self.scheduler.now < hold.deadline and not self.stopped
-            if leased and e.reason in ("TOKEN_NOT_CURRENT", "SESSION_ENDED"):
-                raise hold.error("forced") from e  # only another party can end a hold within its lease
-            return False
-        self.forget(hold.request)
-        return True
-
-    def discard(self, request: Json, token: int | None, delay: float = 0) -> None:
-        if not self.stopped:
-            self._requests.setdefault(request["request_id"], 0)
-            self._spawn(self._discard(request, token, delay))
-
-    async def _discard(self, request: Json, token: int | None, delay: float) -> None:
-        await self.scheduler.wait(self.scheduler.now + delay)
-        self._discarded.add(request["request_id"])
-        while True:
-            try:
-                await self._end(request, token, self.scheduler.now + self.ttl)
-                break
-            except MortiseError as e:
-                self.retired |= e.reason in SESSION_OVER
-                if isinstance(e, InvalidError) or e.reason in (*SESSION_OVER, "TOKEN_NOT_CURRENT", "ACCESS_DENIED"):
-                    break
-            await self.scheduler.wait(self.scheduler.now + self.ttl / 10)
-        self.forget(request)
-
-    def close(self) -> None:
-        self.stop("closed")  # H9
-        self.scheduler.spawn(self.transport.call("CloseSession", lambda: self.sign({})))  # or else the session expires
-
-
 class FastLease(Lease):
     """The lease of one acquire in the fast tier. Its cleanup is best effort, because nothing else renews the hold."""
 
-    async def _renew(self, gateway: Gateway, retry: bool) -> None:
-        for hold in list(self.holds):  # at most one
-            body = {"name": hold.name, "token": hold.token, "ttl_ms": round(self.ttl * 1000)}
-            try:
-                hold.extend((await self._attempt(gateway, "Extend", body))[1])
-            except MortiseError as e:
-                if e.reason not in ("TOKEN_NOT_CURRENT", "STRICT_ONLY"):
-                    raise
-                hold.lose("expired")
+    def _begin_regular(self) -> None:
+        self._pending = dict.fromkeys(self.holds)
+
+    def _renew(self, renewal: Renewal) -> None:
+        for hold in self.holds:  # at most one
+            self._spawn(self._run_request(partial(self._extend, renewal, hold)))
+
+    async def _extend(self, renewal: Renewal, hold: Hold) -> None:
+        body = {"name": hold.name, "token": hold.token, "ttl_ms": round(self.ttl * 1000)}
+        try:
+            response, sent = await self._attempt(renewal, "Extend", body)
+        except MortiseError as e:
+            if e.reason not in ("TOKEN_NOT_CURRENT", "STRICT_ONLY"):
+                raise
+            hold.lose("expired")
+            return
+        hold.extend(lease_end(sent, response["lease_for_ms"]))
+        if sent >= self._regular:
+            self._settle(renewal, [hold])
 
     async def _release(self, request: Json, token: int | None, until: float | None = None) -> bool:
-        self.stop("closed")
+        self.stop()
         with suppress(MortiseError):
             token = token or (await self.transport.call("Acquire", lambda: request))[0].get("token")
             if token:
@@ -361,4 +300,4 @@ class FastLease(Lease):
     def close(self) -> None:
         for hold in self.holds:
             self.discard(hold.request, hold.token)
-        self.stop("closed")  # H9
+        self.stop()  # H10

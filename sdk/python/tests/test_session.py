@@ -1,0 +1,262 @@
+"""The rules H5 to H10, with a simulated clock and gateway."""
+
+import json
+import random
+
+import pytest
+
+from mortise import _options
+from mortise._core.engine import Engine, Operation
+from mortise._core.transport import Attempt, Response
+
+TTL = 9  # regular renewals start every 3 s, and retries 1 s after the previous renewal
+MAX_REQUEST_BYTES = 1 << 20
+
+
+class Rejection(Exception):
+    def __init__(self, status, reason):
+        self.response = Response(
+            status, "c", {"error": {"code": "", "reason": reason, "message": reason, "retry_after_ms": 0}}
+        )
+
+
+class World:
+    """An engine and its gateways. The first letter of a lock's name is its first tag, and its seq is its token."""
+
+    def __init__(self, gateways=2):
+        config = _options.config([f"http://10.0.0.{i}" for i in range(gateways)], {"ttl": TTL})
+        self.engine = Engine(config, "client", random.Random(1))
+        self.attempts = []
+        self.late = set()  # tags without a result
+        self.changes = {}  # by tag: the next tag and the affected seqs
+        self.states = {}  # by name: the result of naming the hold
+        self.orphans = []
+        self.busy = set()  # names whose acquires queue
+        self.rejections = []  # of the next acquires
+        self.ignores = lambda attempt: False  # such an attempt gets no response
+
+    def respond(self, attempt):
+        q = attempt.fields
+        assert len(json.dumps(q)) < MAX_REQUEST_BYTES
+        match attempt.method:
+            case "OpenSession":
+                return {"session_id": f"session{len(self.sent('OpenSession'))}"}
+            case "Acquire" if self.rejections:
+                raise self.rejections.pop(0)
+            case "Acquire" if q["name"] in self.busy:
+                return {"granted": False, "holder": "", "queued": True, "tag": q["name"][0]}
+            case "Acquire":
+                return {"granted": True, "token": q["seq"], "lease_for_ms": TTL * 1000, "tag": q["name"][0]}
+            case "KeepAlive":
+                assert q.get("tags") or q.get("holds")
+                tags = [tag for tag in q.get("tags", ()) if tag not in self.late]
+                changes = [(tag, *self.changes[tag]) for tag in tags if tag in self.changes]
+                return {
+                    "lease_for_ms": TTL * 1000,
+                    "renewed_tags": [tag for tag in tags if tag not in self.changes],
+                    "changed_tags": [{"tag": t, "next_tag": n, "affected": a} for t, n, a in changes],
+                    "orphans": self.orphans,
+                    "holds": [{**h, **self.states.get(h["name"], {"state": "unknown"})} for h in q.get("holds", ())],
+                }
+        return {}
+
+    def answer(self, attempt):
+        try:
+            response = Response(200, "c", self.respond(attempt))
+        except Rejection as e:
+            response = e.response
+        self.engine.transport.finish(attempt, response)
+
+    def run_until(self, end):
+        scheduler = self.engine.scheduler
+        while True:
+            wake = scheduler.run()
+            effects = list(scheduler.effects)
+            scheduler.effects.clear()
+            for effect in effects:
+                assert "internal error" not in getattr(effect, "message", ""), effect.args[0]
+                if isinstance(effect, Attempt):
+                    self.attempts.append(effect)
+                    blocks = effect.fields.get("wait_ms", 0) > 1
+                    if not blocks and not self.ignores(effect):
+                        self.answer(effect)
+            if not effects:
+                scheduler.now = min(wake, end)
+                if wake > end:
+                    return
+
+    def start(self, run):
+        operation = Operation(run, lambda _: None, cancellable=False)
+        self.engine.start(operation)
+        self.run_until(self.engine.scheduler.now)
+        return operation.task
+
+    def acquire(self, name):
+        return self.start(lambda engine: engine.acquire(name, {}, lambda _: None))
+
+    def lock(self, name):
+        return self.acquire(name).result()
+
+    def release(self, hold):
+        assert self.start(lambda engine: engine.released(hold)).result()
+
+    def sent(self, method):
+        return [attempt for attempt in self.attempts if attempt.method == method]
+
+    def renewals(self):
+        """Return the time of each KeepAlive, with its tags or the names of its holds."""
+        return [
+            (a.sent, "".join(a.fields.get("tags", ())) or [hold["name"] for hold in a.fields["holds"]])
+            for a in self.sent("KeepAlive")
+        ]
+
+
+@pytest.fixture
+def w():
+    return World()
+
+
+def test_renewal_lists_live_and_recent_tags(w):
+    w.lock("a1")
+    w.lock("a2")
+    w.busy.add("b3")
+    w.acquire("b3")
+    w.release(w.lock("c4"))
+    w.run_until(3)
+    w.lock("a5")
+    w.run_until(6)
+    assert [(a.fields["tags"], a.fields["checksum_below"]) for a in w.sent("KeepAlive")] == [
+        ({"a": 0, "b": 0, "c": 0}, 0),
+        ({"a": 1 + 2, "b": 3}, 5),
+    ]
+
+
+def test_idle_session_sends_no_renewal_and_closes_without_a_search(w):
+    w.release(w.lock("a"))
+    w.run_until(100)
+    assert w.renewals() == [(3, "a")]
+    assert [a.fields for a in w.sent("CloseSession")] == [{"session_id": "session1", "names": ["a"]}]
+    assert w.lock("a").request["seq"] == 1
+    assert w.sent("Acquire")[-1].fields["session_id"] == "session2"
+
+
+def test_watermark_passes_only_answered_and_abandoned_acquires(w):
+    w.ignores = lambda attempt: attempt.fields.get("name") == "slow"
+    w.busy.add("queued")
+    w.acquire("queued")
+    slow = w.acquire("slow")
+    w.release(w.lock("a"))
+    assert w.sent("Release")[-1].fields["first_incomplete_seq"] == 2
+    slow.cancel(Exception())
+    w.lock("b")
+    assert w.sent("Cancel")[-1].fields["seq"] == 2
+    assert w.sent("Acquire")[-1].fields["first_incomplete_seq"] == 4
+
+
+def test_late_shard_is_retried_alone(w):
+    kept, late = w.lock("a"), w.lock("b")
+    w.late.add("b")
+    w.run_until(12)
+    assert w.renewals() == [(3, "ab"), (4, "b"), (5, "b"), (6, "ab"), (7, "b"), (8, "b"), (9, "a"), (12, "a")]
+    assert len({a.gateway for a in w.sent("KeepAlive") if "a" in a.fields["tags"]}) == 1
+    assert (kept.reason, late.reason) == ("", "deadline")
+
+
+def test_retries_reach_every_gateway_and_prefer_the_one_that_works():
+    w = World(gateways=5)
+    hold = w.lock("a")
+    w.late.add("b")
+    w.lock("b")
+    working = w.engine.transport._gateways()[-1]
+    w.ignores = lambda attempt: attempt.gateway is not working
+    w.run_until(12)
+    assert not hold.reason
+    assert w.engine.transport.choose(None) is working
+
+
+def test_only_affected_holds_are_named(w):
+    holds = [w.lock(name) for name in ("a1", "a2", "a3", "a4")]
+    w.busy.add("a5")
+    w.acquire("a5")
+    w.changes["a"] = ("n", [2, 3, 4, 5])
+    w.states = {"a2": {"state": "held", "tag": "m"}, "a3": {"state": "lost", "reason": "forced"}}
+    w.run_until(4)
+    assert w.renewals() == [(3, "a"), (3, ["a2", "a3", "a4"]), (4, ["a4"])]
+    assert [hold.deadline > TTL for hold in holds] == [True, True, False, False]
+    assert holds[2].reason == "forced"
+    w.run_until(6)
+    assert w.renewals()[-2:] == [(6, "nma"), (6, ["a4"])]
+    assert holds[3].deadline < TTL
+    w.states["a4"] = {"state": "held", "tag": "m"}
+    w.run_until(20)
+    assert not holds[3].reason
+    assert all(isinstance(listed, str) for at, listed in w.renewals() if at > 7)
+
+
+def test_naming_fits_the_size_limit(w):
+    holds = [w.lock(f"a{i}" + '"' * 500) for i in range(2500)]
+    w.changes["a"] = ("", [])
+    w.states = {hold.name: {"state": "held", "tag": "n"} for hold in holds}
+    w.run_until(3)
+    assert all(hold.deadline > TTL for hold in holds)
+    assert len(w.sent("OpenSession")) == 1
+
+
+def test_hold_that_gets_its_next_tag_from_a_late_response_is_renewed_early(w):
+    hold = w.lock("a")
+    w.changes["a"] = ("n", [])
+    w.ignores = lambda attempt: attempt.sent < 6.5 and attempt.method == "KeepAlive"
+    w.run_until(6.2)
+    first, *_, latest = w.sent("KeepAlive")
+    w.answer(first)
+    w.answer(latest)  # no hold has its tag any more
+    w.run_until(7)
+    assert w.renewals()[-1] == (7, "n")
+    assert hold.deadline > 15
+
+
+def test_unknown_orphans_are_cancelled_a_few_at_a_time(w):
+    for _ in range(100):
+        w.release(w.lock("a"))
+    w.lock("a")
+    w.ignores = lambda attempt: attempt.method == "Cancel"
+    w.orphans = [{"name": "a", "seq": seq} for seq in range(101, 0, -1)]
+    w.run_until(3)
+    assert len(w.sent("Cancel")) == 8
+    w.ignores = lambda _: False
+    for attempt in w.sent("Cancel"):
+        w.answer(attempt)
+    w.run_until(3)
+    assert sorted(a.fields["seq"] for a in w.sent("Cancel")) == list(range(1, 101))
+
+
+@pytest.mark.parametrize(
+    ("status", "reason", "session", "seq"),
+    [
+        (409, "HOLD_ENDED", "session1", 3),
+        (409, "STALE_REQUEST", "session1", 3),
+        (409, "CANCELLED", "session1", 3),
+        (499, "CANCELLED", "session1", 2),
+        (409, "SESSION_ENDED", "session2", 1),
+    ],
+)
+def test_rejected_acquire_starts_again(w, status, reason, session, seq):
+    old = w.lock("a")
+    w.rejections.append(Rejection(status, reason))
+    task = w.acquire("b")
+    w.run_until(3 * TTL)
+    latest = w.sent("Acquire")[-1].fields
+    assert (latest["session_id"], latest["seq"]) == (session, seq)
+    assert (old.reason, task.result().reason) == ("", "")
+
+
+def test_close_covers_every_acquire(w):
+    w.lock("a")
+    w.release(w.lock("b"))
+    w.ignores = lambda attempt: attempt.method == "Acquire"
+    w.acquire("unanswered")
+    w.start(lambda engine: engine.close())
+    assert [(a.fields.get("tags"), a.fields["names"]) for a in w.sent("CloseSession")] == [
+        (["a", "b"], ["b"]),
+        (None, ["unanswered"]),
+    ]
