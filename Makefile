@@ -140,9 +140,15 @@ conformance: build $(BIN)/.npm $(BIN)/.pip ## Test all SDKs as real processes un
 
 CLIENTS := 120
 .PHONY: sdk-scale
-sdk-scale: build $(BIN)/.npm $(BIN)/.pip ## Check that CLIENTS (120) clients of the HTTP SDKs keep 1,667 locks each for DURATION (5m), with a node restart
+sdk-scale: build $(BIN)/.npm $(BIN)/.pip ## Check that CLIENTS (120) clients of the HTTP SDKs keep 1,667 locks each for DURATION (5m), with short locks and a node restart
 	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/test/conformance -run '^TestFleetOfClients$$' \
 	  -args -clients $(CLIENTS) -duration $(DURATION) $(ARGS)
+
+WAITERS := 10000
+.PHONY: sdk-waiters
+sdk-waiters: build $(BIN)/.npm $(BIN)/.pip ## Check that WAITERS (10,000) waiters of the HTTP SDKs write nothing to the log for DURATION (5m)
+	MORTISE_BIN=$(CURDIR)/bin/mortise go test -count=1 -v -timeout 0 ./ops/test/conformance -run '^TestFleetOfWaiters$$' \
+	  -args -waiters $(WAITERS) -duration $(DURATION) $(ARGS)
 
 .PHONY: adapters
 adapters: build ## Test the Java SDK, and the adapters for ShedLock, Spring and client-go, against real servers

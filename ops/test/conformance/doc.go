@@ -3,11 +3,13 @@
 //   - TestConformance injects faults of the cluster, and passes the history to package checker.
 //   - TestNetwork has the faults of DNS and of a client's links, cancellation, shutdown and a disaster recovery.
 //   - TestLinks requires that the SDKs keep their locks while one link between nodes drops all packets.
-//   - TestRenewals checks that the cost of renewals does not depend on the number of locks.
-//   - TestFleetOfClients holds 200,000 locks through a node restart.
+//   - TestRenewals checks that the cost of renewals depends neither on the number of locks nor on other calls.
+//   - TestCosts counts the commands and sessions that short locks and waits need.
+//   - TestFleetOfClients holds 200,000 locks through a node restart, and TestFleetOfWaiters has 10,000 waiters.
 //   - TestSDKs runs the own tests and the guides of the Python and TypeScript SDKs, and TestPackages their linters.
 //
-// TestConformance, TestNetwork and TestSDKs use TLS. TestLinks and TestRenewals read the traffic, and do not.
+// TestConformance, TestNetwork and TestSDKs use TLS. Most others read the traffic, and do not. The flag
+// -sdks selects the drivers, as in -sdks=python,asyncio.
 //
 // # Drivers
 //

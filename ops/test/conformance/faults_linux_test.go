@@ -19,8 +19,7 @@ type fault struct {
 	steps    []func(*world)
 }
 
-// faults run in this order. The freeze ends the sessions of the standalone gateway, which has no region, so that all
-// holders have their root shards in "eu" when the link is cut.
+// faults run in this order.
 var faults = []fault{
 	{"killed gateway", killedGateway, []func(*world){func(w *world) { w.Kill(w.gateway) }}},
 	{"dropped response", droppedResponse, nil},
@@ -30,7 +29,7 @@ var faults = []fault{
 		func(w *world) { w.setLink(wan.Link{Cut: true}) },
 		func(w *world) { w.setLink(healthyLink) },
 	}},
-	{"cut root", cutRoot, []func(*world){
+	{"cut origin", cutOrigin, []func(*world){
 		func(w *world) { w.setLink(wan.Link{Cut: true}) },
 		func(w *world) { w.setLink(healthyLink) },
 	}},
@@ -167,22 +166,22 @@ func cutRegion(t *testing.T, s *subject, step func()) {
 	for _, a := range successors {
 		a.unlock(t)
 	}
-	// The session has expired in "us" only. The client must acquire there again, and keep its local lock.
+	// Only the registrations in "us" have expired. The client must acquire there again, and keep its local lock.
 	s.holder.lock(t, polled.base.Name).unlock(t)
 	local.unlock(t)
 }
 
-// cutRoot separates a client from the gateway and the region in which it opened its session. Its locks are in the other
-// region, where it must keep one and acquire another.
-func cutRoot(t *testing.T, s *subject, step func()) {
+// cutOrigin separates a client from the gateway and the region in which it opened its session. Its locks are in the
+// other region, where it must keep one and acquire another.
+func cutOrigin(t *testing.T, s *subject, step func()) {
 	gateways := s.addresses(s.w.us[0], s.w.eu[0])
 	proxy := startProxy(t, gateways)
 	p := startProcess(t, s.language, s.name+"-traveller", ttl, s.log, proxy.endpoints, s.w.env...)
-	held := p.lock(t, "root/"+s.name+"/held")
+	held := p.lock(t, "origin/"+s.name+"/held")
 	step()
 	proxy.set(condition{frozen: true}, gateways[0])
 	isClosed(held.done, ttl)
-	p.lock(t, "root/"+s.name+"/next").unlock(t)
+	p.lock(t, "origin/"+s.name+"/next").unlock(t)
 	held.unlock(t)
 	step()
 	p.stop()

@@ -94,11 +94,8 @@ func (h *holders) call(names map[uint32][]string) bool {
 	for _, p := range h.clients {
 		for id := range names {
 			calls.Go(func() {
-				a := p.start(command{Name: names[id][0], Signal: true})
-				if isClosed(a.returned, stepTimeout+linkTTL) && a.token != 0 {
-					if a.startRelease(); isClosed(a.done, stepTimeout) && !a.lost {
-						return
-					}
+				if p.pair(names[id][0]) == nil {
+					return
 				}
 				mu.Lock()
 				defer mu.Unlock()

@@ -1,11 +1,13 @@
 package conformance
 
 import (
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -132,6 +134,32 @@ var (
 	languages = []language{golang, python, asyncio, typescript, java}
 )
 
+func init() {
+	flag.Func("sdks", "the drivers to test, separated by commas (default: all)", func(list string) error {
+		names := strings.Split(list, ",")
+		languages = slices.DeleteFunc(languages, func(l language) bool { return !slices.Contains(names, l.name) })
+		mutants = slices.DeleteFunc(mutants, func(m mutant) bool { return !slices.Contains(names, m.language.name) })
+		if len(languages) != len(names) {
+			return fmt.Errorf("%d of the names are unknown", len(names)-len(languages))
+		}
+		return nil
+	})
+}
+
+// httpLanguages returns the SDKs that use the HTTP API.
+func httpLanguages() []language {
+	return slices.DeleteFunc(slices.Clone(languages), func(l language) bool { return l.grpc })
+}
+
+// runEach runs a subtest for each language. They mostly wait, so they run concurrently without queueing for a CPU.
+func runEach(t *testing.T, languages []language, test func(*testing.T, language)) {
+	var running sync.WaitGroup
+	for _, l := range languages {
+		running.Go(func() { t.Run(l.name, func(t *testing.T) { test(t, l) }) })
+	}
+	running.Wait()
+}
+
 // mutant is a deliberately broken SDK, whose history under one fault the checker must reject.
 type mutant struct {
 	name, fault string
@@ -151,7 +179,7 @@ var mutants = []mutant{
 	},
 	{
 		"partial-renewal-extends-all", "cut region", python,
-		"mortise/_core/lease.py", `state == "held"`, `state != "lost"`,
+		"mortise/_core/session.py", "acquire.tag in renewed", "acquire.tag not in changed",
 	},
 }
 

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -178,6 +179,47 @@ func (p *process) start(c command) *acquire {
 func (p *process) lock(t *testing.T, name string) *acquire {
 	t.Helper()
 	return p.start(command{Name: name}).granted(t)
+}
+
+// pair acquires and releases a lock, and returns an error unless the client held it in between.
+func (p *process) pair(name string) error {
+	a := p.start(command{Name: name, Signal: true})
+	if !isClosed(a.returned, stepTimeout+linkTTL) || a.token == 0 {
+		return fmt.Errorf("%s: %s was not granted", p.Name, name)
+	}
+	a.startRelease()
+	if !isClosed(a.done, stepTimeout) || a.lost {
+		return fmt.Errorf("%s: %s was lost, or its release did not return", p.Name, name)
+	}
+	return nil
+}
+
+// startPairs makes each client run pairs on fresh names, with a mean pause before each. A client that is listed twice
+// runs two at a time. The returned function stops them, and returns the number of pairs.
+func startPairs(t *testing.T, pause time.Duration, clients ...*process) (stop func() int64) {
+	var (
+		running sync.WaitGroup
+		pairs   atomic.Int64
+	)
+	stopped := make(chan struct{})
+	for _, p := range clients {
+		running.Go(func() {
+			for !isClosed(stopped, pause/2+rand.N(pause)) {
+				if err := p.pair(fmt.Sprint("short/", lastID.Add(1))); err != nil {
+					t.Error(err)
+					return
+				}
+				pairs.Add(1)
+			}
+		})
+	}
+	stop = sync.OnceValue(func() int64 {
+		close(stopped)
+		running.Wait()
+		return pairs.Load()
+	})
+	t.Cleanup(func() { stop() })
+	return stop
 }
 
 func (p *process) freeze() {

@@ -1,51 +1,23 @@
 package conformance
 
 import (
-	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/ops/test/history"
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
-
-// keepAliveSpy relays HTTP calls to a gateway, and observes the KeepAlives.
-type keepAliveSpy struct {
-	endpoint string
-	session  atomic.Value // the latest token
-	named    atomic.Int64 // calls that list the holds
-}
-
-func startKeepAliveSpy(t *testing.T, gateway string) *keepAliveSpy {
-	s, relay := &keepAliveSpy{}, httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: gateway})
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		var q map[string]any
-		if strings.HasSuffix(r.URL.Path, "/KeepAlive") && json.Unmarshal(body, &q) == nil {
-			if s.session.Store(q["session_id"]); q["holds"] != nil {
-				s.named.Add(1)
-			}
-		}
-		r.Body = io.NopCloser(bytes.NewReader(body))
-		relay.ServeHTTP(w, r)
-	}))
-	t.Cleanup(server.Close)
-	s.endpoint = server.Listener.Addr().String()
-	return s
-}
 
 // TestOpenOverloaded requires a blocking acquire to outlast a rejection of its session whose retry delay exceeds the
 // request timeout. The Go SDK's case is in sdk/core.
@@ -55,7 +27,7 @@ func TestOpenOverloaded(t *testing.T) {
 		`"retry_after_ms":11000}}`
 	c := cluster.Start(t, 1)
 	var waiting []*acquire
-	for _, l := range slices.DeleteFunc(slices.Clone(languages), func(l language) bool { return l.grpc }) {
+	for _, l := range httpLanguages() {
 		var first atomic.Pointer[time.Time]
 		relay := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: c.HTTP})
 		relay.ModifyResponse = func(r *http.Response) error {
@@ -77,20 +49,16 @@ func TestOpenOverloaded(t *testing.T) {
 	}
 }
 
-// TestRenewals counts the renewals that the leaders acknowledge for an idle client. It then gives an HTTP client an
-// orphan, as a very late copy of an Acquire would.
+// TestRenewals counts the renewals that the leaders acknowledge for an idle client. For an HTTP client it also compares
+// the size of the KeepAlives with and without short locks, and requires that the client cancels an orphan.
 func TestRenewals(t *testing.T) {
 	install(t)
-	var running sync.WaitGroup // the subtests mostly wait, so they need not queue for a CPU
-	for _, l := range languages {
-		running.Go(func() { t.Run(l.name, func(t *testing.T) { testRenewals(t, l) }) })
-	}
-	running.Wait()
+	runEach(t, languages, testRenewals)
 }
 
 func testRenewals(t *testing.T, l language) {
 	c := cluster.Start(t, 1)
-	spy, endpoint := startKeepAliveSpy(t, c.HTTP), c.GRPC
+	spy, endpoint := startSpy(t, c.HTTP), c.GRPC
 	if !l.grpc {
 		endpoint = spy.endpoint
 	}
@@ -110,24 +78,63 @@ func testRenewals(t *testing.T, l language) {
 	hold(50)
 	few := min(countRound(t, c), countRound(t, c)) // the Go SDK shortens its first intervals
 	hold(2000)
-	// A client repeats the renewals that are slow or that overlap an acquire, so any round may meet the bound.
-	cluster.Eventually(t, 2*time.Minute, "a round of at most twice as many renewals, without names", func() error {
-		spy.named.Store(0)
+	var idleBytes int
+	// A client repeats the renewals that are slow, so any round may meet the bound.
+	cluster.Eventually(t, 2*time.Minute, "a round of at most twice as many renewals", func() error {
+		before := spy.seen().keepAliveBytes
 		many := countRound(t, c)
-		if named := spy.named.Load(); many > 2*few || named > 0 {
-			return fmt.Errorf("%v renewals with 50 locks and %v with 2,000; %d calls named the holds", few, many, named)
+		if many > 2*few {
+			return fmt.Errorf("%v renewals with 50 locks and %v with 2,000", few, many)
 		}
+		idleBytes = spy.seen().keepAliveBytes - before
 		t.Logf("figure: %s: %v renewals per round with 50 locks, %v with 2,000", l.name, few, many)
 		return nil
 	})
 	if !l.grpc {
-		q := &lockv1.AcquireRequest{SessionId: spy.session.Load().(string), Name: "orphan"}
-		if r, err := lockv1.NewLockServiceClient(c.Dial(c.GRPC)).Acquire(t.Context(), q); !r.GetGranted() {
-			t.Fatalf("Acquire: %v, %v", r, err)
-		}
+		checkBusyRenewals(t, c, p, spy, idleBytes)
+		addOrphan(t, c, p, spy)
 	}
 	c.WaitHolds(t, len(held))
 	p.stop()
+	c.WaitHolds(t, 0)
+}
+
+// checkBusyRenewals requires that short locks do not make a client name its holds, or send larger renewals.
+func checkBusyRenewals(t *testing.T, c *cluster.Cluster, p *process, spy *spy, idleBytes int) {
+	stop := startPairs(t, 5*time.Millisecond, p, p)
+	defer stop()
+	cluster.Eventually(t, 2*time.Minute, "a round of about the idle client's size", func() error {
+		before := spy.seen().keepAliveBytes
+		countRound(t, c)
+		seen := spy.seen()
+		if seen.namedHolds > 0 {
+			t.Fatalf("the client named %d holds", seen.namedHolds)
+		}
+		busyBytes := seen.keepAliveBytes - before
+		if busyBytes > idleBytes*5/4 {
+			return fmt.Errorf("%d bytes when idle, and %d with short locks", idleBytes, busyBytes)
+		}
+		t.Logf("figure: %s: %d bytes per round when idle, %d with %d short locks", p.Name, idleBytes, busyBytes, stop())
+		return nil
+	})
+}
+
+// addOrphan has the effect of a delayed copy of a finished acquire, whose name has since migrated. It repeats the
+// acquire with a name in another shard, which has not seen the watermark pass it.
+func addOrphan(t *testing.T, c *cluster.Cluster, p *process, spy *spy) {
+	names := slices.Collect(maps.Values(c.NamePerShard("orphan/")))
+	p.lock(t, names[0]).unlock(t)
+	q := spy.seen().acquire
+	body := fmt.Sprintf(`{"session_id":%q,"name":%q,"seq":%d,"first_incomplete_seq":%d}`, q.SessionID, names[1], q.Seq,
+		q.FirstIncompleteSeq)
+	r, err := http.Post(c.URL(c.HTTP, "/v1/LockService/Acquire"), "application/json", strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Body.Close()
+	if response, _ := io.ReadAll(r.Body); !strings.Contains(string(response), `"granted":true`) {
+		t.Fatalf("the copy of the acquire was not granted: %s", response)
+	}
 }
 
 // countRound returns the number of renewals from the next one until shortly before the following round is due.

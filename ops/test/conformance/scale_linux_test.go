@@ -3,7 +3,6 @@ package conformance
 import (
 	"flag"
 	"fmt"
-	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -15,18 +14,20 @@ import (
 var (
 	scaleClients  = flag.Int("clients", 0, "the number of clients of TestFleetOfClients; 0 skips it")
 	scaleLocks    = flag.Int("locks", 1667, "the locks of each client of TestFleetOfClients")
-	scaleDuration = flag.Duration("duration", 5*time.Minute, "how long TestFleetOfClients holds them")
+	scaleDuration = flag.Duration("duration", 5*time.Minute, "how long the fleets hold their locks, or wait")
+	scalePause    = flag.Duration("pause", time.Second, "the mean time between two short locks of a fleet's client")
+	scaleWaiters  = flag.Int("waiters", 0, "the number of waiters of TestFleetOfWaiters; 0 skips it")
 )
 
-// TestFleetOfClients requires that clients of the HTTP SDKs, with default settings, keep all their locks while a node
-// restarts.
+// TestFleetOfClients requires that clients of the HTTP SDKs, with default settings, keep all their locks while they
+// take short ones and a node restarts.
 func TestFleetOfClients(t *testing.T) {
 	if *scaleClients == 0 {
 		t.Skip("run `make sdk-scale`")
 	}
 	install(t)
 	c := cluster.Start(t, 3)
-	sdks := slices.DeleteFunc(slices.Clone(languages), func(l language) bool { return l.grpc })
+	sdks := httpLanguages()
 	var (
 		clients []*process
 		held    []*acquire
@@ -52,6 +53,7 @@ func TestFleetOfClients(t *testing.T) {
 	c.WaitHolds(t, len(held))
 	acquired := time.Since(start)
 
+	stopPairs := startPairs(t, *scalePause, clients...)
 	end := time.After(*scaleDuration)
 	time.Sleep(*scaleDuration / 3)
 	node, _ := c.Busiest()
@@ -59,6 +61,7 @@ func TestFleetOfClients(t *testing.T) {
 	node.Proc.Wait(t, stepTimeout)
 	c.Restart(node)
 	<-end
+	pairs := stopPairs()
 
 	lost, byClient := 0, map[string]int{}
 	for _, a := range held {
@@ -69,8 +72,8 @@ func TestFleetOfClients(t *testing.T) {
 		default:
 		}
 	}
-	t.Logf("figure: %d clients acquired %d locks in %v, and lost %d in %v with a node restart", len(clients), len(held),
-		acquired.Round(time.Second), lost, *scaleDuration)
+	t.Logf("figure: %d clients acquired %d locks in %v, and lost %d in %v with %d short locks and a node restart",
+		len(clients), len(held), acquired.Round(time.Second), lost, *scaleDuration, pairs)
 	if lost > 0 {
 		t.Fatalf("locks lost by client: %v", byClient)
 	}
@@ -78,4 +81,52 @@ func TestFleetOfClients(t *testing.T) {
 	for _, p := range clients {
 		p.stop()
 	}
+}
+
+// TestFleetOfWaiters requires that waiters of the HTTP SDKs, with default settings, stay queued without any command.
+func TestFleetOfWaiters(t *testing.T) {
+	const names, waitersPerClient = 100, 250
+	if *scaleWaiters == 0 {
+		t.Skip("run `make sdk-waiters`")
+	}
+	install(t)
+	c := cluster.Start(t, 3)
+	sdks := httpLanguages()
+	start := func(l language, name string) *process {
+		return startProcess(t, l, name, linkTTL, &history.Log{}, l.addresses(c.Servers...))
+	}
+	holder := start(sdks[0], "holder")
+	for i := range names {
+		holder.start(command{Name: fmt.Sprint("queue/", i), Signal: true}).granted(t)
+	}
+	var (
+		clients []*process
+		waiting []*acquire
+	)
+	for len(waiting) < *scaleWaiters {
+		l := sdks[len(clients)%len(sdks)]
+		p := start(l, fmt.Sprint(l.name, "-", len(clients)))
+		clients = append(clients, p)
+		for range min(waitersPerClient, *scaleWaiters-len(waiting)) {
+			name := fmt.Sprint("queue/", len(waiting)%names)
+			timeout := *scaleDuration + time.Hour
+			waiting = append(waiting, p.start(command{Name: name, TimeoutMS: timeout.Milliseconds(), Signal: true}))
+		}
+		awaitWaits(t, c, len(waiting))
+	}
+
+	before := settledTotal(t, c, commandsMetric)
+	time.Sleep(*scaleDuration)
+	commands := settledTotal(t, c, commandsMetric) - before
+	t.Logf("figure: %d waiters of %d clients caused %d commands in %v", len(waiting), len(clients), commands,
+		*scaleDuration)
+	if commands > 0 {
+		t.Error("the log has grown")
+	}
+	awaitWaits(t, c, len(waiting))
+	for _, p := range clients {
+		p.stop()
+	}
+	c.WaitHolds(t, names)
+	holder.stop()
 }
