@@ -130,7 +130,7 @@ func (ft *forceTracker) applied(m *shard.Machine) {
 }
 
 // watchRevocation counts each unreachable shard of a revocation as incomplete while it keeps its registration of the
-// stream session, unless the gateway exits or may give up.
+// session, unless the gateway exits or may give up.
 func (ft *forceTracker) watchRevocation(g *gateway, id string, unreachable []uint32) {
 	w, inc, giveUp := ft.w, g.p.inc, ft.w.now+ft.w.cfg.ShardLimits.Retention.Tombstones*99/100
 	session, _ := hex.DecodeString(id)
@@ -151,7 +151,7 @@ func (ft *forceTracker) watchRevocation(g *gateway, id string, unreachable []uin
 			} else if m := w.currentState(shard.ID(s)); m != nil {
 				v, _ := m.Lookup(shard.SessionID(session))
 				missed = cmp.Or(missed, v.Registration)
-				done = done || v.StreamGen == 0 || v.Registration != missed
+				done = done || v.Registration == 0 || v.Registration != missed
 			}
 			if done {
 				ft.incomplete--

@@ -2,9 +2,7 @@ package sim
 
 import (
 	"fmt"
-	"slices"
 
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -36,7 +34,7 @@ func (h *unaryHold) observeEnd() {
 	}
 }
 
-// checkExtension verifies the extension of a unary hold by a KeepAlive. Both times are on the client's clock.
+// checkExtension verifies the lease that a grant or a KeepAlive gives to a unary hold. Both times are on the client's clock.
 func (h *unaryHold) checkExtension(sent, until Time) {
 	u := h.u
 	if h.endedBy != 0 && h.endedBy <= sent {
@@ -45,56 +43,6 @@ func (h *unaryHold) checkExtension(sent, until Time) {
 	}
 	id, _ := u.w.codec.Verify(u.id)
 	u.w.checkLease(id.Session, h.req.Name, h.token, until-u.c.p.local())
-}
-
-// takenHold is a hold that was force-released or released by token, and the time at which its client learned that.
-type takenHold struct {
-	*unaryHold
-	learned Time
-}
-
-// checkRenewed verifies a KeepAlive for a simpler client, which reads only `renewed` and may have missed any earlier
-// response. It would extend all holds, including a lost one whose lease has not run out.
-func (u *unarySession) checkRenewed(r *lockv1.KeepAliveResponse, holds []*unaryHold, sent, until Time) {
-	now := u.c.p.local()
-	u.taken = slices.DeleteFunc(u.taken, func(h takenHold) bool { return h.until <= now })
-	if !r.Renewed {
-		return
-	}
-	for _, h := range u.taken {
-		if h.learned < sent {
-			u.w.violate("P7", fmt.Sprintf("a KeepAlive of %s says renewed, although %s (token %d) was lost with %v of "+
-				"its lease left", u.Name, h.req.Name, h.token, h.until-now))
-		}
-	}
-	id, _ := u.w.codec.Verify(u.id)
-	for _, h := range holds {
-		if h.actsAsHolder && now < h.until {
-			u.w.checkLease(id.Session, h.req.Name, h.token, until-now)
-		}
-	}
-}
-
-// checkLink verifies that a unary session's root shard has an active link to the shard of this hold. It skips
-// holds that may have migrated. Renewals also reach the shards of inactive links, so without this check a
-// missing activation would be caught only if a partition followed.
-func (h *unaryHold) checkLink() {
-	w := h.u.w
-	id, err := w.codec.Verify(h.u.id)
-	if err != nil || h.migrations != w.ownership.changes {
-		return
-	}
-	root := w.currentState(id.Root.Shard)
-	if root == nil || root.HasEnded(shard.Registration(id.Root.Registration)) {
-		return
-	}
-	for _, s := range w.lockShards() {
-		active := func(l shard.Link) bool { return l.Shard == s && l.Active }
-		if m := w.currentState(s); m != nil && m.CheckToken(h.req.Name, shard.Token(h.token)) &&
-			!slices.ContainsFunc(root.Links(id.Session), active) {
-			w.violate("P7", fmt.Sprintf("%s holds %s in shard %d without an active link", h.u.Name, h.req.Name, s))
-		}
-	}
 }
 
 // currentState returns the state machine of a shard's leader. It returns nil if there is no leader or another

@@ -24,6 +24,9 @@ type ledgerEntry struct {
 	// forgottenAt, if set, is when the shard may drop the result of a unary acquire of which a copy is in flight. That
 	// copy is then granted, and the client cancels it after its next KeepAlive.
 	forgottenAt Time
+	// resent is set if a gateway may still have a copy of a unary acquire that the client has retried or cancelled.
+	resent    bool
+	requestID bool // the unary acquires have no seqs
 	// leftBy is the session, if it left a gateway that had one of the acquires.
 	leftBy *Session
 }
@@ -128,6 +131,7 @@ const maxMessageAge = 120 * second
 func (h *unaryHold) markCompleted() {
 	w, entry := h.u.w, h.ledgerEntry
 	entry.close(h.call, w.now)
+	entry.requestID = !h.u.numbered
 	if results := w.cfg.ShardLimits.Retention.Results; results < maxMessageAge && entry.forgottenAt == 0 {
 		entry.forgottenAt = entry.first + results*99/100
 	}
@@ -140,12 +144,26 @@ func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder)
 		entry := w.ledger[ledgerKey{h.Client, name}]
 		if entry != nil && len(entry.open) == 0 && entry.last < sentAt &&
 			(entry.forgottenAt == 0 || w.now < entry.forgottenAt) && !w.restored(name, h.Client) &&
-			(entry.leftBy == nil || !w.migratedSince(name, entry.last) && !w.mayHaveForgotten(entry.leftBy, name)) {
+			!w.mayRepeat(entry, name) {
 			w.violate("P6", fmt.Sprintf("Describe of %s sent at %v shows holder %s with token %d, but all its "+
 				"acquires had completed by %v",
 				name, sentAt, h.Client, h.Token, entry.last))
 		}
 	}
+}
+
+// mayRepeat reports whether the exception of P6 applies: a gateway may still have a copy of a completed acquire, and the
+// lock's shard may not know of its completion.
+func (w *World) mayRepeat(entry *ledgerEntry, name string) bool {
+	switch {
+	case entry.leftBy != nil:
+		return w.migratedSince(name, entry.last) ||
+			entry.leftBy.closeCall != 0 && w.hasDiscarded(name, shard.DiscardEvictedTombstone)
+	case entry.resent:
+		return w.migratedSince(name, entry.last) || w.hasDiscarded(name, shard.DiscardEvictedTombstone) ||
+			entry.requestID && w.hasDiscarded(name, shard.DiscardEvictedResult)
+	}
+	return false
 }
 
 // migratedSince reports whether a name has changed shards since t. The new shard does not know which streams of a
@@ -157,12 +175,11 @@ func (w *World) migratedSince(name string, t Time) bool {
 	})
 }
 
-// mayHaveForgotten reports whether the shard of a name may have evicted the tombstone of a closed session.
-func (w *World) mayHaveForgotten(s *Session, name string) bool {
+// hasDiscarded reports whether the shard of a name has discarded any record for the given reason.
+func (w *World) hasDiscarded(name string, why shard.Discard) bool {
 	id := w.shardOf(name)
-	return s.closeCall != 0 && slices.ContainsFunc(w.replicaNodes(id), func(n *node) bool {
-		return n.running() && n.loopOf(id).w.Machine(id) != nil &&
-			n.loopOf(id).w.Machine(id).Discards()[shard.DiscardEvictedTombstone] > 0
+	return slices.ContainsFunc(w.replicaNodes(id), func(n *node) bool {
+		return n.running() && n.loopOf(id).w.Machine(id) != nil && n.loopOf(id).w.Machine(id).Discards()[why] > 0
 	})
 }
 

@@ -53,8 +53,7 @@ type subject struct {
 	session string
 	stream  *Session // nil for a unary session
 	ttl     Time
-	name    string   // "" for a call that concerns every shard
-	root    shard.ID // of a unary session; 0 otherwise
+	name    string // "" for a call that concerns every shard
 	isCall  bool
 	// roams is set for a unary session that does not stay at the endpoint that works, as behind a load balancer.
 	roams bool
@@ -122,7 +121,7 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 		if e.at < from-s.ttl/3 {
 			r.shards = r.shards[:0] // a renewal has since reported any migration
 		}
-		concerned := []shard.ID{owner, s.root}
+		concerned := []shard.ID{owner}
 		var peer shard.ID
 		if m := placement.MigrationOf(e.placement, uint32(owner)); s.isCall && frozen && m != nil {
 			peer = shard.ID(m.FromShard+m.ToShard) - owner
@@ -386,6 +385,5 @@ func (s *Session) subject(name string) subject {
 }
 
 func (u *unarySession) subject(name string) subject {
-	id, _ := u.w.codec.Verify(u.id)
-	return subject{c: u.c, session: u.Name, ttl: u.ttl, name: name, root: id.Root.Shard, roams: u.roams}
+	return subject{c: u.c, session: u.Name, ttl: u.ttl, name: name, roams: u.roams}
 }

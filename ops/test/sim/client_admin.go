@@ -145,7 +145,8 @@ func (c *Client) ForceRelease(name string, token uint64) {
 	})
 }
 
-// ReleaseByToken releases a hold that Describe has reported, without naming its session.
+// ReleaseByToken releases a hold that Describe has reported, without its acquire's ID. For a unary holder it
+// sometimes adds the session token, as a script that shares the session would.
 func (c *Client) ReleaseByToken(name string, h *lockv1.Holder) {
 	w := c.w
 	w.stats.Ops++
@@ -156,6 +157,12 @@ func (c *Client) ReleaseByToken(name string, h *lockv1.Holder) {
 	w.record(e)
 	w.record(history.Event{Kind: history.Forced, Client: -1, Node: -1, Name: name, Session: h.Client, Token: h.Token})
 	req := &lockv1.ReleaseRequest{Name: name, Token: h.Token}
+	w.releasedByToken[heldToken{name, h.Token}] = true
+	for _, holder := range w.Clients {
+		if u := holder.unarySession; u != nil && u.Name == h.Client && w.rng.IntN(2) == 0 {
+			req.SessionId = u.id
+		}
+	}
 	c.unary(c.randomGateway(), req, 3*second, func(_ any, f *lockv1.Failure) {
 		if e.Kind = history.Return; f == nil {
 			e.Outcome = history.OK

@@ -25,13 +25,11 @@ type unarySession struct {
 	ended   bool
 	gw      int
 	renewal unaryRenewal
-	// releasing has the holds whose Release is being retried, and taken those that another party has ended.
-	releasing []*unaryHold
-	taken     []takenHold
-	roams     bool // sends each KeepAlive to the next gateway
-	// lastReleased is the lock that the workload released last, or "". If it is set, the next KeepAlive is
-	// raced against a new acquire in that lock's shard; see reacquire.
-	lastReleased string
+	// numbered is set if the session numbers its acquires, like an SDK. Otherwise they have request IDs, as with curl.
+	numbered bool
+	lastSeq  uint64
+	ending   []*unaryHold // the acquires whose Release or Cancel is being retried
+	roams    bool         // sends each KeepAlive to the next gateway
 	// timeoutSlack is added to an acquire's wait to form the call's timeout. If 0, it is random for each
 	// call.
 	timeoutSlack Time
@@ -44,13 +42,13 @@ type unaryHold struct {
 	call uint64
 	// cancelCall is the history's call ID of the Cancel, or 0.
 	cancelCall   uint64
-	migrations   int // number of ownership changes in the cluster before the request
 	wait         Time
 	tries        int
+	tag          string // from the latest response; "" until the acquire is granted or queued
 	token        uint64
 	until        Time // lease deadline, on the client's clock
 	grantedAt    Time // in world time
-	stale        bool // an SDK would not have returned the grant (H6), and no renewal has extended it
+	stale        bool // an SDK would not have returned the grant (H7), and no renewal has extended it
 	endpoint     int  // of the first Release or Cancel; each retry uses the next
 	endedBy      Time // when the hold was first seen to have ended in its shard, on the client's clock; or 0
 	polls        int  // polls remaining until the client abandons the wait without a Cancel
@@ -67,10 +65,10 @@ func (u *unarySession) live() bool { return !u.ended && u.c.p.inc == u.inc && !u
 // gateway returns the current endpoint. Callers increment gw to fail over.
 func (u *unarySession) gateway() *gateway { return u.c.gws[u.gw%len(u.c.gws)] }
 
-// openUnary opens a unary session, retrying until it succeeds.
+// openUnary opens a numbered unary session, retrying until it succeeds.
 func (c *Client) openUnary(ttl Time) *unarySession {
 	w := c.w
-	u := &unarySession{c: c, w: w, ttl: ttl, inc: c.p.inc, gw: w.rng.IntN(len(c.gws))}
+	u := &unarySession{c: c, w: w, ttl: ttl, inc: c.p.inc, gw: w.rng.IntN(len(c.gws)), numbered: true}
 	c.unarySession = u
 	u.open()
 	return u
@@ -89,7 +87,7 @@ func (u *unarySession) open() {
 			return
 		}
 		if r, ok := resp.(*lockv1.OpenSessionResponse); ok && f == nil {
-			u.id, u.renewal = r.SessionId, unaryRenewal{gateway: u.gw, attempted: sent}
+			u.id, u.renewal = r.SessionId, unaryRenewal{gateway: u.gw, started: sent, received: map[string]bool{}}
 			u.tick()
 			return
 		}
@@ -112,7 +110,21 @@ func (u *unarySession) drop(h *unaryHold) {
 	}
 }
 
-// acquire starts an acquire. With ownID, the client chooses the request ID and may retry after an ambiguous
+// firstIncompleteSeq returns the watermark (H8), or 0 if the session is not numbered.
+func (u *unarySession) firstIncompleteSeq() uint64 {
+	if !u.numbered {
+		return 0
+	}
+	if i := slices.IndexFunc(u.holds, func(h *unaryHold) bool { return h.tag == "" }); i >= 0 {
+		return u.holds[i].req.Seq
+	}
+	return u.lastSeq + 1
+}
+
+// hasID reports whether the client has chosen the acquire's seq or request ID, and so can retry or cancel it.
+func (h *unaryHold) hasID() bool { return h.req.Seq != 0 || h.req.RequestId != "" }
+
+// acquire starts an acquire. With ownID, the client chooses its seq or request ID and may retry after an ambiguous
 // failure.
 func (u *unarySession) acquire(req core.Request, ownID bool) *unaryHold {
 	return u.request(req, ownID, 0)
@@ -124,7 +136,10 @@ func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHo
 	w := u.w
 	r := &lockv1.AcquireRequest{SessionId: u.id, Name: req.Name, Mode: req.Mode, Poll: polls > 0,
 		Value: req.Value, MinHoldMs: new(uint64(req.MinHold / ms))}
-	if ownID {
+	if ownID && u.numbered {
+		u.lastSeq++
+		r.Seq = u.lastSeq
+	} else if ownID {
 		r.RequestId = w.newRequestID()
 	}
 	if req.Mode == lockv1.Mode_MODE_COUNTED {
@@ -134,7 +149,7 @@ func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHo
 		ms := uint64(req.Wait / ms)
 		r.WaitMs = &ms
 	}
-	h := &unaryHold{u: u, req: r, call: w.newCall(), wait: req.Wait, polls: polls, migrations: w.ownership.changes}
+	h := &unaryHold{u: u, req: r, call: w.newCall(), wait: req.Wait, polls: polls}
 	if r.Poll {
 		req.Wait = Wait
 	}
@@ -156,10 +171,11 @@ func (h *unaryHold) sendAcquire() {
 	u := h.u
 	sent := u.c.p.local()
 	h.tries++
+	h.ledgerEntry.resent = h.ledgerEntry.resent || h.tries > 1
 	r := &lockv1.AcquireRequest{
 		SessionId: h.req.SessionId, Name: h.req.Name, Mode: h.req.Mode, Permits: h.req.Permits,
 		Limit: h.req.Limit, WaitMs: h.req.WaitMs, RequestId: h.req.RequestId, Poll: h.req.Poll,
-		Value: h.req.Value, MinHoldMs: h.req.MinHoldMs,
+		Value: h.req.Value, MinHoldMs: h.req.MinHoldMs, Seq: h.req.Seq, FirstIncompleteSeq: u.firstIncompleteSeq(),
 	}
 	slack := u.timeoutSlack
 	if slack == 0 {
@@ -174,6 +190,9 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 		return
 	}
 	if r, ok := resp.(*lockv1.AcquireResponse); ok && f == nil {
+		if r.Tag != "" {
+			h.setTag(r.Tag)
+		}
 		if r.Queued {
 			h.queued()
 			return
@@ -203,14 +222,14 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 			u.w.q.push(u.c.p.at(h.until), unaryDeadline{h}, u.inc)
 			u.renewEarly(h)
 		}
-		h.checkLink()
+		h.checkExtension(sent, h.until)
 		if h.onGranted(h); !h.actsAsHolder {
 			h.release()
 		}
 		return
 	}
 	if u.w.tracing() {
-		u.w.note(u.c.p, fmt.Sprintf("call %d under request id %q: %v", h.call, h.req.RequestId, f))
+		u.w.note(u.c.p, fmt.Sprintf("call %d with seq %d or request ID %q: %v", h.call, h.req.Seq, h.req.RequestId, f))
 	}
 	switch cause := f.GetDetail().GetReason(); {
 	case cause == reason.SessionEnded:
@@ -218,18 +237,19 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 		u.drop(h)
 		u.end()
 	case codes.Code(f.Code) == codes.InvalidArgument || cause == reason.HoldEnded || cause == reason.Cancelled ||
-		codes.Code(f.Code) == codes.ResourceExhausted:
+		cause == reason.StaleRequest || codes.Code(f.Code) == codes.ResourceExhausted:
 		// This attempt was rejected, but an earlier one may have been granted.
 		o := history.Rejected
-		if h.tries > 1 || h.req.Poll || cause == reason.HoldEnded || cause == reason.Cancelled {
+		if h.tries > 1 || h.req.Poll || cause == reason.HoldEnded || cause == reason.Cancelled ||
+			cause == reason.StaleRequest {
 			o = history.OutcomeUnknown
 		}
 		h.finish(o)
 		u.drop(h)
-		if o == history.OutcomeUnknown && h.req.RequestId != "" {
+		if o == history.OutcomeUnknown && h.hasID() {
 			h.cancel(0)
 		}
-	case h.req.RequestId != "" && h.tries < 3 && u.w.rng.IntN(4) > 0:
+	case h.hasID() && h.tries < 3 && u.w.rng.IntN(4) > 0:
 		u.gw++
 		u.c.p.later(u.w.upTo(300*ms), func() {
 			if u.live() && !h.done {
@@ -240,29 +260,23 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 		u.gw++
 		h.finish(history.OutcomeUnknown)
 		u.drop(h)
-		if h.req.RequestId != "" {
+		if h.hasID() {
 			h.cancel(0)
 		}
 	}
 }
 
-// reacquire acquires a new lock in the shard of the lock released last. This races with the concurrent
-// KeepAlive, which may find no hold in that shard and deactivate the root shard's link to it.
-func (u *unarySession) reacquire() {
-	if u.live() && u.lastReleased != "" && !u.w.workloadStopped {
-		h := u.acquire(exclusive(u.w.neighbour(u.lastReleased), 0), true)
-		h.onGranted = func(*unaryHold) { u.c.p.later(second, h.release) }
-		u.lastReleased = ""
-	}
-}
-
 // queued handles a poll response that reports the acquire as waiting. It polls again, sometimes too late, or
-// abandons the acquire for the service to time out.
+// abandons the acquire. The service times out a wait with a request ID.
 func (h *unaryHold) queued() {
 	u := h.u
 	h.tries--
 	if h.polls--; h.polls > 0 {
-		u.c.p.later(u.w.upTo(u.w.upTo(2*u.ttl)), func() {
+		longest := 2 * u.ttl
+		if u.numbered { // the renewals would keep a grant that the client is slow to collect
+			longest = u.ttl / 2
+		}
+		u.c.p.later(u.w.upTo(u.w.upTo(longest)), func() {
 			if u.live() && !h.done {
 				h.sendAcquire()
 			}
@@ -271,7 +285,7 @@ func (h *unaryHold) queued() {
 	}
 	h.finish(history.OutcomeUnknown)
 	u.drop(h)
-	if h.tries > 0 { // a poll that got no response may still collect the grant
+	if h.tries > 0 || u.numbered { // a poll that got no response may still collect the grant
 		h.cancel(0)
 	}
 }
@@ -283,7 +297,7 @@ func (h *unaryHold) hang() {
 	u := h.u
 	if u.live() && h.actsAsHolder {
 		wait := u.acquire(exclusive(h.req.Name, hour), true)
-		h.disconnectOnceLost(u.gateway(), wait.req.RequestId, 0)
+		h.disconnectOnceLost(u.gateway(), wait.req, 0)
 		u.end()
 		return
 	}
@@ -292,7 +306,7 @@ func (h *unaryHold) hang() {
 
 // disconnectOnceLost ends a hung client's waiting call once its hold is gone, because the call would then
 // legitimately keep the session alive. It polls for ten minutes, since the call may reach the gateway late.
-func (h *unaryHold) disconnectOnceLost(g *gateway, requestID string, sinceLost Time) {
+func (h *unaryHold) disconnectOnceLost(g *gateway, wait *lockv1.AcquireRequest, sinceLost Time) {
 	w := h.u.w
 	held := slices.ContainsFunc(w.lockShards(), func(id shard.ID) bool {
 		n := w.leader(id)
@@ -301,14 +315,15 @@ func (h *unaryHold) disconnectOnceLost(g *gateway, requestID string, sinceLost T
 	if !held {
 		sinceLost += second
 		for _, c := range g.calls {
-			if q, ok := c.req.(*lockv1.AcquireRequest); ok && q.RequestId == requestID {
+			q, ok := c.req.(*lockv1.AcquireRequest)
+			if ok && q.SessionId == wait.SessionId && q.Seq == wait.Seq && q.RequestId == wait.RequestId {
 				g.callerDisconnected(c.call)
 				return
 			}
 		}
 	}
 	if sinceLost < 600*second {
-		w.after(second, func() { h.disconnectOnceLost(g, requestID, sinceLost) })
+		w.after(second, func() { h.disconnectOnceLost(g, wait, sinceLost) })
 	}
 }
 
@@ -336,10 +351,15 @@ func (h *unaryHold) cancel(tries int) {
 		e.Call = h.cancelCall
 		u.w.record(e)
 		h.watchCleanup("cancel")
+		h.ledgerEntry.resent = true
 	}
-	req := &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId}
+	req := &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId,
+		Seq: h.req.Seq, FirstIncompleteSeq: u.firstIncompleteSeq()}
 	u.c.unary(h.cleanupGateway(tries), req, 3*second, func(resp any, f *lockv1.Failure) {
-		h.cleaningUp, h.overLimit = f != nil && tries <= 50, h.overLimit || isShardLimit(f)
+		h.overLimit = h.overLimit || isShardLimit(f)
+		if f == nil || tries > 50 {
+			h.cleanedUp()
+		}
 		if f == nil && !u.c.dead {
 			e.Kind, e.Call, e.Outcome = history.Return, h.cancelCall, history.OK
 			u.w.record(e)
@@ -350,10 +370,6 @@ func (h *unaryHold) cancel(tries int) {
 		}
 		if tries > 50 {
 			return // a hold that remains is cancelled as an orphan
-		}
-		if f.GetDetail().GetReason() == reason.SessionEnded {
-			u.end() // renewals stop, so a late grant will expire
-			return
 		}
 		u.gw++
 		u.c.p.later(u.w.upTo(500*ms), func() { h.cancel(tries + 1) })
@@ -402,11 +418,9 @@ func (h *unaryHold) release() {
 	if h.done {
 		return
 	}
-	h.checkLink()
 	h.done = true
 	h.endBelief()
 	u.drop(h)
-	u.releasing = append(u.releasing, h)
 	call := u.w.newCall()
 	u.w.stats.Ops++
 	u.w.record(history.Event{
@@ -427,9 +441,15 @@ func (h *unaryHold) cleanupGateway(tries int) *gateway {
 
 // watchCleanup checks that the hold's Release or Cancel gets a final response. It may time out at all other endpoints.
 func (h *unaryHold) watchCleanup(what string) {
-	h.cleaningUp = true
+	h.cleaningUp, h.u.ending = true, append(h.u.ending, h)
 	pending := func() bool { return h.cleaningUp && !h.overLimit && h.u.live() }
 	h.u.w.progress.watchCall(h.u.subject(h.req.Name), what, Time(len(h.u.c.gws)-1)*3500*ms, pending)
+}
+
+// cleanedUp records that the hold's Release or Cancel is no longer retried.
+func (h *unaryHold) cleanedUp() {
+	h.cleaningUp = false
+	h.u.ending = slices.DeleteFunc(h.u.ending, func(other *unaryHold) bool { return other == h })
 }
 
 func (h *unaryHold) sendRelease(call uint64, tries int) {
@@ -437,7 +457,8 @@ func (h *unaryHold) sendRelease(call uint64, tries int) {
 	if !u.live() {
 		return
 	}
-	req := &lockv1.ReleaseRequest{SessionId: u.id, Name: h.req.Name, Token: h.token, RequestId: h.req.RequestId}
+	req := &lockv1.ReleaseRequest{SessionId: u.id, Name: h.req.Name, Token: h.token, RequestId: h.req.RequestId,
+		Seq: h.req.Seq, FirstIncompleteSeq: u.firstIncompleteSeq()}
 	u.c.unary(h.cleanupGateway(tries), req, 3*second, func(resp any, f *lockv1.Failure) {
 		if !u.live() {
 			return
@@ -464,7 +485,7 @@ func (h *unaryHold) sendRelease(call uint64, tries int) {
 			u.c.p.later(u.w.upTo(500*ms), func() { h.sendRelease(call, tries+1) })
 		}
 		if !h.cleaningUp {
-			u.releasing = slices.DeleteFunc(u.releasing, func(other *unaryHold) bool { return other == h })
+			h.cleanedUp()
 		}
 	})
 }
@@ -497,19 +518,19 @@ func (u *unarySession) close() {
 	if u.ended {
 		return
 	}
-	id := u.id
+	q := u.closeRequest()
 	call := u.w.newCall()
 	u.w.record(history.Event{
 		Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.CloseSession, Call: call, Session: u.Name,
 	})
 	u.end()
-	if id != "" {
-		u.sendClose(id, call, 0)
+	if u.id != "" {
+		u.sendClose(q, call, 0)
 	}
 }
 
-func (u *unarySession) sendClose(id string, call uint64, tries int) {
-	u.c.unary(u.gateway(), &lockv1.CloseSessionRequest{SessionId: id}, 3*second, func(resp any, f *lockv1.Failure) {
+func (u *unarySession) sendClose(q *lockv1.CloseSessionRequest, call uint64, tries int) {
+	u.c.unary(u.gateway(), q, 3*second, func(resp any, f *lockv1.Failure) {
 		if u.c.dead {
 			return
 		}
@@ -522,7 +543,7 @@ func (u *unarySession) sendClose(id string, call uint64, tries int) {
 		}
 		if tries < 20 {
 			u.gw++
-			u.c.p.later(u.w.upTo(500*ms), func() { u.sendClose(id, call, tries+1) })
+			u.c.p.later(u.w.upTo(500*ms), func() { u.sendClose(q, call, tries+1) })
 		}
 	})
 }
@@ -533,7 +554,7 @@ func (u *unarySession) releaseAll() {
 		switch {
 		case h.token != 0:
 			h.release()
-		case h.req.RequestId == "":
+		case !h.hasID():
 			h.done = true // its grant becomes an orphan
 			h.finish(history.OutcomeUnknown)
 			u.drop(h)

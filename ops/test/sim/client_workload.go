@@ -235,14 +235,15 @@ func (c *Client) randomUnaryOp(l *Load) {
 	u := c.unarySession
 	switch {
 	case u == nil:
-		c.openUnary(w.randomTTL(l)).roams = w.rng.IntN(2) == 0
+		u = c.openUnary(w.randomTTL(l))
+		u.roams, u.numbered = w.rng.IntN(2) == 0, w.rng.IntN(3) > 0
 	case u.id == "" || len(u.holds) >= 4:
 	case w.chance(l.Reopen):
 		u.close()
 	default:
 		r := w.randomRequest(l)
 		r.Wait = min(r.Wait, 3*second)
-		ownID, polls := w.rng.IntN(4) > 0, 0
+		ownID, polls := u.numbered || w.rng.IntN(2) > 0, 0
 		if ownID && w.rng.IntN(3) == 0 {
 			polls = 1 + w.rng.IntN(4)
 		}
@@ -263,10 +264,7 @@ func (c *Client) randomUnaryOp(l *Load) {
 				c.p.later(hold, h.hang)
 				return
 			}
-			c.p.later(hold, func() {
-				h.release()
-				u.lastReleased = h.req.Name
-			})
+			c.p.later(hold, h.release)
 		}
 	}
 }

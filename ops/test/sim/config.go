@@ -130,7 +130,7 @@ type Load struct {
 type Stats struct {
 	Events, Steps, Ops, Grants, Queued, Cancels, Unary, KeepAlives, Describes, Lists, Forced, Writes uint64
 	WritesRejected, Snapshots, Installed, Transfers, ProcessPauses, Stale, CorruptDisks, MapChanges  uint64
-	Operators                                                                                        uint64
+	Operators, NamedHolds                                                                            uint64
 	// FastLosses counts the extends of fast locks that found the hold gone.
 	FastGrants, FastLosses uint64
 	// Spans counts the state transitions of migration spans, by new state.
@@ -162,7 +162,7 @@ func (s *Stats) add(o *Stats) {
 		{&s.Forced, &o.Forced}, {&s.Writes, &o.Writes}, {&s.WritesRejected, &o.WritesRejected},
 		{&s.Snapshots, &o.Snapshots}, {&s.Installed, &o.Installed}, {&s.Transfers, &o.Transfers},
 		{&s.ProcessPauses, &o.ProcessPauses}, {&s.Stale, &o.Stale}, {&s.CorruptDisks, &o.CorruptDisks},
-		{&s.MapChanges, &o.MapChanges}, {&s.Operators, &o.Operators},
+		{&s.MapChanges, &o.MapChanges}, {&s.Operators, &o.Operators}, {&s.NamedHolds, &o.NamedHolds},
 		{&s.SlowCalls, &o.SlowCalls},
 		{&s.WatchedCalls, &o.WatchedCalls}, {&s.SurvivingHolds, &o.SurvivingHolds},
 		{&s.RepeatedHeartbeats, &o.RepeatedHeartbeats},

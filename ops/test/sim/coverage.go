@@ -19,6 +19,7 @@ const (
 	pathAbortedSpan
 	pathAcquireOverLimit
 	pathPartialRevocation
+	pathOrphanCancelled
 	pathRecovery
 	pathSourceRecovery
 	pathDestinationRecovery
@@ -45,6 +46,7 @@ var pathNames = [numPaths]string{
 	shard.DiscardEvictedRedirect:  "redirect evicted",
 	shard.DiscardEvictedTombstone: "tombstone evicted",
 	shard.DiscardEvictedEvent:     "epoch event evicted",
+	shard.DiscardEvictedResult:    "cached result evicted",
 
 	pathReleaseByToken:     "release by token",
 	pathMultiPartInventory: "inventory in several parts",
@@ -53,6 +55,7 @@ var pathNames = [numPaths]string{
 	pathAbortedSpan:        "span aborted",
 	pathAcquireOverLimit:   "acquire refused by a limit",
 	pathPartialRevocation:  "partial revocation",
+	pathOrphanCancelled:    "listed orphan cancelled",
 
 	pathRecovery:             "recovery outside a migration",
 	pathSourceRecovery:       "recovery of a source",

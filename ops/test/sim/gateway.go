@@ -286,7 +286,7 @@ func (g *gateway) startCall(u *unaryCall) {
 	id := gwcore.CallID(g.lastID)
 	u.id = id
 	own := false
-	if a, ok := u.req.(*lockv1.AcquireRequest); ok && a.RequestId == "" {
+	if a, ok := u.req.(*lockv1.AcquireRequest); ok && a.RequestId == "" && a.Seq == 0 {
 		own, a.RequestId = true, g.w.newRequestID()
 	}
 	g.calls[id] = &gwCall{call: u, req: u.req, generatedID: own}

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"fmt"
 	"slices"
 	"testing"
 
@@ -9,26 +8,36 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// Any response may be the first that the client receives, so none may renew a lease that includes a lost hold.
+// Any response may be the first that the client receives, so none may renew a lost hold, however it was lost (T4).
 func TestNotRenewedAfterLoss(t *testing.T) {
-	for _, forced := range []bool{true, false} {
+	for _, cause := range []string{"forced", "token", "session and token"} {
 		w := scenario(t, Config{Seed: 1, Shards: 2, Gateways: 2})
 		s := openScript(t, w.AddClient(), 10*second)
-		lost, kept := s.lock(w.NameIn(3-s.Root.Shard, 0)), s.lock(w.NameIn(s.Root.Shard, 0))
-		if forced {
+		kept := s.lock(w.NameIn(1, 0))
+		lost := &lockv1.HoldRef{Name: w.NameIn(1, 1)}
+		grant := invoke[lockv1.AcquireResponse](s, &lockv1.AcquireRequest{SessionId: s.token, Name: lost.Name, Seq: 7})
+		lost.Token = grant.GetToken()
+		switch cause {
+		case "forced":
 			invoke[lockv1.ForceReleaseResponse](s, &lockv1.ForceReleaseRequest{Name: lost.Name, Reason: "test"})
-		} else {
+		case "token":
 			invoke[lockv1.ReleaseResponse](s, &lockv1.ReleaseRequest{Name: lost.Name, Token: lost.Token})
+		default:
+			s.release(lost)
 		}
 		w.Lock(w.AddClient().Open(10*second), exclusive(lost.Name, 0), second)
-		for i := range 10 {
+		for i := range 12 {
 			s.via = w.gws[i/2%2]
-			if r := s.keepAlive(); r.GetRenewed() || len(r.GetLost()) != 1 {
-				t.Errorf("forced %v: call %d: %v, %v", forced, i, r, s.failure)
+			q := &lockv1.KeepAliveRequest{SessionId: s.token, Tags: map[string]uint64{grant.Tag: 0}}
+			r := invoke[lockv1.KeepAliveResponse](s, q)
+			if len(r.GetChangedTags()) != 1 || !slices.Equal(r.ChangedTags[0].Affected, []uint64{7}) {
+				t.Errorf("%s: by tag, call %d: %v, %v", cause, i, r, s.failure)
 			}
 			w.Run(second)
 		}
-		s.expectHeld(kept.Name, true)
+		if r := s.keepAlive(); len(r.GetHolds()) != 1 || r.Holds[0].Name != kept.Name {
+			t.Errorf("%s: by search: %v, %v", cause, r, s.failure)
+		}
 	}
 }
 
@@ -50,32 +59,40 @@ func (w *World) hasHolder(name string) bool {
 	return len(w.currentState(w.shardOf(name)).Describe(name).Holders) > 0
 }
 
-// A copy of an Acquire arrives after the shard has dropped its cached result, and is granted again.
+// A copy of a finished Acquire arrives after its lock has migrated to a shard that has not seen the watermark. It is
+// granted again, in a registration that the client renews for another hold.
 func TestLateUnaryAcquireIsCancelled(t *testing.T) {
-	for _, disconnects := range []bool{false, true} { // a disconnect leaves the link to the lock's shard idle
-		w := scenario(t, Config{Seed: 1, Shards: 2})
+	for _, busy := range []bool{false, true} {
+		w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true})
 		u := w.AddClient().openUnary(10 * second)
-		holdAll(t, u)
-		id, _ := w.codec.Verify(u.id)
-		name := w.NameIn(3-id.Root.Shard, 0)
-		holds := holdAll(t, u, name, w.NameIn(id.Root.Shard, 0))
-		holds[0].release()
-		w.Run(w.cfg.ShardLimits.Retention.WithDefaults().Results + 20*second)
+		name := w.NameIn(1, 0)
+		holds := holdAll(t, u, w.NameIn(2, 0), name)
+		holds[1].release()
+		w.Run(u.ttl)
+		w.merge(1, 2)
+		w.Run(u.ttl)
+		w.expectMerged(t, 1)
 
-		g := u.gateway()
-		holds[0].sendAcquire()
+		u.c.unary(u.gateway(), holds[1].req, 0, func(any, *lockv1.Failure) {})
 		if !w.Until(second, func() bool { return w.hasHolder(name) }) {
 			t.Fatal("the copy was not granted")
 		}
-		for _, c := range g.calls {
-			if _, ok := c.req.(*lockv1.AcquireRequest); ok && disconnects {
-				g.callerDisconnected(c.call)
-			}
+		if busy {
+			takeShortLocks(u, "a")
+			takeShortLocks(u, "b")
 		}
-		if w.Run(u.ttl); w.hasHolder(name) || !holds[1].actsAsHolder {
-			t.Errorf("disconnects %v: after a TTL, orphan held: %v, other lock held: %v; %v",
-				disconnects, w.hasHolder(name), holds[1].actsAsHolder, w.problems)
+		if w.Run(u.ttl); w.hasHolder(name) || !holds[0].actsAsHolder {
+			t.Errorf("busy %v: after a TTL, orphan held: %v, other lock held: %v; %v",
+				busy, w.hasHolder(name), holds[0].actsAsHolder, w.problems)
 		}
+	}
+}
+
+// takeShortLocks makes a session acquire and release a lock again and again.
+func takeShortLocks(u *unarySession, name string) {
+	u.acquire(exclusive(name, second), true).onGranted = func(h *unaryHold) {
+		h.release()
+		u.w.after(10*ms, func() { takeShortLocks(u, name) })
 	}
 }
 
@@ -123,68 +140,7 @@ func TestLeaseSurvivesPausedGateway(t *testing.T) {
 	}
 }
 
-// leaderRenewals returns the number of renewals that the running nodes have acknowledged.
-func (w *World) leaderRenewals() (n uint64) {
-	for _, node := range w.nodes {
-		for _, l := range node.loops {
-			n += l.w.Counters().Renewals
-		}
-	}
-	return n
-}
-
-// The client names its holds during an election, and when its own operations change the checksum.
-func TestUnaryRenewalsIndependentOfHolds(t *testing.T) {
-	phases := []struct {
-		name  string
-		start func(w *World, u *unarySession)
-	}{
-		{"idle", func(*World, *unarySession) {}},
-		{"election", func(w *World, u *unarySession) {
-			last := u.renewal.attempted
-			w.Until(u.ttl, func() bool { return u.renewal.attempted != last })
-			w.after(5*second, w.Cut(w.Node(w.Leader(1))))
-		}},
-		{"busy", func(w *World, u *unarySession) {
-			var next func()
-			next = func() {
-				u.acquire(exclusive("busy", 0), true).onGranted = func(h *unaryHold) {
-					h.release()
-					w.after(5*ms, next)
-				}
-			}
-			next()
-		}},
-	}
-	count := func(locks int) (counts []uint64) {
-		w := scenario(t, Config{Seed: 1, Shards: 4, NoHistory: true})
-		var names []string
-		for i := range locks {
-			names = append(names, fmt.Sprint("lock/", i))
-		}
-		u := w.AddClient().openUnary(10 * second)
-		holds := holdAll(t, u, names...)
-		for _, p := range phases {
-			p.start(w, u)
-			before := w.leaderRenewals()
-			w.Run(2 * u.ttl)
-			counts = append(counts, w.leaderRenewals()-before)
-		}
-		if slices.ContainsFunc(holds, func(h *unaryHold) bool { return !h.actsAsHolder }) || len(w.problems) > 0 {
-			t.Fatalf("a lock was lost; %v", w.problems)
-		}
-		return counts
-	}
-	few, many := count(50), count(2000)
-	for i, p := range phases {
-		t.Logf("%s: %d renewals in two TTLs with 50 locks, %d with 2,000", p.name, few[i], many[i])
-		if many[i] > 2*few[i] {
-			t.Errorf("%s: want at most twice as many", p.name)
-		}
-	}
-}
-
-// Each shard in turn, including the session's root, has no quorum for three TTLs.
+// Each shard in turn has no quorum for three TTLs.
 func TestUnaryHoldsSurviveShardWithoutQuorum(t *testing.T) {
 	for _, down := range []shard.ID{1, 2} {
 		w := scenario(t, Config{Seed: 1, Nodes: 6, Replicas: 3, Shards: 2})
@@ -204,14 +160,11 @@ func TestUnaryHoldsSurviveShardWithoutQuorum(t *testing.T) {
 }
 
 // Between the import and the purge, both shards of a migration have the hold.
-func TestMigratingHoldCountsOnce(t *testing.T) {
+func TestMigratingHoldIsListedOnce(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true})
 	s := openScript(t, w.AddClient(), 10*second)
-	var want shard.HoldSum
-	for _, id := range []shard.ID{1, 2} {
-		h := s.lock(w.NameIn(id, 0))
-		want = want.Plus(shard.SumOfHold(h.Name, shard.Token(h.Token)))
-	}
+	s.lock(w.NameIn(1, 0))
+	s.lock(w.NameIn(2, 0))
 	w.faults.dropStepResults[1] = true
 	w.merge(1, 2)
 	atBothEnds := func() bool {
@@ -220,7 +173,7 @@ func TestMigratingHoldCountsOnce(t *testing.T) {
 		return from.Holds+to.Holds == 3
 	}
 	w.Run(2 * second)
-	if r := s.keepAlive(); !atBothEnds() || r.GetHoldCount() != want.Count || r.GetChecksum() != want.Checksum {
-		t.Errorf("got %v, want %v; the hold is in both shards: %v", r, want, atBothEnds())
+	if r := s.keepAlive(); !atBothEnds() || len(r.GetHolds()) != 2 {
+		t.Errorf("got %v, want two holds; the hold is in both shards: %v", r, atBothEnds())
 	}
 }

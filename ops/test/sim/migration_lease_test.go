@@ -71,12 +71,12 @@ func TestWANCutDuringRehoming(t *testing.T) {
 					untilSpan(t, w, c.at)
 				}
 				heal := w.CutRegion(1, c.outbound, c.inbound)
-				s.renewFor(40 * second)
+				s.renewFor(40*second, 1)
 				if !w.currentState(source).Owns(req.Name) {
 					t.Fatal("the span was purged in spite of the cut")
 				}
 				heal()
-				s.renewFor(40 * second)
+				s.renewFor(40*second, 1)
 				if !stream.Protected() || w.shardOf(req.Name) == source ||
 					!w.currentState(w.shardOf(req.Name)).CheckToken(req.Name, shard.Token(token)) {
 					t.Fatalf("stream hold lost: %v; owner %d, source %d; %v",
@@ -119,7 +119,7 @@ func TestIdleDropBeforeImport(t *testing.T) {
 		w := scenario(t, Config{Seed: seed, Shards: 3, Driver: true})
 		const ttl = 10 * second
 		s := openScript(t, w.AddClient(), ttl)
-		from, to := s.Root.Shard%3+1, (s.Root.Shard+1)%3+1
+		from, to := shard.ID(1), shard.ID(2)
 		w.Transfer(from, 1)
 		w.Transfer(to, 2)
 		s.keepAlive()
@@ -128,7 +128,7 @@ func TestIdleDropBeforeImport(t *testing.T) {
 		s.release(s.lock(w.NameIn(to, 0)))
 		idleAt := w.now + Time(w.currentState(to).Limits().Retention.Idle)
 		next := w.Lock(w.AddClient().Open(60*second), exclusive(name, Wait), second)
-		s.renewFor(idleAt - w.now - 12*second)
+		s.renewFor(idleAt-w.now-12*second, 1)
 		w.Run(idleAt - w.now - 5500*ms)
 		s.keepAlive()
 		w.Run(idleAt - w.now - 700*ms)
@@ -139,7 +139,7 @@ func TestIdleDropBeforeImport(t *testing.T) {
 		r := s.keepAlive()
 		w.Run(sent + 800*ms - w.now)
 		heal()
-		if !w.Until(20*second, next.Protected) || !r.GetRenewed() {
+		if !w.Until(20*second, next.Protected) || len(r.GetHolds()) != 1 {
 			t.Fatalf("seed %d: KeepAlive returned %v, waiter in state %d; %v", seed, r, next.State, w.problems)
 		}
 		if promised := Time(r.LeaseForMs) * ms * 99 / 100; w.now-sent < promised {

@@ -2,6 +2,8 @@ package sim
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"testing"
 
 	gwcore "github.com/mortise-lock/mortise/gateway/core"
@@ -82,12 +84,12 @@ func (s *script) keepAlive(holds ...*lockv1.HoldRef) *lockv1.KeepAliveResponse {
 	return invoke[lockv1.KeepAliveResponse](s, &lockv1.KeepAliveRequest{SessionId: s.token, Holds: holds})
 }
 
-// renewFor sends KeepAlives for a while and requires all of them to succeed.
-func (s *script) renewFor(d Time) {
+// renewFor sends KeepAlives with only the session ID for a while, and requires each to renew the given number of holds.
+func (s *script) renewFor(d Time, holds int) {
 	s.t.Helper()
 	for end := s.w.now + d; s.w.now < end; s.w.Run(s.TTL / 4) {
-		if r := s.keepAlive(); !r.GetRenewed() {
-			s.t.Fatalf("KeepAlive at %v: %v, %v", s.w.now, r, s.failure)
+		if r := s.keepAlive(); r == nil || len(r.Holds) != holds {
+			s.t.Fatalf("KeepAlive at %v: %v, %v; want %d holds", s.w.now, r, s.failure, holds)
 		}
 	}
 }
@@ -130,43 +132,61 @@ func twoRegions(t *testing.T) *World {
 func TestUnaryLocalSessionIgnoresOtherRegion(t *testing.T) {
 	w := twoRegions(t)
 	past := openScript(t, w.AddClientIn(0), 60*second)
-	remote := past.lock("us/past")
-	past.release(remote)
+	past.release(past.lock("us/past"))
 	roundTrip := past.latency
 	for _, down := range []bool{false, true} {
 		if down {
 			w.CutRegion(1, true, true)
 		}
-		s, revoked := openScript(t, past.c, 10*second), openScript(t, past.c, 10*second)
-		local := func(s *script, call string) {
+		s := openScript(t, past.c, 10*second)
+		local := func(call string, limit Time) {
 			t.Helper()
-			if s.failure != nil || s.latency > roundTrip/2 {
-				t.Errorf("region down %v: %s took %v (remote call: %v): %v",
-					down, call, s.latency, roundTrip, s.failure)
+			if s.failure != nil || s.latency > limit {
+				t.Errorf("region down %v: %s took %v, want at most %v: %v", down, call, s.latency, limit, s.failure)
 			}
 		}
-		local(s, "OpenSession")
-		revoked.lock("eu/revoked")
-		q := &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", revoked.Session[:]), Reason: "test"}
-		if r := invoke[lockv1.RevokeSessionResponse](s, q); r.GetHoldsReleased() != 1 || len(r.UnreachableShards) > 0 {
-			t.Errorf("RevokeSession: %v, %v", r, s.failure)
-		}
+		local("OpenSession", roundTrip/2)
+		tags := map[string]uint64{}
 		for i := range 4 {
-			s.lock(fmt.Sprint("eu/", i))
-			local(s, "Acquire")
+			tags[s.acquire(fmt.Sprint("eu/", i), 0).GetTag()] = 0
+			local("Acquire", roundTrip/2)
 		}
-		s.renewFor(25 * second)
-		local(s, "KeepAlive")
-		s.close()
-		local(s, "CloseSession")
+		for range 10 {
+			w.Run(s.TTL / 4)
+			r := invoke[lockv1.KeepAliveResponse](s, &lockv1.KeepAliveRequest{SessionId: s.token, Tags: tags})
+			if local("KeepAlive", 250*ms); len(r.GetRenewedTags()) != len(tags) {
+				t.Fatalf("region down %v: KeepAlive: %v", down, r)
+			}
+		}
+		invoke[lockv1.CloseSessionResponse](s,
+			&lockv1.CloseSessionRequest{SessionId: s.token, Tags: slices.Sorted(maps.Keys(tags))})
+		local("CloseSession", roundTrip/2)
 		for i := range 4 {
 			s.expectHeld(fmt.Sprint("eu/", i), false)
 		}
-		past.renewFor(second)
-		local(past, "KeepAlive after a remote lock was released")
 	}
-	if !past.close() {
-		t.Errorf("CloseSession after a remote lock was released: %v", past.failure)
+}
+
+// A caller that sends only its session ID keeps and frees its local locks while another region is unreachable.
+func TestUnarySearchIgnoresOtherRegion(t *testing.T) {
+	w := twoRegions(t)
+	s := openScript(t, w.AddClientIn(0), 10*second)
+	s.lock("eu/kept")
+	w.CutRegion(1, true, true)
+	s.renewFor(60*second, 1)
+	if r := s.keepAlive(); len(r.GetUnreachableShards()) == 0 || s.latency > s.TTL/9 {
+		t.Errorf("KeepAlive took %v: %v", s.latency, r)
+	}
+	if s.close() {
+		t.Error("CloseSession succeeded without searching all shards")
+	}
+	s.expectHeld("eu/kept", false)
+
+	revoked := openScript(t, s.c, 60*second)
+	revoked.lock("eu/revoked")
+	q := &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", revoked.Session[:]), Reason: "test"}
+	if r := invoke[lockv1.RevokeSessionResponse](s, q); r.GetHoldsReleased() != 1 || len(r.UnreachableShards) == 0 {
+		t.Errorf("RevokeSession: %v, %v", r, s.failure)
 	}
 }
 
@@ -176,7 +196,7 @@ func TestUnaryNamedHoldsAndRetriedClose(t *testing.T) {
 	near, forced, far := s.lock("eu/near"), s.lock("eu/forced"), s.lock("us/far")
 	invoke[lockv1.ForceReleaseResponse](s, &lockv1.ForceReleaseRequest{Name: forced.Name, Reason: "test"})
 	heal := w.CutRegion(1, true, true)
-	if r := s.keepAlive(); r == nil || r.Renewed {
+	if r := s.keepAlive(); len(r.GetHolds()) != 1 || r.Holds[0].Name != near.Name || len(r.UnreachableShards) == 0 {
 		t.Errorf("with an unreachable hold: %v, %v", r, s.failure)
 	}
 	var states []lockv1.HoldState
@@ -203,47 +223,58 @@ func TestUnaryNamedHoldsAndRetriedClose(t *testing.T) {
 	s.expectHeld(far.Name, false)
 }
 
-// A session's root registration must survive a merge of its shard, and an idle period after which other empty
-// registrations are dropped.
-func TestUnarySessionSurvivesMergeOfItsRoot(t *testing.T) {
+// A search finds a hold that has migrated, also after the source has dropped the registration and the redirect.
+func TestUnarySearchFollowsMerge(t *testing.T) {
 	w := scenario(t, Config{Seed: 310, Shards: 3, Gateways: 2, Driver: true})
 	s := openScript(t, w.AddClient(), 10*second)
-	h := s.lock(w.NameIn(s.Root.Shard, 0))
-	w.merge(s.Root.Shard, s.Root.Shard%3+1)
+	h := s.lock(w.NameIn(1, 0))
+	w.merge(1, 2)
 	s.via = w.gws[1]
-	s.renewFor(30 * second)
-	w.expectMerged(t, s.Root.Shard)
-	s.renewFor(w.cfg.ShardLimits.Retention.Idle + 60*second)
+	s.renewFor(30*second, 1)
+	w.expectMerged(t, 1)
+	s.renewFor(w.cfg.ShardLimits.Retention.Idle+60*second, 1)
 	s.expectHeld(h.Name, true)
 	s.close()
 	s.expectHeld(h.Name, false)
 }
 
-func TestUnaryNoGrantAfterRootExpired(t *testing.T) {
-	w := scenario(t, Config{Seed: 1, Shards: 2, Gateways: 2})
+// An expiry ends a session only for request IDs, and only in its shard. A revocation ends it everywhere.
+func TestUnarySessionEndsPerShard(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Shards: 3})
 	s := openScript(t, w.AddClient(), 10*second)
-	name := w.NameIn(3-s.Root.Shard, 0)
-	s.via = s.c.gws[1] // switch gateways, so that the one in use is not notified of the expiry
-	w.Run(4 * second)
-	s.release(s.lock(name)) // this shard's registration expires 4 s after the root shard's
-	w.Run(7 * second)
-	if r := s.acquire(name, 0); s.failure.GetDetail().GetReason() != reason.SessionEnded {
-		t.Fatalf("Acquire: %v, %v", r, s.failure)
+	numbered := func(id shard.ID, seq uint64) string {
+		invoke[lockv1.AcquireResponse](s, &lockv1.AcquireRequest{SessionId: s.token, Name: w.NameIn(id, 1), Seq: seq})
+		return reason.Of(s.failure)
 	}
-	w.Run(100 * ms)
-	s.expectHeld(name, false)
+	expect := func(what, got, want string) {
+		t.Helper()
+		if got != want {
+			t.Errorf("%s: got reason %q, want %q", what, got, want)
+		}
+	}
+	expect("first acquire", numbered(1, 5), "")
+	w.Run(11 * second)
+	s.acquire(w.NameIn(1, 0), 0)
+	expect("request ID after the expiry", reason.Of(s.failure), reason.SessionEnded)
+	s.lock(w.NameIn(2, 0))
+	expect("copy of the expired acquire", numbered(1, 5), reason.StaleRequest)
+	expect("higher seq", numbered(1, 6), "")
+	q := &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", s.Session[:]), Reason: "test"}
+	invoke[lockv1.RevokeSessionResponse](s, q)
+	expect("unused shard after a revocation", numbered(3, 7), reason.SessionEnded)
 }
 
 func TestUnaryWaitRenewsOnlyWithoutHolds(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Shards: 2})
 	holder := w.Lock(w.AddClient().Open(10*second), exclusive("busy", 0), 5*second)
+	other := w.neighbour("busy")
 	frozen := openScript(t, w.AddClient(), 2*second)
-	frozen.lock("other")
+	frozen.lock(other)
 	if r := frozen.acquire("busy", 30*second); r != nil || frozen.latency > 3*second {
 		t.Errorf("a holder without KeepAlives waited %v: %v", frozen.latency, r)
 	}
 	w.Run(100 * ms)
-	frozen.expectHeld("other", false)
+	frozen.expectHeld(other, false)
 
 	s := openScript(t, frozen.c, 2*second)
 	w.after(25*second, holder.Release)
@@ -272,7 +303,7 @@ func TestUnaryPollKeepsItsPosition(t *testing.T) {
 	if r := s.poll(name, 5*second); !r.GetGranted() {
 		t.Fatalf("last poll: %v, %v", r, s.failure)
 	}
-	if s.renewFor(30 * second); behind.State == Held {
+	if s.renewFor(30*second, 1); behind.State == Held {
 		t.Error("a collected grant timed out")
 	}
 }
@@ -287,10 +318,10 @@ func TestUnaryAbandonedPollEnds(t *testing.T) {
 			holder.Release()
 		}
 		w.merge(1, 2)
-		s.renewFor(15 * second)
+		s.renewFor(15*second, 0)
 		w.expectMerged(t, 1)
 		s.expectHeld(name, true)
-		s.renewFor(10 * second)
+		s.renewFor(10*second, 0)
 		s.expectHeld(name, !granted)
 		if r := s.poll(name, 0); r == nil || r.Granted || r.Queued {
 			t.Errorf("granted %v: late poll: %v, %v", granted, r, s.failure)

@@ -61,10 +61,12 @@ type World struct {
 	availability *availability
 	store        map[string]uint64 // the fenced store: highest fencing token by lock name
 	ledger       ledger
-	maps         mapsSeen
-	ownership    ownershipChecker
-	forces       *forceTracker
-	rollbacks    []*rollback
+	// releasedByToken has the holds that another party has tried to release.
+	releasedByToken map[heldToken]bool
+	maps            mapsSeen
+	ownership       ownershipChecker
+	forces          *forceTracker
+	rollbacks       []*rollback
 	// byID has every node that a map lists.
 	byID            map[worker.NodeID]*node
 	faults          *injector
@@ -90,7 +92,7 @@ func New(cfg Config) *World {
 	cfg.setDefaults()
 	w := &World{
 		cfg: cfg, rng: rand.New(rand.NewPCG(cfg.Seed, 0x6d6f7274697365)), hash: 14695981039346656037,
-		store: map[string]uint64{}, ledger: ledger{},
+		store: map[string]uint64{}, ledger: ledger{}, releasedByToken: map[heldToken]bool{},
 		maps: mapsSeen{byGeneration: map[uint64]*placementv1.Map{}}, byID: map[worker.NodeID]*node{},
 	}
 	w.faults = &injector{
