@@ -1,0 +1,68 @@
+package httpclient
+
+import (
+	"errors"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/mortise-lock/mortise/proto/reason"
+)
+
+const (
+	// attemptTimeout is the time after its wait_ms for which an attempt stays in flight (H12).
+	attemptTimeout = 10 * time.Second
+	// statusCancelled is the status of a call that the gateway gave up.
+	statusCancelled = 499
+	// maxDoublings keeps the exponential delays from overflowing.
+	maxDoublings = 8
+)
+
+// isTransient reports whether the next gateway may succeed where an attempt has failed (H11).
+func isTransient(err error) bool {
+	r, ok := errors.AsType[*rejection](err)
+	switch {
+	case !ok:
+		return true
+	case r.status == http.StatusTooManyRequests:
+		return r.RetryAfterMS > 0
+	case r.status >= statusCancelled:
+		return r.status != http.StatusNotImplemented
+	}
+	return hasReason(err, reason.CallSuperseded, reason.WrongCluster)
+}
+
+func hasStatus(err error, status int) bool {
+	r, ok := errors.AsType[*rejection](err)
+	return ok && r.status == status
+}
+
+func hasReason(err error, reasons ...string) bool {
+	r, ok := errors.AsType[*rejection](err)
+	return ok && slices.Contains(reasons, r.Reason)
+}
+
+// retryDelay returns the time to wait after err, which follows the given number of failures. jitter is in [0, 1).
+func retryDelay(err error, failures int, ttl time.Duration, jitter float64) time.Duration {
+	backoff := min(20*time.Millisecond<<min(failures, maxDoublings), ttl/10, time.Second)
+	delay := time.Duration(float64(backoff) * (1 + jitter) / 2)
+	if r, ok := errors.AsType[*rejection](err); ok {
+		delay += time.Duration(r.RetryAfterMS) * time.Millisecond
+	}
+	return delay
+}
+
+// lateAfter returns the time after its wait_ms at which an attempt is late, in a call that has tried every gateway the
+// given number of times (H12).
+func lateAfter(ttl time.Duration, rounds int) time.Duration {
+	return min(ttl/9, time.Second) << min(rounds, maxDoublings)
+}
+
+// acquireWait returns the wait_ms of an acquire. Only an attempt that directly follows a busy response waits for long,
+// so that an unresponsive gateway delays the others little (H8).
+func acquireWait(ttl time.Duration, afterBusy bool) time.Duration {
+	if afterBusy {
+		return min(ttl/3, 10*time.Second)
+	}
+	return time.Millisecond
+}
