@@ -40,6 +40,8 @@ func (g *generator) connectWith(ctx context.Context, dial Dialer, i int) error {
 	return nil
 }
 
+func (g *generator) clientName(i int) string { return fmt.Sprintf("bench-%s-%d-%d", g.Run, g.Index, i) }
+
 func (g *generator) connectSDK(ctx context.Context, i int) error {
 	endpoints := g.Endpoints
 	if g.Pinned {
@@ -49,7 +51,7 @@ func (g *generator) connectSDK(ctx context.Context, i int) error {
 		Endpoints:   endpoints,
 		TLSFiles:    g.TLSFiles,
 		Credentials: g.Token.Credentials(),
-		ClientName:  fmt.Sprintf("bench-%s-%d-%d", g.Run, g.Index, i),
+		ClientName:  g.clientName(i),
 		SessionTTL:  g.TTL,
 		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(g.intercept)},
 	})
@@ -76,11 +78,7 @@ var tierOptions = [numTiers][]mortise.AcquireOption{mortise.Fast: {mortise.WithT
 
 func sdkLockFunc(s sdkSession) lockFunc {
 	return func(ctx context.Context, name string, tier mortise.Tier) (Grant, error) {
-		grant, err := s.Lock(ctx, name, tierOptions[tier]...)
-		if err != nil {
-			return nil, err
-		}
-		return grant, nil
+		return asGrant(s.Lock(ctx, name, tierOptions[tier]...))
 	}
 }
 

@@ -15,12 +15,14 @@ const MinNameBytes = 32
 // Config describes the clients of a Fleet. Counts are totals over all load processes.
 type Config struct {
 	Endpoints []string // gateways, host:port
+	// HTTP replaces the Go SDK with a client of the HTTP API. Endpoints are then HTTP addresses.
+	HTTP bool
 	// Pinned gives each SDK client a single endpoint, in turn, instead of letting it choose one at random.
 	Pinned    bool
 	TLSFiles  *mortise.TLSFiles // nil means plaintext
 	Token     BearerToken
 	Processes int           // load processes, at least 1
-	Clients   int           // SDK clients with one connection each, at least Processes
+	Clients   int           // clients with their own connections, at least Processes
 	Sessions  int           // sessions of each client, at least 1
 	TTL       time.Duration // session TTL
 	NameBytes int           // length of every lock name, at least MinNameBytes

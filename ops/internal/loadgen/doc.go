@@ -1,5 +1,5 @@
-// Package loadgen generates load on a running cluster through the Go SDK, or on another lock service through a Dialer.
-// It implements `mortise bench`, and is the load generator of `make bench`.
+// Package loadgen generates load on a running cluster through the Go SDK or the HTTP API, or on another lock service
+// through a Dialer. It implements `mortise bench`, and is the load generator of `make bench`.
 //
 // A Fleet spreads its clients over several load processes, so that one Go runtime's scheduler and garbage collector
 // do not dominate the measurement. Each process runs Serve and answers one JSON request at a time on its standard

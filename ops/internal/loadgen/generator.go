@@ -48,14 +48,17 @@ type generator struct {
 	cpu        time.Duration // process CPU time that has been accounted for
 }
 
-// connect opens this process's clients with dial, or with the SDK if dial is nil.
+// connect opens this process's clients with dial, unless that is nil.
 func (g *generator) connect(ctx context.Context, dial Dialer) error {
 	for i := range g.share(g.Clients) {
 		var err error
-		if dial == nil {
-			err = g.connectSDK(ctx, i)
-		} else {
+		switch {
+		case dial != nil:
 			err = g.connectWith(ctx, dial, i)
+		case g.HTTP:
+			err = g.connectHTTP(ctx, i)
+		default:
+			err = g.connectSDK(ctx, i)
 		}
 		if err != nil {
 			return err
@@ -132,11 +135,15 @@ func (g *generator) next(load Load, worker, n int) (lockFunc, string) {
 func (g *generator) fill(ctx context.Context) {
 	var remaining atomic.Int64
 	remaining.Store(int64(g.share(g.Locks)))
+	burst := min(max(g.Locks/g.Clients/g.Sessions, 1), fillBurst)
+	if g.HTTP {
+		burst = 1 // a burst would open a connection for each of its acquires
+	}
 	var wg sync.WaitGroup
 	for range g.share(min(g.InFlight, g.Locks)) {
 		wg.Go(func() {
 			for remaining.Add(-1) >= 0 {
-				lock, name := g.fresh(min(max(g.Locks/g.Clients/g.Sessions, 1), fillBurst))
+				lock, name := g.fresh(burst)
 				if !g.hold(ctx, lock, name) {
 					remaining.Store(0)
 				}

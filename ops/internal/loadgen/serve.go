@@ -61,7 +61,7 @@ type tierReport struct {
 }
 
 // Serve runs one load process of a Fleet. It closes its sessions and returns when its input ends, or at the
-// first request after ctx is done. If dial is nil, the clients are those of the SDK.
+// first request after ctx is done. If dial is nil, Config.HTTP selects the clients.
 func Serve(ctx context.Context, in io.Reader, out io.Writer, dial Dialer) error {
 	requests, reports := json.NewDecoder(in), json.NewEncoder(out)
 	var a assignment

@@ -78,6 +78,19 @@ func TestBench(t *testing.T) {
 			t.Errorf("got %+v, want 30 strict and 70 fast pairs", out)
 		}
 	})
+	// The run outlasts the TTL, so the locks must have been renewed.
+	run("HTTP", func(t *testing.T) {
+		b := startBench(t, c, "fleet --transport http --mix --locks 101 --rate 3 --ttl 5s --duration 6s --step 0s")
+		if p := b.wait(t, 0).Phases; len(p) != 3 || p[1].Held != 101 || p[1].Completed != 18 || p[2].Completed != 42 {
+			t.Errorf("got %+v, want 101 locks, and 18 strict and 42 fast pairs", p)
+		}
+	})
+	run("ContendedPairsOverHTTP", func(t *testing.T) {
+		const flags = "--transport http --workers 3 --names 0 --warm-up 0s --duration 500ms --http-endpoints "
+		if r := startBench(t, c, "pairs "+flags+c.HTTP).wait(t, 0).Phases[0]; r.Completed == 0 {
+			t.Errorf("got %+v, want some pairs", r.Counts)
+		}
+	})
 	// The outcome depends on the machine, so only its form is checked.
 	run("VerdictFromTwoHosts", func(t *testing.T) {
 		var flags []string

@@ -47,6 +47,7 @@ func TestDevSecure(t *testing.T) {
 		{"lock run x -- echo held", 0, "held"},
 		{"cluster status", 0, ""},
 		{"bench pairs --workers 2 --clients 1 --duration 100ms", 0, ""},
+		{"bench pairs --workers 2 --clients 1 --duration 100ms --warm-up 0s --transport http", 0, ""},
 		{"cert create-client eve --dir " + foreign, 78, "create-ca"},
 		{"cert create-ca --dir " + foreign, 0, "valid until"},
 		{"cert create-ca --dir " + foreign, 1, "already contains a CA"},

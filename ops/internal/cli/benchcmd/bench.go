@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -18,6 +19,7 @@ import (
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 )
 
 const benchResultsHelp = `
@@ -27,9 +29,13 @@ the cluster rejected for load, including those that succeeded on a retry. Electi
 are new Raft terms, planned leader transfers included. The exit code is 80 if a strict
 lock was lost, and 1 if an operation failed or was dropped.
 
+With --transport http, the clients follow the protocol of the Java, Python and
+TypeScript SDKs. They use the HTTP addresses of all nodes, or --http-endpoints. The
+command still needs --endpoints for the cluster's status.
+
 With one --load-command 'ssh HOST mortise' for each host, the load processes run on
 those hosts, and their results are merged. The command is split at spaces and must not
-prompt. Each host needs this version of mortise, a route to --endpoints, and any TLS
+prompt. Each host needs this version of mortise, a route to the gateways, and any TLS
 and token files at the same paths.
 `
 
@@ -48,7 +54,7 @@ func newBenchFleet(a *cli.App) *cobra.Command {
 		Long: cli.Example(`
 			mortise bench fleet --clients 100 --locks 50000 --rate 500 --duration 1m
 			mortise bench fleet --mix                    # 70% of the pairs in the fast tier
-			mortise bench fleet -o json`) +
+			mortise bench fleet --transport http -o json`) +
 			`Checks whether a cluster can carry a fleet of clients. They first acquire --locks
 long-lived locks, then start --rate acquire+release pairs per second on fresh names,
 regardless of how fast the cluster responds. Latency counts from the intended start of
@@ -129,7 +135,10 @@ type benchmark struct {
 	// step is the length of each step of the search for a verdict, or 0 for no search.
 	step time.Duration
 	// loadCommands run this program on other hosts.
-	loadCommands []string
+	loadCommands  []string
+	transport     string
+	httpEndpoints []string
+	flags         *pflag.FlagSet
 }
 
 // benchReport is the documented JSON of a bench command.
@@ -153,12 +162,19 @@ type benchPhase struct {
 
 func (b *benchmark) addFlags(c *cobra.Command) *cobra.Command {
 	cfg := &b.cfg
+	b.flags = c.Flags()
+	c.Flags().StringVar(&b.transport, "transport", "grpc", "grpc for the Go SDK, or http for the HTTP API")
+	_ = c.RegisterFlagCompletionFunc("transport",
+		cobra.FixedCompletions([]string{"grpc", "http"}, cobra.ShellCompDirectiveNoFileComp))
+	c.Flags().StringSliceVar(&b.httpEndpoints, "http-endpoints", nil,
+		"comma-separated host:port for --transport http (default: all nodes)")
 	c.Flags().Duration("request-timeout", 10*time.Second, "deadline of one acquire+release pair")
-	cli.Bounded(c, &cfg.Clients, "clients", 1, 0, "SDK clients, each with its own connection")
+	cli.Bounded(c, &cfg.Clients, "clients", 1, 0, "clients, each with its own connections")
 	cli.Bounded(c, &cfg.Sessions, "sessions", 1, 0, "sessions of each client")
 	cli.Bounded(c, &cfg.Processes, "processes", 1, 256, "load processes to spread the clients over")
 	cli.Bounded(c, &cfg.Locks, "locks", 0, 0, "long-lived locks to acquire first")
-	cli.Bounded(c, &cfg.InFlight, "in-flight", 1, 0, "concurrent acquires of long-lived locks")
+	cli.Bounded(c, &cfg.InFlight, "in-flight", 1, 0,
+		fmt.Sprintf("concurrent acquires of long-lived locks; %d over HTTP unless set", loadgen.HTTPInFlight))
 	cli.Bounded(c, &cfg.NameBytes, "name-bytes", loadgen.MinNameBytes, mortise.MaxNameBytes, "length of each lock name")
 	cli.Bounded(c, &cfg.TTL, "ttl", mortise.MinSessionTTL, mortise.MaxSessionTTL, "TTL of the sessions")
 	cli.Bounded(c, &b.load.Duration, "duration", time.Millisecond, 0, "length of the measurement")
@@ -178,6 +194,9 @@ func (b *benchmark) run(ctx context.Context) error {
 	cfg := &b.cfg
 	cfg.Endpoints, cfg.TLSFiles, cfg.Token = b.Endpoints, client.TLSFiles, b.BearerToken()
 	cfg.Timeout, cfg.Progress = b.Timeout, b.Err
+	if err := b.selectTransport(); err != nil {
+		return err
+	}
 	if err := b.countProcesses(); err != nil {
 		return err
 	}
@@ -190,6 +209,11 @@ func (b *benchmark) run(ctx context.Context) error {
 	before, err := b.ClusterStatus(ctx)
 	if err != nil {
 		return err
+	}
+	if cfg.HTTP {
+		if cfg.Endpoints, err = b.httpAddresses(before.Map); err != nil {
+			return err
+		}
 	}
 	running, release := b.Interruptible(ctx)
 	report, err := b.measure(running)
@@ -209,6 +233,43 @@ func (b *benchmark) run(ctx context.Context) error {
 		return &cli.Error{Kind: cli.Interrupted, Code: interrupted, Err: errors.New(b.Op + ": interrupted")}
 	}
 	return report.failure(b.Op)
+}
+
+// selectTransport checks and applies --transport.
+func (b *benchmark) selectTransport() error {
+	help := "mortise " + b.Op + " --help"
+	b.cfg.HTTP = b.transport == "http"
+	switch {
+	case !b.cfg.HTTP && b.transport != "grpc":
+		return cli.Usagef(help, "--transport must be grpc or http, got %q", b.transport)
+	case !b.cfg.HTTP && len(b.httpEndpoints) > 0:
+		return cli.Usagef(help, "--http-endpoints requires --transport http")
+	case b.cfg.HTTP && !b.flags.Changed("in-flight"):
+		b.cfg.InFlight = loadgen.HTTPInFlight
+	}
+	for _, endpoint := range b.httpEndpoints {
+		if _, _, err := net.SplitHostPort(endpoint); err != nil || strings.Contains(endpoint, "/") {
+			return cli.Usagef(help, "--http-endpoints must have the form host:port, got %q", endpoint)
+		}
+	}
+	return nil
+}
+
+// httpAddresses returns the gateways of the HTTP clients.
+func (b *benchmark) httpAddresses(m *placementv1.Map) ([]string, error) {
+	if len(b.httpEndpoints) > 0 {
+		return b.httpEndpoints, nil
+	}
+	var addresses []string
+	for _, n := range m.GetNodes() {
+		if n.HttpAddress != "" {
+			addresses = append(addresses, n.HttpAddress)
+		}
+	}
+	if len(addresses) == 0 {
+		return nil, cli.Usagef("mortise "+b.Op+" --help", "--http-endpoints is required: no node has an HTTP address")
+	}
+	return addresses, nil
 }
 
 // countProcesses checks the load commands, and adjusts the number of processes so that each host has one.
