@@ -77,6 +77,12 @@ func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluste
 func (f *fleetCluster) fill(t *testing.T, cfg loadgen.Config) {
 	cfg.Clients, cfg.Locks = max(cfg.Processes, scaled(cfg.Clients)), scaled(cmp.Or(*fleetLocksFlag, cfg.Locks))
 	cfg.Endpoints, cfg.Progress, cfg.ProfileDir = f.Endpoints(), os.Stdout, f.profiles
+	if cfg.HTTP {
+		cfg.Endpoints = nil
+		for _, s := range f.Servers {
+			cfg.Endpoints = append(cfg.Endpoints, s.HTTP)
+		}
+	}
 	cfg.TTL = cmp.Or(*fleetTTLFlag, cfg.TTL)
 	var commands []*exec.Cmd
 	fleet, err := loadgen.Start(cfg, func() *exec.Cmd {

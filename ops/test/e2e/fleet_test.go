@@ -109,20 +109,34 @@ func TestFleetFiveNodes(t *testing.T) {
 	rate, duration := scaled(loadgen.FleetRate), fleetDuration(2*time.Minute)
 
 	t.Run("NodeRestart", func(t *testing.T) {
-		f.checkNoLoss(t, f.offerWithFault(t, "node-restart", rate, duration, func() {
-			victim, _ := f.Busiest()
-			f.checkExpiries(t) // check now, because the restart resets the victim's expiry counter
-			f.Kill(victim)
-			time.Sleep(2 * f.cfg.TTL)
-			f.Restart(victim)
-			f.WaitCaughtUp(5 * time.Minute)
-		}))
+		f.checkNodeRestart(t, rate, duration)
 	})
 	t.Run("Split", func(t *testing.T) {
 		f.checkNoLoss(t, f.offerWithFault(t, "split", rate, duration, func() {
 			admin{t, f.Endpoints()}.do("shard split 1 --yes --wait=10m", "")
 		}))
 	})
+}
+
+// checkNodeRestart kills the node that leads the most shards, and restarts it after two TTLs, which must cost no lock.
+func (f *fleetCluster) checkNodeRestart(t *testing.T, rate int, duration time.Duration) {
+	f.checkNoLoss(t, f.offerWithFault(t, "node-restart", rate, duration, func() {
+		victim, _ := f.Busiest()
+		f.checkExpiries(t) // check now, because the restart resets the victim's expiry counter
+		f.Kill(victim)
+		time.Sleep(2 * f.cfg.TTL)
+		f.Restart(victim)
+		f.WaitCaughtUp(5 * time.Minute)
+	}))
+}
+
+// TestFleetHTTP runs the fleet's clients over HTTP, with 1,667 locks each, through the restart of one of three nodes.
+func TestFleetHTTP(t *testing.T) {
+	f := startFleetCluster(t, 3)
+	cfg := loadgen.FleetConfig()
+	cfg.HTTP, cfg.InFlight, cfg.Locks = true, loadgen.HTTPInFlight, 1667*cfg.Clients
+	f.fill(t, cfg)
+	f.checkNodeRestart(t, scaled(1000), fleetDuration(5*time.Minute))
 }
 
 // TestFleetOverload offers three times the sustainable rate while 60,000 locks are held.
