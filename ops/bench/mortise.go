@@ -17,7 +17,9 @@ import (
 
 var (
 	mortise     = &system{name: "Mortise", version: mortiseVersion, start: startMortise}
-	mortiseHTTP = &system{name: "Mortise HTTP", version: mortiseVersion, start: startMortiseHTTP, dial: dialMortiseHTTP}
+	mortiseHTTP = &system{
+		name: "Mortise HTTP", version: mortiseVersion, start: startMortiseHTTP, dial: loadgen.DialHTTP,
+	}
 	// independent divides its nodes into clusters that share only the machine, which shows how far the machine scales.
 	independent = &system{name: "Mortise, clusters of 3", version: mortiseVersion, start: startIndependent}
 	unbalanced  = &system{name: "Mortise, balancer off", version: mortiseVersion, start: startUnbalanced}
@@ -123,44 +125,4 @@ func (c *cluster) launchNodes(o options, n, first int) error {
 		}
 	}
 	return nil
-}
-
-type mortiseHTTPClient struct {
-	*jsonClient
-	session string
-	waitMS  int64
-}
-
-func dialMortiseHTTP(ctx context.Context, cfg loadgen.Config, index int) (loadgen.Client, error) {
-	c := newJSONClient(cfg, index, "/v1/LockService/")
-	var opened struct {
-		ID string `json:"session_id"`
-	}
-	request := object{"client": "bench", "ttl_ms": cfg.TTL.Milliseconds()}
-	if err := c.call(ctx, "OpenSession", request, &opened); err != nil {
-		return nil, err
-	}
-	c.keepAlive(ctx, cfg.TTL, "KeepAlive", object{"session_id": opened.ID})
-	return mortiseHTTPClient{c, opened.ID, cfg.Timeout.Milliseconds()}, nil
-}
-
-func (c mortiseHTTPClient) Lock(ctx context.Context, name string) (loadgen.Grant, error) {
-	var r struct {
-		Granted bool
-		Token   uint64
-	}
-	request := object{"session_id": c.session, "name": name, "wait_ms": c.waitMS}
-	if err := c.call(ctx, "Acquire", request, &r); err != nil {
-		return nil, err
-	}
-	if !r.Granted {
-		return nil, fmt.Errorf("%s was not granted", name)
-	}
-	return releaseFunc(func(ctx context.Context) error {
-		return c.call(ctx, "Release", object{"name": name, "token": r.Token}, nil)
-	}), nil
-}
-
-func (c mortiseHTTPClient) Close(ctx context.Context) error {
-	return c.close(ctx, "CloseSession", object{"session_id": c.session})
 }
