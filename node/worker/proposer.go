@@ -50,6 +50,7 @@ type op struct {
 	call      uint64   // the ID of the Call, if the command came from one
 	kind      shard.Kind
 	reg       shard.Registration
+	session   shard.SessionID // if the command names it instead of reg
 	acq       shard.AcquireID
 	name      string
 	migration *shard.Migration
@@ -117,8 +118,8 @@ func (p *proposer) sheddable(c *shard.Command) bool {
 // admit queues a client command, or rejects it and returns false. admissionDelay is the time that it spent in the
 // admission queue.
 func (p *proposer) admit(stream StreamID, req *nodev1.Request, c *shard.Command, admissionDelay Time) bool {
-	o := op{stream: stream, id: req.Id, kind: c.Kind, reg: c.Registration, acq: c.Acquire, name: c.Name,
-		minHold: time.Duration(c.MinHold)}
+	o := op{stream: stream, id: req.Id, kind: c.Kind, reg: c.Registration, session: c.Session, acq: c.Acquire,
+		name: c.Name, minHold: time.Duration(c.MinHold)}
 	size, acquire := p.sizeOf(c), c.Kind == shard.KindAcquire
 	bytes := max(size, p.minCharge())
 	late := admissionDelay > maxQueueDelay ||
@@ -249,12 +250,12 @@ func (p *proposer) delayEnqueues() bool {
 	return true
 }
 
-// hasPending reports whether an acquire with the command's request ID and name is admitted but not applied. That
-// acquire has the command's registration, or will create one.
+// hasPending reports whether an acquire with the command's session, ID and name is admitted but not applied.
 func (p *proposer) hasPending(c *shard.Command) bool {
+	session := p.sender(c).Session
 	same := func(o op) bool {
 		return o.kind == shard.KindAcquire && o.acq == c.Acquire && o.name == c.Name &&
-			(o.reg == c.Registration || o.reg == 0)
+			(o.reg != 0 && o.reg == c.Registration || o.reg == 0 && o.session == session)
 	}
 	for i := range p.queue {
 		if same(p.queue[i].op) {
