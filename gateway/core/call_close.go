@@ -33,6 +33,9 @@ func closeSession(cl *call, r *lockv1.CloseSessionRequest) *lockv1.Failure {
 	if f != nil {
 		return f
 	}
+	if !cl.routes.HasMap() {
+		return route.NoMap()
+	}
 	x := &closer{env: cl.env, cl: cl, id: id}
 	x.start()
 	if len(shards) == 0 {

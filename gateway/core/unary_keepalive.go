@@ -66,6 +66,9 @@ func (t *unaryTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.Fai
 	if f := cmp.Or(badSession, badTags, checkHolds(r.Holds)); f != nil {
 		return f
 	}
+	if !t.routes.HasMap() {
+		return route.NoMap()
+	}
 	k := &keepAlive{call: cl, unary: t, session: session, probes: newProber(cl, session.Session),
 		tags: tags, pendingTags: len(tags), checksumBelow: r.ChecksumBelow,
 		resp: &lockv1.KeepAliveResponse{
