@@ -63,7 +63,8 @@ type holdID struct {
 func (t *unaryTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.Failure {
 	session, badSession := t.verifyUnary(r.SessionId)
 	tags, badTags := parseListedTags(r.Tags)
-	if f := cmp.Or(badSession, badTags, checkHolds(r.Holds)); f != nil {
+	badBound := checkWatermark("checksum_below", r.ChecksumBelow)
+	if f := cmp.Or(badSession, badTags, badBound, checkHolds(r.Holds)); f != nil {
 		return f
 	}
 	if !t.routes.HasMap() {

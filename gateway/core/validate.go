@@ -192,6 +192,8 @@ func checkAcquireID(seq, firstIncompleteSeq uint64, requestID string) (id acquir
 	switch {
 	case seq > lockv1.MaxSeq:
 		return id, invalid("seq", fmt.Sprintf("must be 1 to %d (is %d)", uint64(lockv1.MaxSeq), seq))
+	case firstIncompleteSeq > lockv1.MaxSeq:
+		return id, checkWatermark("first_incomplete_seq", firstIncompleteSeq)
 	case seq != 0 && requestID != "":
 		return id, invalid("request_id", "must not be set together with seq")
 	case seq == 0 && firstIncompleteSeq != 0:
@@ -202,6 +204,13 @@ func checkAcquireID(seq, firstIncompleteSeq uint64, requestID string) (id acquir
 	raw, f := checkRequestID(requestID)
 	copy(id.requestID[:], raw)
 	return id, f
+}
+
+func checkWatermark(field string, seq uint64) *lockv1.Failure {
+	if seq > lockv1.MaxSeq {
+		return invalid(field, fmt.Sprintf("must be 0 to %d (is %d)", uint64(lockv1.MaxSeq), seq))
+	}
+	return nil
 }
 
 // checkCount bounds the length of a list in a request.
