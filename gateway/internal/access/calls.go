@@ -90,7 +90,7 @@ func (c call) acquire(ctx context.Context) (api.Response, error) {
 	resp, err := c.forward(w.ctx)
 	if cause := w.err(); err != nil && cause != nil {
 		err = status.Errorf(codes.Unavailable, "the wait was interrupted: %s; retry or cancel the acquire if it has a "+
-			"request_id", status.Convert(cause).Message())
+			"seq or a request_id", status.Convert(cause).Message())
 	}
 	return resp, err
 }
