@@ -164,8 +164,8 @@ func (x *closer) startSearch() {
 	})
 }
 
-// fenceShards records the revocation in the shards in which the search found no registration. The client may not know of
-// the revocation, and could otherwise acquire locks there.
+// fenceShards records the revocation in the shards in which the search found no registration. The client may not know
+// of the revocation, and could otherwise acquire locks there.
 func (x *closer) fenceShards() {
 	for _, sh := range x.routes.Shards {
 		if !sh.Skippable() && (x.search == nil || !x.search.Awaits(sh.ID)) {
@@ -213,8 +213,8 @@ func (x *closer) retryFailed() {
 	x.progress()
 }
 
-// close ends the session's registration, whatever its number. A separate Register would outlive an interrupted call, and
-// the session could then use a registration with the placeholder TTL.
+// close ends the session's registration, whatever its number. A separate Register would outlive an interrupted call,
+// and the session could then use a registration with the placeholder TTL.
 func (x *closer) close(s *closeStep) {
 	op := &nodev1.CloseRegistration{
 		Reason:   lockv1.LostReason_LOST_REASON_CLOSED,

@@ -232,8 +232,8 @@ type Stats struct {
 
 // Stats returns the current table sizes.
 func (c *Core) Stats() Stats {
-	s := Stats{Streams: len(c.streams.byID), Calls: len(c.calls.byID), Unrouted: len(c.routes.Unrouted), Timers: c.timers.Len(),
-		FastOps: int(c.pools.fastOps.Used() + c.pools.upkeepFastOps.Used())}
+	s := Stats{Streams: len(c.streams.byID), Calls: len(c.calls.byID), Unrouted: len(c.routes.Unrouted),
+		Timers: c.timers.Len(), FastOps: int(c.pools.fastOps.Used() + c.pools.upkeepFastOps.Used())}
 	s.InFlight, s.Outstanding, s.Locates, s.Nodes = c.routes.Stats()
 	return s
 }

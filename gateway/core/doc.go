@@ -23,8 +23,7 @@
 //
 // A stream session registers in every destination that a push, an inventory or the end of a registration names
 // (stream.follow), and its client resyncs against the inventory from there. A unary client names the holds whose tags
-// have changed. Closing a session of either kind also closes it in all
-// destinations.
+// have changed. Closing a session of either kind also closes it in all destinations.
 //
 // # Remote regions
 //

@@ -13,8 +13,8 @@ import (
 // maxTags bounds the tags of one request.
 const maxTags = 16_384
 
-// tag states that a hold or wait was in a registration at an epoch (T3). It is not signed, because the shard checks that
-// the registration belongs to the caller's session.
+// tag states that a hold or wait was in a registration at an epoch (T3). It is not signed, because the shard checks
+// that the registration belongs to the caller's session.
 type tag struct {
 	shard               shard.ID
 	registration, epoch uint64
@@ -22,8 +22,8 @@ type tag struct {
 
 const maxTagBytes = 3 * binary.MaxVarintLen64
 
-// String returns three varints in base64url. Registration numbers and epochs start at the same large number, so the epoch
-// is stored as their difference.
+// String returns three varints in base64url. Registration numbers and epochs start at the same large number, so the
+// epoch is stored as their difference.
 func (t tag) String() string {
 	b := make([]byte, 0, maxTagBytes)
 	b = binary.AppendUvarint(b, uint64(t.shard))

@@ -2188,8 +2188,8 @@ type RenewedEvent struct {
 	// The RenewOp was discarded, because it may have waited in a paused gateway for more than a third of the TTL. The
 	// client should send another. This event does not count as the previous one for `unchanged`.
 	Stale bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
-	// The time from the RenewOp's arrival at the gateway to this event, or the TTL if a later RenewOp has arrived. The rest
-	// of the latency is that of the client's link, which another gateway might avoid.
+	// The time from the RenewOp's arrival at the gateway to this event, or the TTL if a later RenewOp has arrived. The
+	// rest of the latency is that of the client's link, which another gateway might avoid.
 	ElapsedMs     uint32 `protobuf:"varint,5,opt,name=elapsed_ms,json=elapsedMs,proto3" json:"elapsed_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
