@@ -355,7 +355,7 @@ func (c *tenantCluster) attackSurface(t *testing.T) {
 	alive := must(ledger.KeepAlive(t.Context(), &lockv1.KeepAliveRequest{
 		SessionId: victim, Holds: []*lockv1.HoldRef{{Name: name, Token: token}},
 	}))(t)
-	if !alive.Renewed {
+	if alive.Holds[0].State != lockv1.HoldState_HOLD_STATE_HELD {
 		t.Errorf("the victim lost its lock: %v", alive)
 	}
 	figure(t, "%d attackers made %d RPCs (%d methods), %d HTTP requests and %d stream operations",

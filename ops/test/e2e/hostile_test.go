@@ -33,8 +33,6 @@ identities:
       - {prefix: victim/, verbs: [read]}
 `
 
-const hostileCachedSessions = 20
-
 // hostileCluster is a node with two tenants.
 type hostileCluster struct {
 	tenantCluster
@@ -45,8 +43,9 @@ type hostileCluster struct {
 func TestHostileTenant(t *testing.T) {
 	parallelUnlessLong(t)
 	c := new(hostileCluster)
-	c.Cluster = cluster.StartSecure(t, cluster.NodeSpec{Name: "n1", ExtraConfig: fmt.Sprintf(
-		"auth: {superusers: [%s]}\nlimits: {unary_sessions: %d}\n", cluster.Admin, hostileCachedSessions)})
+	c.Cluster = cluster.StartSecure(t, cluster.NodeSpec{
+		Name: "n1", ExtraConfig: fmt.Sprintf("auth: {superusers: [%s]}\n", cluster.Admin),
+	})
 	c.apply(t, cluster.Admin, hostilePolicy)
 	c.hostile, c.victim = c.locks("hostile"), c.locks("victim")
 	t.Run("computes a fast token", c.computeFastToken)
@@ -54,7 +53,6 @@ func TestHostileTenant(t *testing.T) {
 	t.Run("injects into reports", c.injectPrefix)
 	t.Run("lists a million shards", c.floodInventory)
 	t.Run("releases fast locks that do not exist", c.floodFastMisses)
-	t.Run("fills the session cache", c.fillSessionCache)
 	t.Run("writes to the log over quota", c.floodLog)
 }
 
@@ -166,31 +164,6 @@ func (c *hostileCluster) floodFastMisses(t *testing.T) {
 		}
 		return nil
 	})
-}
-
-// The tenant never has more than one live session, so no quota on sessions would apply.
-func (c *hostileCluster) fillSessionCache(t *testing.T) {
-	open := func(locks lockv1.LockServiceClient) string {
-		req := &lockv1.OpenSessionRequest{Client: "c", TtlMs: new(uint64(600_000))}
-		return must(locks.OpenSession(t.Context(), req))(t).SessionId
-	}
-	acquire := func(session, name string) uint64 {
-		return must(c.victim.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: session, Name: name}))(t).Token
-	}
-	earlier := open(c.victim)
-	token := acquire(earlier, "shared/earlier")
-	for range 2 * hostileCachedSessions {
-		session := open(c.hostile)
-		must(c.hostile.CloseSession(t.Context(), &lockv1.CloseSessionRequest{SessionId: session}))(t)
-		_, _ = c.hostile.KeepAlive(t.Context(), &lockv1.KeepAliveRequest{SessionId: session})
-	}
-	acquire(open(c.victim), "shared/later")
-	renewal := &lockv1.KeepAliveRequest{
-		SessionId: earlier, Holds: []*lockv1.HoldRef{{Name: "shared/earlier", Token: token}},
-	}
-	if r := must(c.victim.KeepAlive(t.Context(), renewal))(t); !r.Renewed {
-		t.Errorf("renewal of an evicted session: %v", r)
-	}
 }
 
 // floodLog repeats the operations that a quota spares because they concern a hold or wait.

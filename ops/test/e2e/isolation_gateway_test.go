@@ -32,8 +32,6 @@ var gatewayCases = []isolationCase{
 		attack: (*isolationCluster).leakCalls},
 	{name: "upkeep_calls", quiet: true, config: "limits: {calls: 20}", maxGrowthMiB: growthFor(inboxMiB),
 		attack: (*isolationCluster).floodKeepAlives},
-	{name: "unary_sessions", quiet: true, config: "limits: {unary_sessions: 20}", maxGrowthMiB: growthFor(0),
-		attack: (*isolationCluster).occupySessionCache},
 	{name: "listing_rows", quiet: true, config: smallBuffers, maxGrowthMiB: growthFor(bufferMiB),
 		attack: (*isolationCluster).floodListings},
 	// The worker is slowed down, or it could keep up with the gateway.
@@ -246,24 +244,6 @@ func (c *isolationCluster) floodKeepAlives(t *testing.T) {
 		r.addError(err)
 	})
 	r.await(t, "upkeep_calls")
-}
-
-// occupySessionCache gives more sessions than the cache holds a waiting acquire, so that none can be evicted.
-func (c *isolationCluster) occupySessionCache(t *testing.T) {
-	const sessions, name = 40, "hostile/1"
-	holder, wait := openUnarySession(t, c.hostile), new(uint64(60_000))
-	must(c.hostile.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: holder, Name: name}))(t)
-	for range sessions {
-		req := &lockv1.AcquireRequest{SessionId: openUnarySession(t, c.hostile), Name: name, WaitMs: wait}
-		keepCalling(t, 1, time.Second, func() { _, _ = c.hostile.Acquire(t.Context(), req) })
-	}
-	cluster.Eventually(t, time.Minute, "all acquires to wait", func() error {
-		d, err := c.hostile.Describe(t.Context(), &lockv1.DescribeRequest{Name: name})
-		if err == nil && d.Waiters < sessions {
-			err = fmt.Errorf("got %d", d.Waiters)
-		}
-		return err
-	})
 }
 
 func (c *isolationCluster) floodListings(t *testing.T) {

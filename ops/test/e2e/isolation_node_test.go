@@ -227,9 +227,10 @@ func (c *isolationCluster) leakFastLocks(t *testing.T) {
 func (c *isolationCluster) leakRegistrations(t *testing.T) {
 	var r rejections
 	for i := range 120 {
-		_, err := c.hostile.OpenSession(t.Context(), &lockv1.OpenSessionRequest{
+		s := must(c.hostile.OpenSession(t.Context(), &lockv1.OpenSessionRequest{
 			Client: fmt.Sprint("another-name-", i), TtlMs: new(uint64(600_000)),
-		})
+		}))(t)
+		_, err := c.hostile.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: s.SessionId, Name: "hostile/1"})
 		r.addError(err)
 	}
 	r.await(t, "share_registrations")
@@ -251,21 +252,23 @@ func leakAcquires(limit string, template *lockv1.AcquireOp) func(*isolationClust
 	}
 }
 
-// closeManySessions must not evict the record from which the victim learns which hold it has lost.
+// closeManySessions must not evict the tombstone from which the victim learns why it has lost a hold.
 func (c *isolationCluster) closeManySessions(t *testing.T) {
 	const name = "victim/expired"
 	open := &lockv1.OpenSessionRequest{Client: "victim", TtlMs: new(uint64(shortTTL.Milliseconds()))}
 	session := must(c.victim.OpenSession(t.Context(), open))(t).SessionId
-	must(c.victim.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: session, Name: name}))(t)
+	grant := must(c.victim.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: session, Name: name}))(t)
 	must(c.victim.Describe(t.Context(), watchRequest(t, c.victim, name, 30_000)))(t)
 	for range 40 {
 		must(c.hostile.CloseSession(t.Context(), &lockv1.CloseSessionRequest{
-			SessionId: openUnarySession(t, c.hostile),
+			SessionId: openUnarySession(t, c.hostile), Names: []string{"hostile/1"},
 		}))(t)
 	}
-	r, err := c.victim.KeepAlive(t.Context(), &lockv1.KeepAliveRequest{SessionId: session})
-	if len(r.GetLost()) != 1 || r.Lost[0].Name != name {
-		t.Errorf("the victim's KeepAlive got %v, %v, want the loss of %s", r, err, name)
+	r := must(c.victim.KeepAlive(t.Context(), &lockv1.KeepAliveRequest{
+		SessionId: session, Holds: []*lockv1.HoldRef{{Name: name, Token: grant.Token}},
+	}))(t)
+	if r.Holds[0].Reason != lockv1.LostReason_LOST_REASON_EXPIRED {
+		t.Errorf("the victim's KeepAlive got %v, want the expiry of %s", r, name)
 	}
 }
 

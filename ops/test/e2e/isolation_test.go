@@ -146,18 +146,26 @@ func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
 	t.Cleanup(transport.CloseIdleConnections)
 	session := must(c.post(holder, "OpenSession", object{"client": "victim", "ttl_ms": victimTTL.Milliseconds()}))(t)
 	id := session["session_id"]
-	acquire := func(client *http.Client, name string) (hold object, err error) {
-		r, err := c.post(client, "Acquire", object{"session_id": id, "name": name})
+	// Once the holds have been taken, only one goroutine acquires.
+	seq := 0
+	acquire := func(client *http.Client, name string) (grant object, err error) {
+		seq++
+		r, err := c.post(client, "Acquire",
+			object{"session_id": id, "name": name, "seq": seq, "first_incomplete_seq": seq})
 		if err == nil && r["granted"] != true {
 			err = fmt.Errorf("%s was not granted: %v", name, r)
 		}
-		return object{"name": name, "token": r["token"]}, err
+		return r, err
 	}
 	var grants []*mortise.Grant
 	var holds []object
+	tags := map[string]int{}
 	for i := range victimHolds {
 		grants = append(grants, lock(t, sdk, fmt.Sprint("victim/go/", i), time.Minute))
-		holds = append(holds, must(acquire(holder, fmt.Sprint("victim/http/", i)))(t))
+		name := fmt.Sprint("victim/http/", i)
+		grant := must(acquire(holder, name))(t)
+		holds = append(holds, object{"name": name, "token": grant["token"]})
+		tags[grant.text(t, "tag")] = 0
 	}
 
 	stopped := make(chan struct{})
@@ -180,17 +188,17 @@ func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
 		})
 	}
 	repeat("http-renewal", func(string) error {
-		r, err := c.post(holder, "KeepAlive", object{"session_id": id, "holds": holds})
-		if err == nil && (r["renewed"] != true || strings.Count(fmt.Sprint(r["holds"]), "held") != victimHolds) {
+		r, err := c.post(holder, "KeepAlive", object{"session_id": id, "tags": tags, "holds": holds})
+		renewed, _ := r["renewed_tags"].([]any)
+		if err == nil && (len(renewed) != len(tags) || len(renewedHolds(r)) != victimHolds) {
 			err = fmt.Errorf("got %v", r)
 		}
 		return err
 	})
 	repeat("http-acquire", func(name string) error {
-		hold, err := acquire(newcomer, name)
+		grant, err := acquire(newcomer, name)
 		if err == nil {
-			hold["session_id"] = id // a release by token alone is reported as a loss
-			_, err = c.post(holder, "Release", hold)
+			_, err = c.post(holder, "Release", object{"session_id": id, "name": name, "token": grant["token"], "seq": seq})
 		}
 		return err
 	})

@@ -75,7 +75,7 @@ func TestBrokenClients(t *testing.T) {
 		t.Fatalf("%v, %v", g, err)
 	}
 	wait, short := uint64(60_000), uint64(1_000)
-	unaryTTL := uint64(5_000) // runs from OpenSession, and must last until the Acquire on a saturated machine
+	unaryTTL := uint64(5_000) // a wait must not expire on a saturated machine
 
 	// stream opens a stream session and returns once it is queued for the held lock.
 	stream := func(ctx context.Context, l lockv1.LockServiceClient) error {
@@ -330,7 +330,8 @@ func TestWaitsOfOneConnection(t *testing.T) {
 		if a, err := l.Acquire(ctx, &lockv1.AcquireRequest{SessionId: holder, Name: own}); err != nil || !a.Granted {
 			t.Fatalf("Acquire with waits in flight: %v, %v", a, err)
 		}
-		if r, err := l.KeepAlive(ctx, &lockv1.KeepAliveRequest{SessionId: holder}); err != nil || !r.Renewed {
+		r, err := l.KeepAlive(ctx, &lockv1.KeepAliveRequest{SessionId: holder, Tags: map[string]uint64{g.Tag: 0}})
+		if err != nil || len(r.RenewedTags) != 1 {
 			t.Fatalf("KeepAlive with waits in flight: %v, %v", r, err)
 		}
 	}

@@ -97,7 +97,7 @@ func (c *isolationCluster) leakCachedResults(t *testing.T) {
 	var s rawStream
 	var echo uint64
 	for seq := uint64(0); seq < most; {
-		if seq%(1<<16) == 0 { // within the limit of a registration
+		if seq%(1<<16) == 0 { // before the registration evicts results
 			s = c.stream(t)
 		}
 		f := &lockv1.SessionRequest{EchoMs: echo}

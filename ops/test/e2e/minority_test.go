@@ -82,10 +82,12 @@ func TestMinorityRejects(t *testing.T) {
 				t.Errorf("%s: %v", desc, err)
 				return
 			}
-			if desc == "KeepAlive" && code == http.StatusOK && o["renewed"] == false {
-				return // also a valid way to report the failed renewal
+			if desc != "KeepAlive" {
+				rejected(desc, code, o, time.Since(started))
+			} else if unreachable, _ := o["unreachable_shards"].([]any); len(renewedHolds(o)) > 0 ||
+				len(unreachable) != len(names) {
+				t.Errorf("KeepAlive without quorum: %d %v, want no hold and every shard unreachable", code, o)
 			}
-			rejected(desc, code, o, time.Since(started))
 		})
 	}
 	for shard, name := range names {

@@ -75,7 +75,7 @@ func TestGRPCByReflection(t *testing.T) {
 	if o := do("CheckToken", object{"name": "reflected", "token": token}); o["current"] != true {
 		t.Errorf("check token: %v", o)
 	}
-	if o := do("KeepAlive", object{"session_id": session}); o["renewed"] != true {
+	if o := do("KeepAlive", object{"session_id": session}); !strings.Contains(fmt.Sprint(o), "HOLD_STATE_HELD") {
 		t.Errorf("keep-alive: %v", o)
 	}
 	if o := do("List", object{"prefix": "reflec"}); !strings.Contains(fmt.Sprint(o), "reflected") {

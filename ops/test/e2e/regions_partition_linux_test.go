@@ -125,6 +125,7 @@ func TestRegionsCutOff(t *testing.T) {
 		wg.Wait()
 		pause(t.Context(), outage-time.Since(cut))
 		earlier.renew()
+		earlier.search()
 		earlier.close()
 	})
 	mu.Lock()
@@ -158,33 +159,43 @@ func TestRegionsCutOff(t *testing.T) {
 
 // localHTTPSession is a unary session with one lock in its own region. Each kind of call uses another gateway.
 type localHTTPSession struct {
-	t        *testing.T
-	gateways []*cluster.Server
-	id, name string
+	t             *testing.T
+	gateways      []*cluster.Server
+	id, name, tag string
 }
 
 func startLocalHTTPSession(t *testing.T, gateways []*cluster.Server, name string) *localHTTPSession {
 	t.Helper()
-	s := &localHTTPSession{t, gateways, openHTTP(t, gateways[0].HTTP, "local", 5*time.Minute), name}
-	grantHTTP(t, gateways[0].HTTP, object{"session_id": s.id, "name": name})
-	return s
+	id := openHTTP(t, gateways[0].HTTP, "local", 5*time.Minute)
+	_, grant := call(t, gateways[0].HTTP, "Acquire", object{"session_id": id, "name": name})
+	return &localHTTPSession{t, gateways, id, name, grant.text(t, "tag")}
 }
 
-// renew requires a successful KeepAlive and returns its latency.
+// renew requires a KeepAlive to renew the tag, and returns its latency.
 func (s *localHTTPSession) renew() time.Duration {
 	s.t.Helper()
 	start := time.Now()
-	if _, o := call(s.t, s.gateways[1].HTTP, "KeepAlive", object{"session_id": s.id}); o["renewed"] != true {
+	_, o := call(s.t, s.gateways[1].HTTP, "KeepAlive", object{"session_id": s.id, "tags": object{s.tag: 0}})
+	if renewed, _ := o["renewed_tags"].([]any); len(renewed) != 1 {
 		s.t.Errorf("KeepAlive for %s: %v", s.name, o)
 	}
 	return time.Since(start)
+}
+
+// search requires a KeepAlive with only the session ID to renew the hold, although the other region is unreachable.
+func (s *localHTTPSession) search() {
+	s.t.Helper()
+	_, o := call(s.t, s.gateways[1].HTTP, "KeepAlive", object{"session_id": s.id})
+	if unreachable, _ := o["unreachable_shards"].([]any); renewedHolds(o)[s.name] == 0 || len(unreachable) == 0 {
+		s.t.Errorf("KeepAlive with only the session ID for %s: %v", s.name, o)
+	}
 }
 
 // close requires CloseSession to succeed and to free the lock.
 func (s *localHTTPSession) close() {
 	s.t.Helper()
 	addr := s.gateways[2].HTTP
-	code, o := call(s.t, addr, "CloseSession", object{"session_id": s.id})
+	code, o := call(s.t, addr, "CloseSession", object{"session_id": s.id, "tags": []string{s.tag}})
 	if holder := describe(s.t, addr, s.name).text(s.t, "holder"); code != http.StatusOK || holder != "" {
 		s.t.Errorf("CloseSession: %d %v; the holder of %s is %q", code, o, s.name, holder)
 	}

@@ -2,8 +2,10 @@ package e2e
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"strings"
 	"testing"
@@ -33,6 +35,42 @@ func grantHTTP(t *testing.T, addr string, fields object) uint64 {
 	return o.number(t, "token")
 }
 
+// holdStatuses returns the entries of `holds` in the response to a KeepAlive.
+func holdStatuses(o object) (statuses []object) {
+	holds, _ := o["holds"].([]any)
+	for _, h := range holds {
+		statuses = append(statuses, h.(map[string]any))
+	}
+	return statuses
+}
+
+// renewedHolds returns the fencing tokens of the holds that a KeepAlive lists as renewed, by lock name.
+func renewedHolds(o object) map[string]uint64 {
+	tokens := map[string]uint64{}
+	for _, h := range holdStatuses(o) {
+		if h["state"] == "held" {
+			token, _ := h["token"].(json.Number).Int64()
+			tokens[h["name"].(string)] = uint64(token)
+		}
+	}
+	return tokens
+}
+
+// nameHolds sends a KeepAlive that names holds, given as fencing tokens by lock name, and returns their statuses.
+func nameHolds(t *testing.T, addr, session string, tokens map[string]uint64) []object {
+	t.Helper()
+	var holds []object
+	for name, token := range tokens {
+		holds = append(holds, object{"name": name, "token": token})
+	}
+	code, o := call(t, addr, "KeepAlive", object{"session_id": session, "holds": holds})
+	statuses := holdStatuses(o)
+	if len(statuses) != len(holds) {
+		t.Fatalf("KeepAlive for %v: %d %v", holds, code, o)
+	}
+	return statuses
+}
+
 // rejection returns the error fields of a response. They are empty if the call succeeded.
 func rejection(o object) (code, field, message string) {
 	e, _ := o["error"].(map[string]any)
@@ -54,26 +92,23 @@ func sessionID(t *testing.T, addr, client string) string {
 	return id
 }
 
-// TestEndedSessions checks that every gateway rejects a closed, revoked or expired session, even for shards
-// in which it never registered, and that KeepAlive reports the lost holds with the reason.
+// TestEndedSessions checks that every gateway rejects a closed, revoked or expired session in the shards that it used,
+// and a revoked one in all shards. KeepAlive must report the lost holds with the reason.
 func TestEndedSessions(t *testing.T) {
 	c := cluster.Start(t, 3)
-	names := c.NamePerShard("probe/")
-	for _, how := range []string{"closed", "closed unused", "revoked", "expired"} {
+	for _, how := range []string{"closed", "revoked", "expired"} {
 		t.Run(how, func(t *testing.T) {
-			client := "ended-" + strings.ReplaceAll(how, " ", "-")
+			client := "ended-" + how
+			names := c.NamePerShard(client + "/")
 			s := openHTTP(t, c.Servers[0].HTTP, client, shortTTL)
 			held := map[string]uint64{}
-			if how != "closed unused" {
-				for _, id := range []uint32{1, 2} {
-					name := client + "/" + names[id]
-					held[name] = grantHTTP(t, c.Servers[id%3].HTTP, object{
-						"session_id": s, "name": name, "request_id": fmt.Sprintf("%032x", id),
-					})
-				}
+			for _, id := range []uint32{1, 2} {
+				held[names[id]] = grantHTTP(t, c.Servers[id].HTTP, object{
+					"session_id": s, "name": names[id], "request_id": fmt.Sprintf("%032x", id),
+				})
 			}
 			switch how {
-			case "closed", "closed unused":
+			case "closed":
 				for range 2 { // CloseSession is idempotent
 					if code, o := call(t, c.Servers[1].HTTP,
 						"CloseSession", object{"session_id": s}); code != http.StatusOK {
@@ -105,11 +140,13 @@ func TestEndedSessions(t *testing.T) {
 					}
 				}
 				for id, name := range names {
-					for _, name := range []string{name, client + "/" + name} {
-						fields := object{"session_id": s, "name": name}
-						if id <= 2 {
-							fields["request_id"] = fmt.Sprintf("%032x", id)
-						}
+					if held[name] == 0 && how != "revoked" {
+						continue
+					}
+					for _, fields := range []object{
+						{"session_id": s, "name": name},
+						{"session_id": s, "name": name, "request_id": fmt.Sprintf("%032x", id)},
+					} {
 						code, o := call(t, g.HTTP, "Acquire", fields)
 						e, field, message := rejection(o)
 						if code != http.StatusBadRequest || e != "FAILED_PRECONDITION" || field != "session_id" ||
@@ -121,22 +158,14 @@ func TestEndedSessions(t *testing.T) {
 						}
 					}
 				}
-				code, o := call(t, g.HTTP, "KeepAlive", object{"session_id": s})
-				if how == "closed" || how == "closed unused" {
-					if e, field, _ := rejection(o); e != "FAILED_PRECONDITION" || field != "session_id" {
-						t.Errorf("KeepAlive at gateway %d: %d %v", i, code, o)
-					}
-				} else {
-					lost, _ := o["lost"].([]any)
-					if o["renewed"] != false || len(lost) != len(held) {
-						t.Errorf("KeepAlive at gateway %d: %d %v", i, code, o)
-					}
-					for _, l := range lost {
-						l := object(l.(map[string]any))
-						if held[l.text(t, "name")] != l.number(t, "token") || l["reason"] != how ||
-							how == "revoked" && (l["comment"] != "a test" || l["actor"] == "") {
-							t.Errorf("lost at gateway %d: %v, held were %v", i, l, held)
-						}
+				if code, o := call(t, g.HTTP, "KeepAlive", object{"session_id": s}); code != http.StatusOK ||
+					len(holdStatuses(o)) > 0 {
+					t.Errorf("KeepAlive at gateway %d: %d %v", i, code, o)
+				}
+				for _, h := range nameHolds(t, g.HTTP, s, held) {
+					if h["state"] != "lost" || h["reason"] != how ||
+						how == "revoked" && (h["comment"] != "a test" || h["actor"] == "") {
+						t.Errorf("named hold at gateway %d: %v", i, h)
 					}
 				}
 				for name, token := range held {
@@ -144,50 +173,48 @@ func TestEndedSessions(t *testing.T) {
 						"token": token}); code == http.StatusOK {
 						t.Errorf("Release at gateway %d: %v", i, o)
 					}
-				}
-				// Cancel succeeds in a shard that has recorded the session's end, because that shard rejects
-				// any delayed acquire. Other shards cannot guarantee this and may return an error.
-				for name := range held {
 					if code, o := call(t, g.HTTP, "Cancel", object{"session_id": s, "name": name,
 						"request_id": fmt.Sprintf("%032x", 99)}); code != http.StatusOK {
 						t.Errorf("Cancel of %s at gateway %d: %d %v", name, i, code, o)
 					}
-				}
-				code, o = call(t, g.HTTP, "Cancel", object{
-					"session_id": s, "name": "ended/cancel", "request_id": fmt.Sprintf("%032x", 99),
-				})
-				if e, field, _ := rejection(o); code != http.StatusOK &&
-					(e != "FAILED_PRECONDITION" || field != "session_id") {
-					t.Errorf("Cancel at gateway %d: %d %v", i, code, o)
 				}
 			}
 			if _, o := call(t, c.Servers[0].HTTP,
 				"ListSessions", object{"client_prefix": client}); len(o["sessions"].([]any)) != 0 {
 				t.Errorf("the session is still listed: %v", o)
 			}
+			code, o := call(t, c.HTTP, "Acquire", object{"session_id": s, "name": names[1], "seq": 1})
+			if granted := o["granted"] == true; granted != (how == "expired") {
+				t.Errorf("Acquire with a seq: %d %v; want a grant only after an expiry", code, o)
+			}
+			if how == "expired" {
+				grantHTTP(t, c.HTTP, object{"session_id": s, "name": names[3]})
+			}
 		})
 	}
 
 	t.Run("any gateway renews", func(t *testing.T) {
+		names := c.NamePerShard("roaming/")
 		s, idle := openHTTP(t, c.Servers[0].HTTP, "roaming", shortTTL), openHTTP(t, c.Servers[0].HTTP, "idle", shortTTL)
+		token := grantHTTP(t, c.HTTP, object{"session_id": idle, "name": "roaming/idle"})
+		call(t, c.HTTP, "Release", object{"session_id": idle, "name": "roaming/idle", "token": token})
+		held := map[string]uint64{}
 		for id := range uint32(3) {
-			grantHTTP(t, c.Servers[id].HTTP, object{"session_id": s, "name": "roaming/" + names[id+1]})
+			held[names[id+1]] = grantHTTP(t, c.Servers[id].HTTP, object{"session_id": s, "name": names[id+1]})
 		}
 		for i := range 14 { // outlasts the TTL
-			for _, s := range []string{s, idle} {
-				code, o := call(t, c.Servers[i%3].HTTP, "KeepAlive", object{"session_id": s})
-				if code != http.StatusOK || o["renewed"] != true || len(o["lost"].([]any)) != 0 ||
-					o.number(t, "lease_for_ms") < 1000 {
-					t.Fatalf("KeepAlive %d: %d %v", i, code, o)
-				}
+			code, o := call(t, c.Servers[i%3].HTTP, "KeepAlive", object{"session_id": s})
+			if !maps.Equal(renewedHolds(o), held) || o.number(t, "lease_for_ms") < 1000 {
+				t.Fatalf("KeepAlive %d: %d %v", i, code, o)
 			}
 			time.Sleep(600 * time.Millisecond)
 		}
-		for id := range uint32(3) {
-			if o := describe(t, c.Servers[0].HTTP, "roaming/"+names[id+1]); o.text(t, "holder") != "roaming" {
+		for name := range held {
+			if o := describe(t, c.Servers[0].HTTP, name); o.text(t, "holder") != "roaming" {
 				t.Errorf("a renewing session lost its lock: %v", o)
 			}
 		}
+		// A session without holds needs no renewals.
 		grantHTTP(t, c.Servers[2].HTTP, object{"session_id": idle, "name": "roaming/idle"})
 	})
 }
@@ -292,7 +319,7 @@ func TestReleaseByOtherSession(t *testing.T) {
 }
 
 // TestForceReleaseIsReported checks that KeepAlive reports the actor and comment of a forced release and
-// still extends the lease, and that no lock-delay applies.
+// still renews the other hold, and that no lock-delay applies.
 func TestForceReleaseIsReported(t *testing.T) {
 	dev := shared.use(t)
 	s := dev.session(t, "forced")
@@ -305,14 +332,12 @@ func TestForceReleaseIsReported(t *testing.T) {
 		t.Fatalf("ForceRelease: %d %v", code, o)
 	}
 	_, o = call(t, dev.http, "KeepAlive", object{"session_id": s})
-	lost, _ := o["lost"].([]any)
-	if o["renewed"] != false || o.number(t, "lease_for_ms") == 0 || len(lost) != 1 {
-		t.Fatalf("KeepAlive: %v", o)
+	if !maps.Equal(renewedHolds(o), map[string]uint64{"forced/kept": kept}) || o.number(t, "lease_for_ms") == 0 {
+		t.Errorf("KeepAlive: %v", o)
 	}
-	l := object(lost[0].(map[string]any))
-	if l.text(t, "name") != "forced/lock" || l.number(t, "token") != token || l["reason"] != "forced" ||
-		l["comment"] != "stuck for hours" || l["actor"] == "" {
-		t.Errorf("lost: %v", l)
+	h := nameHolds(t, dev.http, s, map[string]uint64{"forced/lock": token})[0]
+	if h["state"] != "lost" || h["reason"] != "forced" || h["comment"] != "stuck for hours" || h["actor"] == "" {
+		t.Errorf("the named hold: %v", h)
 	}
 	if o := describe(t, dev.http, "forced/lock"); o.number(t, "delayed_ms") != 0 {
 		t.Errorf("a lock-delay after a forced release: %v", o)

@@ -3,8 +3,10 @@ package e2e
 import (
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -69,16 +71,84 @@ func TestHTTPPollAndNamedHolds(t *testing.T) {
 		t.Fatalf("poll: %d %v", code, o)
 	}
 	call(t, dev.http, "Release", first)
-	if _, o := call(t, dev.http, "KeepAlive", object{"session_id": holder}); o["renewed"] != false {
+	if _, o := call(t, dev.http, "KeepAlive", object{"session_id": holder}); len(holdStatuses(o)) > 0 {
 		t.Errorf("KeepAlive after a release by token: %v", o)
 	}
 	second := object{"name": "poll/x", "token": grantHTTP(t, dev.http, poll)}
 	_, o = call(t, dev.http, "KeepAlive", object{"session_id": poller, "holds": []object{first, second}})
 	var states []any
-	for _, h := range o["holds"].([]any) {
-		states = append(states, h.(map[string]any)["state"])
+	for _, h := range holdStatuses(o) {
+		states = append(states, h["state"])
 	}
-	if o["renewed"] != false || fmt.Sprint(states) != "[lost held]" {
+	if fmt.Sprint(states) != "[lost held]" {
 		t.Errorf("KeepAlive: %v", o)
 	}
+}
+
+// TestSearchWithoutQuorum kills two of four nodes, which costs some shards their quorum. KeepAlive and CloseSession with
+// only a session ID must still renew, list and release the holds in the other shards.
+func TestSearchWithoutQuorum(t *testing.T) {
+	parallelUnlessLong(t)
+	const ttl = 10 * time.Second
+	c := cluster.Start(t, 4)
+	names := c.NamePerShard("search/")
+	killed := c.Servers[2:]
+	down := shardsWithVotersOn(c, killed)
+	if len(down) == 0 || len(down) == len(names) {
+		t.Fatalf("shards %v of %d would lose their quorum, want some but not all", down, len(names))
+	}
+	s := openHTTP(t, c.HTTP, "searcher", ttl)
+	reachable := map[string]uint64{}
+	for id, name := range names {
+		token := grantHTTP(t, c.HTTP, object{"session_id": s, "name": name})
+		if !slices.Contains(down, id) {
+			reachable[name] = token
+		}
+	}
+	c.Kill(killed...)
+
+	renew := func() error {
+		code, o := call(t, c.HTTP, "KeepAlive", object{"session_id": s})
+		if !maps.Equal(renewedHolds(o), reachable) || fmt.Sprint(o["unreachable_shards"]) != fmt.Sprint(down) {
+			return fmt.Errorf("got %d %v, want the holds %v and the unreachable shards %v", code, o, reachable, down)
+		}
+		return nil
+	}
+	cluster.Eventually(t, time.Minute, "a renewal after the elections", renew)
+	// A new leader gives every session a full TTL, so only holds that outlast it were renewed.
+	for end := time.Now().Add(ttl + 2*time.Second); time.Now().Before(end); {
+		time.Sleep(ttl / 10)
+		cluster.Eventually(t, ttl, "a renewal", renew)
+	}
+
+	code, o := call(t, c.HTTP, "CloseSession", object{"session_id": s})
+	if e, _, _ := rejection(o); e != "UNAVAILABLE" {
+		t.Errorf("CloseSession: %d %v, want UNAVAILABLE", code, o)
+	}
+	for _, h := range nameHolds(t, c.HTTP, s, reachable) {
+		if h["state"] != "lost" || h["reason"] != "closed" {
+			t.Errorf("after CloseSession: %v", h)
+		}
+	}
+}
+
+// shardsWithVotersOn returns the lock shards that have at least half of their voters on the servers, in ascending order.
+func shardsWithVotersOn(c *cluster.Cluster, servers []*cluster.Server) (shards []uint32) {
+	nodes := map[uint64]bool{}
+	for _, s := range servers {
+		nodes[c.NodeID(s)] = true
+	}
+	for _, s := range c.Status().Map.Shards {
+		voters := 0
+		for _, r := range s.Replicas {
+			if nodes[r.Node] {
+				voters++
+			}
+		}
+		if s.Id != 0 && 2*voters >= len(s.Replicas) {
+			shards = append(shards, s.Id)
+		}
+	}
+	slices.Sort(shards)
+	return shards
 }
