@@ -1,7 +1,7 @@
 package shard
 
-// epochAudit checks invariant 15, which relates two states. It shares no code with the commands: it copies the holds and
-// waits at each check, and notes the commands that may end one without raising the epoch.
+// epochAudit checks invariant 15, which relates two states. It shares no code with the commands: it copies the holds
+// and waits at each check, and notes the commands that may end one without raising the epoch.
 type epochAudit struct {
 	firstEpoch uint64
 	epochs     map[auditedAcquire]uint64
@@ -34,7 +34,9 @@ func (x *epochAudit) observe(c *Command) {
 // epochs compares the registrations with their state at the previous check.
 func (k *checker) epochs() {
 	m := k.m
-	now := &epochAudit{firstEpoch: m.firstEpoch, epochs: map[auditedAcquire]uint64{}, excused: map[auditedAcquire]bool{}}
+	now := &epochAudit{
+		firstEpoch: m.firstEpoch, epochs: map[auditedAcquire]uint64{}, excused: map[auditedAcquire]bool{},
+	}
 	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
 		r := m.regs.At(slot)
 		m.eachHoldAndWait(r, func(a *acqRec) {

@@ -42,8 +42,8 @@ func (f *frozenSpan) seqs(r Registration) (seqs []uint64) {
 	return seqs
 }
 
-// affectedSince returns the seqs that a live registration's events after an epoch have affected, with 0 for each acquire
-// that has a request ID. It returns false if they are no longer cached, or exceed the limit.
+// affectedSince returns the seqs that a live registration's events after an epoch have affected, with 0 for each
+// acquire that has a request ID. It returns false if they are no longer cached, or exceed the limit.
 func (m *Machine) affectedSince(r Registration, since uint64, limit int) (affected []uint64, ok bool) {
 	slot, ok := m.regByNumber[r]
 	if !ok || since == 0 {

@@ -4,8 +4,8 @@ import "slices"
 
 // This file has the queries that renew unary sessions (docs/internals/unary-sessions.md).
 
-// AffectedSince returns the sorted seqs of the holds and waits that may have left a live registration after an epoch. It
-// returns false if any of them may have: the epoch is ahead or too old, an affected acquire has no seq, or there are
+// AffectedSince returns the sorted seqs of the holds and waits that may have left a live registration after an epoch.
+// It returns false if any of them may have: the epoch is ahead or too old, an affected acquire has no seq, or there are
 // more than limit.
 func (m *Machine) AffectedSince(r Registration, epoch uint64, limit int) (seqs []uint64, ok bool) {
 	if v, live := m.Get(r); !live || epoch > v.Epoch {

@@ -85,7 +85,8 @@ func (ls *lessor) findOrphans(v *shard.RegistrationView, checksum, below uint64)
 	// A large registration is listed in turns. A single orphan equals the difference, and need not wait for its turn.
 	turns := uint64(1 + (v.Holds+v.Waits)/maxOrphans)
 	ls.m.EachSeqBelow(v.Registration, below, func(seq uint64, name []byte) {
-		if seq == difference || shard.HashName(string(name))%turns == last.listings%turns && len(orphans) < 2*maxOrphans {
+		inTurn := shard.HashName(string(name))%turns == last.listings%turns
+		if seq == difference || inTurn && len(orphans) < 2*maxOrphans {
 			orphans = append(orphans, &lockv1.Orphan{Name: string(name), Seq: seq})
 		}
 	})

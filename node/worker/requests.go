@@ -80,8 +80,8 @@ func (l *leader) submit(s StreamID, req *nodev1.Request, c *shard.Command, admis
 	}
 }
 
-// serveRepeatedWait responds to the duplicate of a queued acquire after its ReadIndex round. It proposes the acquire only
-// if the wait has ended meanwhile (T9).
+// serveRepeatedWait responds to the duplicate of a queued acquire after its ReadIndex round. It proposes the acquire
+// only if the wait has ended meanwhile (T9).
 func (l *leader) serveRepeatedWait(it *readItem) {
 	var c shard.Command
 	_ = l.command(it.req, &c) // it was valid on arrival
@@ -96,7 +96,8 @@ func (l *leader) serveRepeatedWait(it *readItem) {
 // command is like the function command. It also replaces a unary session by its live registration, if it has one, which
 // shortens the entry. Should that registration end first, the gateway repeats the request.
 func (r *shardEnv) command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
-	if f := command(req, c); f != nil || !c.NamesSession() || c.Kind == shard.KindRegister || c.Kind == shard.KindClose {
+	f := command(req, c)
+	if f != nil || !c.NamesSession() || c.Kind == shard.KindRegister || c.Kind == shard.KindClose {
 		return f
 	}
 	if v, ok := r.m.Lookup(c.Session); ok {
