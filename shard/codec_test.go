@@ -15,6 +15,12 @@ func sampleBatch() Batch {
 			Kind: KindAcquire, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Acquire: id, Name: "n",
 			Mode: Counted, Permits: 2, Limit: 3, Wait: 4, LockDelay: 5, MinHold: 6, Value: "v",
 		},
+		{
+			Kind: KindAcquire, Session: SessionID{8}, Client: "u", TTL: 1e10, FirstIncompleteSeq: 3, Acquire: id,
+			Name: "n", Mode: Exclusive, Poll: true,
+		},
+		{Kind: KindCancel, Session: SessionID{8}, Client: "u", TTL: 1e10, Acquire: rid, Name: "n"},
+		{Kind: KindRelease, Session: SessionID{8}, Client: "u", TTL: 1e10, Acquire: id, Name: "n", Token: 2},
 		{Kind: KindSetLimit, Name: "n", Limit: 4},
 		{Kind: KindWaitTimeout, Registration: 1, Acquire: rid, Name: "n"},
 		{Kind: KindCancel, Registration: 1, StreamGen: 1, FirstIncompleteSeq: 1, Acquire: rid, Name: "n"},

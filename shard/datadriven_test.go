@@ -115,11 +115,7 @@ func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
 		if !ok {
 			return "no tombstone\n"
 		}
-		fmt.Fprintf(&out, "registration %d %s%s, %d holds\n",
-			e.Registration, showReason(e.Reason), showAudit(e.Actor, e.Comment), e.Holds)
-		for _, l := range e.Lost {
-			fmt.Fprintf(&out, "lost %s (%s) token %d\n", l.Name, showID(l.Acquire), l.Token)
-		}
+		fmt.Fprintf(&out, "registration %d %s%s\n", e.Registration, showReason(e.Reason), showAudit(e.Actor, e.Comment))
 	case "restart":
 		s.reload(t)
 	case "acquire-many":

@@ -47,9 +47,9 @@ func newHistory(t testing.TB, seed int64) *history {
 		l = Limits{
 			Registrations: 4, WaitersPerName: 3, WaitsPerRegistration: 4, HoldsPerRegistration: 6,
 			ContendedPerRegistration: 5, ResultsPerRegistration: 4, EventsPerRegistration: 2, Tombstones: 3,
-			LostHolds: 4,
-			Holds:     12, Waits: 5, ValueBytes: 12, ValueBytesPerRegistration: 8,
+			Holds: 12, Waits: 5, ValueBytes: 12, ValueBytesPerRegistration: 8,
 		}
+		l.ResultsPerRegistration -= uint32(rng.Intn(3))
 		l.setDefaults()
 	}
 	h := &history{
@@ -92,11 +92,35 @@ func (h *history) id() AcquireID {
 	return AcquireID{Seq: 1 + uint64(h.rng.Int63n(int64(h.seq+1)))}
 }
 
+// Sessions 1 to streamSessions register explicitly. The others, up to numSessions, have only unary commands.
+const streamSessions, numSessions = 4, 7
+
+// command returns a duplicate or a new command. Half of the unary ones name their session.
 func (h *history) command() Command {
 	r := h.rng
 	if r.Intn(8) == 0 && len(h.old) > 0 {
 		return pick(h, h.old)
 	}
+	c := h.commandOfRegistration()
+	if !slices.Contains([]Kind{KindAcquire, KindCancel, KindRelease, KindClose}, c.Kind) || c.Registration == 0 {
+		return c
+	}
+	v, live := h.rep[0].Get(c.Registration)
+	if !live && r.Intn(3) == 0 {
+		v.Session = SessionID{byte(1 + streamSessions + r.Intn(numSessions-streamSessions))}
+	}
+	if v.Session[0] > streamSessions {
+		c.StreamGen = 0
+	}
+	c.Poll = c.Kind == KindAcquire && c.StreamGen == 0 && (c.Poll || r.Intn(3) == 0)
+	if v.Session[0] != 0 && c.StreamGen == 0 && (!live || r.Intn(2) == 0) {
+		c.Registration, c.Session, c.Client, c.TTL = 0, v.Session, "unary", 1e10
+	}
+	return c
+}
+
+func (h *history) commandOfRegistration() Command {
+	r := h.rng
 	reg := pick(h, h.regs)
 	if r.Intn(3) > 0 && len(h.regs) > 5 {
 		reg = pick(h, h.regs[len(h.regs)-5:])
@@ -115,8 +139,8 @@ func (h *history) command() Command {
 	switch n := r.Intn(100); {
 	case n < 8 || reg == 0:
 		return Command{
-			Kind: KindRegister, Session: SessionID{byte(1 + r.Intn(5))}, Client: fmt.Sprintf("c%d", r.Intn(9)),
-			TTL: 1e10, StreamGen: act.StreamGen,
+			Kind: KindRegister, Session: SessionID{byte(1 + r.Intn(streamSessions))},
+			Client: fmt.Sprintf("c%d", r.Intn(9)), TTL: 1e10, StreamGen: act.StreamGen,
 		}
 	case n < 55:
 		c.Kind, c.Acquire, c.Mode = KindAcquire, h.id(), Mode(1+r.Intn(3))
@@ -145,6 +169,7 @@ func (h *history) command() Command {
 		if r.Intn(5) == 0 && len(h.old) > 0 { // reuse an acquire ID with different parameters
 			if o := pick(h, h.old); o.Kind == KindAcquire {
 				o.Registration, o.StreamGen = c.Registration, c.StreamGen
+				o.Session, o.Client, o.TTL = SessionID{}, "", 0
 				switch r.Intn(6) {
 				case 4:
 					o.Value += "x"
@@ -277,9 +302,8 @@ func (h *history) apply(b Batch) {
 			if tok := out.Results[j].Token; tok != 0 && i == 0 {
 				h.tokens = append(h.tokens, tok)
 			}
-			if b.Commands[j].Kind == KindRegister && i == 0 && out.Results[j].Registration != 0 &&
-				!slices.Contains(h.regs, out.Results[j].Registration) {
-				h.regs = append(h.regs, out.Results[j].Registration)
+			if reg := out.Results[j].Registration; reg != 0 && !slices.Contains(h.regs, reg) {
+				h.regs = append(h.regs, reg)
 			}
 		}
 		if len(out.Events) != len(h.model.events) {
@@ -346,14 +370,14 @@ func (h *history) compareReads() {
 	if !slices.Equal(listed, inUse) {
 		t.Fatalf("list: got %v, want %v", listed, inUse)
 	}
-	for i := range 6 {
+	for i := range numSessions + 1 {
 		s := SessionID{byte(i)}
 		got, ok := m.Ended(s)
 		e := mo.ended(s)
 		if ok != (e != nil) {
 			t.Fatalf("session %d: has tombstone = %v, want %v", i, ok, e != nil)
 		}
-		if ok && !reflect.DeepEqual(got, *e) {
+		if ok && !reflect.DeepEqual(got, e.EndedView) {
 			t.Fatalf("end\n got %+v\nwant %+v", got, *e)
 		}
 	}
@@ -386,6 +410,7 @@ func (h *history) compareReads() {
 		since := h.cfg.Floor + uint64(h.rng.Intn(5))
 		_, ev, dropped, _ := m.Events(v.Registration, since)
 		want := slices.DeleteFunc(slices.Clone(r.events), func(e EpochEvent) bool { return e.Epoch <= since })
+		h.compareTagReads(m, r, since, want)
 		if k := int(h.cfg.Limits.EventsPerRegistration); len(want) > k {
 			if !dropped {
 				t.Fatal("dropped events are not reported")
@@ -401,6 +426,32 @@ func (h *history) compareReads() {
 	})
 	if n != len(mo.regs) {
 		t.Fatalf("%d registrations, want %d", n, len(mo.regs))
+	}
+}
+
+// compareTagReads checks the queries that renew a tag. events are those of the registration after the tag's epoch.
+func (h *history) compareTagReads(m *Machine, r *mReg, epoch uint64, events []EpochEvent) {
+	var want []uint64
+	for _, e := range events {
+		want = append(want, e.Acquire.Seq)
+	}
+	slices.Sort(want)
+	want = slices.Compact(want)
+	got, ok := m.AffectedSince(r.view.Registration, epoch, 1000)
+	if ok && (epoch > r.view.Epoch || slices.Contains(want, 0) || !slices.Equal(got, want)) {
+		h.t.Fatalf("affected from epoch %d to %d: got %v, want %v", epoch, r.view.Epoch, got, want)
+	}
+	if len(got) > 0 {
+		h.model.covered["affected seqs"]++
+	}
+	bound, sum := h.seq-min(h.seq, uint64(h.rng.Intn(10))), uint64(0)
+	for _, a := range r.acqs {
+		if a.state != AcquireEnded && a.id.Seq < bound {
+			sum += a.id.Seq
+		}
+	}
+	if got := m.ChecksumBelow(r.view.Registration, bound); got != sum {
+		h.t.Fatalf("checksum below %d: got %d, want %d", bound, got, sum)
 	}
 }
 
@@ -468,6 +519,7 @@ func TestHistories(t *testing.T) {
 	if testing.Short() {
 		n = 10
 	}
+	covered := map[string]int{}
 	for i := range n {
 		seed := int64(i + 1)
 		if *seedFlag != 0 {
@@ -478,9 +530,21 @@ func TestHistories(t *testing.T) {
 			for range steps {
 				h.step()
 			}
+			for label, n := range h.model.covered {
+				covered[label] += n
+			}
 		}) || *seedFlag != 0 {
 			t.Logf("to reproduce: go test ./shard -run TestHistories -shard.seed=%d", seed)
 			return
+		}
+	}
+	t.Log(covered)
+	for _, label := range []string{
+		"numbered poll", "uncollected grant", "evicted seq", "evicted request ID", "live below the watermark",
+		"old seq after an expiry", "release without a registration", "affected seqs",
+	} {
+		if covered[label] == 0 {
+			t.Errorf("no seed covered case %q", label)
 		}
 	}
 }

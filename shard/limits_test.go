@@ -14,7 +14,6 @@ func TestValidateLimits(t *testing.T) {
 		"Retention.Idle and":   {Retention: Retention{Redirects: time.Millisecond}},
 		"Retention.Results":    {Retention: Retention{Idle: time.Minute}},
 		"Retention.Tombstones": {Retention: Retention{Tombstones: 10 * time.Minute}},
-		"LostHolds":            {LostHolds: 4, HoldsPerRegistration: 5},
 		"ChunkBytes":           {ChunkBytes: MaxImport},
 		"StagedBytes":          {StagedBytes: 32 << 20},
 	} {

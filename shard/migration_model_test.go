@@ -31,18 +31,18 @@ type lockModel struct {
 
 // acquireModel is an expected hold or wait. endedAt is set if its session ended while the lock was frozen.
 type acquireModel struct {
-	session     SessionID
-	seq         uint64
-	mode        Mode
-	delay       int64
-	minHold     int64
-	value       string
-	grantedAt   int64
-	token       Token
-	deadline    int64 // wait deadline
-	endedAt     int64
-	expired     bool // or revoked
-	revokedHere bool // the source of its migration may still renew it
+	session    SessionID
+	seq        uint64
+	mode       Mode
+	delay      int64
+	minHold    int64
+	value      string
+	grantedAt  int64
+	token      Token
+	deadline   int64 // wait deadline
+	endedAt    int64
+	expired    bool // or revoked
+	closedHere bool // or revoked; the source of its migration may still renew it
 }
 
 func (a *acquireModel) is(s SessionID, seq uint64) bool { return a.session == s && a.seq == seq }
@@ -72,8 +72,11 @@ func (p *lockModel) end(now int64, over func(a *acquireModel) (at int64, expired
 	for _, list := range []*[]acquireModel{&p.holds, &p.queue} {
 		*list = slices.DeleteFunc(slices.Clone(*list), func(a acquireModel) bool {
 			at, expired, gone := over(&a)
-			if gone && expired && a.token != 0 && at+a.delay > now {
-				p.delay = max(p.delay, at+a.delay)
+			if expired {
+				at += a.delay
+			}
+			if gone && a.token != 0 && at > now {
+				p.delay = max(p.delay, at)
 			}
 			if gone && a.token != 0 && a.grantedAt+a.minHold > now {
 				p.delay = max(p.delay, a.grantedAt+a.minHold)
@@ -99,8 +102,8 @@ func (s *testShard) activate(f frozenSpan, leases []SpanLease) {
 			continue
 		}
 		for i := range p.holds {
-			if a := &p.holds[i]; a.revokedHere {
-				s.w.count["revoked at the destination"]++
+			if a := &p.holds[i]; a.closedHere {
+				s.w.count[map[bool]string{true: "revoked", false: "closed"}[a.expired]+" at the destination"]++
 				a.endedAt = now + modelTTL
 				if j := slices.IndexFunc(leases, func(l SpanLease) bool { return l.Session == a.session }); j >= 0 {
 					a.endedAt = now + leases[j].Remaining
@@ -116,11 +119,9 @@ func (p *lockModel) markClosed(now int64, closed map[SessionID]Reason) {
 	for _, list := range [][]acquireModel{p.holds, p.queue} {
 		for i := range list {
 			a := &list[i]
-			if a.revokedHere = a.endedAt == 0 && closed[a.session] == ReasonRevoked; a.revokedHere {
-				a.expired = true
-			}
-			if a.endedAt == 0 && closed[a.session] != ReasonNone {
-				a.endedAt = now
+			a.closedHere = a.endedAt == 0 && closed[a.session] != ReasonNone
+			if a.closedHere {
+				a.endedAt, a.expired = now, closed[a.session] == ReasonRevoked
 			}
 		}
 	}
@@ -133,7 +134,9 @@ func (p *lockModel) translateTimes(shift int64) {
 	}
 	for _, list := range [][]acquireModel{p.holds, p.queue} {
 		for i := range list {
-			list[i].deadline += shift
+			if list[i].deadline != never {
+				list[i].deadline += shift
+			}
 			list[i].grantedAt += shift
 			if list[i].endedAt != 0 {
 				list[i].endedAt += shift
@@ -169,7 +172,7 @@ func (s *testShard) endSession(id SessionID, reason Reason) {
 		for _, list := range [][]acquireModel{p.holds, p.queue} {
 			for i := range list {
 				if list[i].session == id && list[i].endedAt == 0 {
-					list[i].endedAt, list[i].expired, list[i].revokedHere = now, expired, reason == ReasonRevoked
+					list[i].endedAt, list[i].expired, list[i].closedHere = now, expired, reason != ReasonExpired
 				}
 			}
 		}

@@ -276,6 +276,9 @@ func (w *world) acquire() {
 	if w.seq%2 == 0 {
 		c.Value = fmt.Sprint("value ", w.seq)
 	}
+	if w.seq%5 == 0 && c.Acquire.Seq != 0 {
+		c.Poll, c.StreamGen = true, 0
+	}
 	w.sent = append(w.sent, sentAcquire{id, c})
 	w.sendAcquire(id, c)
 }
@@ -312,8 +315,12 @@ func (w *world) sendAcquire(id SessionID, c Command) {
 			return
 		}
 		p.grantWaiters(now) // a lock-delay without waiters ends without a command
+		deadline := now + c.Wait
+		if c.Poll {
+			deadline = never
+		}
 		p.queue = append(p.queue, acquireModel{
-			session: id, seq: seq, mode: c.Mode, delay: c.LockDelay, deadline: now + c.Wait,
+			session: id, seq: seq, mode: c.Mode, delay: c.LockDelay, deadline: deadline,
 			minHold: c.MinHold, value: c.Value,
 		})
 		p.grantWaiters(now)
@@ -322,7 +329,7 @@ func (w *world) sendAcquire(id SessionID, c Command) {
 			s.granted(c.Name, id, seq, r.Token)
 			return
 		}
-		if c.Wait == 0 {
+		if c.Wait == 0 && !c.Poll {
 			requireResult(w.t, r.State == AcquireEnded && r.Reason == ReasonBusy, c, r)
 			p.queue = p.queue[:len(p.queue)-1]
 			w.ended[seq] = true
@@ -558,7 +565,7 @@ func TestRandomMigrations(t *testing.T) {
 		n = 20
 	}
 	total := map[string]int{}
-	seeds := []int64{3645} // seeds that have failed
+	seeds := []int64{3645, 32} // the first has failed, and the second covers "spared by an expiry"
 	for i := range n {
 		seeds = append(seeds, int64(i+1))
 	}
@@ -583,7 +590,7 @@ func TestRandomMigrations(t *testing.T) {
 	t.Log(total)
 	for _, label := range []string{
 		"frozen", "imported", "purged", "unfrozen", "activated", "back", "late", "activated by a later migration",
-		"expiry refused", "spared by an expiry", "revoked at the destination",
+		"expiry refused", "spared by an expiry", "revoked at the destination", "closed at the destination",
 	} {
 		if total[label] == 0 {
 			t.Errorf("no seed covered case %q", label)

@@ -23,11 +23,7 @@ func (r *rig) step(k Kind, h Migration) Result {
 	if h.Generation == 0 {
 		h.Generation = r.m.Generation()
 	}
-	res := r.apply(Command{Kind: k, Migration: &h})[0]
-	if err := r.m.Check(); err != nil {
-		r.t.Fatal(err)
-	}
-	return res
+	return r.do(Command{Kind: k, Migration: &h})
 }
 
 // transfer exports and imports a frozen span, and returns the last result.
@@ -388,7 +384,7 @@ func TestValidateMigration(t *testing.T) {
 }
 
 // TestCloseDuringMigration closes a session on both shards between export and import. Its hold must end at
-// the activation, and the next waiter must be granted.
+// the activation, and the next waiter must be granted, since no lease remains at the source.
 func TestCloseDuringMigration(t *testing.T) {
 	p := newPair(t, Limits{})
 	ann, ben := p.src.register(1), p.src.register(2)
@@ -412,7 +408,7 @@ func TestCloseDuringMigration(t *testing.T) {
 	if r := p.dst.step(KindImport, *read.Migration); r.Migration.SpanState != SpanImported {
 		t.Fatalf("%+v", r)
 	}
-	p.activate(1, 1)
+	p.dst.step(KindActivate, Migration{ID: 1, Span: 1, Peer: 1, Leases: []SpanLease{{SessionID{1, 1}, 0}}})
 	if v := p.dst.m.Describe("x"); len(v.Holders) != 1 || v.Holders[0].Session != (SessionID{1, 2}) || v.Waiters != 0 {
 		t.Fatalf("%+v", v)
 	}

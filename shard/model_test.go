@@ -1,9 +1,6 @@
 package shard
 
-import (
-	"slices"
-	"sort"
-)
+import "slices"
 
 // model is a naive reference implementation of Machine without lazy GC, written independently from the
 // package comment.
@@ -18,10 +15,12 @@ type model struct {
 	firstEpoch uint64
 	locks      map[string]*mLock
 	regs       map[Registration]*mReg
-	ends       []EndedView // oldest first
+	ends       []mTombstone // oldest first
 	results    []Result
 	events     []Event
-	lastForce  Command // the last ForceRelease
+	lastForce  Command        // the last ForceRelease
+	numEnded   int            // acquires that have ended
+	covered    map[string]int // the rare cases that have occurred
 }
 
 type mLock struct {
@@ -52,6 +51,7 @@ func (r *mReg) valueBytes() (n uint32) {
 type mReg struct {
 	view               RegistrationView
 	firstIncompleteSeq uint64
+	highestSeq         uint64
 	lastUsed           int64
 	events             []EpochEvent
 	acqs               map[AcquireID]*mAcq
@@ -75,12 +75,15 @@ type mAcq struct {
 	at       int64 // time of the last state change
 	wall     int64
 	deadline int64
+	// collectBy is the time by which a poll must follow, for a wait with a request ID and for its grant. It may be 0.
+	collectBy int64
+	endOrder  int
 }
 
 func newModel(cfg Config) *model {
 	return &model{
 		limits: cfg.Limits, owns: cfg.Owns[0], tok: cfg.Floor, reg: cfg.Floor, firstEpoch: cfg.Floor,
-		locks: map[string]*mLock{}, regs: map[Registration]*mReg{},
+		locks: map[string]*mLock{}, regs: map[Registration]*mReg{}, covered: map[string]int{},
 	}
 }
 
@@ -97,12 +100,7 @@ func (m *model) apply(term uint64, b Batch) {
 // clean drops expired cached results and lock-delays. It runs before and after every command.
 func (m *model) clean() {
 	for _, r := range m.regs {
-		for id, a := range r.acqs {
-			if a.state == AcquireEnded && (a.at+int64(defaultRetention.Results) <= m.time ||
-				id.Seq != 0 && id.Seq < r.firstIncompleteSeq && (a.token == 0 || isRelease(a.reason))) {
-				delete(r.acqs, id)
-			}
-		}
+		m.dropResults(r)
 	}
 	for n, l := range m.locks {
 		if len(l.queue) == 0 && l.delayUntil <= m.time {
@@ -141,67 +139,15 @@ func (m *model) numContended(r *mReg) uint32 {
 	})
 }
 
-func (m *model) useRegistration(c Command, res *Result) *mReg {
-	r := m.regs[c.Registration]
-	if r == nil {
-		res.Status = StatusNoRegistration
-		if (c.Kind == KindRelease || c.Kind == KindCancel) && !m.owns.Contains(c.Name) {
-			res.Status = StatusNotOwner
-		}
-		return nil
-	}
-	defer m.reportRegistration(r, res)
-	if c.StreamGen != 0 && c.StreamGen < r.view.StreamGen {
-		res.Status = StatusOldStreamGen
-		return nil
-	}
-	r.view.StreamGen = max(r.view.StreamGen, c.StreamGen)
-	r.firstIncompleteSeq = max(r.firstIncompleteSeq, c.FirstIncompleteSeq)
-	r.lastUsed = m.time
-	m.clean()
-	return r
-}
-
-func (m *model) reportRegistration(r *mReg, res *Result) {
-	res.Registration, res.Epoch, res.StreamGen = r.view.Registration, r.view.Epoch, r.view.StreamGen
-}
-
 func (m *model) command(c Command) (res Result) {
 	m.clean()
 	defer m.clean()
 	switch c.Kind {
 	case KindRegister:
-		for _, r := range m.regs {
-			if r.view.Session == c.Session {
-				c.Registration = r.view.Registration
-				m.useRegistration(c, &res)
-				return res
-			}
+		if r := m.register(c, &res); r != nil {
+			c.Registration = r.view.Registration
+			m.useRegistration(c, &res)
 		}
-		e := m.ended(c.Session)
-		if e != nil && (e.Reason == ReasonIdle || e.Reason == ReasonExpired) && c.StreamGen != 0 &&
-			c.StreamGen < e.StreamGen {
-			return Result{Status: StatusOldStreamGen, StreamGen: e.StreamGen}
-		}
-		if e != nil && e.Reason != ReasonIdle && (c.StreamGen == 0 || e.Reason != ReasonExpired) {
-			return Result{Status: StatusSessionEnded, Reason: e.Reason, Actor: e.Actor, Comment: e.Comment}
-		}
-		if uint32(len(m.regs)) >= m.limits.Registrations {
-			return Result{
-				Status: StatusLimitExceeded, LimitName: "registrations", LimitValue: uint64(m.limits.Registrations),
-			}
-		}
-		r := &mReg{acqs: map[AcquireID]*mAcq{}, firstIncompleteSeq: c.FirstIncompleteSeq, lastUsed: m.time}
-		r.view = RegistrationView{
-			Session: c.Session, Client: c.Client, TTL: c.TTL, Registration: Registration(m.reg), Epoch: m.firstEpoch,
-			StreamGen: c.StreamGen,
-		}
-		m.reg++
-		m.regs[r.view.Registration] = r
-		m.reportRegistration(r, &res)
-		m.events = append(m.events, Event{
-			Kind: EventRegistered, Session: c.Session, Registration: res.Registration, Epoch: res.Epoch, TTL: c.TTL,
-		})
 	case KindAcquire:
 		m.acquire(c, &res)
 	case KindWaitTimeout:
@@ -211,6 +157,11 @@ func (m *model) command(c Command) (res Result) {
 			return res
 		}
 		a := r.acqs[c.Acquire]
+		if a != nil && a.name == c.Name && a.state == AcquireGranted && a.collectBy != 0 && a.collectBy <= m.time {
+			m.covered["uncollected grant"]++
+			m.grantWaiters(m.endAcquire(a, ReasonWaitTimeout, true))
+			return Result{}
+		}
 		if a == nil || a.state != AcquireWaiting || a.name != c.Name || a.deadline > m.time {
 			return res
 		}
@@ -235,10 +186,13 @@ func (m *model) command(c Command) (res Result) {
 				reason = ReasonRevoked
 			}
 			res.Client, res.Waits = r.view.Client, int(r.count(AcquireWaiting, nil))
-			res.NumEnded = m.end(r, reason, c)
-			if e := m.ended(r.view.Session); e != nil {
-				res.Lost, res.Actor, res.Comment = e.Lost, e.Actor, e.Comment
+			res.Actor, res.Comment = c.Actor, c.Comment
+			for _, a := range r.holds() {
+				if reason == ReasonRevoked {
+					res.Lost = append(res.Lost, LostHold{a.name, a.token, a.id})
+				}
 			}
+			res.NumEnded = m.end(r, reason, c)
 		}
 	case KindDropIdle:
 		r := m.regs[c.Registration]
@@ -287,12 +241,8 @@ func (m *model) acquire(c Command, res *Result) {
 		res.Status = StatusNotOwner
 		return
 	}
-	if c.Acquire.Seq != 0 && c.Acquire.Seq < r.firstIncompleteSeq {
-		res.Status = StatusStaleSeq
-		return
-	}
 	nonEmpty := func() bool { return r.count(AcquireGranted, nil)+r.count(AcquireWaiting, nil) > 0 }
-	if r.view.StreamGen != 0 && !nonEmpty() {
+	if !nonEmpty() {
 		defer func() { res.Activated = nonEmpty() }()
 	}
 	if a := r.acqs[c.Acquire]; a != nil {
@@ -300,7 +250,15 @@ func (m *model) acquire(c Command, res *Result) {
 			res.Status = StatusRequestMismatch
 			return
 		}
+		if r.isStale(c.Acquire) && a.state != AcquireEnded {
+			m.covered["live below the watermark"]++
+		}
+		m.poll(a, c)
 		m.report(a, res)
+		return
+	}
+	if r.isStale(c.Acquire) {
+		res.Status = StatusStaleSeq
 		return
 	}
 	a := &mAcq{
@@ -309,10 +267,7 @@ func (m *model) acquire(c Command, res *Result) {
 	}
 	reject := func(st Status, reason Reason, limit string, v uint32) {
 		a.state, a.status, a.reason, a.limit, a.limitVal = AcquireEnded, st, reason, limit, uint64(v)
-		if limit != "cached_results_per_registration" ||
-			r.count(AcquireEnded, nil) < 2*m.limits.ResultsPerRegistration {
-			r.acqs[a.id] = a
-		}
+		m.cacheResult(a)
 		m.report(a, res)
 	}
 	m.clean()
@@ -328,9 +283,6 @@ func (m *model) acquire(c Command, res *Result) {
 		valueBytes += r.valueBytes()
 	}
 	switch {
-	case r.count(AcquireEnded, nil) >= lim.ResultsPerRegistration:
-		reject(StatusLimitExceeded, 0, "cached_results_per_registration", lim.ResultsPerRegistration)
-		return
 	case m.count(AcquireGranted)+m.count(AcquireWaiting) >= lim.Holds:
 		reject(StatusLimitExceeded, 0, "holds", lim.Holds)
 		return
@@ -363,7 +315,7 @@ func (m *model) acquire(c Command, res *Result) {
 		m.report(a, res)
 		return
 	}
-	if c.Wait == 0 {
+	if c.Wait == 0 && !c.Poll {
 		reject(StatusOK, ReasonBusy, "", 0)
 		return
 	}
@@ -392,25 +344,32 @@ func (m *model) acquire(c Command, res *Result) {
 		}
 	}
 	a.state, a.deadline = AcquireWaiting, m.time+c.Wait
+	if c.Poll && c.Acquire.Seq != 0 {
+		m.covered["numbered poll"]++
+		a.deadline = never
+	}
+	m.poll(a, c)
 	r.acqs[a.id] = a
 	r.order = append(r.order, a)
 	in.queue = append(in.queue, a)
 	m.report(a, res)
 }
 
-func sameParams(a, b Command) bool {
-	return max(a.Permits, 1) == max(b.Permits, 1) && a.Limit == b.Limit && a.Wait == b.Wait &&
-		a.LockDelay == b.LockDelay && a.MinHold == b.MinHold && a.Value == b.Value
+// poll extends a wait with a request ID, or collects its grant.
+func (m *model) poll(a *mAcq, c Command) {
+	switch {
+	case !c.Poll || c.Acquire.Seq != 0:
+	case a.state == AcquireWaiting:
+		a.collectBy = max(a.collectBy, m.time+c.Wait+a.reg.view.TTL)
+		a.deadline = min(a.collectBy, a.at+MaxWait)
+	default:
+		a.collectBy = 0
+	}
 }
 
-// ended returns a session's unexpired tombstone, or nil.
-func (m *model) ended(s SessionID) *EndedView {
-	for i := range m.ends {
-		if e := &m.ends[i]; e.Session == s && int64(e.At)+int64(defaultRetention.Tombstones) > m.time {
-			return e
-		}
-	}
-	return nil
+func sameParams(a, b Command) bool {
+	return max(a.Permits, 1) == max(b.Permits, 1) && a.Limit == b.Limit && a.Poll == b.Poll &&
+		(a.Poll || a.Wait == b.Wait) && a.LockDelay == b.LockDelay && a.MinHold == b.MinHold && a.Value == b.Value
 }
 
 func (l *mLock) mode() Mode {
@@ -512,9 +471,6 @@ func (m *model) endAcquire(a *mAcq, reason Reason, notify bool) *mLock {
 		if reason == ReasonForced {
 			by = m.lastForce
 		}
-		if reason == ReasonForced && v.StreamGen == 0 {
-			a.reg.lastUsed = m.time
-		}
 		a.reg.events = append(a.reg.events, EpochEvent{
 			Epoch: v.Epoch, Name: a.name, Token: a.token, Acquire: a.id, Reason: reason, Actor: by.Actor,
 			Comment: by.Comment,
@@ -529,6 +485,7 @@ func (m *model) endAcquire(a *mAcq, reason Reason, notify bool) *mLock {
 	l.holds, l.queue = without(l.holds, a), without(l.queue, a)
 	a.reg.order = without(a.reg.order, a)
 	a.state, a.reason, a.at = AcquireEnded, reason, m.time
+	m.cacheResult(a)
 	return l
 }
 
@@ -539,7 +496,7 @@ func (m *model) startDelay(l *mLock, a *mAcq, reason Reason) {
 		lockDelayUntil += a.delay
 	}
 	until := lockDelayUntil
-	if reason != ReasonForced && reason != ReasonCancelled {
+	if reason != ReasonForced && reason != ReasonCancelled && reason != ReasonWaitTimeout {
 		until = max(until, a.at+a.request.MinHold)
 	}
 	if until > m.time && (until > l.delayUntil || until == l.delayUntil && a.token > l.delayToken) {
@@ -588,14 +545,11 @@ func (m *model) cancel(c Command, res *Result) {
 	switch {
 	case !m.owns.Contains(c.Name):
 		res.Status = StatusNotOwner
-	case a == nil && c.Acquire.Seq != 0 && c.Acquire.Seq < r.firstIncompleteSeq:
-	case a == nil && r.count(AcquireEnded, nil) >= 2*m.limits.ResultsPerRegistration:
-		res.Status, res.LimitName, res.LimitValue = StatusLimitExceeded, "cached_results_per_registration",
-			uint64(m.limits.ResultsPerRegistration)
+	case a == nil && r.isStale(c.Acquire):
 	case a == nil:
-		r.acqs[c.Acquire] = &mAcq{
+		m.cacheResult(&mAcq{
 			reg: r, id: c.Acquire, name: c.Name, state: AcquireEnded, reason: ReasonCancelled, at: m.time,
-		}
+		})
 	case a.name != c.Name:
 		res.Status = StatusRequestMismatch
 	case a.state == AcquireGranted:
@@ -608,7 +562,11 @@ func (m *model) cancel(c Command, res *Result) {
 
 func (m *model) release(c Command, res *Result) {
 	var r *mReg
-	if c.Registration != 0 {
+	if namesSession(c) && m.lookup(c.Session) == nil {
+		*res = m.releaseUnregistered(c)
+		return
+	}
+	if c.Registration != 0 || namesSession(c) {
 		if r = m.useRegistration(c, res); r == nil {
 			return
 		}
@@ -623,10 +581,6 @@ func (m *model) release(c Command, res *Result) {
 			for _, h := range l.holds {
 				if h.token == c.Token && r != nil && h.reg != r {
 					res.Status = StatusNotHolder
-					return
-				}
-				if h.token == c.Token && r != nil && c.StreamGen == 0 && r.view.StreamGen == 0 {
-					m.grantWaiters(m.endAcquire(h, ReasonReleased, false))
 					return
 				}
 				if h.token == c.Token {
@@ -650,13 +604,8 @@ func (m *model) release(c Command, res *Result) {
 	right := a != nil && (c.Token == 0 || c.Token == a.token)
 	switch {
 	case a == nil:
-		if c.Acquire.Seq == 0 || c.Acquire.Seq >= r.firstIncompleteSeq {
-			res.Status = StatusTokenNotCurrent
-			if l := m.locks[c.Name]; l != nil && slices.ContainsFunc(l.holds, func(h *mAcq) bool {
-				return h.token == c.Token && h.reg != r
-			}) {
-				res.Status = StatusNotHolder
-			}
+		if !r.isStale(c.Acquire) {
+			res.Status = m.releaseFailure(c, r)
 		}
 	case a.name != c.Name:
 		res.Status = StatusRequestMismatch
@@ -674,6 +623,28 @@ func (m *model) release(c Command, res *Result) {
 			res.Reason = a.reason
 		}
 	}
+}
+
+func (m *model) releaseUnregistered(c Command) Result {
+	m.covered["release without a registration"]++
+	switch e := m.ended(c.Session); {
+	case !m.owns.Contains(c.Name):
+		return Result{Status: StatusNotOwner}
+	case e != nil && e.Reason != ReasonIdle:
+		return e.rejection()
+	case c.Acquire.Seq != 0 && c.Acquire.Seq < c.FirstIncompleteSeq:
+		return Result{}
+	}
+	return Result{Status: m.releaseFailure(c, nil)}
+}
+
+// releaseFailure returns the status of a release for which r has no acquire. r may be nil.
+func (m *model) releaseFailure(c Command, r *mReg) Status {
+	foreign := func(h *mAcq) bool { return h.token == c.Token && h.reg != r }
+	if l := m.locks[c.Name]; l != nil && slices.ContainsFunc(l.holds, foreign) {
+		return StatusNotHolder
+	}
+	return StatusTokenNotCurrent
 }
 
 func (m *model) force(c Command, res *Result) {
@@ -705,56 +676,6 @@ func (m *model) force(c Command, res *Result) {
 	if c.Token != 0 && res.NumEnded == 0 {
 		res.Status = StatusTokenNotCurrent
 	}
-}
-
-func (m *model) end(r *mReg, reason Reason, by Command) int {
-	m.events = append(m.events, Event{
-		Kind: EventRegistrationEnded, Session: r.view.Session, Registration: r.view.Registration, Epoch: r.view.Epoch,
-		Reason: reason, Actor: by.Actor, Comment: by.Comment, Client: r.view.Client,
-	})
-	var holds []*mAcq
-	for _, a := range r.acqs {
-		if a.state == AcquireGranted {
-			holds = append(holds, a)
-		}
-	}
-	sort.Slice(holds, func(i, j int) bool { return holds[i].token < holds[j].token })
-	m.ends = slices.DeleteFunc(m.ends, func(e EndedView) bool { return e.Session == r.view.Session })
-	e := EndedView{
-		Session: r.view.Session, Registration: r.view.Registration, At: LeaderTime(m.time), Reason: reason,
-		StreamGen: r.view.StreamGen, Actor: by.Actor, Comment: by.Comment, Holds: len(holds),
-	}
-	if reason == ReasonExpired || reason == ReasonRevoked {
-		for _, a := range holds {
-			e.Lost = append(e.Lost, LostHold{a.name, a.token, a.id})
-		}
-	}
-	m.ends = append(m.ends, e)
-	for {
-		lost := 0
-		for _, e := range m.ends {
-			lost += len(e.Lost)
-		}
-		if len(m.ends) <= int(m.limits.Tombstones) && lost <= int(m.limits.LostHolds) {
-			break
-		}
-		m.ends = m.ends[1:]
-	}
-	var names []*mLock
-	for _, a := range r.order {
-		m.emit(EventWaitEnded, a, ReasonRegistrationEnded)
-	}
-	for _, a := range holds {
-		names = append(names, m.endAcquire(a, reason, false))
-	}
-	for _, a := range slices.Clone(r.order) {
-		names = append(names, m.endAcquire(a, reason, false))
-	}
-	delete(m.regs, r.view.Registration)
-	for _, l := range names {
-		m.grantWaiters(l)
-	}
-	return len(holds)
 }
 
 var defaultRetention = DefaultLimits().Retention

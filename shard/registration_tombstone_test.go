@@ -2,51 +2,17 @@ package shard
 
 import "testing"
 
-// TestTombstoneLimits checks that the oldest tombstones are evicted at either limit, and that a tombstone
-// with more than MaxLostListed holds keeps only their count.
-func TestTombstoneLimits(t *testing.T) {
+// TestTombstoneLimit checks that the oldest tombstones are evicted.
+func TestTombstoneLimit(t *testing.T) {
 	r := newRig(t)
-	r.m.limits.Tombstones, r.m.limits.LostHolds = 10, 2*MaxLostListed+5
-	expire := func(reg Registration) {
-		t.Helper()
-		if res := r.apply(Command{Kind: KindExpire, Registration: reg, Epoch: 1, Term: 1}); res[0].Status != StatusOK {
-			t.Fatal(res)
-		}
-		if err := r.m.Check(); err != nil {
-			t.Fatal(err)
-		}
-	}
-	known := func() (n, lost int) {
-		for i := range 40 {
-			if e, ok := r.m.Ended(SessionID{1, byte(i)}); ok {
-				n++
-				lost += len(e.Lost)
-			}
-		}
-		return n, lost
+	r.m.limits.Tombstones = 10
+	for i := range 30 {
+		r.expire(r.register(i))
 	}
 	for i := range 30 {
-		expire(r.register(i))
-	}
-	if n, _ := known(); n != 10 {
-		t.Errorf("got %d tombstones, want 10", n)
-	}
-	if _, ok := r.m.Ended(SessionID{1, 29}); !ok {
-		t.Error("the newest tombstone was evicted")
-	}
-	first := 0
-	for i, holds := range []int{MaxLostListed, MaxLostListed, 6, MaxLostListed + 1} {
-		reg := r.register(30 + i)
-		r.acquireMany(reg, first, holds, 0)
-		first += holds
-		expire(reg)
-	}
-	if n, lost := known(); n != 3 || lost != MaxLostListed+6 {
-		t.Errorf("got %d tombstones with %d lost holds, want 3 with %d", n, lost, MaxLostListed+6)
-	}
-	if e, _ := r.m.Ended(SessionID{1, 33}); e.Holds != MaxLostListed+1 || len(e.Lost) != 0 {
-		t.Errorf("oversized tombstone counts %d holds and lists %d, want all counted and none listed",
-			e.Holds, len(e.Lost))
+		if _, ok := r.m.Ended(SessionID{1, byte(i)}); ok != (i >= 20) {
+			t.Errorf("session %d of 30 has a tombstone: %v", i, ok)
+		}
 	}
 }
 
@@ -72,28 +38,24 @@ func TestCloseBySession(t *testing.T) {
 	}
 }
 
-// TestTombstonesOfOthersSurvive checks that an owner who ends many sessions evicts only its own tombstones, at either
-// limit and also after a restart.
+// TestTombstonesOfOthersSurvive checks that an owner who ends many sessions evicts only its own tombstones, also after
+// a restart.
 func TestTombstonesOfOthersSurvive(t *testing.T) {
-	for _, holds := range []int{0, MaxLostListed / 2} {
-		r := newRig(t)
-		r.m.limits.Tombstones, r.m.limits.LostHolds = 10, MaxLostListed
-		expire := func(owner Owner, n, holds int) SessionID {
-			id := NewSessionID(owner, uint64(n), 0)
-			reg := r.apply(Command{Kind: KindRegister, Session: id, Client: "c", TTL: 1e10})[0].Registration
-			r.acquireMany(reg, 0, holds, 0)
-			r.apply(Command{Kind: KindExpire, Registration: reg, Epoch: 1, Term: 1})
-			return id
+	r := newRig(t)
+	r.m.limits.Tombstones = 10
+	expire := func(owner Owner, n uint64) SessionID {
+		id := NewSessionID(owner, n, 0)
+		r.expire(r.apply(Command{Kind: KindRegister, Session: id, Client: "c", TTL: 1e10})[0].Registration)
+		return id
+	}
+	victim := expire(1, 0)
+	for n := range uint64(30) {
+		if _, ok := r.m.Ended(expire(2, n)); !ok {
+			t.Fatal("the newest tombstone was evicted")
 		}
-		victim := expire(1, 0, 1)
-		for n := range 30 {
-			if _, ok := r.m.Ended(expire(2, n, holds)); !ok {
-				t.Fatal("the newest tombstone was evicted")
-			}
-			r.reload(t)
-		}
-		if e, _ := r.m.Ended(victim); len(e.Lost) != 1 {
-			t.Errorf("after sessions with %d holds, the other owner's tombstone is %+v", holds, e)
-		}
+		r.reload(t)
+	}
+	if _, ok := r.m.Ended(victim); !ok {
+		t.Error("the other owner's tombstone was evicted")
 	}
 }

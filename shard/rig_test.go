@@ -29,6 +29,30 @@ func (r *rig) apply(c ...Command) []Result {
 	return r.out.Results
 }
 
+// do applies one command and checks the invariants.
+func (r *rig) do(c Command) Result {
+	r.t.Helper()
+	res := r.apply(c)[0]
+	if err := r.m.Check(); err != nil {
+		r.t.Fatal(err)
+	}
+	return res
+}
+
+// expire ends a registration as its leader would.
+func (r *rig) expire(reg Registration) {
+	r.t.Helper()
+	c := Command{Kind: KindExpire, Registration: reg, Epoch: r.epoch(reg), Term: 1}
+	if res := r.do(c); res.Status != StatusOK {
+		r.t.Fatalf("%+v", res)
+	}
+}
+
+func (r *rig) epoch(reg Registration) uint64 {
+	v, _ := r.m.Get(reg)
+	return v.Epoch
+}
+
 func (r *rig) register(n int) Registration {
 	r.t.Helper()
 	return r.apply(Command{Kind: KindRegister, Session: SessionID{1, byte(n), byte(n >> 8)},
