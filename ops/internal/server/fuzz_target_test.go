@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -49,13 +50,14 @@ var (
 const anonymous, tenant = 0, 1
 
 // target is a real single-node cluster with TLS and a policy, in which a victim holds locks. The attacker knows the
-// victim's session token and fencing tokens.
+// victim's session token, fencing tokens and tags.
 type target struct {
 	*Server
 	cfg     *config.Loaded
 	admin   *grpc.ClientConn
 	victim  string            // session token
 	holds   []*lockv1.HoldRef // foreignHeld, sharedHeld, and one whose name the attacker must not learn
+	tag     string            // of foreignHeld
 	tenant  string            // token of a session of the attacker
 	secrets []string          // must not appear in a response or in the log
 	joins   atomic.Int64      // gossip members
@@ -105,6 +107,7 @@ func startTarget(f *testing.F) *target {
 		g := must(lockv1.NewLockServiceClient(x.admin).Acquire(ctx,
 			&lockv1.AcquireRequest{SessionId: x.victim, Name: name}))
 		x.holds = append(x.holds, &lockv1.HoldRef{Name: name, Token: g.Token})
+		x.tag = cmp.Or(x.tag, g.Tag)
 	}
 	return x
 }
@@ -162,10 +165,14 @@ func (x *target) check(t *testing.T, response []byte) {
 	locks := lockv1.NewLockServiceClient(x.admin)
 	until(t, "the state of the victim's locks", func() bool { // a starved machine can make a shard unavailable
 		r, err := locks.KeepAlive(t.Context(), &lockv1.KeepAliveRequest{SessionId: x.victim, Holds: x.holds})
-		if err != nil && status.Code(err) != codes.Unavailable || len(r.GetLost()) > 0 {
+		states := map[lockv1.HoldState]int{}
+		for _, h := range r.GetHolds() {
+			states[h.State]++
+		}
+		if err != nil && status.Code(err) != codes.Unavailable || states[lockv1.HoldState_HOLD_STATE_LOST] > 0 {
 			t.Fatalf("the victim's session: %v, %v", r, err)
 		}
-		return r.GetRenewed()
+		return states[lockv1.HoldState_HOLD_STATE_HELD] == len(x.holds)
 	})
 	for name, holders := range map[string]int{foreignHeld: 1, foreignFree: 0} {
 		d, err := locks.Describe(t.Context(), &lockv1.DescribeRequest{Name: name})
