@@ -31,7 +31,7 @@ func (h *unaryHold) setTag(tag string) {
 	h.u.renewal.received[tag] = true
 }
 
-// tick starts an attempt to renew the session if one is due. It runs every ninth of the TTL after the last attempt.
+// tick starts an attempt to renew the session if one is due. It runs a third of the interval after the last attempt.
 func (u *unarySession) tick() {
 	if u.live() {
 		u.scheduleTick()
@@ -43,7 +43,7 @@ func (u *unarySession) tick() {
 func (u *unarySession) scheduleTick() {
 	u.renewal.ticks++
 	n := u.renewal.ticks
-	u.c.p.later(u.ttl/9, func() {
+	u.c.p.later(u.interval/3, func() {
 		if u.renewal.ticks == n {
 			u.tick()
 		}
@@ -63,7 +63,7 @@ func (u *unarySession) renewIfDue() {
 	r, now := &u.renewal, u.c.p.local()
 	retry := len(r.pending) > 0
 	short := func(h *unaryHold) bool { return h.actsAsHolder && h.until-now < u.ttl*6/10 && !r.pending[h.tag] }
-	if now-r.started >= u.ttl*3/10 || slices.ContainsFunc(u.holds, short) {
+	if now-r.started >= u.interval*9/10 || slices.ContainsFunc(u.holds, short) {
 		u.startRenewal()
 	}
 	if len(r.pending) == 0 {

@@ -29,7 +29,9 @@ type unarySession struct {
 	numbered bool
 	lastSeq  uint64
 	ending   []*unaryHold // the acquires whose Release or Cancel is being retried
-	roams    bool         // sends each KeepAlive to the next gateway
+	// interval is the time between regular renewals. It is a third of the TTL, unless a test changes it.
+	interval Time
+	roams    bool // sends each KeepAlive to the next gateway
 	// timeoutSlack is added to an acquire's wait to form the call's timeout. If 0, it is random for each
 	// call.
 	timeoutSlack Time
@@ -68,7 +70,8 @@ func (u *unarySession) gateway() *gateway { return u.c.gws[u.gw%len(u.c.gws)] }
 // openUnary opens a numbered unary session, retrying until it succeeds.
 func (c *Client) openUnary(ttl Time) *unarySession {
 	w := c.w
-	u := &unarySession{c: c, w: w, ttl: ttl, inc: c.p.inc, gw: w.rng.IntN(len(c.gws)), numbered: true}
+	u := &unarySession{c: c, w: w, ttl: ttl, interval: ttl / 3, inc: c.p.inc,
+		gw: w.rng.IntN(len(c.gws)), numbered: true}
 	c.unarySession = u
 	u.open()
 	return u

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/cryptotest"
 
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
@@ -15,6 +16,7 @@ import (
 // This file checks the costs of unary sessions by counts, and compares their losses with those of stream sessions.
 
 var twinSeedsFlag = flag.Int("twin-seeds", 8, "number of seeds for TestTwins, from -first")
+var twinIntervalFlag = flag.Bool("twin-interval", true, "renew the unary twin as often as the Go SDK renews a stream")
 
 func (w *World) entries() int {
 	return sumCounter(func(c worker.Counters) uint64 { return c.Proposals }, w.nodes...)
@@ -183,7 +185,7 @@ func TestSplitUnderLoad(t *testing.T) {
 	w.faults.proposeWithRetry(0, &placementv1.BeginMigrationCommand{
 		Kind: placementv1.MigrationKind_MIGRATION_KIND_SPLIT, FromShard: 1, Actor: "test",
 		BootstrapNode: uint64(w.leader(1).id),
-		Names: placement.EncodeSelectors([]shard.Selector{upper}),
+		Names:         placement.EncodeSelectors([]shard.Selector{upper}),
 	})
 	w.Run(2 * ttl)
 
@@ -223,7 +225,10 @@ func (x *twins) step() {
 	case c.Session == nil:
 		c.Open(x.ttl)
 	case c.unarySession == nil:
-		c.openUnary(x.ttl)
+		u := c.openUnary(x.ttl)
+		if *twinIntervalFlag {
+			u.interval -= u.interval / 16
+		}
 	case c.unarySession.id == "":
 	case x.unary == nil || x.inc != c.p.inc:
 		name := fmt.Sprint("twin/", c.Index, "/", w.now)
@@ -257,6 +262,7 @@ func (x *twins) endRound() {
 func TestTwins(t *testing.T) {
 	var rounds, lostUnary, lostStream int
 	for seed := *firstFlag; seed < *firstFlag+uint64(*twinSeedsFlag); seed++ {
+		cryptotest.SetGlobalRandom(t, seed)
 		w := New(Swarm(seed))
 		var all []*twins
 		for _, ttl := range []Time{3 * second, 5 * second, 10 * second, 20 * second} {
