@@ -107,6 +107,27 @@ func TestLargeAcksAffectOnlyTheirAccount(t *testing.T) {
 	}
 }
 
+// A tag without a result is repeated, whereas a result without its seqs would report lost holds as renewed.
+func TestTagResultsBeyondShareAreDropped(t *testing.T) {
+	const replies = 1200
+	affected := slices.Repeat([]uint64{1 << 62}, 8192)
+	o := NewOutbox(nil)
+	for range replies {
+		renewed := &nodev1.Renewed{Unchanged: []byte{2}, Tags: []*nodev1.TagResult{{Epoch: 2, Affected: affected}}}
+		if err := o.Put([]worker.Reply{{Account: "hostile", Renewed: renewed}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var sent []*nodev1.Renewed
+	b := o.Take(false)
+	for f := b.NextFrame(); f != nil; f = b.NextFrame() {
+		sent = append(sent, f.Renewed...)
+	}
+	if first, last := sent[0], sent[replies-1]; len(first.Tags) != 1 || len(last.Tags) > 0 || len(last.Unchanged) != 1 {
+		t.Errorf("got %d results in the first reply and %d in the last, want 1 and 0", len(first.Tags), len(last.Tags))
+	}
+}
+
 func TestFrameSizeIsBounded(t *testing.T) {
 	o := NewOutbox(nil)
 	_ = o.Put(slices.Repeat([]worker.Reply{inventoryReply(1 << 20)}, 24))

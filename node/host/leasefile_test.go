@@ -2,11 +2,13 @@ package host
 
 import (
 	"context"
+	"fmt"
 	"path/filepath"
 	"slices"
 	"testing"
 	"time"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
@@ -25,29 +27,48 @@ func registerRequest(session byte, ttl time.Duration) *nodev1.Request {
 	}}
 }
 
+// unaryAcquireRequest returns an acquire that registers its session.
+func unaryAcquireRequest(session byte, ttl time.Duration) *nodev1.Request {
+	id := [16]byte{1, session}
+	return &nodev1.Request{Id: uint64(session) + 1, Shard: 1, Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
+		Header: &nodev1.SessionHeader{SessionId: id[:], Client: "test", TtlMs: uint64(ttl.Milliseconds())},
+		Id:     &nodev1.AcquireId{Seq: 1}, Name: fmt.Sprint(session), Mode: lockv1.Mode_MODE_EXCLUSIVE,
+	}}}
+}
+
 func registerWithTTL(t *testing.T, n *Node, session byte, ttl time.Duration) {
+	t.Helper()
+	mustRegister(t, n, registerRequest(session, ttl))
+}
+
+// mustRegister sends a Register or a unary acquire, and waits for its success.
+func mustRegister(t *testing.T, n *Node, q *nodev1.Request) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	s := n.Exchange(ctx)
-	err := s.Send(&nodev1.ExchangeRequest{Requests: []*nodev1.Request{registerRequest(session, ttl)}})
+	err := s.Send(&nodev1.ExchangeRequest{Requests: []*nodev1.Request{q}})
 	var f *nodev1.ExchangeResponse
 	for err == nil && len(f.GetResponses()) == 0 {
 		f, err = s.Recv()
 	}
-	if err != nil || f.Responses[0].GetRegister() == nil {
+	if err != nil || f.Responses[0].GetRegister() == nil && f.Responses[0].GetAcquire().GetGranted() == nil {
 		t.Fatalf("register: %v, %v", f, err)
 	}
 }
 
 // A grant can follow the registration at once, and a crash can follow the grant.
-func TestRegistrationWaitsForLeaseFile(t *testing.T) {
+func TestRegistrationWaitsForLeaseFile(t *testing.T) { testWaitsForLeaseFile(t, registerRequest) }
+
+func TestUnaryAcquireWaitsForLeaseFile(t *testing.T) { testWaitsForLeaseFile(t, unaryAcquireRequest) }
+
+func testWaitsForLeaseFile(t *testing.T, request func(session byte, ttl time.Duration) *nodev1.Request) {
 	_, n := startWithLeaseFile(t)
 	for i, ttl := range []time.Duration{10 * time.Second, 15 * time.Second, time.Minute} {
 		n.leases.mu.Lock() // as in a slow write
 		time.AfterFunc(200*time.Millisecond, n.leases.mu.Unlock)
 		began := time.Now()
-		registerWithTTL(t, n, byte(i), ttl)
+		mustRegister(t, n, request(byte(i), ttl))
 		if until := n.leases.read().Until; until.Before(began.Add(ttl)) && time.Since(began) < leaseFileInterval {
 			t.Errorf("a session with a TTL of %v is registered, but the file ends at %v", ttl, until)
 		}
@@ -63,7 +84,7 @@ func TestStalledLeaseFileBlocksNoSession(t *testing.T) {
 	}
 }
 
-// An acquire does not wait for the file, so the file must already cover a session that holds nothing.
+// A stream's acquire does not wait for the file, so the file must already cover a session that holds nothing.
 func TestLeaseFileCoversSessionWithoutHolds(t *testing.T) {
 	c, n := startWithLeaseFile(t)
 	registerWithTTL(t, n, 1, time.Minute)

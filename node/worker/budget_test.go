@@ -47,7 +47,7 @@ func TestOneAccountCannotFill(t *testing.T) {
 		{"pending_commands", Limits{PendingCommands: 20}, shard.Limits{}, plain},
 		{"pending_reads", Limits{ReadBytes: 8 << 10}, shard.Limits{}, describe},
 		{"pending_reads", Limits{ReadBytes: 8 << 10}, shard.Limits{}, func(c *client, _ string) *nodev1.Request {
-			q := &nodev1.Probe{SessionId: c.session[:], Renew: true}
+			q := &nodev1.Probe{SessionId: c.session[:], Renewal: nodev1.ProbeRenewal_PROBE_RENEWAL_ALWAYS}
 			return &nodev1.Request{Op: &nodev1.Request_Probe{Probe: q}}
 		}},
 		{"blocked_describes", Limits{WatchBytes: 8 << 10}, shard.Limits{}, func(*client, string) *nodev1.Request {

@@ -1,32 +1,75 @@
 package worker
 
 import (
+	"slices"
 	"testing"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/protobuf/proto"
 )
 
 // probe sends a renewing probe and returns its request ID.
 func (c *client) probe(n *simNode, name string) uint64 {
-	q := &nodev1.Probe{SessionId: c.session[:], Renew: true, LossesAfter: &lockv1.KnownEpoch{}}
+	q := &nodev1.Probe{SessionId: c.session[:], Renewal: nodev1.ProbeRenewal_PROBE_RENEWAL_ALWAYS}
 	if name != "" {
 		q.Holds = []*lockv1.HoldRef{{Name: name, Token: 1}}
 	}
 	return c.s.send(n, c.stream, c.shard, &nodev1.Request{Op: &nodev1.Request_Probe{Probe: q}})
 }
 
-func TestProbeReportsEvictedLoss(t *testing.T) {
-	s := newSim(t, 31, 3, 1)
-	n, c := s.waitLeader(1), s.client(1, 60_000)
-	for range 129 {
-		q := &nodev1.ForceRelease{Name: "x", Token: c.mustAcquire("x"), Actor: "op", Reason: "test"}
-		s.do(1, 9, &nodev1.Request{Op: &nodev1.Request_ForceRelease{ForceRelease: q}})
+func (u *unaryClient) probe(q *nodev1.Probe) *nodev1.ProbeResult {
+	u.s.t.Helper()
+	q.SessionId = u.session[:]
+	return u.do(&nodev1.Request{Op: &nodev1.Request_Probe{Probe: q}}).GetProbe()
+}
+
+// A hold is reported as lost even if its epoch event has been evicted.
+func TestProbeReportsLosses(t *testing.T) {
+	s := newSim(t, 31, 3, 1, func(s *sim) { s.shardLimits.EventsPerRegistration = 1 })
+	u := s.unary("u", 60_000)
+	var holds []*lockv1.HoldRef
+	for _, name := range []string{"evicted", "forced", "held"} {
+		holds = append(holds, &lockv1.HoldRef{Name: name, Token: u.mustAcquire(name).Token})
 	}
-	id := c.probe(n, "")
-	s.run(second)
-	if p := s.responses[id][0].GetProbe(); p.UnnamedLossEpoch != p.Losses[0].Epoch-1 {
-		t.Errorf("unnamed loss at epoch %d, first named loss at %d", p.UnnamedLossEpoch, p.Losses[0].Epoch)
+	s.forceRelease("evicted")
+	s.forceRelease("forced")
+	want := []*nodev1.ProbedHold{
+		{State: lockv1.HoldState_HOLD_STATE_LOST},
+		{State: lockv1.HoldState_HOLD_STATE_LOST, Reason: lostReason(shard.ReasonForced), Actor: "op", Comment: "test"},
+		{State: lockv1.HoldState_HOLD_STATE_HELD},
+	}
+	p := u.probe(&nodev1.Probe{Holds: holds, ListHolds: true})
+	if !slices.EqualFunc(p.Named, want, func(a, b *nodev1.ProbedHold) bool { return proto.Equal(a, b) }) {
+		t.Errorf("got %v, want %v", p.Named, want)
+	}
+	if len(p.Listed) != 1 || !proto.Equal(p.Listed[0], holds[2]) {
+		t.Errorf("got the list %v, want %v", p.Listed, holds[2])
+	}
+}
+
+func TestProbeRenewsOnlyAsAsked(t *testing.T) {
+	s := newSim(t, 31, 3, 1)
+	u := s.unary("u", 10_000)
+	a := &lockv1.HoldRef{Name: "a", Token: u.mustAcquire("a").Token}
+	b := &lockv1.HoldRef{Name: "b", Token: u.mustAcquire("b").Token}
+	for _, step := range []struct {
+		probe *nodev1.Probe
+		want  Time
+	}{
+		{&nodev1.Probe{}, 8 * second},
+		{&nodev1.Probe{Renewal: nodev1.ProbeRenewal_PROBE_RENEWAL_UNLESS_HOLDING, Holds: []*lockv1.HoldRef{a}},
+			6 * second},
+		{&nodev1.Probe{Renewal: nodev1.ProbeRenewal_PROBE_RENEWAL_UNLESS_HOLDING, Holds: []*lockv1.HoldRef{a, b}},
+			10 * second},
+		{&nodev1.Probe{Renewal: nodev1.ProbeRenewal_PROBE_RENEWAL_ALWAYS, AgeMs: 1000}, 9 * second},
+	} {
+		s.run(2 * second)
+		promised := Time(u.probe(step.probe).LeaseMs) * milli
+		if !about(promised, step.want) || !about(u.left(), step.want) {
+			t.Errorf("%v: %v promised and %v left, want %v", step.probe, promised, u.left(), step.want)
+		}
 	}
 }
 

@@ -244,3 +244,57 @@ func TestOneClientCannotFillRegistrations(t *testing.T) {
 		t.Errorf("a registered session got %q, and another client %q", again, other)
 	}
 }
+
+func TestMaxTTLAppliesToFirstAcquire(t *testing.T) {
+	s := newSim(t, 4, 3, 1)
+	s.waitLeader(1).w.setQuotas(nameQuota("x", &placementv1.Quota{MaxTtlMs: new(uint32(10_000))}))
+	long := s.unary("long", 10_001)
+	if r := long.do(long.next("x")); r.Failure.GetDetail().GetLimitName() != "name_max_ttl" {
+		t.Errorf("got %v, want the limit name_max_ttl", r)
+	}
+	s.unary("short", 10_000).mustAcquire("x")
+}
+
+func TestFirstCommandsCannotFillRegistrations(t *testing.T) {
+	s := newSim(t, 4, 3, 1, func(s *sim) { s.shardLimits.Registrations = 20 })
+	first := s.unary("greedy", 600_000)
+	first.mustAcquire("first")
+	for i := range 15 {
+		s.unary("greedy", 600_000).mustAcquire(fmt.Sprint(i))
+	}
+	late := s.unary("greedy", 600_000)
+	for _, q := range []*nodev1.Request{late.next("late"), late.cancel(2, "late")} {
+		if r := late.do(q); r.Failure.GetDetail().GetLimitName() != "share_registrations" {
+			t.Errorf("%v: got %v, want the limit share_registrations", q, r)
+		}
+	}
+	first.mustAcquire("second")
+	s.unary("other", 600_000).mustAcquire("other")
+}
+
+// The exemption for the retry of an acquire in flight must not extend to other sessions that use the same request ID.
+func TestPendingFirstAcquireExemptsOnlyItsSession(t *testing.T) {
+	s := newSim(t, 4, 3, 1)
+	n := s.waitLeader(1)
+	owner, registered := s.unary("owner", 10_000), s.unary("registered", 10_000)
+	registered.mustAcquire("other")
+	send := func(u *unaryClient, over *lockv1.Failure) uint64 {
+		q := u.next("x")
+		q.OverQuota, q.GetAcquire().Mode = over, lockv1.Mode_MODE_SHARED
+		q.GetAcquire().Id = &nodev1.AcquireId{RequestId: []byte("0123456789abcdef")}
+		return u.send(n, q)
+	}
+	over := quota.Exceeded(quota.Subject{Scope: quota.Client, Name: "c"}, quota.Limits{Rate: 1}, quota.Rate, 1)
+	send(owner, nil)
+	others := []uint64{send(registered, over), send(s.unary("new", 10_000), over)}
+	retry := send(owner, over)
+	s.run(second)
+	if r := s.responses[retry][0]; r.GetAcquire().GetGranted() == nil {
+		t.Errorf("retry: got %v, want the grant", r)
+	}
+	for _, id := range others {
+		if r := s.responses[id][0]; reason.Of(r.Failure) != reason.QuotaExceeded {
+			t.Errorf("another session: got %v, want a rejection", r)
+		}
+	}
+}

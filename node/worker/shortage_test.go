@@ -30,22 +30,35 @@ func TestMemoryShortage(t *testing.T) {
 			t.Errorf("%+v: got %v and %v", c, a, b)
 		}
 	}
-	for account, want := range map[string]string{"leaker": reason.MemoryLow, "other": ""} {
-		s.lowOnMemory = map[NodeID]MemoryShortage{follower: {Critical: true, Accounts: []string{"leaker"}}}
-		session := shard.SessionID{0: account[0]}
-		r := s.do(1, large.stream, &nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
-			SessionId: session[:], Client: account, TtlMs: 10_000, HasState: true, Root: true,
-		}}})
-		if reason.Of(r.Failure) != want {
-			t.Errorf("unary session of %s: got %v", account, r)
-		}
-	}
 	if r := s.do(1, large.stream, large.acquireReq(held, "held", 0)); r.GetAcquire().GetGranted().GetToken() != token {
 		t.Errorf("resent acquire: got %v", r)
 	}
 	if f := large.release(held, "held", token).Failure; f != nil {
 		t.Errorf("release: %v", f)
 	}
+}
+
+func TestShortageAppliesToFirstAcquire(t *testing.T) {
+	s := newSim(t, 4, 3, 1)
+	n := s.waitLeader(1)
+	leaker, other := s.unary("leaker", 10_000), s.unary("other", 10_000)
+	check := func(u *unaryClient, want string) {
+		t.Helper()
+		if r := u.do(u.next(s.nameIn(1, int(u.stream)))); reason.Of(r.Failure) != want {
+			t.Errorf("%s: got %v, want reason %q", u.name, r, want)
+		}
+	}
+	s.lowOnMemory = map[NodeID]MemoryShortage{n.id: {Critical: true}}
+	check(other, reason.MemoryLow)
+	s.lowOnMemory = map[NodeID]MemoryShortage{n.id: {Accounts: []string{"leaker"}}}
+	check(leaker, reason.MemoryLow)
+	if r := leaker.do(leaker.cancel(9, "x")); reason.Of(r.Failure) != reason.MemoryLow {
+		t.Errorf("first cancel: got %v", r)
+	}
+	if got := n.w.Machine(1).Stats().Registrations; got != 0 {
+		t.Errorf("the rejected commands left %d registrations", got)
+	}
+	check(other, "")
 }
 
 func TestMigrationWaitsForMemory(t *testing.T) {

@@ -17,6 +17,11 @@ func TestInvalidRequests(t *testing.T) {
 	s := newSim(t, 32, 1, 1)
 	n := s.waitLeader(1)
 	c := s.client(1, 60_000)
+	withHeader := func(h *nodev1.SessionHeader) *nodev1.Request {
+		q := c.acquireReq(1, "x", 0)
+		q.GetAcquire().Header = h
+		return q
+	}
 	bad := []*nodev1.Request{
 		{},
 		c.acquireReq(0, "x", 0),
@@ -33,8 +38,9 @@ func TestInvalidRequests(t *testing.T) {
 		{Op: &nodev1.Request_Release{Release: &nodev1.Release{Name: "x", Id: &nodev1.AcquireId{Seq: 1}}}},
 		{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{
 			Name: "x", Reason: strings.Repeat("x", shard.MaxText+1)}}},
-		{Op: &nodev1.Request_UpdateLinks{UpdateLinks: &nodev1.UpdateLinks{
-			SessionId: c.session[:], Updates: []*nodev1.LinkUpdate{{}}}}},
+		withHeader(&nodev1.SessionHeader{SessionId: []byte("short"), Client: "c", TtlMs: 10_000}),
+		withHeader(&nodev1.SessionHeader{SessionId: c.session[:], Client: "c", TtlMs: 1}),
+		withHeader(&nodev1.SessionHeader{SessionId: c.session[:], TtlMs: 10_000}),
 		{Op: &nodev1.Request_Locate{Locate: &nodev1.Locate{}}},
 	}
 	for i, q := range bad {

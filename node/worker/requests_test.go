@@ -1,0 +1,163 @@
+package worker
+
+import (
+	"testing"
+
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+)
+
+// newWaitSim returns a session that does not wait yet, and the release of the lock "x", which another session holds.
+func newWaitSim(t *testing.T) (u *unaryClient, release *nodev1.Request) {
+	s := newSim(t, 90, 3, 1)
+	q := &nodev1.Release{Name: "x", Token: s.unary("holder", 600_000).mustAcquire("x").Token}
+	return s.unary("waiter", 10_000), &nodev1.Request{Op: &nodev1.Request_Release{Release: q}}
+}
+
+// grantOf waits for the grant that follows or replaces the first response to a request, and returns its lease.
+func (s *sim) grantOf(id uint64) (lease Time) {
+	s.t.Helper()
+	s.until(5*second, "the grant", func() bool {
+		for _, r := range s.responses[id] {
+			if g := r.GetAcquire().GetGranted(); g != nil {
+				lease = Time(g.LeaseMs) * milli
+				return true
+			}
+		}
+		return false
+	})
+	return lease
+}
+
+func TestFirstAcquireTakesOneEntry(t *testing.T) {
+	s := newSim(t, 90, 3, 1)
+	w := s.waitLeader(1).w
+	before := w.Machine(1).Applied()
+	s.unary("u", 10_000).mustAcquire("x")
+	if entries := w.Machine(1).Applied() - before; entries != 1 {
+		t.Errorf("got %d entries, want 1", entries)
+	}
+}
+
+// A client that polls for three TTLs keeps its place without any entry, including those that advance leader time.
+func TestRepeatedWaitProposesNothing(t *testing.T) {
+	u, release := newWaitSim(t)
+	s, n, poll := u.s, u.s.leader(1), u.nextPoll("x")
+	first := u.mustWait(poll)
+	applied, waits := n.w.Machine(1).Applied(), n.w.Counters().Waits
+	for range 10 {
+		s.run(3 * second)
+		if w := u.mustWait(poll); w.Registration != first.Registration || w.Epoch != first.Epoch || w.Epoch == 0 {
+			t.Fatalf("got %v, want the tag of %v", w, first)
+		}
+	}
+	if entries, more := n.w.Machine(1).Applied()-applied, n.w.Counters().Waits-waits; entries+more > 0 {
+		t.Errorf("the repeats caused %d entries and count as %d waits", entries, more)
+	}
+	id := u.send(n, poll)
+	s.run(100 * milli)
+	u.do(release)
+	s.grantOf(id)
+}
+
+func TestRepeatedWaitNeedsQuorum(t *testing.T) {
+	u, _ := newWaitSim(t)
+	s, n, poll := u.s, u.s.leader(1), u.nextPoll("x")
+	u.mustWait(poll)
+	s.partition(n.id)
+	id := u.send(n, poll)
+	s.run(5 * second)
+	if rs := s.responses[id]; len(rs) != 1 || rs[0].Failure == nil {
+		t.Errorf("got %v, want only a failure", rs)
+	}
+}
+
+func TestWaitThatEndsDuringItsRepeatIsProposed(t *testing.T) {
+	u, release := newWaitSim(t)
+	s, n, poll := u.s, u.s.leader(1), u.nextPoll("x")
+	u.mustWait(poll)
+	u.send(n, release)
+	s.run(milli)
+	id := u.send(n, poll)
+	if s.grantOf(id); len(s.responses[id]) != 1 {
+		t.Errorf("got %v, want only the grant", s.responses[id])
+	}
+}
+
+// A repeat that is served as a read can overtake the entry that grants its wait. The client counts the grant's lease
+// from the repeat, so the time since the earlier proposal must not be added.
+func TestRepeatedWaitCountsLeaseFromArrival(t *testing.T) {
+	u, release := newWaitSim(t)
+	s, n, poll := u.s, u.s.leader(1), u.nextPoll("x")
+	u.mustAcquire("held") // so that the repeat does not move the deadline
+	u.mustWait(poll)
+	s.run(3 * second)
+	for _, n := range s.nodes {
+		n.syncTime = 600 * milli
+	}
+	u.send(n, release)
+	s.run(500 * milli)
+	sent, left := s.now, u.left()
+	id := u.send(n, poll)
+	lease := s.grantOf(id)
+	if s.responses[id][0].GetAcquire().GetWaiting() == nil {
+		t.Fatal("the repeat did not overtake the release")
+	}
+	if !about(lease, left) {
+		t.Errorf("got a lease of %v after %v, but %v were left when the repeat was sent", lease, s.now-sent, left)
+	}
+}
+
+func TestWaitRenewsOnlyRegistrationWithoutHolds(t *testing.T) {
+	// The first repeat is served as a read, and the second is an entry.
+	for _, id := range []*nodev1.AcquireId{{Seq: 9}, {RequestId: []byte("0123456789abcdef")}} {
+		for holds, want := range map[bool]Time{false: 10 * second, true: 4 * second} {
+			u, _ := newWaitSim(t)
+			if holds {
+				u.mustAcquire("held")
+			}
+			poll := u.nextPoll("x")
+			poll.GetAcquire().Id = id
+			for range 2 {
+				u.s.run(3 * second)
+				u.mustWait(poll)
+			}
+			if left := u.left(); !about(left, want) {
+				t.Errorf("%v, holds %v: got a lease of %v, want %v", id, holds, left, want)
+			}
+		}
+	}
+}
+
+// A successor may use the deadlines of a lease checkpoint (W6).
+func TestWaitRenewsNothingAfterLeaseCheckpoint(t *testing.T) {
+	u, _ := newWaitSim(t)
+	s, n, poll := u.s, u.s.leader(1), u.nextPoll("x")
+	u.mustWait(poll)
+	s.run(5 * second)
+	n.in.Calls = append(n.in.Calls, Call{ID: 1, Shard: 1, TransferTo: s.nodes[int(n.id)%3].id})
+	s.until(second, "the lease checkpoint", func() bool { return n.w.byShard[1].transfer.phase == transferStarted })
+	s.net = nil
+	u.mustWait(poll)
+	if !n.w.byShard[1].leader.leases.blocked() {
+		t.Fatal("the transfer ended too early for this test")
+	}
+	if left := u.left(); left > 5*second {
+		t.Errorf("got a lease of %v, but the checkpoint has at most 5 s", left)
+	}
+}
+
+// An empty registration does not expire, which would be final for a session with request IDs.
+func TestEmptyUnaryRegistrationGoesIdle(t *testing.T) {
+	s := newSim(t, 91, 3, 1)
+	u := s.unary("u", 2_000)
+	first := u.mustAcquire("x")
+	u.do(u.cancel(first.Seq, "x"))
+	s.run(5 * second)
+	g := u.mustAcquire("x")
+	if g.Registration != first.Registration || !about(Time(g.LeaseMs)*milli, 2*second) {
+		t.Errorf("got %v after %v, want the same registration with a new lease", g, first)
+	}
+	if s.run(2100 * milli); s.leader(1).w.Machine(1).Stats().Holds != 0 {
+		t.Error("the hold did not expire")
+	}
+}
