@@ -66,8 +66,8 @@
 //  14. Each transition of a span applies once, and is recorded until the migration
 //     completes. A new transition must carry the shard's current generation.
 //  15. A hold leaves a live registration, and a wait migrates, only together with a rise of
-//     the registration's epoch. The exception is the holder's own release or cancel under
-//     the acquire's ID.
+//     the registration's epoch. The exception is the holder's own release under the
+//     acquire's ID, or its cancel under the seq.
 //
 // # Migrations
 //

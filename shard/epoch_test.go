@@ -19,6 +19,7 @@ func TestLossRaisesEpoch(t *testing.T) {
 		"own release":               {numbered(1), byID(KindRelease, numbered(1)), false},
 		"own cancel":                {numbered(1), byID(KindCancel, numbered(1)), false},
 		"own release by request ID": {requestID(1), byID(KindRelease, requestID(1)), false},
+		"cancel by request ID":      {requestID(1), byID(KindCancel, requestID(1)), true},
 		"own release by token": {numbered(1), func(token Token) Command {
 			c := unary(KindRelease, AcquireID{}, "x")
 			c.Token = token

@@ -24,8 +24,11 @@ func (x *epochAudit) observe(c *Command) {
 	wait := hold
 	wait.waits = true
 	switch c.Kind {
-	case KindRelease, KindCancel:
+	case KindRelease:
 		x.excused[hold], x.excused[wait] = true, true
+	case KindCancel:
+		x.excused[wait] = true
+		x.excused[hold] = x.excused[hold] || c.Acquire.Seq != 0
 	case KindWaitTimeout:
 		x.excused[wait] = true
 	}

@@ -554,7 +554,7 @@ func (m *model) cancel(c Command, res *Result) {
 		res.Status = StatusRequestMismatch
 	case a.state == AcquireGranted:
 		res.NumEnded = 1
-		m.grantWaiters(m.endAcquire(a, ReasonCancelled, c.StreamGen != r.view.StreamGen))
+		m.grantWaiters(m.endAcquire(a, ReasonCancelled, c.StreamGen != r.view.StreamGen || c.Acquire.Seq == 0))
 	case a.state == AcquireWaiting:
 		m.endWait(a, ReasonCancelled)
 	}
@@ -630,6 +630,8 @@ func (m *model) releaseUnregistered(c Command) Result {
 	switch e := m.ended(c.Session); {
 	case !m.owns.Contains(c.Name):
 		return Result{Status: StatusNotOwner}
+	case e != nil && e.Reason == ReasonExpired && c.Acquire.Seq != 0:
+		return Result{Status: StatusTokenNotCurrent}
 	case e != nil && e.Reason != ReasonIdle:
 		return e.rejection()
 	case c.Acquire.Seq != 0 && c.Acquire.Seq < c.FirstIncompleteSeq:

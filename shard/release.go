@@ -43,11 +43,14 @@ func (m *Machine) releaseUnregistered(c *Command, hash uint64, res *Result) {
 	if !m.serves(c.Name, hash, res) {
 		return
 	}
-	if e, ended := m.Ended(c.Session); ended && e.Reason != ReasonIdle {
+	switch e, ended := m.Ended(c.Session); {
+	case !ended || e.Reason == ReasonIdle:
+		m.releaseUnknown(none, c.FirstIncompleteSeq, c, hash, res)
+	case e.Reason == ReasonExpired && c.Acquire.Seq != 0: // the session continues
+		res.Status = StatusTokenNotCurrent
+	default:
 		reportSessionEnded(&e, res)
-		return
 	}
-	m.releaseUnknown(none, c.FirstIncompleteSeq, c, hash, res)
 }
 
 // releaseUnknown handles the release of an acquire that has no record. A seq below the deduplication watermark has
@@ -146,9 +149,10 @@ func (m *Machine) endHold(h uint32, hash uint64, reason Reason) {
 
 // fromHolder reports whether the current command is the holder's own release or cancel of an acquire: it has the
 // acquire's registration and ID, and the current stream generation. Only then does the client know that the hold ends.
+// A cancel under a request ID does not count, because it may be a gateway's, of a hold that a search has listed.
 func (m *Machine) fromHolder(a *acqRec) bool {
 	c, r := m.cmd, m.regs.At(a.reg)
-	return (c.Kind == KindRelease || c.Kind == KindCancel) && c.Registration == r.number &&
+	return (c.Kind == KindRelease || c.Kind == KindCancel && c.Acquire.Seq != 0) && c.Registration == r.number &&
 		c.Acquire == m.acquireID(a) && c.StreamGen == r.streamGen
 }
 

@@ -191,7 +191,8 @@ func TestReleaseWithoutRegistration(t *testing.T) {
 	r.do(Command{Kind: KindDropIdle, Registration: idle})
 	check("after an idle timeout", numbered(2), foreign+1, StatusOK)
 	r.expire(r.mustHold(numbered(3), "y").Registration)
-	check("after an expiry", numbered(2), foreign+1, StatusSessionEnded)
+	check("after an expiry", numbered(2), foreign+1, StatusTokenNotCurrent)
+	check("request ID after an expiry", requestID(1), foreign+1, StatusSessionEnded)
 }
 
 // A numbered poll must not keep its shard writing entries that only advance leader time.

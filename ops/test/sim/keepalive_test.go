@@ -41,6 +41,30 @@ func TestNotRenewedAfterLoss(t *testing.T) {
 	}
 }
 
+// The caller of an Acquire without an ID disconnects, and then finds the hold by a search before the gateway's cancel has
+// arrived. It must not renew that hold afterwards.
+func TestGatewayCancelChangesTag(t *testing.T) {
+	w := scenario(t, Config{Seed: 1, Gateways: 2})
+	s, first := openScript(t, w.AddClient(), 10*second), w.gws[0]
+	s.c.unary(first, &lockv1.AcquireRequest{SessionId: s.token, Name: "x"}, 0, func(any, *lockv1.Failure) {})
+	w.Until(second, func() bool { return w.hasHolder("x") })
+	for n := range w.nodes {
+		w.Slow(first.p.id, w.Node(n+1), second)
+	}
+	for _, c := range first.calls {
+		first.callerDisconnected(c.call)
+	}
+	s.via = w.gws[1]
+	found := s.keepAlive().GetHolds()
+	if len(found) != 1 || !w.Until(5*second, func() bool { return !w.hasHolder("x") }) {
+		t.Fatalf("the search found %v; still held: %v", found, w.hasHolder("x"))
+	}
+	q := &lockv1.KeepAliveRequest{SessionId: s.token, Tags: map[string]uint64{found[0].Tag: 0}}
+	if r := invoke[lockv1.KeepAliveResponse](s, q); len(r.GetChangedTags()) != 1 || r.ChangedTags[0].NextTag != "" {
+		t.Errorf("got %v, want all acquires of the tag to be affected", r)
+	}
+}
+
 // holdAll acquires the locks, and waits for the grants.
 func holdAll(t *testing.T, u *unarySession, names ...string) (holds []*unaryHold) {
 	t.Helper()
