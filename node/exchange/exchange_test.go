@@ -107,8 +107,8 @@ func TestLargeAcksAffectOnlyTheirAccount(t *testing.T) {
 	}
 }
 
-// A tag without a result is repeated, whereas a result without its seqs would report lost holds as renewed.
-func TestTagResultsBeyondShareAreDropped(t *testing.T) {
+// A result that kept its epoch without its seqs would report lost holds as renewed.
+func TestTagResultsBeyondShareAffectAll(t *testing.T) {
 	const replies = 1200
 	affected := slices.Repeat([]uint64{1 << 62}, 8192)
 	o := NewOutbox(nil)
@@ -123,8 +123,10 @@ func TestTagResultsBeyondShareAreDropped(t *testing.T) {
 	for f := b.NextFrame(); f != nil; f = b.NextFrame() {
 		sent = append(sent, f.Renewed...)
 	}
-	if first, last := sent[0], sent[replies-1]; len(first.Tags) != 1 || len(last.Tags) > 0 || len(last.Unchanged) != 1 {
-		t.Errorf("got %d results in the first reply and %d in the last, want 1 and 0", len(first.Tags), len(last.Tags))
+	first, last := sent[0].Tags[0], sent[replies-1].Tags[0]
+	if len(first.Affected) != len(affected) || len(last.Affected) > 0 || last.Epoch != 0 {
+		t.Errorf("got %d seqs in the first result and %d in the last, whose epoch is %d",
+			len(first.Affected), len(last.Affected), last.Epoch)
 	}
 }
 

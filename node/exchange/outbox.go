@@ -121,8 +121,11 @@ func shrink(r *worker.Reply) {
 	for _, ack := range r.Renewed.GetAcks() {
 		ack.EventsDropped, ack.Events, ack.Inventory = ack.EventsDropped || len(ack.Events) > 0, nil, nil
 	}
-	if r.Renewed != nil {
-		r.Renewed.Tags = nil // the client repeats the tags that have no result
+	for _, tag := range r.Renewed.GetTags() {
+		if len(tag.Affected) > 0 {
+			tag.Epoch = 0 // all are affected
+		}
+		tag.Affected, tag.Orphans = nil, nil
 	}
 }
 

@@ -18,7 +18,7 @@ const (
 	maxOrphans = 1024
 	// maxMismatch is how long a checksum may stay wrong, by varying amounts, before the acquires are listed.
 	maxMismatch = time.Minute
-	// visitBytes is the charge to the budget of ack details for visiting one hold or wait.
+	// visitBytes is the charge to the budget of ack details for visiting one hold, wait or epoch.
 	visitBytes = 8
 )
 
@@ -34,34 +34,44 @@ func (x *renewal) addTagResult(r *nodev1.TagResult) {
 	reply.Tags = append(reply.Tags, r)
 }
 
-// acknowledgeTag reports a tag whose registration v has been renewed (T5, T6). A changed tag gets no result if the
-// account has used its share of this tick, and the client repeats it.
+// acknowledgeTag reports a tag whose registration v has been renewed (T5).
 func (ls *lessor) acknowledgeTag(x *renewal, entry int, v *shard.RegistrationView) {
 	tag := x.known[entry]
-	unchanged := tag.Epoch == v.Epoch
-	if unchanged {
-		x.markUnchanged(entry)
+	if tag.Epoch != v.Epoch {
+		ls.reportChange(x, entry, v)
+		return
 	}
-	if unchanged && (tag.Checksum == v.Checksum || x.req.ChecksumBelow == 0) {
+	x.markUnchanged(entry)
+	if tag.Checksum == v.Checksum || x.req.ChecksumBelow == 0 {
 		delete(ls.mismatches, v.Registration)
 		return
 	}
 	budget := ls.renewals.ackBudget()
+	if !budget.Take(x.req.Account, min(int64(visitBytes*(v.Holds+v.Waits)), budget.Capacity/2)) {
+		return
+	}
+	if orphans := ls.findOrphans(v, tag.Checksum, x.req.ChecksumBelow); len(orphans) > 0 {
+		result := &nodev1.TagResult{Entry: uint32(entry), Epoch: v.Epoch, Orphans: orphans}
+		budget.Charge(x.req.Account, int64(proto.Size(result)))
+		x.addTagResult(result)
+	}
+}
+
+// reportChange reports a tag whose epoch is not current (T6). If the account has used its share of this tick, all
+// acquires count as affected, and the client's probes take turns with other reads.
+func (ls *lessor) reportChange(x *renewal, entry int, v *shard.RegistrationView) {
+	result, budget := &nodev1.TagResult{Entry: uint32(entry)}, ls.renewals.ackBudget()
+	x.addTagResult(result)
 	if !budget.Take(x.req.Account, 1) {
 		return
 	}
-	result := &nodev1.TagResult{Entry: uint32(entry)}
-	if unchanged {
-		budget.Charge(x.req.Account, int64(visitBytes*(v.Holds+v.Waits)))
-		result.Epoch, result.Orphans = v.Epoch, ls.findOrphans(v, tag.Checksum, x.req.ChecksumBelow)
-		if len(result.Orphans) == 0 {
-			return
-		}
-	} else if affected, ok := ls.m.AffectedSince(v.Registration, tag.Epoch, maxAffected); ok {
+	affected, ok := ls.m.AffectedSince(v.Registration, x.known[entry].Epoch, maxAffected)
+	visited := maxAffected // at most, if the search failed
+	if ok {
 		result.Epoch, result.Affected = v.Epoch, affected
+		visited = max(len(affected), int(v.Epoch-x.known[entry].Epoch))
 	}
-	budget.Charge(x.req.Account, int64(proto.Size(result)))
-	x.addTagResult(result)
+	budget.Charge(x.req.Account, int64(visitBytes*visited))
 }
 
 // findOrphans compares a client's checksum of the seqs below a bound with the registration's. Calls in flight cause

@@ -124,6 +124,29 @@ func TestTagIsRenewedOrChanged(t *testing.T) {
 	}
 }
 
+// The search for affected acquires is charged even if it fails. Beyond the account's share, a changed tag still has a
+// result.
+func TestChangedTagBeyondShareAffectsAll(t *testing.T) {
+	s := newSim(t, 80, 3, 1)
+	u := s.unary("u", 10_000)
+	g := u.mustAcquire("kept")
+	u.mustAcquire("lost")
+	s.forceRelease("lost")
+	leader := s.waitLeader(1)
+	flood := new(nodev1.Renew)
+	for range leader.w.cfg.Limits.AckDetailBytes / (visitBytes * maxAffected) {
+		flood.Known = append(flood.Known, &lockv1.KnownEpoch{Shard: 1, Registration: g.Registration})
+	}
+	u.sendTag(leader, flood)
+	if o := u.renewTag(tagOf(g)); !o.gone() {
+		t.Errorf("during the flood: got %+v, want all affected", o)
+	}
+	s.run(second)
+	if o := u.renewTag(tagOf(g)); len(o.result.GetAffected()) != 1 {
+		t.Errorf("after the flood: got %+v, want one affected", o)
+	}
+}
+
 func TestTagOfAnotherSession(t *testing.T) {
 	s := newSim(t, 81, 3, 1)
 	owner, other := s.unary("owner", 10_000), s.unary("other", 10_000)
