@@ -2,7 +2,6 @@ package core
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -38,14 +37,14 @@ func closeSession(cl *call, r *lockv1.CloseSessionRequest) *lockv1.Failure {
 	}
 	x := &closer{env: cl.env, cl: cl, id: id}
 	x.start()
-	if len(shards) == 0 {
+	if len(r.Tags)+len(r.Names) == 0 {
 		x.startSearch()
 		return nil
 	}
 	for _, to := range slices.Sorted(maps.Keys(shards)) {
 		x.add(&closeStep{shard: to, names: shards[to]})
 	}
-	x.progress() // all of the shards may have been removed
+	x.progress() // there may be no shard to visit
 	return nil
 }
 
@@ -63,9 +62,9 @@ func (e *env) shardsToClose(r *lockv1.CloseSessionRequest) (map[shard.ID][]*lock
 		}
 		shards[t.shard] = nil
 	}
-	for i, name := range r.Names {
-		if f := checkName(name); f != nil {
-			return nil, invalid(fmt.Sprintf("names[%d]", i), f.Detail.Rule)
+	for _, name := range r.Names {
+		if checkName(name) != nil {
+			continue // its acquire was rejected, which must not keep the session's holds from being released
 		}
 		id, ok := e.routes.Owner(name)
 		if !ok {

@@ -50,6 +50,7 @@ type keepAlive struct {
 	search   *route.Locate // nil once it is complete
 	probed   map[searchStep]bool
 	found    map[holdID]tag
+	rows     []charge // for found
 }
 
 // searchStep is a shard in which a search has found the session, or to which a migration from source has moved locks.
@@ -142,12 +143,14 @@ func (k *keepAlive) listHolds(step searchStep) {
 	}
 	k.probed[step] = true
 	k.probes.send(step.shard, &nodev1.Probe{ListHolds: true}, func(r *nodev1.ProbeResult) {
-		k.resp.Truncated = k.resp.Truncated || r.Truncated
-		for _, h := range r.Listed {
-			if len(k.found) == maxNamedHolds {
-				k.resp.Truncated = true
-				break
-			}
+		listed := r.Listed[:min(len(r.Listed), maxNamedHolds-len(k.found))]
+		if rows, f := k.pools.listingRows.take(k.account, len(listed)); f == nil {
+			k.rows = append(k.rows, rows)
+		} else {
+			listed = nil
+		}
+		k.resp.Truncated = k.resp.Truncated || r.Truncated || len(listed) < len(r.Listed)
+		for _, h := range listed {
 			k.found[holdID{h.Name, h.Token}] = tag{step.shard, r.Registration, r.Epoch}
 		}
 		for _, to := range r.MovedTo {
@@ -237,6 +240,9 @@ func (k *keepAlive) stop() {
 	k.timers.Stop(&k.stragglerTimer)
 	k.search.Stop()
 	k.probes.stop()
+	for i := range k.rows {
+		k.rows[i].refund()
+	}
 	for _, number := range k.batches {
 		delete(t.batches, number)
 	}

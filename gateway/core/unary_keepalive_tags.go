@@ -78,6 +78,7 @@ func (t *unaryTable) resendTags() {
 // forwardTags sends the tags that have no result and were not yet sent on their current route.
 func (k *keepAlive) forwardTags() {
 	var batches []*tagBatch
+	before := k.pendingTags
 	for i := range k.tags {
 		t := &k.tags[i]
 		n := k.route(t)
@@ -93,7 +94,11 @@ func (k *keepAlive) forwardTags() {
 	for _, b := range batches {
 		k.send(b)
 	}
-	k.finishIfComplete()
+	if k.pendingTags < before { // a shard has been removed
+		k.onResult()
+	} else {
+		k.finishIfComplete()
+	}
 }
 
 // route returns the node to which a tag must be sent now, or nil.

@@ -222,9 +222,6 @@ func (v value) strings(list protoreflect.List) (rule string) {
 		var entry value
 		_ = d.Decode(&entry.raw) // readObject has checked the syntax
 		s, rule := entry.string()
-		if rule == "" && s == "" {
-			rule = "must not be empty"
-		}
 		if rule != "" {
 			return fmt.Sprintf("entry %d: %s", i, rule)
 		}

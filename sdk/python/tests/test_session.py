@@ -135,7 +135,7 @@ def test_idle_session_sends_no_renewal_and_closes_without_a_search(w):
     w.release(w.lock("a"))
     w.run_until(100)
     assert w.renewals() == [(3, "a")]
-    assert [a.fields for a in w.sent("CloseSession")] == [{"session_id": "session1", "names": ["a"]}]
+    assert [a.fields for a in w.sent("CloseSession")] == [{"session_id": "session1", "tags": [], "names": ["a"]}]
     assert w.lock("a").request["seq"] == 1
     assert w.sent("Acquire")[-1].fields["session_id"] == "session2"
 
@@ -256,7 +256,6 @@ def test_close_covers_every_acquire(w):
     w.ignores = lambda attempt: attempt.method == "Acquire"
     w.acquire("unanswered")
     w.start(lambda engine: engine.close())
-    assert [(a.fields.get("tags"), a.fields["names"]) for a in w.sent("CloseSession")] == [
-        (["a", "b"], ["b"]),
-        (None, ["unanswered"]),
+    assert [(a.fields["tags"], a.fields["names"]) for a in w.sent("CloseSession")] == [
+        (["a", "b"], ["b", "unanswered"])
     ]

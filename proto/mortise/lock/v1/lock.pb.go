@@ -4144,7 +4144,7 @@ type CloseSessionRequest struct {
 	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	// At most 16,384: the tags of the session's holds and waits.
 	Tags []string `protobuf:"bytes,2,rep,name=tags,proto3" json:"tags,omitempty"`
-	// At most 16,384: the lock names of its other acquires that may hold or wait.
+	// At most 16,384: the lock names of its other acquires that may hold or wait. Invalid names are ignored.
 	Names         []string `protobuf:"bytes,3,rep,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -265,12 +265,7 @@ class Session(Lease):
         self.retired = True
         self.stop()
         tags = dict.fromkeys([*(a.tag for a in self._acquires.values() if a.tag), *self._recent_tags])
-        bodies: list[Json] = [{"tags": batch} for batch in _batches(tags, str)]
-        if self._latest_name:
-            bodies = bodies or [{}]
-            bodies[0]["names"] = [self._latest_name]
-        # The gateway may reject a name that it has not answered, which must not keep it from closing the tags.
-        unanswered = dict.fromkeys(a.name for a in self._acquires.values() if not a.tag)
-        bodies += [{"names": batch} for batch in _batches(unanswered, str)]
-        for body in bodies:
+        names = dict.fromkeys([self._latest_name, *(a.name for a in self._acquires.values() if not a.tag)])
+        for batch in _batches(filter(None, {**tags, **names}), str):
+            body = {"tags": [x for x in batch if x in tags], "names": [x for x in batch if x in names]}
             self.scheduler.spawn(self.transport.call("CloseSession", partial(dict, body, session_id=self._id)))
