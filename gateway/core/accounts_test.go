@@ -41,9 +41,11 @@ func TestAccountOfRequests(t *testing.T) {
 		want    string
 	}{
 		{&lockv1.DescribeRequest{Name: "x"}, 0, "caller"},
-		{&lockv1.OpenSessionRequest{Client: "name"}, 0, "name"},
-		{&lockv1.OpenSessionRequest{Client: "name"}, 1, "caller"},
+		{&lockv1.AcquireRequest{SessionId: session, Name: "x", Seq: 1}, 0, "name"},
+		{&lockv1.AcquireRequest{SessionId: session, Name: "x", Seq: 2}, 1, "caller"},
 		{&lockv1.KeepAliveRequest{SessionId: session}, 0, "name"},
+		{&lockv1.KeepAliveRequest{SessionId: session, Holds: []*lockv1.HoldRef{{Name: "x", Token: 1}}}, 0, "name"},
+		{&lockv1.CloseSessionRequest{SessionId: session, Names: []string{"x"}}, 0, "name"},
 	} {
 		w.step(Input{Kind: CallStarted, Call: CallID(i + 2), Caller: "caller", Owner: c.owner, Request: c.request})
 		if got := w.nodes[0].in[i].Account; got != c.want {

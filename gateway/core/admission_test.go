@@ -41,9 +41,8 @@ func (a *arrivals) open() time.Duration {
 
 func (a *arrivals) openUnary(client string) time.Duration {
 	a.last++
-	before := len(a.w.nodes[0].in)
-	request := &lockv1.OpenSessionRequest{Client: client}
-	if a.w.step(Input{Kind: CallStarted, Call: CallID(a.last), Request: request}); len(a.w.nodes[0].in) > before {
+	a.w.step(Input{Kind: CallStarted, Call: CallID(a.last), Request: &lockv1.OpenSessionRequest{Client: client}})
+	if a.w.results[CallID(a.last)][0].Failure == nil {
 		return 0
 	}
 	return a.delay(a.w.results[CallID(a.last)][0].Failure)

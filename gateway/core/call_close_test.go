@@ -7,6 +7,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
@@ -128,4 +129,106 @@ func TestInterruptedRevokeLeavesNoRegistration(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A close by tag or name visits no other shards than those and the destinations of migrations (T10).
+func TestCloseFollowsMigrations(t *testing.T) {
+	for _, by := range []string{"tag", "name", "search"} {
+		for _, frozen := range []bool{false, true} {
+			t.Run(fmt.Sprint(by, ",frozen=", frozen), func(t *testing.T) {
+				w, mv := newCluster(4)
+				c := w.openUnary(t)
+				h := c.acquireIn(1)[0]
+				mv.move(h.name, 2)
+				if mv.freeze([]string{h.name}, w.shards[2]); !frozen {
+					mv.finish()
+				}
+				request := map[string]*lockv1.CloseSessionRequest{
+					"tag": c.closeByTag(), "name": c.closeByName(h.name), "search": {SessionId: c.token},
+				}[by]
+				if by != "search" {
+					w.down(w.nodes[3])
+				}
+				for range 2 { // a close is idempotent
+					success[lockv1.CloseSessionResponse](t, w.do(t, request))
+				}
+				mv.finish()
+				w.checkEmpty(t)
+				for i, s := range w.shards {
+					if closed := s.lastEnd(c.id) != nil; closed != (i < 3) || s.lookup(c.id) != nil {
+						t.Errorf("shard %d: closed %v, with the registration %v", s.id, closed, s.lookup(c.id))
+					}
+				}
+				w.checkNoLeaks(t)
+			})
+		}
+	}
+}
+
+// The former owner of a lock has no registration if the session acquired the lock after its migration. A gateway with
+// an old map must follow the name instead.
+func TestCloseFollowsNameWithoutRegistration(t *testing.T) {
+	w, mv := newCluster(3)
+	name := nameIn(w, 1)
+	mv.move(name, 2)
+	mv.move(name, 3)
+	c := w.openUnary(t)
+	c.acquire(name)
+	success[lockv1.CloseSessionResponse](t, w.do(t, c.closeByName(name)))
+	w.checkEmpty(t)
+}
+
+// A client lists the name of its latest acquire even if that was rejected as invalid.
+func TestCloseIgnoresInvalidNames(t *testing.T) {
+	w, _ := newCluster(2)
+	c := w.openUnary(t)
+	c.acquire("x")
+	success[lockv1.CloseSessionResponse](t, w.do(t, c.closeByName("", "a\nb", "x")))
+	w.checkEmpty(t)
+}
+
+// An acquire that is still in flight must not be granted after a close with its name.
+func TestCloseRejectsDelayedAcquire(t *testing.T) {
+	w, _ := newCluster(2)
+	c := w.openUnary(t)
+	success[lockv1.CloseSessionResponse](t, w.do(t, c.closeByName("x")))
+	if a := w.do(t, c.nextAcquire("x")); reason.Of(a.Failure) != reason.SessionEnded {
+		t.Errorf("got %v, want SESSION_ENDED", a)
+	}
+}
+
+// A revoked unary session can acquire in no shard, whichever gateway it uses (T10).
+func TestRevokedUnarySessionStaysEnded(t *testing.T) {
+	w, _ := newCluster(4)
+	c := w.openUnary(t)
+	holds := c.acquireIn(1, 2)
+	r := success[lockv1.RevokeSessionResponse](t, w.do(t, c.revocation()))
+	if r.HoldsReleased != 2 || len(r.Released) != 2 || r.Shards != 2 || r.Client == "" {
+		t.Errorf("revoke: got %v, want two holds in two shards", r)
+	}
+	w.checkNoLeaks(t)
+
+	c.w = w.newGateway()
+	c.w.boot()
+	for _, s := range w.shards {
+		name := nameIn(w, s.id)
+		for _, request := range []any{
+			c.nextAcquire(name), &lockv1.AcquireRequest{SessionId: c.token, Name: name, RequestId: hexID(1)},
+			&lockv1.ReleaseRequest{SessionId: c.token, Name: name, Token: 1},
+		} {
+			if a := c.w.do(t, request); reason.Of(a.Failure) != reason.SessionEnded {
+				t.Errorf("%T in shard %d: got %v, want SESSION_ENDED", request, s.id, a)
+			}
+		}
+		success[lockv1.CancelResponse](t, c.w.do(t, &lockv1.CancelRequest{SessionId: c.token, Name: name, Seq: 1}))
+	}
+	success[lockv1.CloseSessionResponse](t, c.w.do(t, c.closeByTag()))
+	if renewed, lost := c.renew(); len(renewed) != 0 || len(lost) != len(holds) {
+		t.Errorf("%d holds were renewed and %d lost, want all lost", len(renewed), len(lost))
+	}
+	if a := c.w.do(t, c.revocation()); codes.Code(a.Failure.GetCode()) != codes.NotFound {
+		t.Errorf("repeated revoke: got %v, want NOT_FOUND", a)
+	}
+	w.checkEmpty(t)
+	c.w.checkNoLeaks(t)
 }

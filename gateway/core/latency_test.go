@@ -394,6 +394,9 @@ func TestLocalLocksAvoidRemoteRegions(t *testing.T) {
 		return l.results[call][0].Response, l.now - start
 	}
 	id, _ := do(&lockv1.OpenSessionRequest{Client: "c"})
+	keepAlive := &lockv1.KeepAliveRequest{
+		SessionId: id.(*lockv1.OpenSessionResponse).SessionId, Tags: map[string]uint64{},
+	}
 	acquire := func(shard int) time.Duration {
 		name := "x"
 		for hashShard(w, name) != shard {
@@ -405,6 +408,7 @@ func TestLocalLocksAvoidRemoteRegions(t *testing.T) {
 		if !r.(*lockv1.AcquireResponse).Granted {
 			t.Fatalf("%s was not granted", name)
 		}
+		keepAlive.Tags[r.(*lockv1.AcquireResponse).Tag] = 0
 		return d
 	}
 	if d := acquire(0); d > 20*near {
@@ -413,10 +417,10 @@ func TestLocalLocksAvoidRemoteRegions(t *testing.T) {
 	if d := acquire(2); d > 20*near {
 		t.Errorf("an acquire in another shard of this region took %v", d)
 	}
-	if _, d := do(&lockv1.KeepAliveRequest{SessionId: id.(*lockv1.OpenSessionResponse).SessionId}); d > 20*near {
+	if _, d := do(keepAlive); d > leaderBatchDelay+20*near {
 		t.Errorf("a KeepAlive took %v", d)
 	}
-	if d := acquire(1); d < 4*far || d > 6*far+20*near {
+	if d := acquire(1); d < 2*far || d > 2*far+20*near {
 		t.Errorf("an acquire in a remote shard took %v", d)
 	}
 }

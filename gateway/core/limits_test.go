@@ -175,11 +175,8 @@ func TestBackgroundCancelsAreBounded(t *testing.T) {
 	w.boot()
 	s := w.call(t, 1, &lockv1.OpenSessionRequest{Client: "c"}).Response.(*lockv1.OpenSessionResponse).SessionId
 	w.call(t, 2, &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)})
-	for _, n := range w.nodes {
-		w.down(n)
-	}
 	rejected := 0
-	for id := CallID(3); id < 103; id++ {
+	for id := CallID(3); id < 103; id++ { // no request is delivered meanwhile
 		w.step(Input{
 			Kind: CallStarted, Call: id, GeneratedID: true,
 			Request: &lockv1.AcquireRequest{SessionId: s, Name: "y", RequestId: hexID(uint64(id))},

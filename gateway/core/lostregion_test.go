@@ -75,11 +75,11 @@ func TestKeepAliveWithPartitionedRegion(t *testing.T) {
 		mv.ttl = 10 * time.Second
 		w.boot()
 		s := w.openSession(t, 1)
-		root, other := nameIn(w, 1), nameIn(w, 3)
+		local, other := nameIn(w, 1), nameIn(w, 3)
 		if moved {
 			other = nameIn(w, 2)
 		}
-		for i, n := range []string{root, other} {
+		for i, n := range []string{local, other} {
 			if a := w.call(t, CallID(10+i),
 				&lockv1.AcquireRequest{SessionId: s, Name: n, RequestId: hexID(uint64(i))}); a.Failure != nil {
 				t.Fatal(a.Failure)

@@ -440,30 +440,19 @@ func TestUnaryReleaseAfterSourceExpiry(t *testing.T) {
 	}
 }
 
-// TestCancelUnconfirmedAfterIdleDrop expires a session's root after another shard has dropped its registration as
-// idle. A delayed Register and acquire could still reach that shard, so a cancel there must not report
-// success.
-func TestCancelUnconfirmedAfterIdleDrop(t *testing.T) {
-	w := newSim(8, 2, 3)
-	w.enableMigrations()
+// TestCancelAfterIdleDrop checks that a cancel registers the session again, because a delayed acquire could.
+func TestCancelAfterIdleDrop(t *testing.T) {
+	w := newSim(8, 1, 3)
 	w.boot()
-	session := w.openAt(2)
-	for i, cause := range []lockv1.LostReason{
-		lockv1.LostReason_LOST_REASON_IDLE, lockv1.LostReason_LOST_REASON_EXPIRED,
-	} {
-		w.call(t, CallID(2+i), &lockv1.AcquireRequest{
-			SessionId: session, Name: nameIn(w, uint32(i+1)), RequestId: hexID(uint64(2 + i)),
-		})
-		for _, r := range w.shards[i].liveRegs() {
-			w.shards[i].end(r, cause)
-		}
+	c := w.openUnary(t)
+	c.release(c.acquire("x"))
+	w.shards[0].end(c.registration(1), lockv1.LostReason_LOST_REASON_IDLE)
+	if a := w.do(t, &lockv1.CancelRequest{SessionId: c.token, Name: "x", Seq: 2}); a.Failure != nil {
+		t.Fatal(a.Failure)
 	}
-	name := nameIn(w, 1)
-	w = w.newGateway()
-	w.boot()
-	if a := w.call(t, 4, &lockv1.CancelRequest{SessionId: session, Name: name, RequestId: hexID(9)}); reason.Of(
-		a.Failure) != reason.SessionEnded {
-		t.Errorf("cancel: got %v, want SESSION_ENDED", a)
+	a := w.do(t, &lockv1.AcquireRequest{SessionId: c.token, Name: "x", Seq: 2})
+	if reason.Of(a.Failure) != reason.Cancelled {
+		t.Errorf("the delayed acquire: got %v, want CANCELLED", a)
 	}
 }
 
@@ -592,8 +581,8 @@ func TestRedirectCycle(t *testing.T) {
 	}
 }
 
-// TestKeepAliveDuringMigration checks that every hold, including a migrating one, has at least the lease that
-// KeepAlive returns.
+// TestKeepAliveDuringMigration checks that every hold, including a migrating one, is listed by a search and has
+// at least the lease that it returns.
 func TestKeepAliveDuringMigration(t *testing.T) {
 	for seed := range uint64(40) {
 		w := newSim(seed, 16, 3) // most destinations are new to the session
@@ -623,7 +612,7 @@ func TestKeepAliveDuringMigration(t *testing.T) {
 				}
 			}
 			r, _ := w.results[call][0].Response.(*lockv1.KeepAliveResponse)
-			if r == nil || !r.Renewed || len(r.Lost) != 0 {
+			if len(r.GetHolds()) != len(names) || len(r.UnreachableShards) != 0 {
 				t.Fatalf("seed %d: keep-alive %d after %v: %v", seed, i, w.now-start, w.results[call][0])
 			}
 			lease := start + Time(r.LeaseForMs)*time.Millisecond

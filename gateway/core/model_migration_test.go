@@ -240,16 +240,12 @@ func (m *migrator) transfer(x *span) {
 			if o.dead || !r.live {
 				continue
 			}
-			var g *modelRegistration
-			for _, y := range x.to.regs {
-				if y.live && y.sess == r.sess {
-					g = y
-				}
+			if o.state != stateEnded {
+				r.markAffected(o) // endSpan raises the epoch
 			}
+			g := x.to.lookup(r.sess)
 			if g == nil {
-				x.to.next++
-				g = &modelRegistration{num: x.to.next, sess: r.sess, acquires: map[string]*modelAcquire{}, live: true}
-				x.to.regs[g.num] = g
+				g = x.to.addRegistration(r.sess)
 			}
 			g.streamGen = max(g.streamGen, r.streamGen)
 			g.acquires[k], o.reg = o, g

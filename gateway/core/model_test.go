@@ -48,7 +48,7 @@ type modelRegistration struct {
 	live           bool
 	endReason      lockv1.LostReason // set when it ends
 	lost           []*lockv1.LostHold
-	links          []shard.Link
+	unaryState
 	migrationState
 }
 
@@ -147,7 +147,12 @@ func idKey(id *nodev1.AcquireId) string {
 	return fmt.Sprint(id.Seq, hex.EncodeToString(id.RequestId))
 }
 
-func (s *modelShard) checkHeader(a *nodev1.SessionHeader) (*modelRegistration, *nodev1.Response) {
+func (s *modelShard) checkHeader(
+	a *nodev1.SessionHeader, id *nodev1.AcquireId,
+) (*modelRegistration, *nodev1.Response) {
+	if len(a.SessionId) > 0 {
+		return s.useSession(a, id)
+	}
 	r := s.regs[a.GetRegistration()]
 	if r == nil || !r.live {
 		return nil, reject(codes.FailedPrecondition, reason.NoRegistration)
@@ -163,9 +168,13 @@ func (s *modelShard) result(o *modelAcquire) *nodev1.Response {
 	a := &nodev1.AcquireResult{}
 	switch o.state {
 	case stateGranted:
-		a.State = &nodev1.AcquireResult_Granted{Granted: &lockv1.GrantedEvent{Token: o.token, LeaseMs: 9000}}
+		a.State = &nodev1.AcquireResult_Granted{Granted: &lockv1.GrantedEvent{
+			Token: o.token, LeaseMs: 9000, Shard: s.id, Registration: o.reg.num, Epoch: o.reg.epoch,
+		}}
 	case stateWaiting:
-		a.State = &nodev1.AcquireResult_Waiting{Waiting: &lockv1.WaitingEvent{}}
+		a.State = &nodev1.AcquireResult_Waiting{Waiting: &lockv1.WaitingEvent{
+			Shard: s.id, Registration: o.reg.num, Epoch: o.reg.epoch,
+		}}
 	case stateEnded:
 		a.State = &nodev1.AcquireResult_Ended{Ended: &lockv1.EndedEvent{Reason: o.endReason}}
 	}
@@ -190,27 +199,15 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 	switch q := req.Op.(type) {
 	case *nodev1.Request_Register:
 		id, _ := sessionID(q.Register.SessionId)
-		var r *modelRegistration
-		for _, x := range s.regs {
-			if x.live && x.sess == id {
-				r = x
-			}
-		}
-		if e := s.lastEnd(id); r == nil && e != nil && (q.Register.StreamGen == 0 &&
-			e.endReason != lockv1.LostReason_LOST_REASON_IDLE || endsSession(e.endReason)) {
-			return &nodev1.Response{Failure: sessionEndedBy(e.endReason, "op", "test")}
+		r := s.lookup(id)
+		if e := s.lastEnd(id); r == nil && e != nil && endsSession(e.endReason) {
+			return sessionEnded()
 		}
 		if e := s.lastEnd(id); r == nil && e != nil && q.Register.StreamGen != 0 && q.Register.StreamGen < e.streamGen {
 			return reject(codes.Aborted, reason.OldStreamGen)
 		}
 		if r == nil {
-			s.next++
-			r = &modelRegistration{num: s.next, sess: id, acquires: map[string]*modelAcquire{}, live: true}
-			s.regs[r.num] = r
-			if q.Register.Root {
-				r.links = []shard.Link{{Shard: shard.ID(s.id), Active: true}}
-			}
-			r.renew(s)
+			r = s.register(id)
 		}
 		if q.Register.StreamGen != 0 && q.Register.StreamGen < r.streamGen {
 			return reject(codes.Aborted, reason.OldStreamGen)
@@ -223,15 +220,16 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		}
 	case *nodev1.Request_Probe:
 		return s.probe(q.Probe)
-	case *nodev1.Request_UpdateLinks:
-		return s.updateLinks(q.UpdateLinks)
 	case *nodev1.Request_Acquire:
-		r, rejection := s.checkHeader(q.Acquire.Header)
+		r, rejection := s.checkHeader(q.Acquire.Header, q.Acquire.Id)
 		if rejection != nil {
 			return rejection
 		}
 		k := idKey(q.Acquire.Id)
 		o := r.acquires[k]
+		if seq := q.Acquire.Id.Seq; o == nil && seq != 0 && seq < r.firstIncompleteSeq {
+			return reject(codes.FailedPrecondition, reason.StaleRequest)
+		}
 		if o == nil {
 			o = &modelAcquire{reg: r, key: k, id: q.Acquire.Id, name: q.Acquire.Name}
 			r.acquires[k] = o
@@ -239,7 +237,7 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 			switch {
 			case l.holder == nil:
 				s.grant(l, o)
-			case q.Acquire.WaitMs == 0:
+			case q.Acquire.WaitMs == 0 && !q.Acquire.Poll:
 				o.state, o.endReason = stateEnded, lockv1.EndReason_END_REASON_BUSY
 			default:
 				o.state = stateWaiting
@@ -248,7 +246,7 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		}
 		return s.result(o)
 	case *nodev1.Request_Cancel:
-		r, rejection := s.checkHeader(q.Cancel.Header)
+		r, rejection := s.checkHeader(q.Cancel.Header, q.Cancel.Id)
 		if rejection != nil {
 			return rejection
 		}
@@ -264,8 +262,11 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		}
 		return done()
 	case *nodev1.Request_Release:
+		if h := q.Release.Header; len(h.GetSessionId()) > 0 && s.lookup(shard.SessionID(h.SessionId)) == nil {
+			return s.releaseUnregistered(shard.SessionID(h.SessionId))
+		}
 		if q.Release.Header != nil {
-			r, rejection := s.checkHeader(q.Release.Header)
+			r, rejection := s.checkHeader(q.Release.Header, q.Release.Id)
 			if rejection != nil {
 				return rejection
 			}
@@ -279,6 +280,9 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		o := s.byToken(q.Release.Name, q.Release.Token)
 		if o == nil {
 			return reject(codes.FailedPrecondition, reason.TokenNotCurrent)
+		}
+		if o.reg.streamGen == 0 {
+			o.reg.raiseEpoch(o)
 		}
 		s.free(o, lockv1.EndReason_END_REASON_HOLD_ENDED)
 		return done()
@@ -388,7 +392,8 @@ type sim struct {
 	streamStatus map[StreamID]*lockv1.Failure
 	streamEnded  map[StreamID]bool
 	results      map[CallID][]CallResult
-	mapRequests  int // steps that set Output.WantMap
+	calls        CallID // started by sim.start
+	mapRequests  int    // steps that set Output.WantMap
 	// observe, if set, observes each request that reaches a node.
 	observe func(op any)
 	// region is the gateway's region.
@@ -408,7 +413,7 @@ func (r hashRouter) Route(name string) (shard.ID, bool) {
 type plainSessions struct{}
 
 func (plainSessions) Mint(id Identity) string {
-	return fmt.Sprintf("%x:%d:%d:%d:%s", id.Session[:], id.TTL, id.Root.Shard, id.Root.Registration, id.Client)
+	return fmt.Sprintf("%x:%d:%t %s", id.Session[:], id.TTL, id.Unary, id.Client)
 }
 
 func (plainSessions) Replace(string) string { return "" }
@@ -416,8 +421,7 @@ func (plainSessions) Replace(string) string { return "" }
 func (plainSessions) Verify(s string) (Identity, error) {
 	var id Identity
 	var b []byte
-	if _, err := fmt.Sscanf(s, "%32x:%d:%d:%d:%s", &b, &id.TTL, &id.Root.Shard, &id.Root.Registration,
-		&id.Client); err != nil {
+	if _, err := fmt.Sscanf(s, "%32x:%d:%t %s", &b, &id.TTL, &id.Unary, &id.Client); err != nil {
 		return id, fmt.Errorf("malformed")
 	}
 	copy(id.Session[:], b)
@@ -573,13 +577,11 @@ func (w *sim) serve(n *modelNode, req *nodev1.Request) {
 			for _, r := range s.regs {
 				if r.live && r.sess == id {
 					n.pushFor[id] = true
-					res.Located = append(res.Located, &nodev1.Located{
-						Shard: s.id, Registration: r.num, StreamGen: r.streamGen,
-					})
+					res.Located = append(res.Located, &nodev1.Located{Shard: s.id, Registration: r.num})
 				}
 			}
-			if e := s.lastEnd(id); e != nil && e.endReason == revoked && e.streamGen != 0 {
-				res.Located = append(res.Located, &nodev1.Located{Shard: s.id, StreamGen: e.streamGen})
+			if e := s.lastEnd(id); e != nil && e.endReason == revoked {
+				res.Located = append(res.Located, &nodev1.Located{Shard: s.id})
 			}
 		}
 		reply(&nodev1.Response{Result: &nodev1.Response_Locate{Locate: res}})
@@ -620,8 +622,8 @@ func (w *sim) serve(n *modelNode, req *nodev1.Request) {
 		n.pushFor[id] = true
 	}
 	r := s.apply(req)
-	if q := req.GetAcquire(); q != nil && r.GetAcquire().GetWaiting() != nil {
-		n.waits[fmt.Sprint(s.id, "/", q.Header.Registration, "/", idKey(q.Id))] = req.Id
+	if wait := r.GetAcquire().GetWaiting(); wait != nil {
+		n.waits[fmt.Sprint(s.id, "/", wait.Registration, "/", idKey(req.GetAcquire().Id))] = req.Id
 	}
 	reply(r)
 	if w.rng.IntN(1000) < w.duplicate {
@@ -697,6 +699,10 @@ func (w *sim) deliverOne() bool {
 }
 
 func (w *sim) serveRenew(n *modelNode, r *nodev1.Renew) {
+	if r.StreamGen == 0 {
+		w.serveTags(n, r)
+		return
+	}
 	a := &nodev1.Renewed{SessionId: r.SessionId, Number: r.Number, StreamGen: r.StreamGen}
 	id, _ := sessionID(r.SessionId)
 	for _, s := range w.shards {
@@ -705,7 +711,7 @@ func (w *sim) serveRenew(n *modelNode, r *nodev1.Renew) {
 			continue
 		}
 		for _, g := range s.regs {
-			if g.live && g.sess == id && (r.StreamGen == 0 || r.StreamGen >= g.streamGen) {
+			if g.live && g.sess == id && r.StreamGen >= g.streamGen {
 				g.renew(s)
 				a.Acks = append(a.Acks, &lockv1.RenewAck{
 					Shard: s.id, Registration: g.num, Epoch: g.epoch, EventsDropped: g.eventsDropped(s.id, r.Known),

@@ -1,85 +1,180 @@
 package core
 
 import (
-	"time"
+	"maps"
+	"slices"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc/codes"
 )
 
-// The modelled cluster's probes and links.
+// This file models the commands that name their session, the renewal of tags, and probes.
+
+// unaryState is the part of a registration that only unary sessions use.
+type unaryState struct {
+	firstIncompleteSeq, highestSeq uint64
+	affectedAt                     map[*modelAcquire]uint64 // the epoch at which an acquire left
+}
+
+// markAffected records that an acquire leaves the registration with the next epoch.
+func (r *modelRegistration) markAffected(o *modelAcquire) { r.affectedAt[o] = r.epoch + 1 }
+
+// raiseEpoch records the removal of a hold by anything but its own release or cancel (T4).
+func (r *modelRegistration) raiseEpoch(o *modelAcquire) {
+	r.markAffected(o)
+	r.epoch++
+}
+
+// affectedSince returns false if all acquires must count as affected (T6).
+func (r *modelRegistration) affectedSince(epoch uint64) (seqs []uint64, ok bool) {
+	for o, at := range r.affectedAt {
+		if at > epoch {
+			seqs = append(seqs, o.id.Seq)
+		}
+	}
+	slices.Sort(seqs)
+	return seqs, epoch <= r.epoch && !slices.Contains(seqs, 0)
+}
+
+// holds returns the registration's holds in a deterministic order.
+func (r *modelRegistration) holds() (holds []*lockv1.HoldRef) {
+	for _, k := range slices.Sorted(maps.Keys(r.acquires)) {
+		if o := r.acquires[k]; o.state == stateGranted {
+			holds = append(holds, &lockv1.HoldRef{Name: o.name, Token: o.token})
+		}
+	}
+	return holds
+}
+
+func (r *modelRegistration) has(name string, token uint64) bool {
+	return r != nil &&
+		slices.ContainsFunc(r.holds(), func(h *lockv1.HoldRef) bool { return h.Name == name && h.Token == token })
+}
+
+func sessionEnded() *nodev1.Response { return reject(codes.FailedPrecondition, reason.SessionEnded) }
+
+// lookup returns the session's live registration, or nil.
+func (s *modelShard) lookup(id shard.SessionID) *modelRegistration {
+	for _, r := range s.regs {
+		if r.live && r.sess == id {
+			return r
+		}
+	}
+	return nil
+}
+
+func (s *modelShard) addRegistration(id shard.SessionID) *modelRegistration {
+	s.next++
+	r := &modelRegistration{num: s.next, sess: id, acquires: map[string]*modelAcquire{}, live: true}
+	r.affectedAt = map[*modelAcquire]uint64{}
+	s.regs[r.num] = r
+	return r
+}
+
+func (s *modelShard) register(id shard.SessionID) *modelRegistration {
+	r := s.addRegistration(id)
+	r.renew(s)
+	return r
+}
+
+// useSession returns the registration for a command that names its session, and creates one if it may (T1, T8).
+func (s *modelShard) useSession(h *nodev1.SessionHeader, id *nodev1.AcquireId) (*modelRegistration, *nodev1.Response) {
+	session := shard.SessionID(h.SessionId)
+	r := s.lookup(session)
+	if r == nil {
+		e := s.lastEnd(session)
+		if e != nil && (endsSession(e.endReason) || e.endReason != lockv1.LostReason_LOST_REASON_IDLE && id.Seq == 0) {
+			return nil, sessionEnded()
+		}
+		r = s.register(session)
+		r.epoch = r.num // a tag never has epoch 0
+		if e != nil {
+			r.firstIncompleteSeq = max(e.firstIncompleteSeq, e.highestSeq+1)
+		}
+	}
+	r.firstIncompleteSeq, r.highestSeq = max(r.firstIncompleteSeq, h.FirstIncompleteSeq), max(r.highestSeq, id.Seq)
+	return r, nil
+}
+
+func (s *modelShard) releaseUnregistered(id shard.SessionID) *nodev1.Response {
+	if e := s.lastEnd(id); e != nil && e.endReason != lockv1.LostReason_LOST_REASON_IDLE {
+		return sessionEnded()
+	}
+	return reject(codes.FailedPrecondition, reason.TokenNotCurrent)
+}
+
+// serveTags responds to the Renew of a KeepAlive (T5).
+func (w *sim) serveTags(n *modelNode, q *nodev1.Renew) {
+	a := &nodev1.Renewed{SessionId: q.SessionId, Number: q.Number, Unchanged: make([]byte, (len(q.Known)+7)/8)}
+	for i, k := range q.Known {
+		s := w.shards[k.Shard-1]
+		if s.leader != n.id {
+			a.LeaderHints = append(a.LeaderHints, w.hint(s))
+			continue
+		}
+		result := &nodev1.TagResult{Entry: uint32(i)}
+		if r := s.lookup(shard.SessionID(q.SessionId)); r != nil && r.num == k.Registration {
+			r.renew(s)
+			if k.Epoch == r.epoch {
+				a.Unchanged[i/8] |= 1 << (i % 8)
+				continue
+			}
+			if affected, ok := r.affectedSince(k.Epoch); ok {
+				result.Epoch, result.Affected = r.epoch, affected
+			}
+		}
+		a.Tags = append(a.Tags, result)
+	}
+	n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now), Renewed: []*nodev1.Renewed{a}})
+}
 
 func (s *modelShard) probe(q *nodev1.Probe) *nodev1.Response {
 	p := &nodev1.ProbeResult{}
-	for _, h := range q.Holds {
-		state := &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_LOST}
-		read := &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: h.Name}}}
-		if r := s.migrator.checkOwnership(s, read); r != nil && !s.migrator.isFrozen(s, h.Name) {
-			state = &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_UNKNOWN, MovedTo: r.MovedTo}
+	session := shard.SessionID(q.SessionId)
+	live, ended := s.lookup(session), s.lastEnd(session)
+	if live != nil {
+		p.Registration, p.Epoch = live.num, live.epoch
+		if q.Renewal == nodev1.ProbeRenewal_PROBE_RENEWAL_ALWAYS ||
+			q.Renewal == nodev1.ProbeRenewal_PROBE_RENEWAL_UNLESS_HOLDING && len(live.holds()) <= len(q.Holds) {
+			live.renew(s)
+			p.LeaseMs = millis(lockv1.DefaultTTL) - q.AgeMs
 		}
-		p.Named = append(p.Named, state)
+		if q.ListHolds {
+			p.Listed = live.holds()
+		}
 	}
-	for _, r := range sortedRegs(s) {
-		if r.sess != shard.SessionID(q.SessionId) {
+	for _, h := range q.Holds {
+		p.Named = append(p.Named, s.probeHold(h, live, ended))
+	}
+	for _, r := range []*modelRegistration{live, ended} {
+		if r == nil || s.migrator == nil {
 			continue
-		}
-		for _, l := range r.links {
-			p.Links = append(p.Links, &nodev1.Link{Shard: uint32(l.Shard), Version: l.Version, Active: l.Active,
-				Old: s.clock()-Time(l.Version) > 10*time.Minute})
 		}
 		p.MovedTo = append(p.MovedTo, r.movedTo...)
-		if s.migrator != nil {
-			for _, x := range s.migrator.spans {
-				if x.members[r] {
-					p.FrozenTo = append(p.FrozenTo, x.to.id)
-				}
-			}
-		}
-		if !r.live {
-			p.Ended = &nodev1.EndedRegistration{Registration: r.num, Reason: r.endReason, Actor: "op", Comment: "test",
-				Holds: uint64(len(r.lost)), Lost: r.lost}
-			continue
-		}
-		if p.Registration = r.num; q.Renew {
-			r.renew(s)
-			p.LeaseMs = millis(lockv1.DefaultTTL)
-		}
-		for _, o := range r.acquires {
-			switch o.state {
-			case stateGranted:
-				p.Holds++
-				for i, h := range q.Holds {
-					if h.Name == o.name && h.Token == o.token {
-						p.Named[i] = &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_HELD}
-					}
-				}
-			case stateWaiting:
-				p.Waits++
+		for _, x := range s.migrator.spans {
+			if x.members[r] {
+				p.FrozenTo = append(p.FrozenTo, x.to.id)
 			}
 		}
 	}
 	return &nodev1.Response{Result: &nodev1.Response_Probe{Probe: p}}
 }
 
-func (s *modelShard) updateLinks(q *nodev1.UpdateLinks) *nodev1.Response {
-	r := s.regs[q.Registration]
-	if r == nil || !r.live {
-		return &nodev1.Response{Failure: sessionEndedBy(lockv1.LostReason_LOST_REASON_UNSPECIFIED, "", "")}
+// probeHold reports on a named hold (T7). Either registration may be nil.
+func (s *modelShard) probeHold(h *lockv1.HoldRef, live, ended *modelRegistration) *nodev1.ProbedHold {
+	if live.has(h.Name, h.Token) {
+		return &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_HELD}
 	}
-	for _, u := range q.Updates {
-		update := shard.LinkUpdate{Shard: shard.ID(u.Shard), Op: shard.LinkOp(u.Op), Version: u.Version}
-		r.links = shard.ApplyLinkUpdates(r.links, []shard.LinkUpdate{update}, shard.LeaderTime(s.clock()))
+	read := &nodev1.Request{Op: &nodev1.Request_Describe{Describe: &nodev1.Describe{Name: h.Name}}}
+	if r := s.migrator.checkOwnership(s, read); r != nil && !s.migrator.isFrozen(s, h.Name) {
+		return &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_UNKNOWN, MovedTo: r.MovedTo}
 	}
-	return &nodev1.Response{Result: &nodev1.Response_UpdateLinks{UpdateLinks: &nodev1.UpdateLinksResult{LeaseMs: 9000}}}
-}
-
-// openAt opens a unary session whose root is the given shard.
-func (w *sim) openAt(root uint32) string {
-	session := shard.NewSessionID(0, w.core.cfg.Random(), w.core.cfg.Random())
-	id := Identity{Session: session, TTL: lockv1.DefaultTTL, Client: "c"}
-	q := &nodev1.Register{SessionId: id.Session[:], Root: true}
-	resp := w.shards[root-1].apply(&nodev1.Request{Op: &nodev1.Request_Register{Register: q}})
-	id.Root = Root{shard.ID(root), resp.GetRegister().Registration}
-	return plainSessions{}.Mint(id)
+	lost := &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_LOST}
+	if ended != nil {
+		lost.Reason, lost.Actor, lost.Comment = ended.endReason, "op", "test"
+	}
+	return lost
 }

@@ -10,28 +10,30 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// TestRegisterRejectedForMany checks that a rejected Register fails each of the calls queued behind it
+// TestRegisterRejectedForMany checks that a rejected Register fails each of the acquires queued behind it
 // exactly once.
 func TestRegisterRejectedForMany(t *testing.T) {
 	w := newSim(11, 1, 3)
 	w.boot()
-	s := w.openSession(t, 1)
+	c := w.open(1)
 	w.reject = func(req *nodev1.Request) *nodev1.Response {
 		if req.GetRegister() == nil {
 			return nil
 		}
 		return reject(codes.ResourceExhausted, "DISK_FULL")
 	}
-	const calls = 5
-	for i := range CallID(calls) {
-		w.step(Input{Kind: CallStarted, Call: 10 + i, GeneratedID: i%2 == 0,
-			Request: &lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(uint64(i))}})
+	const acquires = 5
+	for range acquires {
+		c.acquire("x", 0)
 	}
-	w.settleFor(time.Minute)
-	for i := range CallID(calls) {
-		if a := w.results[10+i]; len(a) != 1 || reason.Of(a[0].Failure) != "DISK_FULL" {
-			t.Errorf("call %d: %v", 10+i, a)
+	w.settle()
+	for _, e := range c.poll() {
+		if reason.Of(e.GetEnded().GetFailure()) != "DISK_FULL" || c.finals[e.GetEnded().GetSeq()] != 1 {
+			t.Errorf("got %v, want one rejection with DISK_FULL", e)
 		}
+	}
+	if len(c.finals) != acquires {
+		t.Errorf("%d acquires have ended, want %d", len(c.finals), acquires)
 	}
 	w.settleFor(3 * time.Minute)
 	w.checkNoLeaks(t)

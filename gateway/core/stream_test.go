@@ -2,6 +2,7 @@ package core
 
 import (
 	"fmt"
+	"reflect"
 	"testing"
 	"time"
 
@@ -159,6 +160,13 @@ func (w *sim) checkNoLeaks(t *testing.T) {
 	if len(w.core.streams.bySession)+len(w.core.unary.acquires)+len(w.core.streams.renewals.streams) != 0 {
 		t.Errorf("leak: %d sessions, %d acquires, %d renewals",
 			len(w.core.streams.bySession), len(w.core.unary.acquires), len(w.core.streams.renewals.streams))
+	}
+	if u := &w.core.unary; len(u.keepAlives)+len(u.batches) != 0 || u.renewals.keepAlives != 0 {
+		t.Errorf("leak: %d KeepAlives, counted as %d, and %d batches",
+			len(u.keepAlives), u.renewals.keepAlives, len(u.batches))
+	}
+	if n := reflect.ValueOf(w.core.routes).Elem().FieldByName("load").Len(); n != 0 { // route does not export it
+		t.Errorf("leak: %d accounts have load", n)
 	}
 }
 

@@ -2,6 +2,8 @@ package core
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -40,7 +42,7 @@ func TestUnaryCalls(t *testing.T) {
 	w.boot()
 	s1, s2 := w.openSession(t, 1), w.openSession(t, 2)
 	ka := w.call(t, 3, &lockv1.KeepAliveRequest{SessionId: s1}).Response.(*lockv1.KeepAliveResponse)
-	if !ka.Renewed || ka.LeaseForMs != 10000 {
+	if len(ka.Holds)+len(ka.UnreachableShards) != 0 || ka.LeaseForMs != 10000 {
 		t.Errorf("a fresh session: %v", ka)
 	}
 	g := w.call(t, 4,
@@ -58,7 +60,7 @@ func TestUnaryCalls(t *testing.T) {
 		t.Error("two holders")
 	}
 	ka = w.call(t, 7, &lockv1.KeepAliveRequest{SessionId: s1}).Response.(*lockv1.KeepAliveResponse)
-	if !ka.Renewed || ka.LeaseForMs < 9000 {
+	if len(ka.Holds) != 1 || ka.Holds[0].Tag != g.Tag || ka.LeaseForMs < 9000 {
 		t.Errorf("keep-alive of a holder: %v", ka)
 	}
 	if d := w.call(t, 8, &lockv1.DescribeRequest{Name: "x"}).Response.(*lockv1.DescribeResponse); len(d.Holders) != 1 ||
@@ -103,9 +105,9 @@ func TestUnaryCalls(t *testing.T) {
 		t.Errorf("close: %v", a)
 	}
 	w.checkEmpty(t)
-	if a := w.call(t, 42, &lockv1.KeepAliveRequest{SessionId: s1}); a.Failure == nil ||
-		reason.Of(a.Failure) != reason.SessionEnded {
-		t.Errorf("keep-alive of a closed session: %v", a)
+	ka = w.call(t, 42, &lockv1.KeepAliveRequest{SessionId: s1}).Response.(*lockv1.KeepAliveResponse)
+	if len(ka.Holds) != 0 {
+		t.Errorf("keep-alive of a closed session: %v", ka)
 	}
 	w.settleFor(3 * time.Minute)
 	w.checkNoLeaks(t)
@@ -114,7 +116,13 @@ func TestUnaryCalls(t *testing.T) {
 func TestUnaryRejections(t *testing.T) {
 	w := newSim(2, 2, 3)
 	w.boot()
-	s := w.openSession(t, 1)
+	s, stream := w.openSession(t, 1), w.open(1)
+	manyTags := map[string]uint64{}
+	for i := range uint64(maxTags + 1) {
+		manyTags[tag{1, i, i}.String()] = 0
+	}
+	hold := &lockv1.HoldRef{Name: "x", Token: 1}
+	const fast = lockv1.Tier_TIER_FAST
 	u := func(v uint64) *uint64 { return &v }
 	p := func(v uint32) *uint32 { return &v }
 	for i, tc := range []struct {
@@ -136,6 +144,31 @@ func TestUnaryRejections(t *testing.T) {
 		{&lockv1.OpenSessionRequest{Client: "a", TtlMs: u(600_001)}, "ttl_ms"},
 		{&lockv1.KeepAliveRequest{}, "session_id"},
 		{&lockv1.KeepAliveRequest{SessionId: "s_nonsense"}, "session_id"},
+		{&lockv1.KeepAliveRequest{SessionId: stream.sessionToken}, "session_id"},
+		{&lockv1.KeepAliveRequest{SessionId: s, Tags: map[string]uint64{"garbage!": 0}}, "tags"},
+		{&lockv1.KeepAliveRequest{SessionId: s, Tags: manyTags}, "tags"},
+		{&lockv1.KeepAliveRequest{SessionId: s, ChecksumBelow: lockv1.MaxSeq + 1}, "checksum_below"},
+		{&lockv1.KeepAliveRequest{SessionId: s, Holds: []*lockv1.HoldRef{hold, {Name: "x"}}}, "holds[1].token"},
+		{&lockv1.KeepAliveRequest{SessionId: s, Holds: []*lockv1.HoldRef{nil}}, "holds[0].name"},
+		{
+			&lockv1.KeepAliveRequest{SessionId: s, Holds: slices.Repeat([]*lockv1.HoldRef{hold}, maxNamedHolds+1)},
+			"holds",
+		},
+		{&lockv1.CloseSessionRequest{SessionId: s, Tags: []string{""}}, "tags"},
+		{&lockv1.CloseSessionRequest{SessionId: s, Tags: slices.Collect(maps.Keys(manyTags))}, "tags"},
+		{&lockv1.CloseSessionRequest{SessionId: s, Names: slices.Repeat([]string{"x"}, maxTags+1)}, "names"},
+		{&lockv1.AcquireRequest{SessionId: stream.sessionToken, Name: "x", Seq: 1}, "session_id"},
+		{&lockv1.AcquireRequest{SessionId: s, Name: "x", Seq: lockv1.MaxSeq + 1}, "seq"},
+		{&lockv1.AcquireRequest{SessionId: s, Name: "x", Seq: 1, RequestId: hexID(1)}, "request_id"},
+		{&lockv1.AcquireRequest{SessionId: s, Name: "x", FirstIncompleteSeq: 1, RequestId: hexID(1)}, "seq"},
+		{
+			&lockv1.AcquireRequest{SessionId: s, Name: "x", Seq: 1, FirstIncompleteSeq: lockv1.MaxSeq + 1},
+			"first_incomplete_seq",
+		},
+		{&lockv1.AcquireRequest{Name: "x", Seq: 1, Tier: fast}, "seq"},
+		{&lockv1.ReleaseRequest{Name: "x", Token: 1, Seq: 1}, "session_id"},
+		{&lockv1.CancelRequest{SessionId: stream.sessionToken, Name: "x", Seq: 1}, "seq"},
+		{&lockv1.CancelRequest{SessionId: s, Name: "x", Seq: 1, RequestId: hexID(1)}, "request_id"},
 		{&lockv1.AcquireRequest{SessionId: s, RequestId: hexID(1)}, "name"},
 		{&lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: "12"}, "request_id"},
 		{&lockv1.ReleaseRequest{Name: "x"}, "token"},
@@ -156,7 +189,7 @@ func TestUnaryRejections(t *testing.T) {
 		a := w.call(t, CallID(100+i), tc.req)
 		if a.Failure == nil || codes.Code(a.Failure.Code) != codes.InvalidArgument ||
 			a.Failure.Detail.Field != tc.field || a.Failure.Detail.Rule == "" {
-			t.Errorf("%T %v: %v", tc.req, tc.req, a.Failure)
+			t.Errorf("%T %.200s: %v", tc.req, tc.req, a.Failure)
 		}
 	}
 	w.settleFor(3 * time.Minute)
@@ -200,7 +233,7 @@ func TestUnaryMinority(t *testing.T) {
 	from := w.now
 	for i, req := range []any{
 		&lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(3)}, &lockv1.DescribeRequest{Name: "x"},
-		&lockv1.KeepAliveRequest{SessionId: s},
+		&lockv1.CloseSessionRequest{SessionId: s},
 	} {
 		a := w.call(t, CallID(10+i), req)
 		if a.Failure == nil || codes.Code(a.Failure.Code) != codes.Unavailable ||
@@ -372,18 +405,18 @@ func TestUndelivered(t *testing.T) {
 }
 
 // TestOtherGateway checks that one gateway renews holds acquired through another, and that an expired
-// registration blocks acquires only in its own shard.
+// registration blocks acquires with a request ID only in its own shard.
 func TestOtherGateway(t *testing.T) {
 	w := newSim(9, 4, 3)
 	w.boot()
-	s := w.openAt(4)
+	s := w.openSession(t, 1)
 	other := w.newGateway()
 	other.boot()
 	for i := range uint32(4) {
 		other.call(t, CallID(i), &lockv1.AcquireRequest{SessionId: s, Name: nameIn(w, i+1), RequestId: hexID(9)})
 	}
 	ka := w.call(t, 2, &lockv1.KeepAliveRequest{SessionId: s}).Response.(*lockv1.KeepAliveResponse)
-	if !ka.Renewed || ka.LeaseForMs != 10000 {
+	if len(ka.Holds) != 4 || ka.LeaseForMs != 10000 {
 		t.Fatalf("KeepAlive: got %v, want a 10 s renewal", ka)
 	}
 	for _, sh := range w.shards[:1] {

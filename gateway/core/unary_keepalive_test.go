@@ -1,0 +1,420 @@
+package core
+
+import (
+	"math"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	held    = lockv1.HoldState_HOLD_STATE_HELD
+	lost    = lockv1.HoldState_HOLD_STATE_LOST
+	unknown = lockv1.HoldState_HOLD_STATE_UNKNOWN
+)
+
+// transit bounds the simulated time that the messages of one call take.
+const transit = 10 * time.Millisecond
+
+func checkStates(t *testing.T, r *lockv1.KeepAliveResponse, want ...lockv1.HoldState) {
+	t.Helper()
+	matches := func(h *lockv1.HoldStatus, s lockv1.HoldState) bool {
+		return h.State == s && (h.Tag != "") == (s == held)
+	}
+	if !slices.EqualFunc(r.Holds, want, matches) {
+		t.Fatalf("got %v, want the states %v, and a tag only for a held one", r, want)
+	}
+}
+
+// checkRenewed checks that a response renews exactly the tags of the holds, and reports no change.
+func checkRenewed(t *testing.T, r *lockv1.KeepAliveResponse, holds ...*unaryHold) {
+	t.Helper()
+	var want []string
+	for _, h := range holds {
+		want = append(want, h.tag)
+	}
+	slices.Sort(want)
+	if !slices.Equal(slices.Sorted(slices.Values(r.RenewedTags)), want) || len(r.ChangedTags) != 0 {
+		t.Errorf("got %v, want the renewed tags %v", r, want)
+	}
+}
+
+// intercept removes the Renew messages that are in transit to a node.
+func (n *modelNode) intercept() []*nodev1.Renew {
+	renew := n.renew
+	n.renew = nil
+	return renew
+}
+
+func FuzzTag(f *testing.F) {
+	f.Add(uint32(1), uint64(1790000000000), uint64(1790000000003), "AQEB")
+	f.Add(uint32(math.MaxUint32), uint64(math.MaxUint64), uint64(math.MaxInt64), "gICAgBABAA")
+	f.Add(uint32(0), uint64(5), uint64(0), "")
+	f.Fuzz(func(t *testing.T, id uint32, registration, epoch uint64, text string) {
+		want := tag{shard.ID(id), registration, epoch}
+		if got, ok := decodeTag(want.String()); ok != (id != 0) || ok && got != want {
+			t.Errorf("%#v was decoded as %#v, %v", want, got, ok)
+		}
+		for _, damaged := range []string{want.String() + "AA", want.String()[:2], want.String() + "="} {
+			if _, ok := decodeTag(damaged); ok {
+				t.Errorf("%q was accepted", damaged)
+			}
+		}
+		if got, ok := decodeTag(text); ok && got.shard == 0 {
+			t.Errorf("%q refers to the meta shard", text)
+		}
+	})
+}
+
+// The cost of a KeepAlive depends on the nodes in use, even at a gateway that has never seen the session.
+func TestKeepAliveSendsOneRenewPerNode(t *testing.T) {
+	w := newSim(24, 64, 4)
+	w.boot()
+	c := w.openUnary(t)
+	var holds []*unaryHold
+	for i := range uint32(10) { // more than fit in one byte of Renewed.unchanged
+		holds = append(holds, c.acquireIn(4*i+1, 4*i+2)...)
+	}
+	c.w = w.newGateway()
+	c.w.boot()
+	request := c.byTag()
+	request.ChecksumBelow = 17
+	call := c.w.start(request)
+	for i, n := range c.w.nodes {
+		if want := []int{1, 1, 0, 0}[i]; len(n.renew) != want || len(n.in) != 0 {
+			t.Fatalf("node %d got %v and %v, want %d Renew and no request", n.id, n.renew, n.in, want)
+		}
+		for _, r := range n.renew {
+			if len(r.Known) != 10 || r.ChecksumBelow != 17 || r.Known[0].Checksum != n.id || r.Account != "c" {
+				t.Errorf("node %d got %v, want ten tags with their checksums, and the client's account", n.id, r)
+			}
+		}
+	}
+	r := success[lockv1.KeepAliveResponse](t, c.w.await(t, call))
+	checkRenewed(t, r, holds...)
+	if r.LeaseForMs != millis(lockv1.DefaultTTL) {
+		t.Errorf("got a lease of %d ms, want the TTL", r.LeaseForMs)
+	}
+}
+
+func TestKeepAliveStopsWaitingForStraggler(t *testing.T) {
+	const rtt = 200 * time.Millisecond
+	straggler := stragglerTimeout(lockv1.DefaultTTL)
+	for name, tc := range map[string]struct {
+		rtt     Time
+		silent  int // the number of nodes, from the last one
+		timeout Time
+	}{
+		"local":     {0, 1, straggler},
+		"remote":    {rtt, 1, straggler + 4*rtt},
+		"no result": {0, 2, renewalTimeout(lockv1.DefaultTTL)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w, _ := newCluster(2)
+			c := w.openUnary(t)
+			holds := c.acquireIn(1, 2)
+			w.step(Input{Kind: NodeFrame, Node: 2, Response: &nodev1.ExchangeResponse{}, RTT: tc.rtt})
+			start, call := w.now, w.start(c.byTag())
+			late := w.nodes[1].renew
+			for _, n := range w.nodes[2-tc.silent:] {
+				n.intercept()
+			}
+			checkRenewed(t, success[lockv1.KeepAliveResponse](t, w.await(t, call)), holds[:2-tc.silent]...)
+			if took := w.now - start; took < tc.timeout || took > tc.timeout+transit {
+				t.Errorf("the response came after %v, want %v", took, tc.timeout)
+			}
+
+			// The late result must not count for the next call (G10).
+			call = w.start(c.byTag())
+			w.nodes[1].renew = late
+			checkRenewed(t, success[lockv1.KeepAliveResponse](t, w.await(t, call)), holds[0])
+			w.checkNoLeaks(t)
+		})
+	}
+}
+
+// Each result restarts the wait, so shards that respond one after another are all included.
+func TestKeepAliveWaitsWhileResultsArrive(t *testing.T) {
+	w, _ := newCluster(3)
+	c := w.openUnary(t)
+	holds := c.acquireIn(1, 2, 3)
+	call := w.start(c.byTag())
+	delayed := [][]*nodev1.Renew{w.nodes[1].intercept(), w.nodes[2].intercept()}
+	for i, renew := range delayed {
+		w.run(stragglerTimeout(lockv1.DefaultTTL) - transit)
+		w.nodes[i+1].renew = renew
+	}
+	checkRenewed(t, success[lockv1.KeepAliveResponse](t, w.await(t, call)), holds...)
+}
+
+func TestKeepAliveResendsAfterRouteChange(t *testing.T) {
+	announce := func(w *sim, node uint64) {
+		w.elect(w.shards[0], node)
+		hints := []*nodev1.LeaderHint{w.hint(w.shards[0])}
+		w.step(Input{Kind: NodeFrame, Node: 3, Response: &nodev1.ExchangeResponse{Leaders: hints}})
+	}
+	for name, change := range map[string]func(w *sim){
+		"new leader":  func(w *sim) { announce(w, 3) },
+		"re-election": func(w *sim) { announce(w, 1) },
+		"reconnect":   func(w *sim) { w.up(w.nodes[0]) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newSim(1, 2, 3)
+			w.boot()
+			c := w.openUnary(t)
+			holds := c.acquireIn(1, 2)
+			call := w.start(c.byTag())
+			w.nodes[0].intercept()
+			unaffected := w.nodes[1].intercept()
+			const delay = 300 * time.Millisecond
+			w.run(delay)
+			change(w)
+			w.now += renewBatchInterval
+			w.step(Input{Kind: Tick})
+			resent := slices.Concat(w.nodes[0].renew, w.nodes[1].renew, w.nodes[2].renew)
+			if len(resent) != 1 || len(resent[0].Known) != 1 || resent[0].AgeMs < millis(delay) {
+				t.Errorf("got %v, want only the tag of shard 1 again, with its age", resent)
+			}
+			w.nodes[1].renew = append(w.nodes[1].renew, unaffected...)
+			checkRenewed(t, success[lockv1.KeepAliveResponse](t, w.await(t, call)), holds...)
+			w.checkNoLeaks(t)
+		})
+	}
+}
+
+func TestKeepAliveFollowsLeaderHint(t *testing.T) {
+	w := newSim(1, 1, 3)
+	w.boot()
+	c := w.openUnary(t)
+	h := c.acquire("x")
+	w.shards[0].term, w.shards[0].leader = 9, 2 // no node announces it
+	checkRenewed(t, c.keepAlive(c.byTag()), h)
+}
+
+func TestTagOfRemovedShard(t *testing.T) {
+	for _, during := range []bool{false, true} {
+		w, _ := newCluster(2)
+		c := w.openUnary(t)
+		holds := c.acquireIn(1, 2)
+		w.down(w.nodes[1])
+		if !during {
+			w.removeLastShard()
+		}
+		call := w.start(c.byTag())
+		if during {
+			w.removeLastShard()
+		}
+		want := &lockv1.KeepAliveResponse{
+			LeaseForMs: 10_000, RenewedTags: []string{holds[0].tag},
+			ChangedTags: []*lockv1.ChangedTag{{Tag: holds[1].tag}},
+		}
+		if got := success[lockv1.KeepAliveResponse](t, w.await(t, call)); !proto.Equal(got, want) {
+			t.Errorf("removed during the call %v: got %v, want %v", during, got, want)
+		}
+		if a := w.do(t, c.closeByTag()); a.Failure != nil || c.registration(1) != nil {
+			t.Errorf("close: got %v, want the remaining shard closed", a)
+		}
+		delete(c.holds, holds[0].seq)
+		if a := w.do(t, c.closeByTag()); a.Failure != nil {
+			t.Errorf("close of only the removed shard: %v", a.Failure)
+		}
+		w.checkNoLeaks(t)
+	}
+}
+
+// A gateway whose map lacks a new shard must not report its tags as changed, or its registrations as closed.
+func TestTagOfUnknownShard(t *testing.T) {
+	w, _ := newCluster(2)
+	c := w.openUnary(t)
+	holds := c.acquireIn(1, 2)
+	g := w.newGateway()
+	g.m = proto.CloneOf(w.m)
+	g.m.Generation, g.m.Shards, g.m.NextShardId = 0, g.m.Shards[:2], 2
+	g.boot()
+	c.w = g
+
+	checkRenewed(t, c.keepAlive(c.byTag()), holds[0])
+	if g.mapRequests == 0 {
+		t.Error("the gateway did not request a newer map")
+	}
+	if a := g.do(t, c.closeByTag()); reason.Of(a.Failure) != reason.NoMap {
+		t.Errorf("close: got %v, want NO_MAP", a)
+	}
+	call := g.start(c.byTag())
+	g.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(2)})
+	checkRenewed(t, success[lockv1.KeepAliveResponse](t, g.await(t, call)), holds...)
+	g.checkNoLeaks(t)
+}
+
+func TestChangedTag(t *testing.T) {
+	w, _ := newCluster(1)
+	c := w.openUnary(t)
+	kept, released := c.acquire("a"), c.acquire("b")
+	w.do(t, &lockv1.ReleaseRequest{Name: released.name, Token: released.token})
+	r := c.keepAlive(c.byTag())
+	if len(r.RenewedTags) != 0 || len(r.ChangedTags) != 1 || r.ChangedTags[0].Tag != kept.tag ||
+		!slices.Equal(r.ChangedTags[0].Affected, []uint64{released.seq}) {
+		t.Fatalf("got %v, want a changed tag that affects only the released hold", r)
+	}
+	kept.tag = r.ChangedTags[0].NextTag
+	checkStates(t, c.keepAlive(c.byName(released, kept)), lost, held)
+	delete(c.holds, released.seq)
+	checkRenewed(t, c.keepAlive(c.byTag()), kept)
+
+	w.shards[0].end(c.registration(1), lockv1.LostReason_LOST_REASON_REVOKED)
+	if r := c.keepAlive(c.byTag()); len(r.ChangedTags) != 1 || r.ChangedTags[0].NextTag != "" {
+		t.Errorf("after a revocation: got %v, want a changed tag without a successor", r)
+	}
+	want := &lockv1.HoldStatus{Name: kept.name, Token: kept.token, State: lost,
+		Reason: lockv1.LostReason_LOST_REASON_REVOKED, Actor: "op", Comment: "test"}
+	if got := c.keepAlive(c.byName(kept)).Holds[0]; !proto.Equal(got, want) {
+		t.Errorf("after a revocation: got %v, want %v", got, want)
+	}
+}
+
+// Only the node that received a Renew can answer it, and a tag gets one result however often it is answered.
+func TestResultsOfTags(t *testing.T) {
+	w, _ := newCluster(2)
+	c := w.openUnary(t)
+	holds := c.acquireIn(1, 2)
+	call := w.start(c.byTag())
+	number, second := w.nodes[0].intercept()[0].Number, w.nodes[1].intercept()
+	respond := func(node uint64, r *nodev1.Renewed) {
+		r.Number = number
+		w.step(Input{Kind: NodeFrame, Node: node, Response: &nodev1.ExchangeResponse{Renewed: []*nodev1.Renewed{r}}})
+	}
+	first, _ := decodeTag(holds[0].tag)
+	orphans := []*lockv1.Orphan{{Name: "orphan", Seq: 7}}
+	respond(2, &nodev1.Renewed{Tags: []*nodev1.TagResult{{}}})
+	respond(1, &nodev1.Renewed{Tags: []*nodev1.TagResult{{Entry: 1}}})
+	respond(1, &nodev1.Renewed{Unchanged: []byte{1}, Tags: []*nodev1.TagResult{{Epoch: first.epoch, Orphans: orphans}}})
+	respond(1, &nodev1.Renewed{Tags: []*nodev1.TagResult{{}}})
+	w.nodes[1].renew = second
+	r := success[lockv1.KeepAliveResponse](t, w.await(t, call))
+	if checkRenewed(t, r, holds...); len(r.Orphans) != 1 || r.Orphans[0].Seq != 7 {
+		t.Errorf("got the orphans %v, want %v", r.Orphans, orphans)
+	}
+}
+
+// The gateway keeps its first map, so each probe starts at the former owner.
+func TestNamedHoldFollowsMigrations(t *testing.T) {
+	w, mv := newCluster(3)
+	c := w.openUnary(t)
+	h := c.acquireIn(1)[0]
+	mv.freeze([]string{h.name}, w.shards[1])
+	checkStates(t, c.keepAlive(c.byName(h)), held)
+	mv.finish()
+	mv.move(h.name, 3)
+	w.run(time.Second)
+	start := w.now
+	if renewed, _ := c.renew(); len(renewed) != 1 || c.registration(3).deadline < start+lockv1.DefaultTTL {
+		t.Fatalf("renewed %v, want the hold with a new lease in shard 3", renewed)
+	}
+	if got, _ := decodeTag(h.tag); got.shard != 3 {
+		t.Errorf("the new tag is %#v, want one of shard 3", got)
+	}
+	checkRenewed(t, c.keepAlive(c.byTag()), h)
+
+	w.down(w.nodes[2])
+	checkStates(t, c.keepAlive(c.byName(h)), unknown)
+	w.checkNoLeaks(t)
+}
+
+func TestNamedHoldWithoutOwner(t *testing.T) {
+	for name, redirects := range map[string]map[uint32]uint32{"no redirect": nil, "cycle": {1: 2, 2: 1}} {
+		w, mv := newCluster(3)
+		c := w.openUnary(t)
+		h := c.acquireIn(1)[0]
+		mv.move(h.name, 3)
+		mv.movedTo[h.name] = redirects
+		probes := 0
+		w.observe = func(any) { probes++ }
+		checkStates(t, c.keepAlive(c.byName(h)), unknown)
+		if probes > 1+route.MaxRedirects || w.mapRequests == 0 {
+			t.Errorf("%s: %d probes and %d requests for a map, want few and some", name, probes, w.mapRequests)
+		}
+	}
+}
+
+func TestSearchWithUnreachableShard(t *testing.T) {
+	w, _ := newCluster(3)
+	c := w.openUnary(t)
+	holds := c.acquireIn(1, 2, 3)
+	w.down(w.nodes[1])
+	w.run(time.Second)
+	start := w.now
+	r := c.keepAlive(c.search())
+	checkStates(t, r, held, held)
+	if !slices.Equal(r.UnreachableShards, []uint32{2}) || w.now-start >= renewalTimeout(lockv1.DefaultTTL) {
+		t.Errorf("got %v after %v, want shard 2 unreachable after the straggler timeout", r, w.now-start)
+	}
+	for _, id := range []uint32{1, 3} {
+		h := holds[id-1]
+		want := &lockv1.HoldStatus{Name: h.name, Token: h.token, State: held, Tag: h.tag}
+		if !slices.ContainsFunc(r.Holds, func(s *lockv1.HoldStatus) bool { return proto.Equal(s, want) }) {
+			t.Errorf("got %v, want it to list %v", r, want)
+		}
+		if c.registration(id).deadline < start+fromMillis(r.LeaseForMs) {
+			t.Errorf("the registration in shard %d was not renewed", id)
+		}
+	}
+
+	a := w.do(t, &lockv1.CloseSessionRequest{SessionId: c.token})
+	if reason.Of(a.Failure) != reason.NoLeader || a.Failure.Detail.Shard != 2 {
+		t.Errorf("close: got %v, want NO_LEADER for shard 2", a)
+	}
+	if c.registration(1) != nil || c.registration(3) != nil {
+		t.Error("a reachable registration was not closed")
+	}
+	w.checkNoLeaks(t)
+}
+
+// A search must not pass for complete if it lacks the holds of a shard.
+func TestIncompleteSearch(t *testing.T) {
+	w, _ := newCluster(2)
+	c := w.openUnary(t)
+	c.acquireIn(1, 2)
+	w.reject = func(req *nodev1.Request) *nodev1.Response {
+		if req.Shard == 1 {
+			return reject(codes.ResourceExhausted, reason.Overloaded)
+		}
+		return &nodev1.Response{Result: &nodev1.Response_Probe{Probe: &nodev1.ProbeResult{Truncated: true}}}
+	}
+	if r := c.keepAlive(c.search()); !r.Truncated || !slices.Equal(r.UnreachableShards, []uint32{1}) {
+		t.Errorf("got %v, want a truncated list and shard 1 unreachable", r)
+	}
+
+	c.w = w.newGateway() // without a map
+	for _, request := range []any{c.search(), &lockv1.CloseSessionRequest{SessionId: c.token}} {
+		if a := c.w.do(t, request); reason.Of(a.Failure) != reason.NoMap {
+			t.Errorf("%T without a map: got %v, want NO_MAP", request, a)
+		}
+	}
+}
+
+// A request that may have waited in a paused gateway must not extend the lease of a client that died meanwhile.
+func TestKeepAliveAfterPause(t *testing.T) {
+	const pause = 4 * time.Second
+	w, _ := newCluster(1)
+	c := w.openUnary(t)
+	h := c.acquire("x")
+	request := c.byTag()
+	request.Holds = c.byName(h).Holds
+	w.now += pause
+	call := w.start(request)
+	n := w.nodes[0]
+	tagAge, nameAge := n.renew[0].AgeMs, n.in[0].GetProbe().AgeMs
+	r := success[lockv1.KeepAliveResponse](t, w.await(t, call))
+	if tagAge < millis(pause/2) || nameAge != tagAge || r.LeaseForMs+tagAge > millis(lockv1.DefaultTTL) {
+		t.Errorf("got the ages %d and %d ms and a lease of %d ms after a pause of %v",
+			tagAge, nameAge, r.LeaseForMs, pause)
+	}
+}
