@@ -73,7 +73,9 @@ func (f *fakeNode) Exchange(s nodev1.NodeService_ExchangeServer) error {
 		for _, r := range in.GetRenew().GetRenewals() {
 			a := &nodev1.Renewed{SessionId: r.SessionId, Number: r.Number, StreamGen: r.StreamGen}
 			f.mu.Lock()
-			if g, ok := f.regs[string(r.SessionId)]; ok {
+			if r.StreamGen == 0 { // all grants have the same tag
+				a.Unchanged = []byte{1}
+			} else if g, ok := f.regs[string(r.SessionId)]; ok {
 				a.Acks = append(a.Acks, &lockv1.RenewAck{Shard: 1, Registration: g})
 			}
 			f.mu.Unlock()
@@ -99,11 +101,6 @@ func (f *fakeNode) serve(q *nodev1.Request) *nodev1.Response {
 		r.Result = &nodev1.Response_Register{
 			Register: &nodev1.RegisterResult{Registration: f.regs[k], StreamGen: op.Register.StreamGen},
 		}
-	case *nodev1.Request_Probe:
-		p := &nodev1.ProbeResult{Registration: f.regs[string(op.Probe.SessionId)], LeaseMs: 10000}
-		r.Result = &nodev1.Response_Probe{Probe: p}
-	case *nodev1.Request_UpdateLinks:
-		r.Result = &nodev1.Response_UpdateLinks{UpdateLinks: &nodev1.UpdateLinksResult{LeaseMs: 10000}}
 	case *nodev1.Request_Acquire:
 		a := &nodev1.AcquireResult{}
 		if f.locks[op.Acquire.Name] != 0 {
@@ -112,7 +109,9 @@ func (f *fakeNode) serve(q *nodev1.Request) *nodev1.Response {
 		} else {
 			f.next++
 			f.locks[op.Acquire.Name] = f.next
-			a.State = &nodev1.AcquireResult_Granted{Granted: &lockv1.GrantedEvent{Token: f.next, LeaseMs: 10000}}
+			a.State = &nodev1.AcquireResult_Granted{Granted: &lockv1.GrantedEvent{
+				Token: f.next, LeaseMs: 10000, Shard: 1, Registration: 1, Epoch: 1,
+			}}
 		}
 		r.Result = &nodev1.Response_Acquire{Acquire: a}
 	case *nodev1.Request_Release:
@@ -259,12 +258,13 @@ func TestStreamAndHTTP(t *testing.T) {
 	if a := post("Release", fmt.Sprintf(`{"name":"x","token":%d}`, token)); len(a) != 0 {
 		t.Errorf("release: %v", a)
 	}
-	if a := post("Acquire", fmt.Sprintf(`{"session_id":%q,"name":"x"}`, s)); a["granted"] != true ||
-		a["lease_for_ms"] != 10000.0 {
-		t.Errorf("acquire: %v", a)
+	grant := post("Acquire", fmt.Sprintf(`{"session_id":%q,"name":"x","seq":1,"first_incomplete_seq":1}`, s))
+	if grant["granted"] != true || grant["lease_for_ms"] != 10000.0 {
+		t.Errorf("acquire: %v", grant)
 	}
-	if a := post("KeepAlive", fmt.Sprintf(`{"session_id":%q}`, s)); a["renewed"] != true {
-		t.Errorf("keep-alive: %v", a)
+	renewal := post("KeepAlive", fmt.Sprintf(`{"session_id":%q,"tags":{%q:0}}`, s, grant["tag"]))
+	if fmt.Sprint(renewal["renewed_tags"]) != fmt.Sprintf("[%s]", grant["tag"]) {
+		t.Errorf("keep-alive: %v", renewal)
 	}
 	if h, err := healthpb.NewHealthClient(cc).Check(ctx, &healthpb.HealthCheckRequest{}); err != nil ||
 		h.Status != healthpb.HealthCheckResponse_SERVING {
@@ -303,6 +303,59 @@ func TestStreamAndHTTP(t *testing.T) {
 	}()
 	if err := g.Shutdown(ctx); err != nil {
 		t.Errorf("shutdown: %v", err)
+	}
+}
+
+// Whether the decoder or the core rejects a request, the error names the field and its rule.
+func TestInvalidSessionCallsOverHTTP(t *testing.T) {
+	g, _ := start(t)
+	opened, err := lockv1.NewLockServiceClient(dialGateway(t, g)).
+		OpenSession(t.Context(), &lockv1.OpenSessionRequest{Client: "c"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	repeat := func(n int, format string) string {
+		entries := make([]string, n)
+		for i := range entries {
+			entries[i] = fmt.Sprintf(format, i+1)
+		}
+		return strings.Join(entries, ",")
+	}
+	const requestID = `"request_id":"0123456789abcdef0123456789abcdef"`
+	for _, tc := range []struct{ call, fields, field, rule string }{
+		{"KeepAlive", `"tags":["AQEA"]`, "tags", "must be an object that maps each tag to a whole number"},
+		{"KeepAlive", `"tags":{"garbage!":0}`, "tags", "must contain only unmodified tags"},
+		{"KeepAlive", `"tags":{` + repeat(16_385, `"%d":0`) + `}`, "tags", "at most 16384 entries (has 16385)"},
+		{"KeepAlive", `"holds":[` + repeat(32_769, `{"name":"x","token":%d}`) + `]`, "holds", "at most 32768 entries"},
+		{"KeepAlive", `"checksum_below":9007199254740992`, "checksum_below", "must be 0 to 9007199254740991"},
+		{"CloseSession", `"tags":{"AQEA":0}`, "tags", "must be an array of strings"},
+		{"CloseSession", `"tags":["garbage!"]`, "tags", "must contain only unmodified tags"},
+		{"CloseSession", `"tags":[` + repeat(16_385, `"%d"`) + `]`, "tags", "at most 16384 entries"},
+		{"CloseSession", `"names":[` + repeat(16_385, `"%d"`) + `]`, "names", "at most 16384 entries"},
+		{"Acquire", `"name":"x","seq":1,` + requestID, "request_id", "must not be set together with seq"},
+		{"Acquire", `"name":"x","seq":1,"tier":"fast"`, "seq", "is for the strict tier only; use request_id"},
+		{"Acquire", `"name":"x","seq":9007199254740992`, "seq", "must be 1 to 9007199254740991"},
+		{"Acquire", `"name":"x","first_incomplete_seq":1`, "seq", "must be set when first_incomplete_seq is"},
+		{"Acquire", `"name":"x","poll":true`, "request_id", "is required with poll, unless seq is set"},
+		{"Release", `"name":"x","token":1,"seq":1,` + requestID, "request_id", "must not be set together with seq"},
+		{"Cancel", `"name":"x"`, "request_id", "must be set, unless seq is"},
+	} {
+		body := fmt.Sprintf(`{"session_id":%q,%s}`, opened.SessionId, tc.fields)
+		url := fmt.Sprintf("http://%s/v1/LockService/%s", g.HTTPAddr(), tc.call)
+		resp, err := http.Post(url, "application/json", strings.NewReader(body))
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got struct {
+			Error struct{ Field, Message string }
+		}
+		err = json.NewDecoder(resp.Body).Decode(&got)
+		resp.Body.Close()
+		if err != nil || resp.StatusCode != http.StatusBadRequest || got.Error.Field != tc.field ||
+			!strings.Contains(got.Error.Message, tc.rule) {
+			t.Errorf("%s with %.60s: got %d %+v, %v; want 400 with %s %s",
+				tc.call, tc.fields, resp.StatusCode, got.Error, err, tc.field, tc.rule)
+		}
 	}
 }
 

@@ -5,7 +5,7 @@ info:
   description: |
     The unary calls of LockService. docs/use/http-api.md has examples, and docs/reference/client-protocol.md the rules that a client
     must follow. Durations are whole milliseconds. Integers fit in 53 bits. A request body has at most 64 KiB,
-    or 1 MiB for KeepAlive; unknown fields are rejected, and null counts as unset. Responses may gain fields.
+    or 1 MiB for KeepAlive and CloseSession; unknown fields are rejected, and null counts as unset. Responses may gain fields.
 
     A response of a call has the header Mortise-Cluster-Id. A request with that header fails with the reason
     WRONG_CLUSTER at a gateway of another cluster. A TLS client certificate is an alternative to the bearer token.
@@ -18,7 +18,7 @@ paths:
   /v1/LockService/OpenSession:
     post:
       operationId: OpenSession
-      summary: Open a session, whose TTL starts immediately
+      summary: Open a session
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/OpenSessionRequest"}}}
@@ -30,7 +30,7 @@ paths:
   /v1/LockService/KeepAlive:
     post:
       operationId: KeepAlive
-      summary: Renew a session's strict holds, and report losses
+      summary: Renew strict holds by tag or by name; with neither, search all shards
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/KeepAliveRequest"}}}
@@ -42,7 +42,7 @@ paths:
   /v1/LockService/CloseSession:
     post:
       operationId: CloseSession
-      summary: End a session and release its holds; idempotent
+      summary: End a session in the shards of the tags and names, or else in all; idempotent
       requestBody:
         required: true
         content: {application/json: {schema: {$ref: "#/components/schemas/CloseSessionRequest"}}}
@@ -229,7 +229,21 @@ components:
       description: Identifies a hold. In the strict tier it exceeds all earlier tokens of the lock.
     SessionToken: {type: string, description: The secret that OpenSession returned.}
     RequestID: {type: string, pattern: "^[0-9a-fA-F]{32}$", description: The random idempotency key of an acquire.}
+    Seq:
+      type: integer
+      format: int64
+      minimum: 1
+      maximum: 9007199254740991
+      description: Numbers a strict acquire within its session, instead of request_id. Never reused.
+    Watermark:
+      type: integer
+      format: int64
+      minimum: 0
+      maximum: 9007199254740991
+      description: A seq below which all acquires were answered or abandoned.
+    Tag: {type: string, description: An opaque value for KeepAlive.}
     Mode: {type: string, enum: [exclusive, shared, counted], default: exclusive}
+    HeldMode: {type: string, enum: [exclusive, shared, counted, ""], description: Empty if there is no holder.}
     Tier: {type: string, enum: [strict, fast], default: strict}
     FastTTL: {type: integer, minimum: 100, maximum: 600000, default: 8000, description: The TTL of a fast lock.}
     Lease: {type: integer, description: The lease from the time at which the request was sent.}
@@ -256,12 +270,13 @@ components:
       required: [session_id]
       properties:
         session_id: {$ref: "#/components/schemas/SessionToken"}
-        holds:
-          type: array
-          items: {$ref: "#/components/schemas/HoldRef"}
-          maxItems: 32768
-          description: Holds to report on individually. The others are renewed too.
-        find_orphans: {type: boolean, description: Return the session's other holds in orphans.}
+        tags:
+          type: object
+          additionalProperties: {type: integer, format: int64}
+          maxProperties: 16384
+          description: Maps each tag to the sum of its acquires' seqs below checksum_below, or to 0.
+        checksum_below: {$ref: "#/components/schemas/Watermark"}
+        holds: {type: array, items: {$ref: "#/components/schemas/HoldRef"}, maxItems: 32768}
     HoldRef:
       type: object
       required: [name, token]
@@ -270,42 +285,34 @@ components:
         token: {$ref: "#/components/schemas/Token"}
     KeepAliveResponse:
       type: object
-      required: [renewed, lease_for_ms, lost, lost_unnamed, hold_count, checksum]
+      required: [lease_for_ms]
+      description: A tag that is in neither renewed_tags nor changed_tags was not renewed.
       properties:
-        renewed: {type: boolean, description: "Every hold was renewed, and there is no loss to report."}
         lease_for_ms: {$ref: "#/components/schemas/Lease"}
-        lost:
-          type: array
-          items: {$ref: "#/components/schemas/LostHold"}
-          description: Each loss is repeated for at least one TTL.
-        lost_unnamed: {type: integer, description: The number of losses missing from lost.}
-        hold_count: {type: integer, description: The number of holds that were renewed.}
-        checksum:
-          type: integer
-          description: |
-            The sum of those holds' digests, modulo 2^48. A digest is the first six bytes, big-endian, of the SHA-256 of
-            the token in decimal, a space, and the lock name in UTF-8.
-        orphans:
-          type: array
-          items: {$ref: "#/components/schemas/Orphan"}
-          description: "With find_orphans: holds that the request did not name, about 64 per shard at most."
-        root_unavailable:
-          type: boolean
-          description: "The session's root shard did not respond. Until it does, acquires fail and only named holds are renewed."
+        renewed_tags: {type: array, items: {$ref: "#/components/schemas/Tag"}}
+        changed_tags: {type: array, items: {$ref: "#/components/schemas/ChangedTag"}}
+        orphans: {type: array, items: {$ref: "#/components/schemas/Orphan"}}
         holds:
           type: array
           items: {$ref: "#/components/schemas/HoldStatus"}
-          description: "One entry per hold of the request, in order."
-        session_id:
-          type: string
-          description: "The session token to use from now on, during a rotation of the cluster key."
+          description: One entry per hold of the request, in order, or the holds that a search renewed.
+        unreachable_shards: {$ref: "#/components/schemas/UnreachableShards"}
+        truncated: {type: boolean, description: A search renewed more holds than it lists.}
+        session_id: {type: string, description: The token to use from now on; set during a key rotation.}
+    ChangedTag:
+      type: object
+      required: [tag, next_tag, affected]
+      properties:
+        tag: {$ref: "#/components/schemas/Tag"}
+        next_tag: {type: string, description: The tag of the other acquires. Empty if all are affected.}
+        affected: {type: array, items: {$ref: "#/components/schemas/Seq"}, description: These are not renewed.}
     Orphan:
       type: object
-      required: [name, token, request_id]
+      required: [name, seq]
+      description: An acquire that the client should cancel unless it knows it.
       properties:
         name: {$ref: "#/components/schemas/Name"}
-        token: {$ref: "#/components/schemas/Token"}
-        request_id: {type: string, description: Cancel this acquire to end the hold.}
+        seq: {$ref: "#/components/schemas/Seq"}
     HoldStatus:
       type: object
       required: [name, token, state]
@@ -316,13 +323,18 @@ components:
           type: string
           enum: [held, lost, unknown]
           description: "Only held renews the lease. After unknown, the previous lease applies."
+        tag: {$ref: "#/components/schemas/Tag"}
+        reason: {$ref: "#/components/schemas/LostReason"}
+        actor: {type: string, description: Present if lost; see LostHold.}
+        comment: {type: string}
+    LostReason: {type: string, enum: [expired, forced, revoked, released_by_token, closed, idle, unspecified]}
     LostHold:
       type: object
       required: [name, token, reason, actor, comment]
       properties:
         name: {$ref: "#/components/schemas/Name"}
         token: {$ref: "#/components/schemas/Token"}
-        reason: {type: string, enum: [expired, forced, revoked, released_by_token, closed, idle]}
+        reason: {$ref: "#/components/schemas/LostReason"}
         actor: {type: string, description: The admin who ended the hold.}
         comment: {type: string, description: That admin's justification.}
     CloseSessionRequest:
@@ -330,27 +342,23 @@ components:
       required: [session_id]
       properties:
         session_id: {$ref: "#/components/schemas/SessionToken"}
+        tags: {type: array, items: {$ref: "#/components/schemas/Tag"}, maxItems: 16384}
+        names: {type: array, items: {$ref: "#/components/schemas/Name"}, maxItems: 16384}
     AcquireRequest:
       type: object
       required: [name]
       properties:
-        session_id:
-          type: string
-          description: Required in the strict tier. In the fast tier it only names the holder.
+        session_id: {type: string, description: Required in the strict tier. In the fast tier it only names the holder.}
         name: {$ref: "#/components/schemas/Name"}
         mode: {$ref: "#/components/schemas/Mode"}
         tier: {$ref: "#/components/schemas/Tier"}
-        permits:
-          type: integer
-          minimum: 1
-          maximum: 1048576
-          description: The permits to take of a counted lock.
+        permits: {type: integer, minimum: 1, maximum: 1048576, description: The permits to take of a counted lock.}
         limit: {type: integer, minimum: 1, maximum: 1048576, description: The capacity of a counted lock.}
         wait_ms: {type: integer, minimum: 0, maximum: 30000, description: 0 does not queue.}
-        poll:
-          type: boolean
-          description: "Stay queued after wait_ms, for up to one TTL until the request is repeated. Needs request_id."
+        poll: {type: boolean, description: Stay queued after wait_ms. Needs seq or request_id.}
         request_id: {$ref: "#/components/schemas/RequestID"}
+        seq: {$ref: "#/components/schemas/Seq"}
+        first_incomplete_seq: {$ref: "#/components/schemas/Watermark"}
         lock_delay_ms:
           type: integer
           minimum: 0
@@ -367,9 +375,7 @@ components:
       type: object
       required: [granted]
       properties:
-        granted:
-          type: boolean
-          description: "If true, token and the lease are present, and otherwise holder."
+        granted: {type: boolean, description: "If true, token and the lease are present, and otherwise holder."}
         token: {$ref: "#/components/schemas/Token"}
         lease_for_ms: {$ref: "#/components/schemas/Lease"}
         lease_until_ms:
@@ -378,6 +384,7 @@ components:
           description: "The end of the lease in Unix time on the gateway's clock, for display only."
         fenced: {type: boolean, description: "Present, and false, in the fast tier."}
         queued: {type: boolean, description: Present with poll. The acquire is still waiting.}
+        tag: {$ref: "#/components/schemas/Tag"}
         holder: {type: string, description: Empty during a lock-delay or minimum hold.}
         value: {$ref: "#/components/schemas/Value"}
     ExtendRequest:
@@ -399,17 +406,20 @@ components:
         name: {$ref: "#/components/schemas/Name"}
         token: {$ref: "#/components/schemas/Token"}
         tier: {$ref: "#/components/schemas/Tier"}
-        session_id:
-          type: string
-          description: "The hold's session, which makes the call idempotent for four minutes."
+        session_id: {type: string, description: "The hold's session, which makes the call idempotent for four minutes."}
         request_id: {$ref: "#/components/schemas/RequestID"}
+        seq: {$ref: "#/components/schemas/Seq"}
+        first_incomplete_seq: {$ref: "#/components/schemas/Watermark"}
     CancelRequest:
       type: object
-      required: [session_id, name, request_id]
+      required: [session_id, name]
+      description: Needs either seq or request_id.
       properties:
         session_id: {$ref: "#/components/schemas/SessionToken"}
         name: {$ref: "#/components/schemas/Name"}
         request_id: {$ref: "#/components/schemas/RequestID"}
+        seq: {$ref: "#/components/schemas/Seq"}
+        first_incomplete_seq: {$ref: "#/components/schemas/Watermark"}
     CheckTokenRequest:
       type: object
       required: [name, token]
@@ -432,17 +442,11 @@ components:
         token: {type: integer, format: int64}
         held_for_ms: {type: integer, format: int64}
         value: {$ref: "#/components/schemas/Value"}
-        mode:
-          type: string
-          enum: [exclusive, shared, counted, ""]
-          description: Empty if the lock has no holder.
+        mode: {$ref: "#/components/schemas/HeldMode"}
         holders: {type: array, items: {$ref: "#/components/schemas/Holder"}}
         limit: {type: integer, description: The capacity of a counted lock.}
         waiters: {type: integer}
-        queue:
-          type: array
-          items: {$ref: "#/components/schemas/Waiter"}
-          description: The first 100 waiters.
+        queue: {type: array, items: {$ref: "#/components/schemas/Waiter"}, description: The first 100 waiters.}
         delayed_ms: {type: integer, description: The remaining lock-delay or minimum hold of an ended hold.}
         min_hold_token:
           type: integer
@@ -481,10 +485,7 @@ components:
       required: [name, mode, holder, token, held_for_ms, waiters]
       properties:
         name: {$ref: "#/components/schemas/Name"}
-        mode:
-          type: string
-          enum: [exclusive, shared, counted, ""]
-          description: Empty if the lock has no holder.
+        mode: {$ref: "#/components/schemas/HeldMode"}
         holder: {type: string, description: "Of the first hold, like token and held_for_ms."}
         token: {type: integer, format: int64}
         held_for_ms: {type: integer, format: int64}
@@ -492,23 +493,16 @@ components:
     ForceReleaseRequest:
       type: object
       required: [name, reason]
+      description: Without a token all holds end, and a retry is not safe.
       properties:
         name: {$ref: "#/components/schemas/Name"}
-        token:
-          type: integer
-          format: int64
-          minimum: 1
-          maximum: 9007199254740991
-          description: "The hold to end. Without it all holds end, and a retry is not safe."
+        token: {$ref: "#/components/schemas/Token"}
         reason: {$ref: "#/components/schemas/Justification"}
     ForceReleaseResponse:
       type: object
       required: [released, holds_released]
       properties:
-        released:
-          type: array
-          items: {$ref: "#/components/schemas/Holder"}
-          description: Up to 16 of the holds.
+        released: {type: array, items: {$ref: "#/components/schemas/Holder"}, description: Up to 16 of the holds.}
         holds_released: {type: integer}
         min_hold_ended: {type: boolean, description: The call ended the minimum hold of an ended hold.}
     SetLimitRequest:
@@ -572,9 +566,7 @@ components:
       required: [code, reason, message, field, retry_after_ms]
       properties:
         code: {type: string, description: The name of the gRPC code.}
-        reason:
-          type: string
-          description: "A stable identifier from proto/reason/reason.go, or else the code."
+        reason: {type: string, description: "A stable identifier from proto/reason/reason.go, or else the code."}
         message: {type: string, description: For people; subject to change.}
         field: {type: string, description: "The offending field, or empty."}
         retry_after_ms: {type: integer, description: "The suggested backoff, or 0."}

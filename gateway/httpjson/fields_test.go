@@ -17,19 +17,21 @@ type callFields struct {
 	numbers map[string]string // with their range
 }
 
+const seqRange, watermarkRange = "1 to 9007199254740991", "0 to 9007199254740991"
+
 var allCalls = []callFields{
 	{"OpenSession", false, []string{"client"}, map[string]string{"ttl_ms": "1000 to 600000"}},
-	{"KeepAlive", false, []string{"session_id"}, nil},
+	{"KeepAlive", false, []string{"session_id"}, map[string]string{"checksum_below": watermarkRange}},
 	{"CloseSession", false, []string{"session_id"}, nil},
 	{"Acquire", false, []string{"session_id", "name", "request_id", "value"}, map[string]string{
 		"permits": "1 to 1048576", "limit": "1 to 1048576", "wait_ms": "0 to 30000", "lock_delay_ms": "0 to 60000",
-		"min_hold_ms": "0 to 604800000"}},
+		"min_hold_ms": "0 to 604800000", "seq": seqRange, "first_incomplete_seq": watermarkRange}},
 	{"SetLimit", false, []string{"name", "reason"}, map[string]string{"limit": "1 to 1048576"}},
 	{
 		"Release", false, []string{"session_id", "name", "request_id"},
-		map[string]string{"token": "1 to 9007199254740991"},
+		map[string]string{"token": "1 to 9007199254740991", "seq": seqRange, "first_incomplete_seq": watermarkRange},
 	},
-	{"Cancel", false, []string{"session_id", "name", "request_id"}, nil},
+	{"Cancel", false, []string{"session_id", "name", "request_id"}, map[string]string{"seq": seqRange}},
 	{"CheckToken", false, []string{"name"}, map[string]string{"token": "1 to 9007199254740991"}},
 	{"ForceRelease", false, []string{"name", "reason"}, map[string]string{"token": "1 to 9007199254740991"}},
 	{"ListSessions", false, []string{"client_prefix"}, map[string]string{"max_sessions": "1 to 10000"}},

@@ -13,15 +13,17 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 )
 
 // fake is an api.Service with canned responses.
 type fake struct {
 	api.Service
-	acquire  *lockv1.AcquireResponse
-	describe *lockv1.DescribeResponse
-	err      error
+	acquire   *lockv1.AcquireResponse
+	describe  *lockv1.DescribeResponse
+	keepAlive *lockv1.KeepAliveResponse
+	err       error
 	// If entered is set, Call sends the caller on it and blocks until the client disconnects.
 	entered chan api.Caller
 	undone  atomic.Bool
@@ -39,7 +41,7 @@ func (f *fake) Call(
 	case *lockv1.OpenSessionRequest:
 		resp = &lockv1.OpenSessionResponse{SessionId: "s_" + req.Client}
 	case *lockv1.KeepAliveRequest:
-		resp = &lockv1.KeepAliveResponse{Renewed: true, LeaseForMs: 10000}
+		proto.Merge(resp, f.keepAlive)
 	case *lockv1.AcquireRequest:
 		proto.Merge(resp, f.acquire)
 	case *lockv1.DescribeRequest:
@@ -72,6 +74,7 @@ func TestShapes(t *testing.T) {
 	h := New(Config{Service: f, Ready: func() (bool, string) { return false, "no map" }})
 	const p = "/v1/LockService/"
 	granted := &lockv1.AcquireResponse{Granted: true, Token: 90412, LeaseForMs: 10000, LeaseUntilUnixMs: 1790000010000}
+	granted.Tag = "T"
 	for _, tc := range []struct {
 		name, method, path, body string
 		code                     int
@@ -83,17 +86,16 @@ func TestShapes(t *testing.T) {
 			name: "open", method: "POST", path: p + "OpenSession", body: `{"client":"w","ttl_ms":10000}`, code: 200,
 			want: `{"session_id":"s_w"}`,
 		},
-		{
-			name: "keep alive", method: "POST", path: p + "KeepAlive", body: `{"session_id":"s_"}`, code: 200,
-			want: `{"renewed":true,"lease_for_ms":10000,"lost":[],"lost_unnamed":0,"hold_count":0,"checksum":0}`,
-		},
 		{name: "granted", method: "POST", path: p + "Acquire",
 			body: `{"session_id":"s_","name":"invoice/INV-55102","mode":"exclusive","tier":"strict","wait_ms":2000}`,
-			code: 200, want: `{"granted":true,"token":90412,"lease_until_ms":1790000010000,"lease_for_ms":10000}`,
-			acquire: granted},
+			want: `{"granted":true,"token":90412,"lease_until_ms":1790000010000,"lease_for_ms":10000,"tag":"T"}`,
+			code: 200, acquire: granted},
 		{name: "not granted", method: "POST", path: p + "Acquire", body: `{"session_id":"s_","name":"x"}`, code: 200,
 			want:    `{"granted":false,"holder":"payouts-worker-03"}`,
 			acquire: &lockv1.AcquireResponse{Holders: []*lockv1.Holder{{Client: "payouts-worker-03"}}}},
+		{name: "queued", method: "POST", path: p + "Acquire", body: `{"name":"x","seq":1,"poll":true}`, code: 200,
+			want:    `{"granted":false,"holder":"","queued":true,"tag":"T"}`,
+			acquire: &lockv1.AcquireResponse{Queued: true, Tag: "T"}},
 		{
 			name: "release", method: "POST", path: p + "Release", body: `{"name":"x","token":90412}`, code: 200,
 			want: `{}`,
@@ -126,6 +128,41 @@ func TestShapes(t *testing.T) {
 	}
 }
 
+// The members of the response depend on the request, and not on which results are empty.
+func TestKeepAliveShapes(t *testing.T) {
+	for _, tc := range []struct{ request, response, want string }{
+		{`{}`, ``, `{"lease_for_ms":0,"holds":[],"unreachable_shards":[]}`},
+		{`{"tags":{},"holds":[]}`, ``, `{"lease_for_ms":0,"holds":[],"unreachable_shards":[]}`},
+		{
+			`{}`, `holds {name: "x" token: 1 state: HOLD_STATE_HELD tag: "T"} unreachable_shards: 2 truncated: true`,
+			`{"lease_for_ms":0,"holds":[{"name":"x","token":1,"state":"held","tag":"T"}],"unreachable_shards":[2],` +
+				`"truncated":true}`,
+		},
+		{`{"tags":{"A":0}}`, ``, `{"lease_for_ms":0,"renewed_tags":[],"changed_tags":[],"orphans":[]}`},
+		{
+			`{"tags":{"A":0,"B":0,"C":0}}`,
+			`lease_for_ms: 9 renewed_tags: "A" changed_tags {tag: "B"} changed_tags {tag: "C" next_tag: "D" affected: 7}
+			orphans {name: "x" seq: 3} session_id: "new"`,
+			`{"lease_for_ms":9,"renewed_tags":["A"],"changed_tags":[{"tag":"B","next_tag":"","affected":[]},` +
+				`{"tag":"C","next_tag":"D","affected":[7]}],"orphans":[{"name":"x","seq":3}],"session_id":"new"}`,
+		},
+		{
+			`{"holds":[{"name":"x","token":1},{"name":"y","token":2}]}`,
+			`holds {name: "x" token: 1 state: HOLD_STATE_LOST} holds {name: "y" token: 2 state: HOLD_STATE_UNKNOWN}`,
+			`{"lease_for_ms":0,"holds":[{"name":"x","token":1,"state":"lost","reason":"unspecified","actor":"",` +
+				`"comment":""},{"name":"y","token":2,"state":"unknown"}]}`,
+		},
+	} {
+		f := &fake{keepAlive: new(lockv1.KeepAliveResponse)}
+		if err := prototext.Unmarshal([]byte(tc.response), f.keepAlive); err != nil {
+			t.Fatal(err)
+		}
+		if _, got, _ := do(t, New(Config{Service: f}), "POST", prefix+"KeepAlive", tc.request); got != tc.want {
+			t.Errorf("%s: got %s\nwant %s", tc.request, got, tc.want)
+		}
+	}
+}
+
 func TestRejections(t *testing.T) {
 	h := New(Config{Service: &fake{acquire: &lockv1.AcquireResponse{}}})
 	const p = "/v1/LockService/"
@@ -141,6 +178,15 @@ func TestRejections(t *testing.T) {
 		{"POST", p + "KeepAlive", `{"holds":[{},{}]}`, 400, `holds entry 0: must have a name and a token`},
 		{"POST", p + "KeepAlive", `{"holds":["x"]}`, 400, `"field":"holds"`},
 		{"POST", p + "KeepAlive", `{"holds":[{"name":"x","token":-1}]}`, 400, `holds entry 0: token must be`},
+		{"POST", p + "KeepAlive", `{"tags":"T"}`, 400, `tags must be an object that maps each tag to a whole number`},
+		{"POST", p + "KeepAlive", `{"tags":{"T":"1"}}`, 400, `tags must be an object`},
+		{"POST", p + "KeepAlive", `{"tags":{"T":-1}}`, 400, `tags must be an object`},
+		{"POST", p + "KeepAlive", `{"tags":{"T":1.5}}`, 400, `tags must be an object`},
+		{"POST", p + "CloseSession", `{"tags":"T"}`, 400, `tags must be an array of strings`},
+		{"POST", p + "CloseSession", `{"tags":["T",7]}`, 400, `tags entry 1: must be a string`},
+		{"POST", p + "CloseSession", `{"names":[null]}`, 400, `names entry 0: must be a string`},
+		{"POST", p + "CloseSession", `{"names":["\ud800"]}`, 400, `names entry 0: must be valid Unicode`},
+		{"POST", p + "CloseSession", strings.Repeat(" ", maxSessionBody+1), 400, `at most 1048576 bytes`},
 		{"POST", p + "Acquire", `{"tier":1}`, 400, `"field":"tier"`},
 		{
 			"POST", p + "Acquire", `{"wait_ms":30001}`, 400,
@@ -218,11 +264,13 @@ func TestDisconnectUndoesGrant(t *testing.T) {
 func FuzzBody(f *testing.F) {
 	h := New(Config{Service: &fake{acquire: &lockv1.AcquireResponse{}}})
 	f.Add(`{"session_id":"s","name":"x","wait_ms":5,"mode":"shared"}`)
+	f.Add(`{"session_id":"s","tags":{"T":1},"holds":[{"name":"x","token":1}]}`)
+	f.Add(`{"session_id":"s","tags":["T"],"names":["x"]}`)
 	f.Fuzz(func(t *testing.T, body string) {
-		w := httptest.NewRecorder()
-		h.ServeHTTP(w, httptest.NewRequest("POST", "/v1/LockService/Acquire", strings.NewReader(body)))
-		if w.Code != 200 && w.Code != 400 {
-			t.Errorf("%q: got status %d, want 200 or 400", body, w.Code)
+		for _, call := range []string{"Acquire", "KeepAlive", "CloseSession"} {
+			if code, _, _ := do(t, h, "POST", prefix+call, body); code != 200 && code != 400 {
+				t.Errorf("%s with %q: got status %d, want 200 or 400", call, body, code)
+			}
 		}
 	})
 }

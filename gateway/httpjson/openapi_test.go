@@ -47,6 +47,7 @@ type schema struct {
 	Items            *schema
 	Required         []string
 	Properties       map[string]*schema
+	Values           *schema `yaml:"additionalProperties"`
 }
 
 // specCheck compares the document with the handlers. Its failures name the schema to edit.
@@ -97,6 +98,9 @@ func (c *specCheck) example(s *schema) any {
 		o := map[string]any{}
 		for name, p := range s.Properties {
 			o[name] = c.example(p)
+		}
+		if s.Values != nil {
+			o["key"] = c.example(s.Values)
 		}
 		return o
 	}
@@ -188,6 +192,10 @@ func (c *specCheck) checkResponse(p payload, at string, w *httptest.ResponseReco
 func fill(m protoreflect.Message, variant int) {
 	for i := range m.Descriptor().Fields().Len() {
 		f := m.Descriptor().Fields().Get(i)
+		if f.IsMap() { // only KeepAliveRequest.tags
+			m.Mutable(f).Map().Set(protoreflect.ValueOfString("text").MapKey(), protoreflect.ValueOfUint64(1))
+			continue
+		}
 		v := m.NewField(f)
 		if f.IsList() {
 			v = v.List().NewElement()
@@ -254,6 +262,9 @@ func TestOpenAPI(t *testing.T) {
 			if variant >= 0 { // empty messages reveal the optional fields
 				fill(req.ProtoReflect(), variant/2*2)
 				fill(resp, variant)
+			}
+			if _, ok := req.(*lockv1.KeepAliveRequest); ok && variant%2 == 0 {
+				req = new(lockv1.KeepAliveRequest) // a search, whose response has other fields
 			}
 			w := httptest.NewRecorder()
 			writeJSON(w, http.StatusOK, e.encode(req, resp.Interface()))

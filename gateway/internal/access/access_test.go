@@ -15,10 +15,14 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
+	"github.com/mortise-lock/mortise/gateway/core"
+	"github.com/mortise-lock/mortise/gateway/sessiontoken"
+	"github.com/mortise-lock/mortise/placement/clusterkey"
 	"github.com/mortise-lock/mortise/placement/tenancy/policy"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -277,6 +281,26 @@ func TestRevokedWhileWaiting(t *testing.T) {
 			t.Errorf("after the removal of the identity: %v", err)
 		}
 	})
+}
+
+// Tags and names only select among the state of the request's session, so its owner is all that needs checking.
+func TestSessionCallsNeedOnlyOwnership(t *testing.T) {
+	r := newRig(t)
+	r.apply(entry("a", "a/", "acquire") + entry("b", "b/", "acquire"))
+	token := sessiontoken.New(clusterkey.Fixed("key")).
+		Mint(core.Identity{Session: shard.NewSessionID(shard.OwnerOf("a"), 1, 2), Client: "c", Unary: true})
+	for _, req := range []proto.Message{
+		&lockv1.KeepAliveRequest{SessionId: token},
+		&lockv1.KeepAliveRequest{SessionId: token, Tags: map[string]uint64{"AQEA": 0}},
+		&lockv1.KeepAliveRequest{SessionId: token, Holds: []*lockv1.HoldRef{{Name: "b/1", Token: 1}}},
+		&lockv1.CloseSessionRequest{SessionId: token, Tags: []string{"AQEA"}, Names: []string{"b/1"}},
+	} {
+		r.expect(codes.OK, certified("a"), req)
+		r.expect(codes.PermissionDenied, certified("b"), req)
+	}
+	if log := r.log.String(); !strings.Contains(log, "CloseSession") || strings.Contains(log, token) {
+		t.Errorf("got the audit log %q, want the denials without the session token", log)
+	}
 }
 
 // A blocking Describe must not show a state from after the caller lost the verb read.
