@@ -1,6 +1,7 @@
 package gatewayfuzz
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,13 +15,20 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
+type hold struct {
+	name  string
+	token uint64
+}
+
 // entitled reports whether the client may act as the holder now.
-func (w *world) entitled(a *acquire) bool { return w.now < a.leaseEnd && !a.givenUp && !a.sess.ended }
+func (w *world) entitled(a *acquire) bool {
+	return w.now < a.leaseEnd && !a.givenUp && !a.forced && !a.sess.ended
+}
 
 // granted records a grant or a renewal, and checks mutual exclusion.
 func (w *world) granted(a *acquire, token uint64, leaseEnd time.Duration) {
 	if a.token != token {
-		a.leaseEnd = 0
+		a.leaseEnd, a.grantedAt = 0, w.steps
 	}
 	a.token, a.leaseEnd = token, max(a.leaseEnd, leaseEnd)
 	w.grants++
@@ -39,11 +47,26 @@ func (w *world) void(a *acquire) {
 	}
 }
 
+// ended records the promise that a hold has ended.
+func (w *world) ended(name string, token uint64) {
+	if h := (hold{name, token}); w.endedAt[h] == 0 {
+		w.endedAt[h] = w.steps
+	}
+}
+
+// checkExists checks that a hold which a call has found had not ended before that call.
+func (w *world) checkExists(h hold, cl *call) {
+	if step := w.endedAt[h]; step != 0 && step < cl.step {
+		w.t.Fatalf("%T found the hold %v, which ended in step %d", cl.request, h, step)
+	}
+}
+
 // checkRead checks that the response to a Describe shows no orphans.
 func (w *world) checkRead(response any, cl *call) {
 	d := response.(*lockv1.DescribeResponse)
 	w.versions[d.Name] = d.Version
 	for _, h := range d.Holders {
+		w.checkExists(hold{d.Name, h.Token}, cl)
 		id, _ := strconv.Atoi(h.Value)
 		if a := w.acquires[id-1]; a.voidSince != 0 && a.voidSince < cl.step {
 			w.t.Fatalf("%v is an orphan of %+v", h, *a)
@@ -56,7 +79,8 @@ func (w *world) checkResult(r *core.CallResult) {
 	if cl.done || (r.Response == nil) == (r.Failure == nil) {
 		w.t.Fatalf("%T got a second or an invalid result: %+v", cl.request, *r)
 	}
-	if cause := reason.Of(r.Failure); cause == reason.Internal || cause == reason.Unimplemented {
+	if cause := reason.Of(r.Failure); cause == reason.Internal || cause == reason.Unimplemented ||
+		cause == reason.InvalidField {
 		w.t.Fatalf("%T: %v", cl.request, r.Failure)
 	}
 	if cl.done = true; strings.HasSuffix(r.Failure.GetDetail().GetLimitName(), "calls") {
@@ -181,7 +205,8 @@ func (w *world) checkRequest(q *nodev1.Request) {
 		w.t.Fatalf("%v has no account", q)
 	}
 	for _, c := range w.clients {
-		if q.GetRegister().GetClient() == c.name && q.Account != c.account() {
+		client := cmp.Or(q.GetRegister().GetClient(), q.GetAcquire().GetHeader().GetClient())
+		if client == c.name && q.Account != c.account() {
 			w.t.Fatalf("%v is not charged to %s", q, c.account())
 		}
 	}
@@ -243,7 +268,7 @@ func (w *world) busy() bool {
 		}
 	}
 	s := w.core.Stats()
-	return w.openCalls()+s.Outstanding+s.Unrouted > 0 || w.migration.active
+	return w.openCalls()+s.Outstanding+s.Unrouted+s.Locates > 0 || w.migration.active
 }
 
 // finish ends all faults, and checks that every request completes and that nothing leaks.
@@ -271,8 +296,10 @@ func (w *world) finish() {
 		st.ended = true
 		w.step(core.Input{Kind: core.StreamClosed, Stream: st.id})
 	}
-	w.now += time.Hour
-	w.step(core.Input{Kind: core.Tick})
+	for range 2 { // the last retry of a background cancel can start a backoff
+		w.now += time.Hour
+		w.step(core.Input{Kind: core.Tick})
+	}
 	for _, s := range w.resources() {
 		if s.Used != 0 {
 			w.t.Fatalf("leak: %+v", s)

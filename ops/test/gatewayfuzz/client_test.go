@@ -55,18 +55,23 @@ type session struct {
 
 // acquire is what a client knows about an acquire. Its ID serves as seq, request ID and value.
 type acquire struct {
-	id       uint64
-	sess     *session
-	name     string
-	mode     lockv1.Mode
-	waitMS   uint64
-	poll     bool
-	oneShot  bool // the gateway generates the request ID
-	sentAt   time.Duration
-	sends    int
-	token    uint64
-	leaseEnd time.Duration
-	givenUp  bool // a cancel or release was sent
+	id        uint64
+	sess      *session
+	name      string
+	mode      lockv1.Mode
+	waitMS    uint64
+	poll      bool
+	oneShot   bool   // the gateway generates the request ID
+	numbered  bool   // a unary acquire with a seq
+	answered  bool   // the watermark may pass it
+	tag       string // the latest of a unary hold or wait
+	forced    bool   // another caller has tried to end the hold
+	sentAt    time.Duration
+	sends     int
+	token     uint64
+	grantedAt int // the step in which it got the token
+	leaseEnd  time.Duration
+	givenUp   bool // a cancel or release was sent
 	// voidSince is the step since which the client has been promised that the acquire holds nothing, or 0.
 	voidSince int
 	abandoned bool // the gateway must cancel it
@@ -158,8 +163,10 @@ func (w *world) acquire(c *client, x arg) {
 	}
 	variant := x.take(4)
 	a.oneShot, a.poll = c.unary && variant == 1, variant == 2
+	rejection := x.quota()
+	a.numbered = c.unary && !a.oneShot && x.take(4) != 3
 	w.acquires, c.sess.acquires = append(w.acquires, a), append(c.sess.acquires, a)
-	w.sendAcquire(c, a, x.quota())
+	w.sendAcquire(c, a, rejection)
 }
 
 func (w *world) sendAcquire(c *client, a *acquire, rejection *lockv1.Failure) {
@@ -175,10 +182,18 @@ func (w *world) sendAcquire(c *client, a *acquire, rejection *lockv1.Failure) {
 		}}})
 		return
 	}
-	req := &lockv1.AcquireRequest{SessionId: a.sess.token, RequestId: a.requestID(), Name: a.name, Mode: a.mode,
-		WaitMs: &a.waitMS, Poll: a.poll, Value: value}
+	req := &lockv1.AcquireRequest{SessionId: a.sess.token, Name: a.name, Mode: a.mode, WaitMs: &a.waitMS, Poll: a.poll,
+		Value: value}
+	req.RequestId, req.Seq, req.FirstIncompleteSeq = a.unaryID()
 	w.start(c, core.Input{Request: req, GeneratedID: a.oneShot, OverQuota: rejection}, func(r any, cl *call) {
 		resp, _ := r.(*lockv1.AcquireResponse)
+		a.answered = a.answered || resp != nil
+		if resp.GetQueued() { // a request ID whose hold has expired is new to the session's next registration
+			a.token, a.leaseEnd = 0, 0
+		}
+		if resp.GetGranted() || resp.GetQueued() {
+			w.setTag(a, resp.Tag)
+		}
 		if a.abandoned = a.oneShot && !resp.GetGranted(); resp.GetGranted() {
 			w.granted(a, resp.Token, cl.sentAt+millis(resp.LeaseForMs))
 		}
@@ -202,7 +217,9 @@ func (w *world) giveUp(c *client, a *acquire, x arg) {
 			Cancel: &lockv1.CancelOp{Seq: a.id, Name: a.name}}})
 		return
 	case release && x.take(2) == 0:
-		req = &lockv1.ReleaseRequest{SessionId: a.sess.token, RequestId: a.requestID(), Name: a.name, Token: a.token}
+		r := &lockv1.ReleaseRequest{SessionId: a.sess.token, Name: a.name, Token: a.token}
+		r.RequestId, r.Seq, r.FirstIncompleteSeq = a.unaryID()
+		req = r
 	case release:
 		req = &lockv1.ReleaseRequest{Name: a.name, Token: a.token}
 	case a.oneShot && a.token != 0:
@@ -212,7 +229,9 @@ func (w *world) giveUp(c *client, a *acquire, x arg) {
 			Request: &lockv1.AcquireRequest{SessionId: a.sess.token, RequestId: a.requestID(), Name: a.name}})
 		return
 	default:
-		req = &lockv1.CancelRequest{SessionId: a.sess.token, RequestId: a.requestID(), Name: a.name}
+		r := &lockv1.CancelRequest{SessionId: a.sess.token, Name: a.name}
+		r.RequestId, r.Seq, r.FirstIncompleteSeq = a.unaryID()
+		req = r
 	}
 	w.start(c, core.Input{Request: req, OverQuota: x.quota()}, func(r any, _ *call) {
 		if r != nil {
@@ -221,37 +240,40 @@ func (w *world) giveUp(c *client, a *acquire, x arg) {
 	})
 }
 
+// forceRelease ends a hold without its client's knowledge, so the client keeps renewing it.
+func (w *world) forceRelease(c *client, a *acquire, x arg) {
+	a.forced = true
+	var req any = &lockv1.ReleaseRequest{Name: a.name, Token: a.token}
+	if x.take(2) == 0 {
+		req = &lockv1.ForceReleaseRequest{Name: a.name, Token: new(a.token), Reason: "test"}
+	}
+	token := a.token
+	w.call(c, req, func(any, *call) { w.ended(a.name, token) })
+}
+
 func (w *world) renew(c *client, x arg) {
-	if !c.unary {
+	if c.unary {
+		w.keepAlive(c, x)
+	} else {
 		w.send(c.stream, x.quota(), c.sess.renewOp())
-		return
 	}
-	req := &lockv1.KeepAliveRequest{SessionId: c.sess.token, FindOrphans: x.take(2) == 1}
-	var named []*acquire
-	for _, a := range c.sess.acquires {
-		if a.token != 0 && !a.givenUp {
-			named, req.Holds = append(named, a), append(req.Holds, &lockv1.HoldRef{Name: a.name, Token: a.token})
-		}
-	}
-	w.call(c, req, func(r any, cl *call) {
-		resp := r.(*lockv1.KeepAliveResponse)
-		for i, h := range resp.Holds {
-			if h.State == lockv1.HoldState_HOLD_STATE_HELD {
-				w.granted(named[i], h.Token, cl.sentAt+millis(resp.LeaseForMs))
-			}
-		}
-	})
 }
 
 // endSession closes or revokes the client's session. The client may keep using it.
 func (w *world) endSession(c *client, x arg) {
 	s := c.sess
+	var holds []hold
+	for _, a := range s.acquires {
+		if w.entitled(a) {
+			holds = append(holds, hold{a.name, a.token})
+		}
+	}
 	switch s.ended = true; {
 	case x.take(2) == 1:
 		id, _ := w.tokens.Verify(s.token)
-		w.call(c, &lockv1.RevokeSessionRequest{Id: hex.EncodeToString(id.Session[:])}, nil)
+		w.call(c, &lockv1.RevokeSessionRequest{Id: hex.EncodeToString(id.Session[:]), Reason: "test"}, nil)
 	case c.unary:
-		w.call(c, &lockv1.CloseSessionRequest{SessionId: s.token}, nil)
+		w.closeSession(c, holds, &x)
 	default:
 		c.stream.closing = true
 		w.send(c.stream, nil, &lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})

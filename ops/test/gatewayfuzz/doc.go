@@ -9,6 +9,7 @@
 //   - each call and each operation of a surviving stream gets exactly one final response;
 //   - no two clients are entitled to conflicting holds at once, and no two grants of a lock have the same token;
 //   - no read shows the hold of an acquire that was rejected, cancelled, released or abandoned;
+//   - no KeepAlive renews a hold that has ended or a tag of another session, or reports an entitled hold as lost;
 //   - each resource stays within its limit, and each request to a node names the account of its session;
 //   - a call is rejected for a limit only if its own account uses some of that resource, or none is left;
 //   - in the end, all charges are refunded and all tables are empty.

@@ -26,7 +26,7 @@ func mustJSON(v any) []byte {
 }
 
 func FuzzGateway(f *testing.F) {
-	for _, input := range randomInputs(8, seedActions) {
+	for _, input := range append(randomInputs(8, seedActions), unaryInputs(4, seedActions)...) {
 		f.Add(input)
 	}
 	f.Fuzz(func(t *testing.T, input []byte) { run(t, input[:min(len(input), maxActions*actionBytes)]) })
@@ -35,15 +35,20 @@ func FuzzGateway(f *testing.F) {
 // TestRandomInputs runs long, fixed inputs, and checks that they reach the states of interest.
 func TestRandomInputs(t *testing.T) {
 	var steps, grants, rejections, migrations int
-	for i, input := range randomInputs(300, maxActions) {
+	results := map[renewalResult]int{}
+	for i, input := range append(randomInputs(300, maxActions), unaryInputs(300, maxActions)...) {
 		t.Run(strconv.Itoa(i), func(t *testing.T) {
 			w := run(t, input)
 			steps, grants, rejections = steps+w.steps, grants+w.grants, rejections+w.rejections
 			migrations += int(w.migration.id)
+			for result, n := range w.results {
+				results[result] += n
+			}
 		})
 	}
 	t.Logf("%d steps of the core, %d grants, %d rejected calls, %d migrations", steps, grants, rejections, migrations)
-	if min(grants, rejections, migrations) == 0 {
+	t.Logf("renewals: %v", results)
+	if min(grants, rejections, migrations) == 0 || len(results) != renewalResults {
 		t.Error("the inputs no longer reach all of these")
 	}
 }
@@ -53,6 +58,23 @@ func randomInputs(n, actions int) [][]byte {
 	for i := range inputs {
 		inputs[i] = make([]byte, actionBytes*actions)
 		_, _ = r.Read(inputs[i]) // never fails
+	}
+	return inputs
+}
+
+// unaryInputs is like randomInputs, but has only two clients, both unary, which renew instead of reading or using the
+// fast tier. Their sessions then get enough actions for tags to change.
+func unaryInputs(n, actions int) [][]byte {
+	inputs := randomInputs(n, actions)
+	for _, input := range inputs {
+		for i := 0; i < len(input); i += actionBytes {
+			x := arg(input[i])
+			kind, client := x.take(32), []int{1, 5}[x.take(2)]
+			if kind >= 15 && kind <= 17 {
+				kind = 14
+			}
+			input[i] = byte(kind + 32*client)
+		}
 	}
 	return inputs
 }
@@ -73,6 +95,9 @@ type world struct {
 	calls    []*call    // by ID
 	acquires []*acquire // by ID, from 1
 	versions map[string]string
+	endedAt  map[hold]int // the step since which a client knows of the end
+	tags     []string     // all that any session has received
+	results  map[renewalResult]int
 
 	steps, grants, rejections, undelivered int
 }
@@ -88,10 +113,11 @@ type call struct {
 
 func run(t *testing.T, input []byte) *world {
 	w := &world{t: t, now: time.Second, generation: 1, clients: newClients(), versions: map[string]string{}}
+	w.endedAt, w.results = map[hold]int{}, map[renewalResult]int{}
 	w.migration = migration{w: w, owner: 1}
 	w.core = core.New(core.Config{
 		Tokens: &w.tokens, Random: rand.NewPCG(1, 2).Uint64,
-		Limits: core.Limits{Streams: 5, StreamOps: 4, Ops: 4, Calls: 4, UnarySessions: 2},
+		Limits: core.Limits{Streams: 5, StreamOps: 4, Ops: 4, Calls: 4},
 	})
 	w.nodes = []*node{newNode(w, 1), newNode(w, 2)}
 	w.repair()
@@ -145,8 +171,7 @@ func (w *world) actAsClient(kind int, c *client, x arg) {
 		w.giveUp(c, a, x)
 	case kind == 12:
 		if a := own[x.take(4)%len(own)]; a.token != 0 {
-			a.givenUp = true
-			w.call(c, &lockv1.ForceReleaseRequest{Name: a.name, Token: new(a.token)}, nil)
+			w.forceRelease(c, a, x)
 		}
 	case kind < 15:
 		w.renew(c, x)
