@@ -127,7 +127,7 @@ func (x *target) substitute(m protoreflect.Message, texts *strings.Replacer) {
 func (x *target) placeholders(t testing.TB) *strings.Replacer {
 	m := must(placementv1.NewPlacementServiceClient(x.admin).GetMap(t.Context(), &placementv1.GetMapRequest{}))
 	return strings.NewReplacer("$victim", x.victim, "$tenant", x.tenant, "$cluster", m.Map.ClusterId,
-		"$token1", fmt.Sprint(x.holds[0].Token), "$token2", fmt.Sprint(x.holds[1].Token))
+		"$tag", x.tag, "$token1", fmt.Sprint(x.holds[0].Token), "$token2", fmt.Sprint(x.holds[1].Token))
 }
 
 // call sends data as the request of a method, even if it is malformed. It returns the decoded request, the responses
@@ -311,7 +311,10 @@ func FuzzHTTP(f *testing.F) {
 		for _, c := range [][2]string{
 			{"OpenSession", `{"client":"c","ttl_ms":1000}`},
 			{"KeepAlive", `{"session_id":"$tenant","holds":[{"name":"victim/held","token":$token1}]}`},
+			{"KeepAlive", `{"session_id":"$tenant","tags":{"$tag":1},"checksum_below":9}`},
+			{"KeepAlive", `{"session_id":"$victim"}`},
 			{"CloseSession", `{"session_id":"$victim"}`},
+			{"CloseSession", `{"session_id":"$tenant","tags":["$tag"],"names":["victim/held"]}`},
 			{"Acquire", `{"session_id":"$tenant","name":"victim/free","wait_ms":0}`},
 			{"Acquire", `{"session_id":"$tenant","name":"tenant/free","mode":"shared"}`},
 			{"Extend", `{"name":"victim/held","token":$token1,"ttl_ms":1000}`},
