@@ -242,7 +242,9 @@ func (d *disaster) pending() string {
 		switch {
 		case mig.GetRecoveringShard() != 0 || s.Assignment != nil:
 			return fmt.Sprintf("the ownership of shard %d is not settled", s.Id)
-		case mig != nil && unused(w.maps.newest, s):
+		case mig != nil && unused(w.maps.newest, s) && w.byID[worker.NodeID(s.Replicas[0].Node)].lost():
+			// The driver drops it. If that replica has survived, it may have promoted learners that are now lost, which
+			// the map does not show, and then it needs a recovery like any other shard.
 		case w.leader(shard.ID(s.Id)) == nil:
 			return fmt.Sprintf("shard %d has no leader", s.Id)
 		case d.destroyedQuorum(s): // a leader that has just resumed from a pause has not noticed yet
