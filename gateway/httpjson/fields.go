@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -24,11 +23,8 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// field decodes one value into a request. It returns the violated rule, or "" on success.
-type field func(v value) (rule string)
-
-// fields maps the field names of a request to their decoders.
-type fields map[string]field
+// fields decodes JSON members or query parameters into a request.
+type fields struct{ into protoreflect.Message }
 
 // value is a request field before decoding: either raw JSON or, if text is not nil, a query parameter.
 type value struct {
@@ -144,15 +140,25 @@ var grpcOnly = []protoreflect.FullName{
 	"mortise.lock.v1.ListRequest.with_waiters", "mortise.lock.v1.ListRequest.session",
 }
 
-// fieldsOf returns the decoders that fill the fields of m.
-func fieldsOf(m protoreflect.Message) fields {
-	all, fs := m.Descriptor().Fields(), fields{}
+// byName returns a field of the request, or nil if the HTTP API has none with that name.
+func (fs fields) byName(name string) protoreflect.FieldDescriptor {
+	f := fs.into.Descriptor().Fields().ByName(protoreflect.Name(name))
+	if f == nil || slices.Contains(grpcOnly, f.FullName()) {
+		return nil
+	}
+	return f
+}
+
+// names returns the sorted names of the request's fields.
+func (fs fields) names() (names []string) {
+	all := fs.into.Descriptor().Fields()
 	for i := range all.Len() {
-		if f := all.Get(i); !slices.Contains(grpcOnly, f.FullName()) {
-			fs[string(f.Name())] = func(v value) string { return v.store(m, f) }
+		if name := string(all.Get(i).Name()); fs.byName(name) != nil {
+			names = append(names, name)
 		}
 	}
-	return fs
+	slices.Sort(names)
+	return names
 }
 
 // store decodes v into a field of m. After a violation of the rule that it returns, m must be discarded.
@@ -238,7 +244,7 @@ func (v value) holdRefs(list protoreflect.List) (rule string) {
 	}
 	for i := 0; d.More(); i++ {
 		h := list.AppendMutable().Message().Interface().(*lockv1.HoldRef)
-		if err := fieldsOf(h.ProtoReflect()).readObject(d, "it"); err != nil {
+		if err := (fields{h.ProtoReflect()}).readObject(d, "it"); err != nil {
 			return fmt.Sprintf("entry %d: %s", i, status.Convert(err).Message())
 		} else if h.Name == "" || h.Token == 0 {
 			return fmt.Sprintf("entry %d: must have a name and a token", i)
@@ -318,7 +324,7 @@ func readQuery(r *http.Request, fs fields) error {
 			return invalid("", fmt.Sprintf(format, clip(key)))
 		}
 		s, err := url.QueryUnescape(val)
-		if fs[name] != nil && (err != nil || !utf8.ValidString(s)) {
+		if fs.byName(name) != nil && (err != nil || !utf8.ValidString(s)) {
 			return fieldError(name, fmt.Sprintf("must be percent-encoded UTF-8 (is %q)", clip(val)))
 		}
 		if err := fs.set(name, value{text: &s}, seen); err != nil {
@@ -329,10 +335,10 @@ func readQuery(r *http.Request, fs fields) error {
 }
 
 func (fs fields) set(name string, v value, seen map[string]bool) error {
-	f := fs[name]
+	f := fs.byName(name)
 	if f == nil {
 		return invalid(clip(name), fmt.Sprintf("unknown field %q; valid fields are %s", clip(name),
-			strings.Join(slices.Sorted(maps.Keys(fs)), ", ")))
+			strings.Join(fs.names(), ", ")))
 	}
 	if seen[name] {
 		return fieldError(name, "must be given once")
@@ -341,7 +347,7 @@ func (fs fields) set(name string, v value, seen map[string]bool) error {
 	if string(v.raw) == "null" && v.text == nil {
 		return nil
 	}
-	if rule := f(v); rule != "" {
+	if rule := v.store(fs.into, f); rule != "" {
 		return fieldError(name, rule)
 	}
 	return nil

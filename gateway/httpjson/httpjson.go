@@ -82,10 +82,10 @@ func newEndpoint[Req, Resp proto.Message](httpMethod string, method api.Method, 
 	}}
 }
 
-// newRequest returns an empty request and the decoders that fill its fields.
+// newRequest returns an empty request and its decoder.
 func (e endpoint) newRequest() (proto.Message, fields) {
 	req := e.request.New()
-	return req.Interface(), fieldsOf(req)
+	return req.Interface(), fields{req}
 }
 
 func empty[Req proto.Message](Req, proto.Message) object { return nil }
@@ -247,7 +247,7 @@ func (h *handler) invoke(w http.ResponseWriter, r *http.Request, e endpoint) (er
 }
 
 func writeJSON(w http.ResponseWriter, code int, body object) {
-	b := append(body.appendTo(nil), '\n')
+	b := append(body.appendTo(make([]byte, 0, 256)), '\n')
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Content-Length", strconv.Itoa(len(b)))
 	w.Header().Set("Cache-Control", "no-store")

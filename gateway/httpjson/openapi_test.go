@@ -110,19 +110,19 @@ func (c *specCheck) example(s *schema) any {
 // checkRequest compares the names, types, ranges and enum values of a request's fields with their decoders.
 func (c *specCheck) checkRequest(s *schema, at string, decoders fields) {
 	s, at = c.resolve(s, at)
-	for name := range decoders {
+	for _, name := range decoders.names() {
 		if s.Properties[name] == nil {
 			c.failf("add the request field %q to %s", name, at)
 		}
 	}
 	for name, p := range s.Properties {
-		if decoders[name] == nil {
+		if decoders.byName(name) == nil {
 			c.failf("remove %q from %s: the handler rejects it", name, at)
 			continue
 		}
 		decode := func(v any) string {
 			raw, _ := json.Marshal(v)
-			return decoders[name](value{raw: raw})
+			return value{raw: raw}.store(decoders.into, decoders.byName(name))
 		}
 		p, _ = c.resolve(p, at)
 		if rule := decode(c.example(p)); rule != "" {
