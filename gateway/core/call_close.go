@@ -2,6 +2,7 @@ package core
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -37,14 +38,14 @@ func closeSession(cl *call, r *lockv1.CloseSessionRequest) *lockv1.Failure {
 	}
 	x := &closer{env: cl.env, cl: cl, id: id}
 	x.start()
-	if len(r.Tags)+len(r.Names) == 0 {
+	if len(shards) == 0 {
 		x.startSearch()
 		return nil
 	}
 	for _, to := range slices.Sorted(maps.Keys(shards)) {
 		x.add(&closeStep{shard: to, names: shards[to]})
 	}
-	x.progress() // there may be no shard to visit
+	x.progress() // all the shards may have left the map
 	return nil
 }
 
@@ -58,7 +59,9 @@ func (e *env) shardsToClose(r *lockv1.CloseSessionRequest) (map[shard.ID][]*lock
 		}
 		if e.routes.Shard(t.shard) == nil && !e.routes.Removed(t.shard) {
 			e.out.WantMap = true
-			return nil, route.NoMap()
+			f := route.NoMap()
+			f.Message = fmt.Sprintf("tags: %q is either invalid, or newer than this gateway's placement map", text)
+			return nil, f
 		}
 		shards[t.shard] = nil
 	}

@@ -180,11 +180,13 @@ func TestCloseFollowsNameWithoutRegistration(t *testing.T) {
 
 // A client lists the name of its latest acquire even if that was rejected as invalid.
 func TestCloseIgnoresInvalidNames(t *testing.T) {
-	w, _ := newCluster(2)
-	c := w.openUnary(t)
-	c.acquire("x")
-	success[lockv1.CloseSessionResponse](t, w.do(t, c.closeByName("", "a\nb", "x")))
-	w.checkEmpty(t)
+	for _, names := range [][]string{{"", "a\nb", "x"}, {""}} {
+		w, _ := newCluster(2)
+		c := w.openUnary(t)
+		c.acquire("x")
+		success[lockv1.CloseSessionResponse](t, w.do(t, c.closeByName(names...)))
+		w.checkEmpty(t)
+	}
 }
 
 // An acquire that is still in flight must not be granted after a close with its name.
