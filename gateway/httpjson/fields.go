@@ -175,6 +175,9 @@ func (v value) store(m protoreflect.Message, f protoreflect.FieldDescriptor) (ru
 		decoded, rule = v.string()
 	case protoreflect.Uint64Kind:
 		decoded, rule = number[uint64](v, b)
+		if f.Name() == "seq" && string(v.raw) == "0" {
+			return b.rule("0") // it would mean "no seq", so a client that counts from 0 could not retry safely
+		}
 	case protoreflect.Uint32Kind:
 		decoded, rule = number[uint32](v, b)
 	case protoreflect.EnumKind:

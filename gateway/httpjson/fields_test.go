@@ -93,6 +93,9 @@ func TestEveryField(t *testing.T) {
 			for _, raw := range []string{`"5"`, `true`, `[]`, `{}`, `""`} {
 				rejected(c, f, raw, "must be a whole number, "+r)
 			}
+			if f == "seq" {
+				rejected(c, f, "0", "must be a whole number, "+r)
+			}
 		}
 	}
 }
