@@ -68,8 +68,8 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 		}
 		if !earlier.op.params.matches(params) {
 			return fail(codes.InvalidArgument, reason.RequestIDReused, field, "must not be used for two acquires",
-				field+" is in use by an acquire with different parameters (name, mode, permits, limit, wait_ms, "+
-					"lock_delay_ms, poll, value, min_hold_ms)")
+				field+" is in use by an acquire with different parameters (name, mode, permits, limit, "+
+					"lock_delay_ms, poll, value, min_hold_ms, or wait_ms without poll)")
 		}
 		earlier.fail(fail(codes.Aborted, reason.CallSuperseded, field, "",
 			"a newer call with the same "+field+" replaced this one and will receive the result"))

@@ -171,7 +171,8 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 			field = "seq"
 		}
 		f = fail(codes.InvalidArgument, reason.RequestIDReused, "%s was already used for an acquire with different "+
-			"parameters (name, mode, permits, limit, wait_ms, lock_delay_ms, poll, value, min_hold_ms)", field)
+			"parameters (name, mode, permits, limit, lock_delay_ms, poll, value, min_hold_ms, or wait_ms without poll)",
+			field)
 		f.Detail.Field, f.Detail.Rule = field, "must not be used for two acquires"
 	case shard.StatusNotOwner:
 		f = fail(codes.FailedPrecondition, reason.NotOwner, "shard %d does not own the name", r.shard)
