@@ -117,7 +117,7 @@ func (u *unarySession) keepAlive(
 			u.w.note(u.c.p, fmt.Sprintf("keepalive of %s sent %v ago: %v %v", u.Name, u.c.p.local()-sent, r, f))
 		}
 		if u.live() && r != nil && f == nil {
-			done(r, sent, sent+Time(r.LeaseForMs)*ms-u.margin())
+			done(r, sent, leaseDeadline(sent, r.LeaseForMs))
 		}
 	})
 }

@@ -103,9 +103,12 @@ func (u *unarySession) open() {
 	})
 }
 
-// margin is the time that the client subtracts from a lease, because its clock and the leader's may each
-// drift by 1%.
-func (u *unarySession) margin() Time { return u.ttl*21/1000 + 20*ms }
+// leaseDeadline returns the time at which the client stops acting as holder (H2). Its clock and those of the gateway
+// and the leader may each drift by 1%, also during the wait that a grant's lease includes.
+func leaseDeadline(sent Time, leaseForMS uint64) Time {
+	lease := Time(leaseForMS) * ms
+	return sent + lease - lease*21/1000 - 20*ms
+}
 
 func (u *unarySession) drop(h *unaryHold) {
 	if i := slices.Index(u.holds, h); i >= 0 {
@@ -207,7 +210,7 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 			return
 		}
 		h.token, h.grantedAt = r.Token, u.w.now
-		h.until = sent + Time(r.LeaseForMs)*ms - u.margin()
+		h.until = leaseDeadline(sent, r.LeaseForMs)
 		h.stale = h.until-u.c.p.local() <= u.ttl/3
 		h.finish(history.OK)
 		u.w.stats.Grants++
