@@ -198,7 +198,8 @@ func (c *isolationCluster) startVictim(t *testing.T) (finish func()) {
 	repeat("http-acquire", func(name string) error {
 		grant, err := acquire(newcomer, name)
 		if err == nil {
-			_, err = c.post(holder, "Release", object{"session_id": id, "name": name, "token": grant["token"], "seq": seq})
+			_, err = c.post(holder, "Release",
+				object{"session_id": id, "name": name, "token": grant["token"], "seq": seq})
 		}
 		return err
 	})

@@ -85,8 +85,8 @@ func TestHTTPPollAndNamedHolds(t *testing.T) {
 	}
 }
 
-// TestSearchWithoutQuorum kills two of four nodes, which costs some shards their quorum. KeepAlive and CloseSession with
-// only a session ID must still renew, list and release the holds in the other shards.
+// TestSearchWithoutQuorum kills two of four nodes, which costs some shards their quorum. KeepAlive and CloseSession
+// with only a session ID must still renew, list and release the holds in the other shards.
 func TestSearchWithoutQuorum(t *testing.T) {
 	parallelUnlessLong(t)
 	const ttl = 10 * time.Second
@@ -132,7 +132,8 @@ func TestSearchWithoutQuorum(t *testing.T) {
 	}
 }
 
-// shardsWithVotersOn returns the lock shards that have at least half of their voters on the servers, in ascending order.
+// shardsWithVotersOn returns the lock shards that have at least half of their voters on the servers, in ascending
+// order.
 func shardsWithVotersOn(c *cluster.Cluster, servers []*cluster.Server) (shards []uint32) {
 	nodes := map[uint64]bool{}
 	for _, s := range servers {

@@ -34,7 +34,8 @@ func (h *unaryHold) observeEnd() {
 	}
 }
 
-// checkExtension verifies the lease that a grant or a KeepAlive gives to a unary hold. Both times are on the client's clock.
+// checkExtension verifies the lease that a grant or a KeepAlive gives to a unary hold. Both times are on the client's
+// clock.
 func (h *unaryHold) checkExtension(sent, until Time) {
 	u := h.u
 	if h.endedBy != 0 && h.endedBy <= sent {

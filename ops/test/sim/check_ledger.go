@@ -152,8 +152,8 @@ func (w *World) checkHolders(name string, sentAt Time, holders []*lockv1.Holder)
 	}
 }
 
-// mayRepeat reports whether the exception of P6 applies: a gateway may still have a copy of a completed acquire, and the
-// lock's shard may not know of its completion.
+// mayRepeat reports whether the exception of P6 applies: a gateway may still have a copy of a completed acquire, and
+// the lock's shard may not know of its completion.
 func (w *World) mayRepeat(entry *ledgerEntry, name string) bool {
 	switch {
 	case entry.leftBy != nil:

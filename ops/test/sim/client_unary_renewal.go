@@ -224,7 +224,8 @@ func (u *unarySession) renewBySearch(g *gateway) {
 			}
 		})
 		for _, s := range r.Holds {
-			if !u.knows(func(h *unaryHold) bool { return h.req.Name == s.Name && (h.token == 0 || h.token == s.Token) }) {
+			same := func(h *unaryHold) bool { return h.req.Name == s.Name && (h.token == 0 || h.token == s.Token) }
+			if !u.knows(same) {
 				q := &lockv1.ReleaseRequest{SessionId: u.id, Name: s.Name, Token: s.Token}
 				u.c.unary(g, q, 3*second, func(any, *lockv1.Failure) {})
 			}

@@ -41,8 +41,8 @@ func TestNotRenewedAfterLoss(t *testing.T) {
 	}
 }
 
-// The caller of an Acquire without an ID disconnects, and then finds the hold by a search before the gateway's cancel has
-// arrived. It must not renew that hold afterwards.
+// The caller of an Acquire without an ID disconnects, and then finds the hold by a search before the gateway's cancel
+// has arrived. It must not renew that hold afterwards.
 func TestGatewayCancelChangesTag(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Gateways: 2})
 	s, first := openScript(t, w.AddClient(), 10*second), w.gws[0]

@@ -203,8 +203,8 @@ func TestSplitUnderLoad(t *testing.T) {
 	}
 }
 
-// twins are a stream session and a unary session of one client. In each round they hold one lock each, in the same shard
-// and for the same time, so that they meet the same faults.
+// twins are a stream session and a unary session of one client. In each round they hold one lock each, in the same
+// shard and for the same time, so that they meet the same faults.
 type twins struct {
 	c                             *Client
 	ttl                           Time

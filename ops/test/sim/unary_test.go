@@ -254,7 +254,8 @@ func TestUnarySessionEndsPerShard(t *testing.T) {
 	}
 	expect("first acquire", numbered(1, 5), "")
 	w.Run(11 * second)
-	invoke[lockv1.ReleaseResponse](s, &lockv1.ReleaseRequest{SessionId: s.token, Name: w.NameIn(1, 1), Token: 1, Seq: 5})
+	invoke[lockv1.ReleaseResponse](s,
+		&lockv1.ReleaseRequest{SessionId: s.token, Name: w.NameIn(1, 1), Token: 1, Seq: 5})
 	expect("release of the expired hold", reason.Of(s.failure), reason.TokenNotCurrent)
 	s.acquire(w.NameIn(1, 0), 0)
 	expect("request ID after the expiry", reason.Of(s.failure), reason.SessionEnded)
