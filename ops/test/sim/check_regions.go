@@ -31,6 +31,9 @@ func (rc regionChecker) run() {
 		w.Run(w.upTo(2 * second))
 	}
 	if !w.Until(rehomeTimeout, w.rehomed) {
+		if w.stats.Spans[shard.SpanRejected] > 0 && reducesRegistrations(w.cfg.ShardLimits) {
+			return // a session fills a limit in both shards, so the migration must wait for the end of the workload
+		}
 		w.violateIfFirst("home", fmt.Sprintf("names are still misplaced %v after the last pin change: %s",
 			rehomeTimeout, w.final.pendingPlacement()))
 		return

@@ -45,5 +45,10 @@ func swarmLimits(c *Config) {
 	}
 }
 
+// reducesRegistrations reports whether swarmLimits has reduced what one registration may have.
+func reducesRegistrations(l shard.Limits) bool {
+	return l.HoldsPerRegistration+l.WaitsPerRegistration+l.ContendedPerRegistration+l.ValueBytesPerRegistration > 0
+}
+
 // maxScriptedTTL is the longest TTL of the sessions that faults and checks open.
 const maxScriptedTTL = 20 * second
