@@ -143,12 +143,13 @@ func TestBench(t *testing.T) {
 		b.Kill()
 	})
 	run("LossesAndElections", func(t *testing.T) {
+		shards := len(c.Leaders()) // the earlier load can still cause a split, whose shard the bench does not count
 		b := startBench(t, c, "fleet --locks 10 --rate 0 --ttl 4s")
 		b.WaitLog(t, `pairs \d+s`, time.Minute)
 		c.Kill(c.Servers...)
 		b.WaitLog(t, `pairs .*; 0 held`, time.Minute)
 		c.Restart(c.Servers...)
-		shards := len(c.Leaders())
+		c.Leaders() // waits for the elections
 		b.Signal(syscall.SIGINT)
 		if out := b.wait(t, 130); out.Lost != 10 || out.Elections < shards {
 			t.Errorf("%d locks lost and %d elections, want 10 and at least %d", out.Lost, out.Elections, shards)
