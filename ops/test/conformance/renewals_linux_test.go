@@ -78,20 +78,17 @@ func testRenewals(t *testing.T, l language) {
 	hold(50)
 	few := min(countRound(t, c), countRound(t, c)) // the Go SDK shortens its first intervals
 	hold(2000)
-	var idleBytes int
 	// A client repeats the renewals that are slow, so any round may meet the bound.
 	cluster.Eventually(t, 2*time.Minute, "a round of at most twice as many renewals", func() error {
-		before := spy.seen().keepAliveBytes
 		many := countRound(t, c)
 		if many > 2*few {
 			return fmt.Errorf("%v renewals with 50 locks and %v with 2,000", few, many)
 		}
-		idleBytes = spy.seen().keepAliveBytes - before
 		t.Logf("figure: %s: %v renewals per round with 50 locks, %v with 2,000", l.name, few, many)
 		return nil
 	})
 	if !l.grpc {
-		checkBusyRenewals(t, c, p, spy, idleBytes)
+		checkBusyRenewals(t, c, p, spy)
 		addOrphan(t, c, p, spy)
 	}
 	c.WaitHolds(t, len(held))
@@ -100,23 +97,22 @@ func testRenewals(t *testing.T, l language) {
 }
 
 // checkBusyRenewals requires that short locks do not make a client name its holds, or send larger renewals.
-func checkBusyRenewals(t *testing.T, c *cluster.Cluster, p *process, spy *spy, idleBytes int) {
+func checkBusyRenewals(t *testing.T, c *cluster.Cluster, p *process, spy *spy) {
+	idleBytes := spy.seen().largestKeepAlive
 	stop := startPairs(t, 5*time.Millisecond, p, p)
 	defer stop()
-	cluster.Eventually(t, 2*time.Minute, "a round of about the idle client's size", func() error {
-		before := spy.seen().keepAliveBytes
-		countRound(t, c)
-		seen := spy.seen()
-		if seen.namedHolds > 0 {
-			t.Fatalf("the client named %d holds", seen.namedHolds)
-		}
-		busyBytes := seen.keepAliveBytes - before
-		if busyBytes > idleBytes*5/4 {
-			return fmt.Errorf("%d bytes when idle, and %d with short locks", idleBytes, busyBytes)
-		}
-		t.Logf("figure: %s: %d bytes per round when idle, %d with %d short locks", p.Name, idleBytes, busyBytes, stop())
-		return nil
-	})
+	// The second round is the first whose sums include the short locks.
+	countRound(t, c)
+	countRound(t, c)
+	seen := spy.seen()
+	if seen.namedHolds > 0 {
+		t.Fatalf("the client named %d holds", seen.namedHolds)
+	}
+	if seen.largestKeepAlive > idleBytes*5/4 {
+		t.Fatalf("a renewal has %d bytes when idle, and %d with short locks", idleBytes, seen.largestKeepAlive)
+	}
+	t.Logf("figure: %s: %d bytes per renewal when idle, %d with %d short locks", p.Name, idleBytes,
+		seen.largestKeepAlive, stop())
 }
 
 // addOrphan has the effect of a delayed copy of a finished acquire, whose name has since migrated. It repeats the

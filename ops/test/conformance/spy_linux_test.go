@@ -32,11 +32,11 @@ func (q request) searches() bool {
 
 // traffic summarizes the calls of one client.
 type traffic struct {
-	acquires       int     // attempts and polls
-	acquire        request // the one with the highest seq in the latest session
-	sessions       int     // those that acquires have used
-	keepAliveBytes int
-	namedHolds     int
+	acquires         int     // attempts and polls
+	acquire          request // the one with the highest seq in the latest session
+	sessions         int     // those that acquires have used
+	largestKeepAlive int     // in bytes
+	namedHolds       int
 }
 
 // spy relays the HTTP calls of one client to a gateway, and observes them. No call may search all shards.
@@ -81,7 +81,7 @@ func (s *spy) record(method string, q request, size int) {
 			seen.acquire = q
 		}
 	case "KeepAlive":
-		seen.keepAliveBytes += size
+		seen.largestKeepAlive = max(seen.largestKeepAlive, size)
 		seen.namedHolds += len(q.Holds)
 	}
 }
