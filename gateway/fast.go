@@ -13,7 +13,7 @@ func (g *Gateway) runFast(call core.FastCall) {
 	go func() {
 		ctx, cancel := context.WithTimeout(g.ctx, core.FastTimeout)
 		defer cancel()
-		e := &lockv1.FastEvent{Id: call.ID, External: true}
+		e := &lockv1.FastResult{Id: call.ID, External: true}
 		if result, err := g.cfg.FastBackend.Do(ctx, call.Op); err != nil {
 			e.Failure = fast.BackendFailure(err)
 		} else {

@@ -104,12 +104,12 @@ func (f *fakeNode) serve(q *nodev1.Request) *nodev1.Response {
 	case *nodev1.Request_Acquire:
 		a := &nodev1.AcquireResult{}
 		if f.locks[op.Acquire.Name] != 0 {
-			a.State = &nodev1.AcquireResult_Ended{Ended: &lockv1.EndedEvent{Reason: lockv1.EndReason_END_REASON_BUSY,
+			a.State = &nodev1.AcquireResult_Ended{Ended: &nodev1.Ended{Reason: nodev1.EndReason_END_REASON_BUSY,
 				Holders: []*lockv1.Holder{{Client: "someone"}}}}
 		} else {
 			f.next++
 			f.locks[op.Acquire.Name] = f.next
-			a.State = &nodev1.AcquireResult_Granted{Granted: &lockv1.GrantedEvent{
+			a.State = &nodev1.AcquireResult_Granted{Granted: &nodev1.Granted{
 				Token: f.next, LeaseMs: 10000, Shard: 1, Registration: 1, Epoch: 1,
 			}}
 		}

@@ -40,9 +40,9 @@ func (tr *traffic) respond(id uint64, r *nodev1.AcquireResult) {
 }
 
 var (
-	grantedResult = &nodev1.AcquireResult{State: &nodev1.AcquireResult_Granted{Granted: &lockv1.GrantedEvent{Token: 1}}}
-	waitingResult = &nodev1.AcquireResult{State: &nodev1.AcquireResult_Waiting{Waiting: &lockv1.WaitingEvent{}}}
-	endedResult   = &nodev1.AcquireResult{State: &nodev1.AcquireResult_Ended{Ended: &lockv1.EndedEvent{}}}
+	grantedResult = &nodev1.AcquireResult{State: &nodev1.AcquireResult_Granted{Granted: &nodev1.Granted{Token: 1}}}
+	waitingResult = &nodev1.AcquireResult{State: &nodev1.AcquireResult_Waiting{Waiting: &nodev1.Waiting{}}}
+	endedResult   = &nodev1.AcquireResult{State: &nodev1.AcquireResult_Ended{Ended: &nodev1.Ended{}}}
 )
 
 // Only acquires granted without queueing are counted, and they are reported at most once a second.

@@ -63,7 +63,7 @@ func TestUnchangedRenewalIsChargedForItsList(t *testing.T) {
 	size := func(r *lockv1.RenewOp) int {
 		return s.size(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Renew{Renew: r}}}})
 	}
-	full := size(&lockv1.RenewOp{Known: slices.Repeat([]*lockv1.KnownEpoch{{}}, 1000)})
+	full := size(&lockv1.RenewOp{Known: slices.Repeat([]*nodev1.ListedTag{{}}, 1000)})
 	if unchanged := size(&lockv1.RenewOp{Unchanged: true}); unchanged < full/2 {
 		t.Errorf("the charge is %d with the list and %d without it", full, unchanged)
 	}

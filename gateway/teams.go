@@ -194,12 +194,12 @@ func (st *monitoredStream) SendMsg(m any) error {
 	return st.ServerStream.SendMsg(m)
 }
 
-var endResults = map[lockv1.EndReason]monitor.Result{
-	lockv1.EndReason_END_REASON_BUSY:               monitor.Busy,
-	lockv1.EndReason_END_REASON_WAIT_TIMEOUT:       monitor.Busy,
-	lockv1.EndReason_END_REASON_CANCELLED:          monitor.Cancelled,
-	lockv1.EndReason_END_REASON_HOLD_ENDED:         monitor.Failed,
-	lockv1.EndReason_END_REASON_REGISTRATION_ENDED: monitor.Failed,
+var endResults = map[nodev1.EndReason]monitor.Result{
+	nodev1.EndReason_END_REASON_BUSY:               monitor.Busy,
+	nodev1.EndReason_END_REASON_WAIT_TIMEOUT:       monitor.Busy,
+	nodev1.EndReason_END_REASON_CANCELLED:          monitor.Cancelled,
+	nodev1.EndReason_END_REASON_HOLD_ENDED:         monitor.Failed,
+	nodev1.EndReason_END_REASON_REGISTRATION_ENDED: monitor.Failed,
 }
 
 func (st *monitoredStream) observe(event *lockv1.SessionEvent) {

@@ -10,10 +10,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -40,12 +42,13 @@ type clientState struct {
 	// open is cancelled by Close, which ends the blocking calls.
 	open       context.Context
 	cancelOpen context.CancelFunc
+	// preferred is the gateway for the next unary call, as in core.Dial.
+	preferred atomic.Int32
 
 	mu             sync.Mutex
 	defaultSession *Session
 	sessions       map[*Session]struct{}
 	closed         bool
-	preferred      int // endpoint index for the next unary call
 }
 
 // Open returns a client that connects in the background, so an unreachable cluster is reported by the first
@@ -208,19 +211,20 @@ func (c *clientState) unary(
 	ctx context.Context, block time.Duration, call func(context.Context, lockv1.LockServiceClient) error,
 ) error {
 	var last error
-	foreign := map[int]bool{} // endpoints that serve another cluster
-	expired := map[int]bool{} // endpoints that reported an expired or revoked credential
+	gateways := core.Gateways(len(c.cfg.Endpoints))
+	foreign := map[int]bool{} // gateways that serve another cluster
+	expired := map[int]bool{} // gateways that reported an expired or revoked credential
 	for try := 0; ; try++ {
 		if ctx.Err() != nil {
 			return unavailableError(ctx, last)
 		}
 		c.mu.Lock()
-		ep := c.preferred
 		closed := c.closed
 		c.mu.Unlock()
 		if closed {
 			return errClientClosed
 		}
+		ep := int(c.preferred.Load())
 		err := c.attempt(ctx, ep, block, call)
 		if err == nil {
 			return nil
@@ -230,7 +234,7 @@ func (c *clientState) unary(
 		switch f.GetDetail().GetReason() {
 		case reason.WrongCluster:
 			foreign[ep] = true
-			wait, retryable = c.cfg.Retry.Base, len(foreign) < len(c.cfg.Endpoints)
+			wait, retryable = c.cfg.Retry.Base, len(foreign) < gateways
 		case reason.CredentialExpired, reason.CredentialRevoked:
 			// Any pooled connection may predate a renewed certificate. The failure has replaced this one.
 			wait, retryable = 0, !expired[ep]
@@ -243,7 +247,7 @@ func (c *clientState) unary(
 			return failureError(f)
 		}
 		last = failureError(f)
-		c.setPreferred((ep + 1) % len(c.cfg.Endpoints))
+		c.preferred.Store(int32((ep + 1) % gateways))
 		if try+1 < len(c.cfg.Endpoints) && f.Detail.GetRetryAfterMs() == 0 {
 			continue // no backoff during the first pass over the endpoints
 		}
@@ -254,17 +258,10 @@ func (c *clientState) unary(
 	}
 }
 
-// setPreferred selects the endpoint for unary calls.
-func (c *clientState) setPreferred(endpoint int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.preferred = endpoint
-}
-
 func (c *clientState) attempt(
 	ctx context.Context, ep int, block time.Duration, call func(context.Context, lockv1.LockServiceClient) error,
 ) error {
-	cn, err := c.pool.get(ep, false)
+	cn, err := c.pool.get(ep, nil)
 	if err != nil {
 		return err
 	}

@@ -30,14 +30,11 @@ type fastTier struct {
 	s *Session
 	// external is Config.FastBackend. If it is nil, operations use the stream.
 	external fast.Backend
-	stream   *streamBackend
 	// ctx ends, with the session's error as its cause, when the tier stops taking acquires.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	// releases is a semaphore for background releases.
 	releases chan struct{}
-	// blocked paces the attempts of Lock. TryLock bypasses it, because it does not retry a rejection.
-	blocked *window
 
 	mu        sync.Mutex
 	holds     map[*fastHold]struct{} // being renewed
@@ -45,9 +42,9 @@ type fastTier struct {
 }
 
 func newFastTier(s *Session) *fastTier {
-	t := &fastTier{s: s, external: s.c.cfg.FastBackend, stream: newStreamBackend(s),
-		releases: make(chan struct{}, maxBackgroundReleases), blocked: newWindow(maxFastInFlight),
-		holds: map[*fastHold]struct{}{}, abandoned: map[*fastCall]struct{}{}}
+	t := &fastTier{s: s, external: s.c.cfg.FastBackend,
+		releases: make(chan struct{}, maxBackgroundReleases),
+		holds:    map[*fastHold]struct{}{}, abandoned: map[*fastCall]struct{}{}}
 	t.ctx, t.cancel = context.WithCancelCause(context.Background())
 	return t
 }
@@ -55,7 +52,7 @@ func newFastTier(s *Session) *fastTier {
 // do makes one attempt. Its errors wrap the package's sentinels.
 func (t *fastTier) do(ctx context.Context, op fast.Op) (fast.Result, error) {
 	if t.external == nil {
-		return t.stream.Do(ctx, op)
+		return t.doOnStream(ctx, op)
 	}
 	if op.Holds() {
 		if err := t.s.c.strictOnly.check(ctx, op.Name); err != nil {
@@ -112,41 +109,31 @@ func (t *fastTier) retry(ctx context.Context, op fast.Op) (result fast.Result, a
 	}
 }
 
-// attempt sends an acquire once, and reports whether it may have taken the lock although it failed. It calls done
-// exactly once, with the outcome.
+// attempt sends an acquire once, and reports whether it may have taken the lock although it has no grant.
 //
 // If ctx ends while the acquire is in flight on the stream, attempt returns at once but still awaits the response in
 // the background. Under overload most callers time out first, and their rejections must still slow the session down.
 // Only a late grant or an unknown outcome needs a release, which a gateway cannot shed.
-func (t *fastTier) attempt(ctx context.Context, op fast.Op, done func(error)) (_ fast.Result, mayHold bool, _ error) {
-	finish := func(result fast.Result, err error) (fast.Result, bool, error) {
-		done(err)
+func (t *fastTier) attempt(ctx context.Context, op fast.Op, wait bool) (_ fast.Result, mayHold bool, _ error) {
+	if t.external != nil {
+		result, err := t.do(ctx, op)
 		return result, errors.Is(err, ErrUnavailable), err
 	}
-	if t.external != nil {
-		return finish(t.do(ctx, op))
+	call := t.s.startFast(op, wait)
+	if call.await(ctx) {
+		return call.result, call.ambiguous, call.err
 	}
-	call, err := t.stream.start(ctx, op)
-	if err != nil {
-		done(err)
-		return fast.Result{}, false, err
-	}
-	select {
-	case e := <-call.done:
-		return finish(fastResult(e))
-	case <-ctx.Done():
-		t.mu.Lock()
-		t.abandoned[call] = struct{}{}
-		t.mu.Unlock()
-		go t.settle(call, done)
-		return fast.Result{}, false, ErrUnavailable
-	}
+	t.mu.Lock()
+	t.abandoned[call] = struct{}{}
+	t.mu.Unlock()
+	err := call.abandon()
+	go t.settle(call)
+	return fast.Result{}, false, err
 }
 
 // settle awaits the response to an abandoned acquire, and releases the lock if it may have been granted.
-func (t *fastTier) settle(call *fastCall, done func(error)) {
-	result, err := fastResult(<-call.done)
-	if done(err); result.OK || errors.Is(err, ErrUnavailable) {
+func (t *fastTier) settle(call *fastCall) {
+	if call.await(context.Background()) && (call.result.OK || call.ambiguous) {
 		t.releaseInBackground(call.msg.Name, call.msg.Token)
 	}
 	t.mu.Lock()
@@ -165,24 +152,15 @@ func (t *fastTier) acquire(ctx context.Context, name string, wait bool, set *acq
 			t.releaseInBackground(name, op.Token)
 		}
 	}()
-	done := func(error) {}
-	if wait {
-		done = t.blocked.done
-	}
 	var last error // why the lock has not been granted yet
 	for try := 0; t.ctx.Err() == nil; try++ {
-		if wait {
-			if err := t.blocked.take(ctx); err != nil {
-				return nil, fmt.Errorf("%w: %w", context.Cause(ctx), cmp.Or(last, err))
-			}
-		}
 		sentAt := t.s.clock()
-		result, ambiguous, err := t.attempt(ctx, op, done)
+		result, ambiguous, err := t.attempt(ctx, op, wait)
+		mayHold = mayHold || ambiguous
 		delay, again := t.pollDelay(try), wait
 		switch {
 		case err != nil:
 			unreachable := errors.Is(err, ErrUnavailable)
-			mayHold = mayHold || ambiguous
 			if ctx.Err() != nil && last != nil {
 				return nil, fmt.Errorf("%w: %w", context.Cause(ctx), last)
 			} else if errors.Is(ctx.Err(), context.Canceled) {

@@ -44,7 +44,7 @@ func (m Mode) String() string {
 // methods are safe for concurrent use.
 type Grant struct {
 	s         *Session
-	id        core.ID
+	acquire   *core.Acquire
 	name      string
 	mode      Mode
 	onSuspect func(Suspect)
@@ -97,8 +97,8 @@ func (g *Grant) cause() error {
 	return nil
 }
 
-// sharedLease is the deadline shared by all grants of a registration, so that a renewal ack costs one store.
-// It is a time.Duration on the session's clock, and 0 before the first ack.
+// sharedLease is the deadline shared by all grants with one tag, so that a renewal costs one store. It is a
+// time.Duration on the session's clock, and 0 before the first renewal.
 type sharedLease struct{ deadline atomic.Int64 }
 
 // Name returns the lock name, including the namespace.
@@ -157,7 +157,7 @@ func ParseSequencer(s string) (name string, mode Mode, token Token, err error) {
 // contexts and goroutines already blocked on Done may be notified later, when the session's timer fires.
 func (g *Grant) Context() context.Context { return &g.endState().ctx }
 
-// setLease attaches the grant to a registration's lease. ownDeadline is the deadline without that lease's
+// setLease attaches the grant to a shared lease. ownDeadline is the deadline without that lease's
 // extensions, and must not be earlier than the grant's current deadline.
 func (g *Grant) setLease(ownDeadline time.Duration, lease *sharedLease) {
 	g.ownDeadline.Store(int64(ownDeadline))
@@ -170,7 +170,7 @@ func (g *Grant) deadline() time.Duration {
 		c := g.lease.Load()
 		d := time.Duration(max(c.deadline.Load(), g.ownDeadline.Load()))
 		if g.lease.Load() != c {
-			continue // the hold migrated, so d may include an extension that does not apply to it
+			continue // the hold's tag changed, so d may include an extension that does not apply to it
 		}
 		if g.maxHoldAt != 0 {
 			d = min(d, g.maxHoldAt)
@@ -225,7 +225,7 @@ func (g *Grant) checkDeadline() {
 			g.fast.abandon()
 			return
 		}
-		g.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.MarkLost(now, g.id, loss, out) })
+		g.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.MarkLost(now, g.acquire, loss, out) })
 	}
 }
 
@@ -342,7 +342,7 @@ func (g *Grant) Release(ctx context.Context) error {
 					g.finishRelease(nil) // the hold was lost concurrently, so no ack will arrive
 				}
 			}
-			c.Release(now, g.id, out) // after a loss, this skips the remaining lock-delay
+			c.Release(now, g.acquire, out) // after a loss, this skips the remaining lock-delay
 		})
 	})
 	if err := awaitAck(ctx, e.releaseDone, g.deadline()-g.s.clock()); err != nil {

@@ -56,7 +56,7 @@ func (s *Session) Do(
 }
 
 // Lock acquires an exclusive lock, waiting in FIFO order until it is granted or ctx ends. ctx bounds only the
-// wait, not the grant. A waiter rejoins the back of the queue if its lease expires, and after every 24 hours.
+// wait, not the grant. A waiter rejoins the back of the queue if its lease expires.
 // Locks are not reentrant: a second Lock of the same name blocks, even on the same client.
 //
 // name must be non-empty UTF-8 without control characters, at most [MaxNameBytes] long including the
@@ -200,7 +200,7 @@ func (s *Session) acquire(
 		defer func() { finish(granted, err) }()
 	}
 	req := core.Request{Name: full, Mode: lockv1.Mode(w.mode), LockDelay: set.lockDelay, MaxHold: set.maxHold,
-		MinHold: set.minHold, Value: set.value, NoSuspect: set.onSuspect == nil}
+		MinHold: set.minHold, Value: set.value, Wait: w.wait, Warn: set.onSuspect != nil}
 	if w.mode == Counted {
 		if w.permits.Of < 1 || w.permits.Of > MaxPermits || w.permits.Take < 1 || w.permits.Take > w.permits.Of {
 			set.errs = append(set.errs, fmt.Errorf("%w: permits must have 1 <= Take <= Of <= %d (got %d of %d)",
@@ -218,12 +218,6 @@ func (s *Session) acquire(
 		limited, cancel := context.WithTimeoutCause(ctx, TryLimit, errTryLimit)
 		defer cancel()
 		ctx = limited
-	} else {
-		req.Wait = 2 * core.MaxWait
-		if d, ok := ctx.Deadline(); ok {
-			// Pass the deadline to the server, so that the wait ends even if the client's cancel is lost.
-			req.Wait = min(req.Wait, max(time.Until(d), time.Millisecond))
-		}
 	}
 	if set.tier == Fast {
 		return s.fast.acquire(ctx, full, w.wait, &set)
@@ -235,7 +229,7 @@ func (s *Session) acquire(
 	g := &Grant{s: s, name: full, mode: w.mode, onSuspect: set.onSuspect, call: call}
 	req.Owner = g
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		call.startedAt, g.id = now, c.Acquire(now, req, out)
+		call.startedAt, g.acquire = now, c.Acquire(now, req, out)
 	})
 	for {
 		select {
@@ -276,21 +270,18 @@ func firstHolder(hs []*lockv1.Holder) Holder {
 	return holderFromProto(hs[0])
 }
 
-// acquireError converts a ResultFailed to an error. It returns nil if r is nil.
+// acquireError converts a ResultBusy or a ResultFailed to an error. It returns nil if r is nil.
 func (g *Grant) acquireError(r *core.Result) error {
 	if r == nil {
 		return nil
 	}
-	switch r.Reason {
-	case lockv1.EndReason_END_REASON_BUSY:
+	if r.Kind == core.ResultBusy {
 		return g.heldError(r)
-	case lockv1.EndReason_END_REASON_WAIT_TIMEOUT:
-		// The server's wait timeout was derived from the context's deadline.
-		return fmt.Errorf("%w: %w", context.DeadlineExceeded, g.heldError(r))
-	case lockv1.EndReason_END_REASON_REJECTED:
-		return failureError(r.Failure)
 	}
-	return cmp.Or(g.s.Err(), errSessionClosed)
+	if err := g.s.Err(); err != nil {
+		return err
+	}
+	return cmp.Or(failureError(r.Failure), errSessionClosed)
 }
 
 func (g *Grant) heldError(r *core.Result) *HeldError {
@@ -311,7 +302,7 @@ func (g *Grant) cancelAcquire(ctx context.Context, call *acquireCall) error {
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		queued, rejected, last, live = call.queued, cmp.Or(call.rejection, c.Rejection()), s.streamErr, c.Live()
 		g.settled = true
-		c.Cancel(now, g.id, out)
+		c.Cancel(now, g.acquire, out)
 	})
 	cause := context.Cause(ctx)
 	switch {

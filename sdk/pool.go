@@ -7,13 +7,14 @@ import (
 
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/proto/rpc"
+	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 )
 
-// pool keeps one connection per endpoint, shared by sessions and unary calls. A replaced connection stays
-// open until its last user returns it.
+// pool keeps one connection per gateway, as counted by core.Gateways, shared by sessions and unary calls. A
+// replaced connection stays open until its last user returns it.
 type pool struct {
 	cfg         Config
 	cluster     clusterBinding
@@ -21,19 +22,14 @@ type pool struct {
 	lookups     sync.WaitGroup
 	stopLookups context.CancelFunc
 
-	mu    sync.Mutex
-	conns []*conn // by endpoint; nil: none
-	// slow holds, for each endpoint, a connection that was replaced while still connecting. Sessions redial
-	// quickly to recover from packet loss. Keeping the old attempt lets a handshake succeed even if it
-	// outlasts the dial timeout.
-	slow   []*conn
+	mu     sync.Mutex
+	conns  []*conn // by gateway; nil: none
 	closed bool
 }
 
 func newPool(cfg Config) *pool {
 	ctx, cancel := context.WithCancel(context.Background())
-	n := len(cfg.Endpoints)
-	p := &pool{cfg: cfg, stopLookups: cancel, conns: make([]*conn, n), slow: make([]*conn, n)}
+	p := &pool{cfg: cfg, stopLookups: cancel, conns: make([]*conn, core.Gateways(len(cfg.Endpoints)))}
 	if cfg.ClusterID != "" {
 		p.cluster.id.Store(&cfg.ClusterID)
 	}
@@ -49,16 +45,10 @@ func newPool(cfg Config) *pool {
 
 // conn is a reference-counted connection. pool.mu guards its mutable fields.
 type conn struct {
-	endpoint int
-	cc       *grpc.ClientConn
-	users    int
-	retired  bool
-	// abandoned is set if its last user gave up before the handshake completed.
-	abandoned bool
+	gateway int
+	cc      *grpc.ClientConn
+	users   int
 }
-
-// is reports whether c exists and is in the given state.
-func (c *conn) is(state connectivity.State) bool { return c != nil && c.cc.GetState() == state }
 
 func (p *pool) options() []grpc.DialOption {
 	opts := append(rpc.SDKDialOptions(p.cfg.TLS), grpc.WithChainUnaryInterceptor(p.cluster.intercept))
@@ -68,43 +58,26 @@ func (p *pool) options() []grpc.DialOption {
 	return append(opts, p.cfg.DialOptions...)
 }
 
-// get returns a connection to an endpoint, which the caller must hand back to pool.put. If forceNew is set,
-// the pooled connection is presumed dead and replaced, unless its handshake completed after its last user
-// gave up.
-func (p *pool) get(endpoint int, forceNew bool) (*conn, error) {
+// get returns a connection to a gateway, which the caller must hand back to pool.put. It is not avoid, which may be nil.
+func (p *pool) get(gateway int, avoid *conn) (*conn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return nil, ErrSessionEnded
 	}
-	cur, slow := &p.conns[endpoint], &p.slow[endpoint]
-	if (*cur).is(connectivity.Ready) {
-		p.retire(slow)
+	// After a failure, gRPC would apply its own backoff.
+	if c := p.conns[gateway]; c != nil && (c == avoid || c.cc.GetState() == connectivity.TransientFailure) {
+		p.retire(c)
 	}
-	switch {
-	case (*slow).is(connectivity.Ready):
-		p.retire(cur)
-		*cur, *slow = *slow, nil
-	case forceNew && (*cur).is(connectivity.Connecting) && !(*slow).is(connectivity.Connecting):
-		p.retire(slow)
-		*cur, *slow = nil, *cur
-	case (*cur).is(connectivity.Ready) && (*cur).abandoned:
-		// The handshake finished after its dial timed out, so this connection is as good as new. Replacing it
-		// would add handshakes just when they are slow.
-	case forceNew, (*cur).is(connectivity.TransientFailure):
-		p.retire(cur)
-	}
-	c := *cur
-	if c == nil {
-		cc, err := p.newClient(endpoint)
+	if p.conns[gateway] == nil {
+		cc, err := p.newClient(gateway % len(p.cfg.Endpoints))
 		if err != nil {
 			return nil, err
 		}
-		c = &conn{endpoint: endpoint, cc: cc}
-		p.conns[endpoint] = c
+		p.conns[gateway] = &conn{gateway: gateway, cc: cc}
 	}
+	c := p.conns[gateway]
 	c.users++
-	c.abandoned = false
 	return c, nil
 }
 
@@ -116,12 +89,13 @@ func (p *pool) newClient(endpoint int) (*grpc.ClientConn, error) {
 	return grpc.NewClient(target.String(), opts...)
 }
 
-// retire clears an element of p.conns or p.slow. The connection is closed once it has no users. It requires
-// mu.
-func (p *pool) retire(slot **conn) {
-	if c := *slot; c != nil {
-		*slot, c.retired = nil, true
-		p.closeIfUnused(c)
+// retire removes a connection from the pool. It is closed once it has no users. It requires mu.
+func (p *pool) retire(c *conn) {
+	if p.conns[c.gateway] == c {
+		p.conns[c.gateway] = nil
+	}
+	if c.users == 0 {
+		c.cc.Close()
 	}
 }
 
@@ -129,40 +103,17 @@ func (p *pool) retire(slot **conn) {
 func (p *pool) put(c *conn, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	retire := false
-	switch f := failureOf(err); reason.Of(f) {
+	c.users--
+	retire := p.conns[c.gateway] != c
+	switch reason.Of(failureOf(err)) {
 	case reason.WrongCluster, reason.CredentialMissing, reason.CredentialInvalid, reason.CredentialExpired,
 		reason.CredentialRevoked:
 		retire = true // the address or the client certificate may be outdated
-	case reason.Overloaded: // the connection would cost the gateway memory and pings, and time out before the retry
-		retire = c.users == 1 && f.Detail.RetryAfterMs > uint64(rpc.SDKIdleTimeout.Milliseconds())
+	case reason.Overloaded: // an unused connection would cost the gateway memory and pings
+		retire = retire || c.users == 0
 	}
-	if retire && p.conns[c.endpoint] == c {
-		p.retire(&p.conns[c.endpoint])
-	}
-	c.users--
-	c.abandoned = !c.is(connectivity.Ready)
-	p.closeIfUnused(c)
-}
-
-// closeSpares closes the connections that have no users. It is called when a new session has found a gateway, so that
-// the attempts at other gateways end.
-func (p *pool) closeSpares() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, conns := range [][]*conn{p.conns, p.slow} {
-		for i, c := range conns {
-			if c != nil && c.users == 0 {
-				p.retire(&conns[i])
-			}
-		}
-	}
-}
-
-// closeIfUnused closes a retired connection that has no users. It requires mu.
-func (p *pool) closeIfUnused(c *conn) {
-	if c.users == 0 && c.retired {
-		c.cc.Close()
+	if retire {
+		p.retire(c)
 	}
 }
 
@@ -172,8 +123,9 @@ func (p *pool) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.closed = true
-	for i := range p.conns {
-		p.retire(&p.conns[i])
-		p.retire(&p.slow[i])
+	for _, c := range p.conns {
+		if c != nil {
+			p.retire(c)
+		}
 	}
 }

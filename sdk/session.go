@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,8 +20,8 @@ type State int
 const (
 	// Healthy means that a renewal sent within the last half TTL was acknowledged.
 	Healthy State = iota + 1
-	// Suspicious means that the session is disconnected or its renewals are late. Grants remain valid until
-	// their deadlines. The session keeps reconnecting, however long the outage lasts.
+	// Suspicious means that the session has not been opened yet, or that its renewals are late. Grants remain valid
+	// until their deadlines. The session keeps reconnecting, however long the outage lasts.
 	Suspicious
 	// Lost means that the server revoked or permanently rejected the session.
 	Lost
@@ -45,8 +44,8 @@ func (s State) String() string {
 	return "unknown"
 }
 
-// Session owns a set of grants and renews their leases with one TTL over one stream. Closing it releases them
-// all. It is safe for concurrent use. Most programs need only the default session of a [Client]; see
+// Session owns a set of grants and renews their leases with one TTL. Closing it releases them all.
+// It is safe for concurrent use. Most programs need only the default session of a [Client]; see
 // [Client.NewSession].
 type Session struct {
 	c     *Client
@@ -60,11 +59,11 @@ type Session struct {
 	mu        sync.Mutex
 	core      *core.Session
 	out       core.Output
-	leases    map[core.Registration]*sharedLease
 	streams   map[core.StreamID]*stream
 	logs      []func() // log calls and other work deferred until mu is released
 	timer     *time.Timer
 	timerAt   time.Duration
+	gateway   int   // the latest one that was passed to the client for its unary calls
 	streamErr error // the most recent stream failure, for error messages
 	state     State // Closed or Lost; valid once err is set
 	err       error
@@ -75,7 +74,7 @@ type Session struct {
 
 func newSession(c *Client, ns string, ttl time.Duration) *Session {
 	s := &Session{c: c, ns: ns, ttl: ttl, clock: c.cfg.Clock,
-		leases: map[core.Registration]*sharedLease{}, streams: map[core.StreamID]*stream{}, done: make(chan struct{})}
+		streams: map[core.StreamID]*stream{}, done: make(chan struct{})}
 	s.fast = newFastTier(s)
 	s.core = core.New(core.Config{Client: c.cfg.ClientName, TTL: ttl, DriftPPM: c.cfg.DriftPPM,
 		Endpoints: len(c.cfg.Endpoints), RetryBase: c.cfg.Retry.Base, RetryMax: c.cfg.Retry.Max,
@@ -103,22 +102,19 @@ func (s *Session) step(fn func(c *core.Session, now core.Time, out *core.Output)
 func (s *Session) execute(now core.Time) {
 	out := &s.out
 	s.denial.Store(s.core.Denial())
-	for _, m := range out.Moves {
-		if g, ok := m.Owner.(*Grant); ok && !g.settled {
-			g.setLease(m.Deadline, s.leaseOf(m.Registration))
-		}
-	}
-	for _, c := range out.Extensions {
-		s.leaseOf(c.Registration).deadline.Store(int64(c.Deadline))
-	}
 	for i := range out.Results {
 		s.applyResult(&out.Results[i], now)
 	}
-	if late := out.Late; late > 0 {
-		s.logs = append(s.logs, func() { s.c.log.Warn("renewals are late", "locks", late) })
+	for _, e := range out.Extensions {
+		sharedLeaseOf(e.Lease).deadline.Store(int64(e.Deadline))
 	}
-	for _, r := range out.Ended {
-		delete(s.leases, r)
+	for _, d := range out.Dial {
+		s.dial(d)
+	}
+	for _, send := range out.Sends {
+		if st := s.streams[send.Stream]; st != nil {
+			st.push(send.Call)
+		}
 	}
 	for _, id := range out.Drop {
 		if st := s.streams[id]; st != nil {
@@ -126,12 +122,12 @@ func (s *Session) execute(now core.Time) {
 			st.cancel()
 		}
 	}
-	if st := s.streams[out.Stream]; st != nil {
-		st.push(out.Ops)
+	if late := out.Late; late > 0 {
+		s.logs = append(s.logs, func() { s.c.log.Warn("renewals are late", "locks", late) })
 	}
-	s.fast.stream.wakeSenders()
-	for _, d := range out.Dial {
-		s.dial(d)
+	if g := s.core.Gateway(); g != s.gateway && s.core.Live() {
+		s.gateway = g
+		s.c.preferred.Store(int32(g))
 	}
 	if out.Closed && s.err == nil {
 		s.markEnded(out.Failure)
@@ -142,21 +138,22 @@ func (s *Session) execute(now core.Time) {
 	out.Reset()
 }
 
-// leaseOf returns the shared lease of a registration, creating it if needed. A migrating hold whose new shard
-// is still unknown uses the lease of the zero Registration, which is never extended.
-func (s *Session) leaseOf(r core.Registration) *sharedLease {
-	lease := s.leases[r]
-	if lease == nil {
-		lease = &sharedLease{}
-		s.leases[r] = lease
+// sharedLeaseOf returns the deadline that the grants of a lease read, creating it if needed. It requires mu.
+func sharedLeaseOf(l *core.Lease) *sharedLease {
+	if l.Owner == nil {
+		l.Owner = new(sharedLease)
 	}
-	return lease
+	return l.Owner.(*sharedLease)
 }
 
-// arm schedules the next tick. It also postpones a timer that is set too early, as happens after each renewal
-// ack, to avoid a needless wakeup.
+// minPostponement is the least delay for which the timer is reset. In a busy session, every reply moves the next tick
+// a little.
+const minPostponement = 100 * time.Millisecond
+
+// arm schedules the next tick. It also postpones a timer that is set too early, as happens after each renewal, to
+// avoid a needless wakeup.
 func (s *Session) arm(wake, now core.Time) {
-	if s.timerAt == wake {
+	if s.timerAt != 0 && wake >= s.timerAt && wake < s.timerAt+minPostponement {
 		return
 	}
 	s.timerAt = wake
@@ -169,14 +166,6 @@ func (s *Session) arm(wake, now core.Time) {
 }
 
 func (s *Session) tick() {
-	s.mu.Lock()
-	connecting := !s.core.Live()
-	s.mu.Unlock()
-	if connecting {
-		// Timers overtake the queue of runnable goroutines in which a handshake waits. Yielding makes the tick as late
-		// as that queue is long, so that the session does not blame the gateway.
-		runtime.Gosched()
-	}
 	s.step(func(c *core.Session, now core.Time, out *core.Output) {
 		s.timerAt = 0
 		c.Tick(now, out)
@@ -199,6 +188,10 @@ func (s *Session) markEnded(f *lockv1.Failure) {
 
 // applyResult updates the grant that r refers to and wakes its caller. It requires mu.
 func (s *Session) applyResult(r *core.Result, now core.Time) {
+	if call, ok := r.Owner.(*fastCall); ok {
+		call.complete(r)
+		return
+	}
 	g, ok := r.Owner.(*Grant)
 	if !ok || g.settled {
 		return
@@ -206,16 +199,18 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 	switch r.Kind {
 	case core.ResultGranted:
 		g.token, g.maxHoldAt = Token(r.Token), r.MaxHoldAt
-		g.setLease(r.Deadline, s.leaseOf(r.Registration))
+		g.setLease(r.Deadline, sharedLeaseOf(r.Lease))
 		close(g.call.ready)
 		if s.logging(slog.LevelInfo) {
-			shard, waited := r.Registration.Shard, now-g.call.startedAt
+			waited := now - g.call.startedAt
 			s.logs = append(s.logs, func() {
-				s.c.log.Info("lock granted", "lock", g.name, "token", int64(g.token), "shard", shard, "waited", waited)
+				s.c.log.Info("lock granted", "lock", g.name, "token", int64(g.token), "waited", waited)
 			})
 		}
 		g.call = nil
-	case core.ResultFailed:
+	case core.ResultMoved:
+		g.setLease(r.Deadline, sharedLeaseOf(r.Lease))
+	case core.ResultBusy, core.ResultFailed:
 		g.call.failed = compat.New(*r)
 		g.settled = true
 		close(g.call.ready)
@@ -231,7 +226,7 @@ func (s *Session) applyResult(r *core.Result, now core.Time) {
 		go g.onSuspect(Suspect{Name: g.name, Token: g.token, Deadline: time.Now().Add(r.Deadline - now)})
 	case core.ResultLost:
 		g.settled = true
-		err := g.lose(core.Loss{Reason: r.Lost, Actor: r.Actor, Comment: r.Comment})
+		err := g.lose(r.Loss)
 		if err != nil && s.logging(slog.LevelWarn) {
 			s.logs = append(s.logs, func() { g.logLost(err) })
 		}
@@ -254,7 +249,7 @@ func (s *Session) State() State {
 	if s.err != nil {
 		return s.state
 	}
-	if s.core.Stale(s.clock(), s.core.TTL()/2) {
+	if renewed, ok := s.core.Renewed(); !ok || s.clock()-renewed > s.core.TTL()/2 {
 		return Suspicious
 	}
 	return Healthy

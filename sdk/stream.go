@@ -11,152 +11,131 @@ import (
 	"sync/atomic"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
 	"google.golang.org/grpc/status"
 )
 
-// maxFrameOps keeps a frame within the gateway's limit of 1 MiB, even with the longest names and values.
-const maxFrameOps = 500
+// maxFrameCalls keeps a frame within the gateway's limit of 1 MiB, even with the longest names and values.
+const maxFrameCalls = 500
 
-// stream runs one session stream, with a goroutine that dials and receives and another that sends. Operations
+// stream runs one session stream, with a goroutine that dials and receives and another that sends. Calls
 // queued during a send are batched into the next frame.
 type stream struct {
 	s      *Session
 	id     core.StreamID
 	ctx    context.Context
 	cancel context.CancelFunc
-	wake   chan bool // capacity 1; true if more operations are likely to follow
+	wake   chan bool // capacity 1; true if more calls are likely to follow
+	conn   atomic.Pointer[conn]
 
-	// Guarded by Session.mu.
-	pending   []*lockv1.SessionOp
-	fastCalls map[uint64]*fastCall // in flight, by ID
-
-	echo atomic.Uint64 // highest server_time_ms received; written only by the receiver
+	pending []*lockv1.Call // guarded by Session.mu
 }
 
 // dial starts a stream in the background. It requires Session.mu.
 func (s *Session) dial(d core.Dial) {
 	ctx, cancel := context.WithCancel(context.Background())
-	st := &stream{s: s, id: d.Stream, ctx: ctx, cancel: cancel, wake: make(chan bool, 1),
-		fastCalls: map[uint64]*fastCall{}}
+	st := &stream{s: s, id: d.Stream, ctx: ctx, cancel: cancel, wake: make(chan bool, 1)}
+	var avoid *conn
+	if replaced := s.streams[d.Replaces]; replaced != nil {
+		avoid = replaced.conn.Load()
+	}
 	s.streams[d.Stream] = st
-	compat.Go(&s.wg, func() { st.run(d) })
+	compat.Go(&s.wg, func() { st.run(d, avoid) })
 }
 
-// push queues operations for sending. It requires Session.mu.
-func (st *stream) push(ops []*lockv1.SessionOp) {
-	if len(ops) == 0 {
+// push queues a call for sending. It requires Session.mu.
+func (st *stream) push(call *lockv1.Call) {
+	st.pending = append(st.pending, call)
+	if len(st.pending) > 1 {
 		return
 	}
-	st.pending = append(st.pending, ops...)
 	select {
-	case st.wake <- ops[0].GetRenew() == nil:
+	case st.wake <- call.GetKeepAlive() == nil:
 	default:
 	}
 }
 
 // run dials and receives until the stream ends.
-func (st *stream) run(d core.Dial) {
+func (st *stream) run(d core.Dial, avoid *conn) {
 	defer st.cancel()
-	err := st.receive(d)
+	s, endpoint := st.s, st.s.c.cfg.Endpoints[d.Endpoint]
+	err := st.receive(d, avoid)
 	f := failureOf(err)
-	st.s.step(func(c *core.Session, now core.Time, out *core.Output) {
-		st.s.streamErr = fmt.Errorf("%s: %w", st.s.c.cfg.Endpoints[d.Endpoint], err)
+	s.step(func(c *core.Session, now core.Time, out *core.Output) {
+		if s.streams[st.id] != nil { // otherwise the session has dropped it
+			s.streamErr = fmt.Errorf("%s: %w", endpoint, err)
+		}
 		c.Broken(now, st.id, f, out)
-		delete(st.s.streams, st.id)
-		st.failFast()
 	})
-	st.s.c.log.Debug("stream ended", "endpoint", st.s.c.cfg.Endpoints[d.Endpoint], "reason", err)
+	s.c.log.Debug("stream ended", "endpoint", endpoint, "reason", err)
 }
 
-func (st *stream) receive(d core.Dial) (err error) {
-	cn, err := st.s.c.pool.get(d.Endpoint, d.Fresh)
+func (st *stream) receive(d core.Dial, avoid *conn) (err error) {
+	pool := st.s.c.pool
+	cn, err := pool.get(d.Gateway, avoid)
 	if err != nil {
 		return err
 	}
-	defer func() { st.s.c.pool.put(cn, err) }()
-	rpc, err := lockv1.NewLockServiceClient(cn.cc).Session(st.s.c.pool.cluster.outgoing(st.ctx))
+	defer func() { pool.put(cn, err) }()
+	st.conn.Store(cn)
+	rpc, err := lockv1.NewLockServiceClient(cn.cc).Session(pool.cluster.outgoing(st.ctx))
 	if err != nil {
 		return err
-	}
-	if d.AwaitHeader {
-		if err := st.awaitHeader(rpc, d); err != nil {
-			return err
-		}
 	}
 	st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Connected(now, st.id, out) })
 	var sender sync.WaitGroup
 	compat.Go(&sender, func() { st.send(rpc) })
 	defer sender.Wait()
 	defer st.cancel()
-	if err := st.awaitHeader(rpc, d); err != nil {
+	// Without a header the stream has ended, and Recv returns its status.
+	header, _ := rpc.Header()
+	if err := pool.cluster.check(header); err != nil {
 		return err
 	}
-	st.s.c.setPreferred(d.Endpoint)
-	st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.HeaderReceived(now, st.id, out) })
-	for first := true; ; first = false {
+	for {
 		f, err := rpc.Recv()
 		if err != nil {
 			return err
 		}
-		if first && slices.ContainsFunc(f.Events, endsSearch) {
-			st.s.c.pool.closeSpares()
-		}
-		st.echo.Store(max(st.echo.Load(), f.ServerTimeMs))
-		st.s.step(func(c *core.Session, now core.Time, out *core.Output) {
-			st.completeFast(f)
-			c.Frame(now, st.id, f, out)
-		})
+		st.s.step(func(c *core.Session, now core.Time, out *core.Output) { c.Frame(now, st.id, f, out) })
 	}
 }
 
-// endsSearch reports whether e shows that a new session has found a gateway. A resume does not count: a session that
-// fails over once may need the other connections again.
-func endsSearch(e *lockv1.SessionEvent) bool {
-	return e.GetOpened() != nil || reason.Of(e.GetFailed().GetFailure()) == reason.Overloaded
-}
-
-// awaitHeader waits for the response header and checks that the gateway may carry the session.
-func (st *stream) awaitHeader(rpc lockv1.LockService_SessionClient, d core.Dial) error {
-	header, err := rpc.Header()
-	if header == nil && err == nil {
-		_, err = rpc.Recv() // the stream ended without a header; Recv returns its status
-	}
-	if err != nil {
-		return err
-	}
-	if d.Rebalance && !slices.Contains(header.Get(lockv1.ReadyHeader), "true") {
-		return errors.New("the gateway is not ready")
-	}
-	return st.s.c.pool.cluster.check(header)
-}
-
-// send writes pending operations in as few frames as possible until the stream ends.
+// send writes pending calls in as few frames as possible until the stream ends.
 func (st *stream) send(rpc lockv1.LockService_SessionClient) {
-	var ops []*lockv1.SessionOp
+	var calls []*lockv1.Call
 	for {
 		select {
 		case more := <-st.wake:
 			if more {
-				runtime.Gosched() // lets runnable callers add their operations to this frame
+				runtime.Gosched() // lets runnable callers add their calls to this frame
 			}
 		case <-st.ctx.Done():
 			return
 		}
 		st.s.mu.Lock()
-		ops, st.pending = st.pending, ops[:0]
-		firstIncomplete := st.s.core.FirstIncompleteSeq()
+		calls, st.pending = st.pending, calls[:0]
 		st.s.mu.Unlock()
-		for batch := range slices.Chunk(ops, maxFrameOps) {
-			req := &lockv1.SessionRequest{EchoMs: st.echo.Load(), FirstIncompleteSeq: firstIncomplete, Ops: batch}
-			if rpc.Send(req) != nil {
+		for rest := calls; len(rest) > 0; {
+			n := frameLength(rest)
+			if rpc.Send(&lockv1.SessionRequest{Calls: rest[:n]}) != nil {
 				return // Recv returns the error
 			}
+			rest = rest[n:]
 		}
-		clear(ops)
+		clear(calls)
 	}
+}
+
+// frameLength returns how many of the calls go into the next frame. A call with a list can need a frame to itself.
+func frameLength(calls []*lockv1.Call) int {
+	calls = calls[:min(len(calls), maxFrameCalls)]
+	hasList := func(c *lockv1.Call) bool { return c.GetKeepAlive() != nil || c.GetClose() != nil }
+	if i := slices.IndexFunc(calls, hasList); i >= 0 {
+		return max(i, 1)
+	}
+	return len(calls)
 }
 
 // failureOf converts a gRPC error to a Failure. It returns nil for nil and for io.EOF, the clean end of a

@@ -1,19 +1,16 @@
 package core
 
 import (
-	"cmp"
 	"fmt"
 
 	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/shard"
 )
 
 // A request is charged one unit, and another for each of these amounts. Each is about the memory of a plain request.
 const (
-	opUnitBytes       = 512      // of the name and value of a stream's operation
-	callUnitBytes     = 16 << 10 // of a KeepAlive or CloseSession
-	streamUnitEntries = 256      // of a renewal, beyond one per shard
+	opUnitBytes   = 512      // of the name and value of an acquire on a stream
+	callUnitBytes = 16 << 10 // of a KeepAlive or CloseSession
 )
 
 // pools has the resources that the callers of a gateway share (G14). Requests that renew or free locks, called upkeep,
@@ -30,7 +27,7 @@ func newPools(l Limits) pools {
 		return pool{share.Pool[string]{Capacity: int64(capacity)}, limit}
 	}
 	return pools{
-		streams: p("streams", l.Streams), listingRows: p("listing_rows", maxListingRows),
+		streams: p("streams", l.Streams()), listingRows: p("listing_rows", maxListingRows),
 		ops: p("ops", l.Ops), upkeepOps: p("upkeep_ops", l.Ops),
 		calls: p("calls", l.Calls), upkeepCalls: p("upkeep_calls", l.Calls),
 		fastOps: p("fast_ops", maxFastOps), upkeepFastOps: p("upkeep_fast_ops", maxFastOps),
@@ -79,38 +76,28 @@ type charge struct {
 }
 
 // refund returns the units to their pool. It is idempotent.
-func (c *charge) refund() { c.reduce(c.units) }
-
-// reduce returns some of the units.
-func (c *charge) reduce(units int64) {
-	if units > 0 {
-		c.pool.Charge(c.account, -units)
-		c.units -= units
+func (c *charge) refund() {
+	if c.units > 0 {
+		c.pool.Charge(c.account, -c.units)
+		c.units = 0
 	}
 }
 
-// accountOfCall returns the account of a unary call: the caller's identity or, without access control, the client name
-// of its session or else its address.
-func (e *env) accountOfCall(in *Input) string {
-	if in.Owner != 0 {
-		return in.Caller
+// entryBytes is the charge for an entry of a list apart from its text, and for a whole tag.
+const entryBytes = 24
+
+func keepAliveBytes(r *lockv1.KeepAliveRequest) int {
+	n := entryBytes * (len(r.Tags) + len(r.Holds))
+	for _, h := range r.Holds {
+		n += len(h.GetName())
 	}
-	return cmp.Or(e.clientOf(in.Request), in.Caller)
+	return n
 }
 
-// clientOf returns the client name of a unary request's session, or "" if it has no valid one.
-func (e *env) clientOf(request any) string {
-	switch r := request.(type) {
-	case *lockv1.OpenSessionRequest:
-		if shard.ValidateClient(r.Client) == nil {
-			return r.Client
-		}
-	case interface{ GetSessionId() string }:
-		if token := r.GetSessionId(); token != "" {
-			if id, err := e.cfg.Tokens.Verify(token); err == nil {
-				return id.Client
-			}
-		}
+func listBytes(list []string) int {
+	n := entryBytes * len(list)
+	for _, s := range list {
+		n += len(s)
 	}
-	return ""
+	return n
 }

@@ -19,19 +19,16 @@ const (
 	minAdmissions = 16
 	// maxAdmissions is the initial window, which is no limit in practice.
 	maxAdmissions = 1 << 20
-	// sessionsPerCore limits the stream sessions under a CPU quota. Renewals stay fast up to about twice as many, but
-	// then the pause of a garbage collection would cost leases.
-	sessionsPerCore = 5000
 	// The retries of rejected sessions are spread over at most the age of the backlog, within these bounds.
 	minRetrySpread, maxRetrySpread = 8 * time.Second, 30 * time.Second
 )
 
 // admission limits the rate of new sessions. Renewals cannot be shed, so a cluster can avoid their load only by
-// rejecting the session. Resumed sessions are not limited.
+// rejecting the session. Existing sessions are not limited.
 //
 // As in TCP, a window of sessions per round is halved by a round with congestion, and doubled by one without. Opening a
-// stream session involves no node, so thousands could open before their load shows. Their number therefore also grows
-// by at most an eighth per round.
+// session involves no node, so thousands could open before their load shows. The number with a stream therefore also
+// grows by at most an eighth per round.
 type admission struct {
 	size        int64
 	window      share.Pool[string] // the sessions of this round
@@ -39,34 +36,28 @@ type admission struct {
 	congested   bool               // at some time in this round
 	roundEnd    Time
 	pausedUntil Time
-	fullUntil   Time // the end of the latest pause, or the latest rejection for the CPU quota
 	// The sessions that were rejected since backlogStart will have retried by backlogEnd.
 	backlogStart, backlogEnd Time
 }
 
-// admitStream returns the rejection of an account's new stream session, which must be bound already, or nil.
-func (c *Core) admitStream(account string) *lockv1.Failure {
-	a, streams, limit := &c.admission, len(c.streams.bySession), c.sessionLimit()
-	if limit == 0 || share.Admits(c.pools.streams.UsedBy(account)-1, 1, int64(limit-streams+1)) {
-		return c.admitSession(account)
+// admitSession returns the rejection of an account's new session, or nil. counted is 1 if the session already has a
+// stream, and otherwise 0.
+func (c *Core) admitSession(account string, counted int) *lockv1.Failure {
+	a, streams, limit := &c.admission, len(c.streams.bySession), c.cfg.Limits.Sessions
+	free := limit - (c.sessionCount() - counted)
+	if !share.Admits(c.pools.streams.UsedBy(account)-int64(counted), 1, int64(free)) {
+		cause := fmt.Sprintf("this gateway's limit of %d sessions", limit)
+		if free > 0 { // the other accounts are not delayed
+			return overloaded(fmt.Sprintf("%q has its share of %s", account, cause), c.jitter(maxRetrySpread))
+		}
+		a.advance(c.now(), streams, true)
+		return overloaded(cause+" is reached", a.retryDelay(c.now(), c.cfg.Random()))
 	}
-	a.fullUntil = max(a.fullUntil, c.now())
-	cause := fmt.Sprintf("the %d sessions that this gateway's CPU limit allows", limit)
-	if streams <= limit { // the other accounts are not delayed
-		return overloaded(fmt.Sprintf("%q has its share of %s", account, cause), c.jitter(maxRetrySpread))
-	}
-	a.advance(c.now(), streams, true)
-	return overloaded(cause+" are in use", a.retryDelay(c.now(), c.cfg.Random()))
-}
-
-// admitSession returns the rejection of an account's new session of either kind, or nil.
-func (c *Core) admitSession(account string) *lockv1.Failure {
-	a, streams := &c.admission, len(c.streams.bySession)
 	if !c.manySessions() {
 		return nil
 	}
 	full := c.admissionPaused()
-	congested := c.streams.renewals.loaded() &&
+	congested := c.sessions.loaded() &&
 		slices.ContainsFunc(c.routes.Shards, func(s *route.Shard) bool { return s.Local && s.Congested() })
 	a.advance(c.now(), streams, full || congested)
 	if !full && streams <= a.maxStreams && a.window.Take(account, 1) {
@@ -75,27 +66,24 @@ func (c *Core) admitSession(account string) *lockv1.Failure {
 	return overloaded(tooFast, a.retryDelay(c.now(), c.cfg.Random()))
 }
 
-// admitIdleSession returns the rejection of an acquire by a new stream session without a registration, or nil. Such a
-// session has caused no renewal at any node, so its admission says nothing about the cluster's capacity. It does not
-// join the backlog, which a loop of acquires could otherwise prolong.
-func (c *Core) admitIdleSession() *lockv1.Failure {
+// admitFirstAcquire returns the rejection of the first acquire of a new session, or nil. Until then the session has
+// caused no renewal at any node, so its admission says nothing about the cluster's capacity. It does not join the
+// backlog, which a loop of acquires could otherwise prolong.
+func (c *Core) admitFirstAcquire() *lockv1.Failure {
 	if !c.manySessions() || !c.admissionPaused() {
 		return nil
 	}
 	return overloaded(tooFast, c.admission.pausedUntil-c.now()+c.jitter(minRetrySpread))
 }
 
-// sessionLimit returns the number of stream sessions that the CPU quota allows, or 0 if there is no quota.
-func (c *Core) sessionLimit() int {
-	if c.cfg.Cores == nil {
-		return 0
-	}
-	return int(c.cfg.Cores() * sessionsPerCore)
+// sessionCount estimates the number of sessions that use this gateway.
+func (c *Core) sessionCount() int {
+	return len(c.streams.bySession) + c.sessions.unary.estimate(c.now())
 }
 
 // manySessions reports whether the gateway has enough sessions to be the cause of queueing.
 func (c *Core) manySessions() bool {
-	return len(c.streams.bySession)+c.unary.sessions.estimate(c.now()) >= route.MinInFlight
+	return c.sessionCount() >= route.MinInFlight
 }
 
 // admissionPaused reports whether admission is paused, after extending the pause if renewals are slow.
@@ -118,11 +106,6 @@ func overloaded(cause string, delay time.Duration) *lockv1.Failure {
 		Message: cause + "; retry later",
 		Detail:  &lockv1.ErrorDetail{Reason: reason.Overloaded, RetryAfterMs: millis(delay)},
 	}
-}
-
-// Backlogged reports whether the gateway has recently rejected new sessions because it had no capacity left.
-func (c *Core) Backlogged() bool {
-	return c.admission.fullUntil != 0 && c.now() < c.admission.fullUntil+maxRetrySpread
 }
 
 // advance starts a round if one is due, and sizes the window for the current state of the cluster.
@@ -150,7 +133,7 @@ func (a *admission) pause(now Time) {
 	if now < a.backlogEnd+admissionRound {
 		d = min(max(d, (now-a.backlogStart)/3), maxRetrySpread)
 	}
-	a.pausedUntil, a.fullUntil = now+d, now+d
+	a.pausedUntil = now + d
 }
 
 // retryDelay spreads the retries so that about twice as many arrive as can be admitted. A rejection costs as much as

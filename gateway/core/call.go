@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
@@ -9,11 +10,10 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
-	// callTimeout bounds a unary call, not counting the wait that an acquire or a Describe requests.
+	// callTimeout bounds a call, not counting the wait that an acquire or a Describe requests.
 	callTimeout = 5 * time.Second
 	// deadlineMargin is reserved for delivering the response before the caller's deadline.
 	deadlineMargin = 50 * time.Millisecond
@@ -27,7 +27,7 @@ type callTable struct {
 	revoking map[shard.SessionID]*closer
 }
 
-// call is a unary call in progress.
+// call is a call in progress, either unary or on a stream.
 type call struct {
 	*env
 	table     *callTable
@@ -39,6 +39,16 @@ type call struct {
 	arrived   Time
 	waited    Time            // how long before arrived the request may have reached the process; see pauseDetector
 	overQuota *lockv1.Failure // see Input.OverQuota
+	// generatedID is Input.GeneratedID. Only this gateway can then cancel the acquire (G8).
+	generatedID bool
+	// session is nil if the request has no valid session token, and badSession is then the reason.
+	session    *Identity
+	badSession *lockv1.Failure
+
+	stream      *stream // nil for a unary call
+	streamIndex int     // in stream.calls
+	replyID     uint64
+
 	// deadline is the latest time for the response. softDeadline is up to a second earlier, which leaves time to cancel
 	// an acquire or to return a partial result.
 	softDeadline, deadline Time
@@ -57,31 +67,69 @@ type call struct {
 func (cl *call) admit(request any) (f *lockv1.Failure) {
 	p, units := &cl.pools.calls, 1
 	switch r := request.(type) {
-	case *lockv1.KeepAliveRequest, *lockv1.CloseSessionRequest:
-		p, units = &cl.pools.upkeepCalls, 1+proto.Size(r.(proto.Message))/callUnitBytes
+	case *lockv1.KeepAliveRequest:
+		p, units = &cl.pools.upkeepCalls, 1+keepAliveBytes(r)/callUnitBytes
+	case *lockv1.CloseSessionRequest:
+		p, units = &cl.pools.upkeepCalls, 1+(listBytes(r.Tags)+listBytes(r.Names))/callUnitBytes
+	case *lockv1.AcquireRequest:
+		if cl.stream != nil {
+			p, units = &cl.pools.ops, 1+(len(r.Name)+len(r.Value))/opUnitBytes
+		}
 	case *lockv1.ReleaseRequest, *lockv1.CancelRequest, *lockv1.ExtendRequest, *lockv1.ForceReleaseRequest,
 		*lockv1.RevokeSessionRequest:
 		p = &cl.pools.upkeepCalls
+		if cl.stream != nil {
+			p = &cl.pools.upkeepOps
+		}
 	}
 	cl.charge, f = p.take(cl.account, units)
 	return f
 }
 
+// newCall returns a unary call that has not started. Its account is the caller's identity or, without access control,
+// the client name of its session or else its address.
+func (t *callTable) newCall(in *Input) *call {
+	cl := &call{env: t.env, table: t, id: in.Call, caller: in.Caller, owner: in.Owner, account: in.Caller,
+		overQuota: in.OverQuota, generatedID: in.GeneratedID}
+	var client string
+	switch r := in.Request.(type) {
+	case *lockv1.OpenSessionRequest:
+		if shard.ValidateClient(r.Client) == nil {
+			client = r.Client
+		}
+	case interface{ GetSessionId() string }:
+		session, f := t.verify(r.GetSessionId())
+		if f != nil {
+			cl.badSession = f
+		} else {
+			cl.session, client = &session, session.Client
+		}
+	}
+	if in.Owner == 0 {
+		cl.account = cmp.Or(client, in.Caller)
+	}
+	return cl
+}
+
 func (t *callTable) add(in *Input) *call {
-	now := t.now()
-	cl := &call{env: t.env, table: t, id: in.Call, caller: in.Caller, owner: in.Owner, arrived: now,
-		account: t.accountOfCall(in), deadline: now + callTimeout}
-	cl.overQuota, cl.waited = in.OverQuota, t.pauses.maxWait(now)
-	if a, ok := in.Request.(interface{ GetWaitMs() uint64 }); ok && a.GetWaitMs() <= millis(lockv1.MaxWait) {
+	cl := t.newCall(in)
+	t.byID[cl.id] = cl
+	cl.setDeadline(in.Request, in.Deadline)
+	return cl
+}
+
+// setDeadline records the call's arrival and starts its timer. limit is the caller's deadline, or 0.
+func (cl *call) setDeadline(request any, limit Time) {
+	now := cl.now()
+	cl.arrived, cl.waited, cl.deadline = now, cl.pauses.maxWait(now), now+callTimeout
+	if a, ok := request.(interface{ GetWaitMs() uint64 }); ok && a.GetWaitMs() <= millis(lockv1.MaxWait) {
 		cl.deadline += fromMillis(a.GetWaitMs())
 	}
-	if in.Deadline > 0 {
-		cl.deadline = min(cl.deadline, max(in.Deadline-deadlineMargin, now))
+	if limit > 0 {
+		cl.deadline = min(cl.deadline, max(limit-deadlineMargin, now))
 	}
 	cl.softDeadline = cl.deadline - min(time.Second, (cl.deadline-now)/4)
-	t.byID[cl.id] = cl
-	t.timers.Set(&cl.timer, cl.deadline)
-	return cl
+	cl.timers.Set(&cl.timer, cl.deadline)
 }
 
 // respond completes the call with f, or with resp if f is nil. It does nothing if the call is nil or complete (G2).
@@ -92,9 +140,13 @@ func (cl *call) respond(resp any, f *lockv1.Failure) {
 	if f != nil {
 		resp = nil
 	}
-	cl.out.Results = append(cl.out.Results, CallResult{Call: cl.id, Response: resp, Failure: f})
 	cl.done = true
-	delete(cl.table.byID, cl.id)
+	if cl.stream != nil {
+		cl.stream.complete(cl, resp, f)
+	} else {
+		cl.out.Results = append(cl.out.Results, CallResult{Call: cl.id, Response: resp, Failure: f})
+		delete(cl.table.byID, cl.id)
+	}
 	cl.charge.refund()
 	cl.timers.Stop(&cl.timer)
 	if cl.cleanup != nil {

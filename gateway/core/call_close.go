@@ -25,8 +25,8 @@ const fenceDelay = time.Second
 const revokeRetryDelay = time.Second
 
 func closeSession(cl *call, r *lockv1.CloseSessionRequest) *lockv1.Failure {
-	id, f := cl.verify(r.SessionId)
-	if f = cmp.Or(f, checkCount("tags", len(r.Tags), maxTags), checkCount("names", len(r.Names), maxTags)); f != nil {
+	badTags, badNames := checkCount("tags", len(r.Tags), maxTags), checkCount("names", len(r.Names), maxTags)
+	if f := cmp.Or(cl.badSession, badTags, badNames); f != nil {
 		return f
 	}
 	shards, f := cl.shardsToClose(r)
@@ -36,7 +36,7 @@ func closeSession(cl *call, r *lockv1.CloseSessionRequest) *lockv1.Failure {
 	if !cl.routes.HasMap() {
 		return route.NoMap()
 	}
-	x := &closer{env: cl.env, cl: cl, id: id}
+	x := &closer{env: cl.env, cl: cl, id: *cl.session}
 	x.start()
 	if len(shards) == 0 {
 		x.startSearch()
@@ -215,12 +215,11 @@ func (x *closer) retryFailed() {
 	x.progress()
 }
 
-// close ends the session's registration, whatever its number. A separate Register would outlive an interrupted call,
-// and the session could then use a registration with the placeholder TTL.
+// close ends the session's registration, whatever its number.
 func (x *closer) close(s *closeStep) {
 	op := &nodev1.CloseRegistration{
-		Reason:   lockv1.LostReason_LOST_REASON_CLOSED,
-		Register: &nodev1.Register{SessionId: x.id.Session[:], Client: x.id.Client, TtlMs: millis(x.id.TTL)},
+		Reason: lockv1.LostReason_LOST_REASON_CLOSED,
+		Header: &nodev1.SessionHeader{SessionId: x.id.Session[:], Client: x.id.Client, TtlMs: millis(x.id.TTL)},
 	}
 	if x.revoke != nil {
 		op.Reason, op.Actor, op.Comment = lockv1.LostReason_LOST_REASON_REVOKED, x.cl.caller, x.revoke.Reason

@@ -17,7 +17,7 @@ type Core struct {
 	*env
 	streams   streamTable
 	calls     callTable
-	unary     unaryTable
+	sessions  sessionTable
 	fast      fastTable
 	admission admission
 }
@@ -31,13 +31,10 @@ type env struct {
 	pools    pools
 	out      *Output
 	stopping bool
-	// shed returns the rejection of a new acquire under overload, or nil.
-	shed func(account, name string) *lockv1.Failure
 	// admitter returns the rejections of new sessions.
 	admitter interface {
-		admitStream(account string) *lockv1.Failure
-		admitSession(account string) *lockv1.Failure
-		admitIdleSession() *lockv1.Failure
+		admitSession(account string, streams int) *lockv1.Failure
+		admitFirstAcquire() *lockv1.Failure
 	}
 }
 
@@ -50,19 +47,12 @@ func New(cfg Config) *Core {
 	e.routes = route.New(&e.timers, cfg.Random, cfg.Region)
 	c := &Core{
 		env: e, admission: admission{size: maxAdmissions},
-		streams: streamTable{env: e, byID: map[StreamID]*stream{}, bySession: map[shard.SessionID]*stream{},
-			renewals: renewals{env: e}},
 		calls: callTable{env: e, byID: map[CallID]*call{}, revoking: map[shard.SessionID]*closer{}},
+		fast:  fastTable{env: e, external: map[uint64]*fastOp{}},
 	}
-	c.unary.init(e, &c.streams.renewals)
-	c.fast, c.streams.fast = fastTable{env: e, external: map[uint64]*fastOp{}}, &c.fast
-	c.streams.renewals.timer.Fire = c.streams.renewals.fire
-	e.shed = func(account, name string) *lockv1.Failure {
-		if !c.streams.renewals.loaded() {
-			return nil
-		}
-		return e.routes.Shed(account, name)
-	}
+	c.streams = streamTable{env: e, byID: map[StreamID]*stream{}, bySession: map[shard.SessionID][]*stream{},
+		fast: &c.fast, startCall: c.startCall}
+	c.sessions.init(e)
 	e.admitter = c
 	return c
 }
@@ -83,7 +73,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 	case StreamHalfClosed:
 		if st := c.streams.byID[in.Stream]; st != nil {
 			st.halfClosed = true
-			st.checkDrained()
+			st.endIfDrained()
 		}
 	case StreamClosed:
 		if st := c.streams.byID[in.Stream]; st != nil {
@@ -91,7 +81,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 		}
 	case CallStarted:
 		cl := c.calls.add(in)
-		if f := c.startCall(cl, in); f != nil {
+		if f := c.startCall(cl, in.Request); f != nil {
 			cl.fail(f)
 		}
 	case CallDisconnected:
@@ -99,19 +89,13 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 			cl.disconnect()
 		}
 	case CallUndelivered:
-		if r := in.Request.(*lockv1.AcquireRequest); isFastCall(r) {
-			c.fast.releaseUndelivered(r, in.Caller, c.accountOfCall(in))
-		} else {
-			c.unary.cancelUndelivered(r, c.accountOfCall(in))
-		}
+		c.undoAcquire(in)
 	case FastDone:
 		c.fast.externalDone(in.Fast)
 	case NodeUp:
 		c.routes.NodeUp(in.Node)
 	case NodeDown:
 		c.routes.NodeDown(in.Node)
-	case NodePath:
-		c.routes.SetPath(in.Node, in.Path)
 	case NodeFrame:
 		if n := c.routes.BeginFrame(in.Node, in.Response, in.RTT); n != nil {
 			c.handleNodeFrame(n, in.Response)
@@ -122,38 +106,39 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 	case Shutdown:
 		c.stopping = true
 		c.streams.shutdown()
-		c.unary.shutdown()
+		c.sessions.shutdown()
 		c.calls.shutdown()
 	}
-	c.unary.observeRoutes()
+	c.sessions.observeRoutes()
 	c.timers.FireDue()
 }
 
 // startCall applies the call limit and starts the call's handler. It returns a failure if the call is rejected at once.
-func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
-	if _, ok := in.Request.(*lockv1.AcquireRequest); ok && c.stopping {
+func (c *Core) startCall(cl *call, request any) *lockv1.Failure {
+	cl.table = &c.calls
+	if _, ok := request.(*lockv1.AcquireRequest); ok && c.stopping {
 		return shuttingDown()
 	}
-	if f := cl.admit(in.Request); f != nil {
+	if f := cl.admit(request); f != nil {
 		return f
 	}
-	if isFastCall(in.Request) {
-		return c.fast.startCall(cl, in)
+	if isFastCall(request) {
+		return c.fast.startCall(cl, request)
 	}
-	switch r := in.Request.(type) {
+	switch r := request.(type) {
 	case *lockv1.OpenSessionRequest:
-		return c.unary.open(cl, r)
+		return c.sessions.open(cl, r)
 	case *lockv1.KeepAliveRequest:
-		return c.unary.keepAlive(cl, r)
+		return c.sessions.keepAlive(cl, r)
 	case *lockv1.AcquireRequest:
-		return c.unary.acquire(cl, r, in.GeneratedID)
+		return c.sessions.acquire(cl, r)
 	case *lockv1.CancelRequest:
-		return c.unary.cancel(cl, r)
+		return c.sessions.cancel(cl, r)
 	case *lockv1.ReleaseRequest:
-		if r.SessionId == "" {
+		if r.SessionId == "" && cl.stream == nil {
 			return releaseByToken(cl, r)
 		}
-		return c.unary.release(cl, r)
+		return c.sessions.release(cl, r)
 	case *lockv1.CloseSessionRequest:
 		return closeSession(cl, r)
 	case *lockv1.RevokeSessionRequest:
@@ -174,13 +159,20 @@ func (c *Core) startCall(cl *call, in *Input) *lockv1.Failure {
 	return fail(codes.Unimplemented, reason.Unimplemented, "", "", "this gateway does not implement the call")
 }
 
+// undoAcquire ends the hold of an acquire whose response could not be written (G8).
+func (c *Core) undoAcquire(in *Input) {
+	cl, r := c.calls.newCall(in), in.Request.(*lockv1.AcquireRequest)
+	if isFastCall(r) {
+		c.fast.releaseUndelivered(cl, r)
+	} else {
+		c.sessions.cancelUndelivered(cl, r)
+	}
+}
+
 func (c *Core) handleNodeFrame(n *route.Node, f *nodev1.ExchangeResponse) {
-	// Handle pushes before responses. When a registration ends, only the push says why; the responses to its
-	// queued acquires do not.
-	for _, p := range f.Pushes {
-		id, ok := sessionID(p.SessionId)
-		if st := c.streams.bySession[id]; ok && st != nil {
-			st.handlePush(p)
+	for _, hint := range f.Hints {
+		if id, ok := sessionID(hint.SessionId); ok {
+			c.streams.hintLoss(id)
 		}
 	}
 	for _, resp := range f.Responses {
@@ -190,12 +182,7 @@ func (c *Core) handleNodeFrame(n *route.Node, f *nodev1.ExchangeResponse) {
 		for _, h := range r.LeaderHints {
 			c.routes.ApplyHint(h)
 		}
-		id, _ := sessionID(r.SessionId)
-		if r.StreamGen == 0 {
-			c.unary.acknowledged(n, r)
-		} else if st := c.streams.bySession[id]; st != nil && st.sess.streamGen == r.StreamGen {
-			c.streams.renewals.acknowledged(st, n, r)
-		}
+		c.sessions.acknowledged(n, r)
 	}
 	if len(f.Leaders) > 0 {
 		c.routes.WakeLocates()

@@ -20,11 +20,6 @@ func invalid(field, rule string) *lockv1.Failure {
 	return fail(codes.InvalidArgument, reason.InvalidField, field, rule, field+" "+rule)
 }
 
-// protocolError returns the failure for a frame that violates the stream protocol.
-func protocolError(field, rule string) *lockv1.Failure {
-	return fail(codes.InvalidArgument, reason.Protocol, field, rule, field+" "+rule)
-}
-
 // LimitReached returns the RESOURCE_EXHAUSTED failure for a request that exceeds the named limit of this gateway.
 func LimitReached(name string, value int) *lockv1.Failure {
 	f := fail(codes.ResourceExhausted, reason.LimitReached, "", fmt.Sprintf("at most %d", value),
@@ -35,18 +30,6 @@ func LimitReached(name string, value int) *lockv1.Failure {
 
 func shuttingDown() *lockv1.Failure {
 	return fail(codes.Unavailable, reason.ShuttingDown, "", "", "this gateway is shutting down; use another one")
-}
-
-// registrationEnded returns the failure for an operation whose registration ended for an unknown reason.
-func registrationEnded() *lockv1.Failure {
-	return fail(codes.FailedPrecondition, reason.SessionEnded, "session_id", "must be live",
-		"the session has ended in this lock's shard (expired, closed or revoked); its locks in that shard "+
-			"were released")
-}
-
-func superseded() *lockv1.Failure {
-	return fail(codes.Aborted, reason.StreamGenSuperseded, "stream_gen", "must be the session's newest",
-		"the session was resumed on a newer stream, which replaces this one")
 }
 
 func unexpectedAcquireResult() *lockv1.Failure {
@@ -74,18 +57,8 @@ func isOverQuota(f *lockv1.Failure) bool {
 	return reason.Of(f) == reason.QuotaExceeded || reason.Of(f) == reason.MemoryLow
 }
 
-// isOldStreamGen reports whether f means that the session was resumed on a newer stream.
-func isOldStreamGen(f *lockv1.Failure) bool {
-	return reason.Of(f) == reason.OldStreamGen || reason.Of(f) == reason.StreamGenSuperseded
-}
-
 // alreadyReleased reports whether the retry of a release failed only because the hold no longer exists. An earlier
 // attempt may have ended it, so the release counts as successful.
 func alreadyReleased(r *route.Request, f *lockv1.Failure) bool {
 	return r.Ambiguous && reason.Of(f) == reason.TokenNotCurrent
-}
-
-// endsSession reports whether the reason ends the whole session rather than one registration.
-func endsSession(r lockv1.LostReason) bool {
-	return r == lockv1.LostReason_LOST_REASON_CLOSED || r == lockv1.LostReason_LOST_REASON_REVOKED
 }

@@ -12,7 +12,6 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/strictonly"
-	"github.com/mortise-lock/mortise/shard"
 )
 
 const (
@@ -40,11 +39,14 @@ type fastOp struct {
 	charge  charge
 	started Time
 	timeout timer.Timer
-	done    func(*lockv1.FastEvent) // nil once called
+	done    fastCallback // nil once called
 }
 
-// start executes op and calls done with the result, at once if the operation is rejected. done may modify the result.
-func (t *fastTable) start(account string, op fast.Op, done func(*lockv1.FastEvent)) {
+// fastCallback receives the outcome of a fast operation. Exactly one of its arguments is nil.
+type fastCallback func(*lockv1.FastResult, *lockv1.Failure)
+
+// start executes op and calls done with the result, at once if the operation is rejected.
+func (t *fastTable) start(account string, op fast.Op, done fastCallback) {
 	p := &t.pools.fastOps
 	if op.Verb == fast.Extend || op.Verb == fast.Release {
 		p = &t.pools.upkeepFastOps
@@ -95,9 +97,9 @@ func (t *fastTable) admit(account string, op fast.Op) *lockv1.Failure {
 	return nil
 }
 
-func (t *fastTable) reject(verb fast.Verb, f *lockv1.Failure, done func(*lockv1.FastEvent)) {
+func (t *fastTable) reject(verb fast.Verb, f *lockv1.Failure, done fastCallback) {
 	t.out.FastOutcomes = append(t.out.FastOutcomes, FastOutcome{Verb: verb, Failure: f})
-	done(&lockv1.FastEvent{Failure: f})
+	done(nil, f)
 }
 
 func (t *fastTable) updateMap(m *placementv1.Map) {
@@ -130,11 +132,11 @@ func checkFastTTL(ms *uint64) (time.Duration, *lockv1.Failure) {
 	return fromMillis(*ms), nil
 }
 
-// externalDone completes the FastCall whose ID is result.Id.
-func (t *fastTable) externalDone(result *lockv1.FastEvent) {
-	if o := t.external[result.Id]; o != nil {
-		delete(t.external, result.Id)
-		o.complete(result)
+// externalDone completes a FastCall.
+func (t *fastTable) externalDone(r *FastReply) {
+	if o := t.external[r.ID]; o != nil {
+		delete(t.external, r.ID)
+		o.complete(r.Result, r.Failure)
 	}
 }
 
@@ -150,11 +152,13 @@ func (o *fastOp) Reroute() {
 func (o *fastOp) OnResponse(resp *nodev1.Response) {
 	result := resp.GetFast()
 	if result == nil {
-		result = &lockv1.FastEvent{Failure: cmp.Or(resp.Failure, unexpectedAcquireResult())}
-	} else if o.msg.Verb == fast.Release && o.Ambiguous {
+		o.complete(nil, cmp.Or(resp.Failure, unexpectedAcquireResult()))
+		return
+	}
+	if o.msg.Verb == fast.Release && o.Ambiguous {
 		result.Ok = true // an earlier attempt may have freed the lock
 	}
-	o.complete(result)
+	o.complete(result, nil)
 }
 
 func (o *fastOp) onTimeout() {
@@ -163,49 +167,39 @@ func (o *fastOp) onTimeout() {
 		f = o.Shard.TimeoutFailure(&o.Request)
 	}
 	o.Stop()
-	o.complete(&lockv1.FastEvent{Failure: f})
+	o.complete(nil, f)
 }
 
-func (o *fastOp) complete(result *lockv1.FastEvent) {
+func (o *fastOp) complete(result *lockv1.FastResult, f *lockv1.Failure) {
 	done := o.done
 	o.done = nil
-	if h := result.Holder; h != nil && h.Token != o.msg.Token {
+	if h := result.GetHolder(); h != nil && h.Token != o.msg.Token {
 		h.Token = 0 // the token alone releases the lock, so only its holder may know it
 	}
 	o.charge.refund()
 	o.table.timers.Stop(&o.timeout)
 	o.table.out.FastOutcomes = append(o.table.out.FastOutcomes, FastOutcome{
-		Verb: o.msg.Verb, Name: o.msg.Name, OK: result.Ok, Failure: result.Failure, Latency: o.table.now() - o.started,
+		Verb: o.msg.Verb, Name: o.msg.Name, OK: result.GetOk(), Failure: f, Latency: o.table.now() - o.started,
 	})
-	done(result)
+	done(result, f)
 }
 
 // serveStream executes a FastOp of a stream.
-func (t *fastTable) serveStream(st *stream, op *lockv1.FastOp, rejection *lockv1.Failure) {
+func (t *fastTable) serveStream(st *stream, id uint64, op *lockv1.FastOp, rejection *lockv1.Failure) {
 	ttl, f := checkFastTTL(new(cmp.Or(op.GetTtlMs(), millis(fast.DefaultTTL))))
-	id := op.GetId()
 	st.fastOps++
-	done := func(result *lockv1.FastEvent) {
+	done := func(result *lockv1.FastResult, f *lockv1.Failure) {
 		st.fastOps--
-		if !st.dropped {
-			result.Id = id
-			st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Fast{Fast: result}})
-			needsHold := op.GetVerb() == fast.Extend || op.GetVerb() == fast.Release
-			if needsHold && !result.Ok && result.Failure == nil {
-				st.frame().FastMisses++
-			}
-			if id := result.Failure.GetDetail().GetShard(); id != 0 {
-				if sh := t.routes.Shard(shard.ID(id)); sh != nil && sh.CutOff() && st.renewal.unreported(id) {
-					st.reportUnreachable(id)
-				}
-			}
-			st.checkDrained()
+		st.reply(id, result, f, false)
+		needsHold := op.GetVerb() == fast.Extend || op.GetVerb() == fast.Release
+		if needsHold && f == nil && !result.Ok && !st.dropped {
+			st.frame().FastMisses++
 		}
+		st.endIfDrained()
 	}
 	if f = cmp.Or(f, rejection); f != nil {
 		t.reject(op.GetVerb(), f, done)
 		return
 	}
-	t.start(st.account,
-		fast.Op{Verb: op.GetVerb(), Name: op.GetName(), Token: op.GetToken(), TTL: ttl, Client: st.sess.client}, done)
+	t.start(st.account, fast.Op{Verb: op.Verb, Name: op.Name, Token: op.Token, TTL: ttl, Client: st.session.Client}, done)
 }

@@ -30,21 +30,21 @@ func isFastCall(request any) bool {
 }
 
 // startCall starts a call for which isFastCall is true. It returns a failure if the call is invalid.
-func (t *fastTable) startCall(cl *call, in *Input) *lockv1.Failure {
-	if r, ok := in.Request.(tiered); ok && r.GetTier() != lockv1.Tier_TIER_FAST {
+func (t *fastTable) startCall(cl *call, request any) *lockv1.Failure {
+	if r, ok := request.(tiered); ok && r.GetTier() != lockv1.Tier_TIER_FAST {
 		return invalid("tier", fmt.Sprintf("must be strict (1) or fast (2) (is %d)", r.GetTier()))
 	}
 	cl.timer.Fire = func() {
 		cl.fail(fail(codes.DeadlineExceeded, reason.OutcomeUnknown, "", "",
 			"the call's deadline passed before the operation on the fast lock completed"))
 	}
-	switch r := in.Request.(type) {
+	switch r := request.(type) {
 	case *lockv1.AcquireRequest:
-		op, f := t.acquireOp(r, cl.caller)
+		op, f := t.acquireOp(cl, r)
 		if f != nil {
 			return f
 		}
-		a := &fastAcquireCall{call: cl, table: t, op: op, generatedID: in.GeneratedID, backoff: minFastPoll,
+		a := &fastAcquireCall{call: cl, table: t, op: op, backoff: minFastPoll,
 			waitUntil: min(cl.arrived+fromMillis(r.GetWaitMs()), cl.softDeadline)}
 		a.retry.Fire, cl.cleanup = a.attempt, func() { t.timers.Stop(&a.retry) }
 		a.attempt()
@@ -54,39 +54,39 @@ func (t *fastTable) startCall(cl *call, in *Input) *lockv1.Failure {
 			return f
 		}
 		op := fast.Op{Verb: fast.Extend, Name: r.Name, Token: r.Token, TTL: ttl}
-		t.start(cl.account, op, func(e *lockv1.FastEvent) {
-			cl.respond(&lockv1.ExtendResponse{LeaseForMs: millis(ttl)}, failureUnlessHeld(e))
+		t.start(cl.account, op, func(e *lockv1.FastResult, f *lockv1.Failure) {
+			cl.respond(&lockv1.ExtendResponse{LeaseForMs: millis(ttl)}, failureUnlessHeld(e, f))
 		})
 	case *lockv1.ReleaseRequest:
-		t.start(cl.account, fast.Op{Verb: fast.Release, Name: r.Name, Token: r.Token}, func(e *lockv1.FastEvent) {
-			cl.respond(&lockv1.ReleaseResponse{}, failureUnlessHeld(e))
+		t.start(cl.account, fast.Op{Verb: fast.Release, Name: r.Name, Token: r.Token}, func(e *lockv1.FastResult, f *lockv1.Failure) {
+			cl.respond(&lockv1.ReleaseResponse{}, failureUnlessHeld(e, f))
 		})
 	case *lockv1.DescribeRequest:
 		if r.GetWaitMs() > 0 {
 			return invalid("wait_ms", "is for the strict tier only; poll a fast lock instead")
 		}
-		t.start(cl.account, fast.Op{Verb: fast.Describe, Name: r.Name}, func(e *lockv1.FastEvent) {
+		t.start(cl.account, fast.Op{Verb: fast.Describe, Name: r.Name}, func(e *lockv1.FastResult, f *lockv1.Failure) {
 			d := &lockv1.DescribeResponse{Name: r.Name}
-			if e.Holder != nil {
+			if e.GetHolder() != nil {
 				d.Mode, d.Holders = lockv1.Mode_MODE_EXCLUSIVE, []*lockv1.Holder{e.Holder}
 			}
-			cl.respond(d, e.Failure)
+			cl.respond(d, f)
 		})
 	case *lockv1.CheckTokenRequest:
 		if f := checkToken(r.Token); f != nil {
 			return f
 		}
-		t.start(cl.account, fast.Op{Verb: fast.Describe, Name: r.Name, Token: r.Token}, func(e *lockv1.FastEvent) {
-			cl.respond(&lockv1.CheckTokenResponse{Current: e.Holder.GetToken() == r.Token}, e.Failure)
+		t.start(cl.account, fast.Op{Verb: fast.Describe, Name: r.Name, Token: r.Token}, func(e *lockv1.FastResult, f *lockv1.Failure) {
+			cl.respond(&lockv1.CheckTokenResponse{Current: e.GetHolder().GetToken() == r.Token}, f)
 		})
 	}
 	return nil
 }
 
 // failureUnlessHeld returns the failure of an extend or a release, or nil if the token was current.
-func failureUnlessHeld(e *lockv1.FastEvent) *lockv1.Failure {
-	if e.Failure != nil || e.Ok {
-		return e.Failure
+func failureUnlessHeld(e *lockv1.FastResult, f *lockv1.Failure) *lockv1.Failure {
+	if f != nil || e.Ok {
+		return f
 	}
 	return fail(codes.FailedPrecondition, reason.TokenNotCurrent, "token", "must belong to a current fast hold",
 		"the token does not belong to a current hold in the fast tier; the lock expired, was released, or was "+
@@ -95,15 +95,15 @@ func failureUnlessHeld(e *lockv1.FastEvent) *lockv1.Failure {
 
 // acquireOp validates a unary acquire. The token is a hash of the request's identity, so that a retry at any gateway
 // finds its own hold. The hash is keyed through a session token, because a request ID may be predictable.
-func (t *fastTable) acquireOp(r *lockv1.AcquireRequest, caller string) (fast.Op, *lockv1.Failure) {
+func (t *fastTable) acquireOp(cl *call, r *lockv1.AcquireRequest) (fast.Op, *lockv1.Failure) {
 	if r.Seq != 0 || r.FirstIncompleteSeq != 0 {
 		return fast.Op{}, invalid("seq", "is for the strict tier only; use request_id")
 	}
-	id, badSession := Identity{Client: caller}, (*lockv1.Failure)(nil)
+	id, badSession := &Identity{Client: cl.caller}, (*lockv1.Failure)(nil)
 	if r.SessionId != "" {
-		id, badSession = t.verify(r.SessionId)
+		id, badSession = cl.session, cl.badSession
 	}
-	params, badParams := checkAcquire(r, r.Permits, r.Limit)
+	params, badParams := checkAcquire(r)
 	requestID, badID := checkRequestID(r.RequestId)
 	ttl, badTTL := checkFastTTL(r.TtlMs)
 	switch f := cmp.Or(badSession, badParams, badID, badTTL); {
@@ -120,42 +120,41 @@ func (t *fastTable) acquireOp(r *lockv1.AcquireRequest, caller string) (fast.Op,
 	case r.Poll:
 		return fast.Op{}, invalid("poll", "is for the strict tier only; fast locks have no queue")
 	}
-	sum := sha256.Sum256(append(requestID, t.cfg.Tokens.Mint(id)...))
+	sum := sha256.Sum256(append(requestID, t.cfg.Tokens.Mint(*id)...))
 	return fast.Op{Verb: fast.Acquire, Name: r.Name, Token: fast.NewToken(binary.BigEndian.Uint64(sum[:])), TTL: ttl,
 		Client: id.Client}, nil
 }
 
 // releaseUndelivered releases the lock that a unary acquire was granted.
-func (t *fastTable) releaseUndelivered(r *lockv1.AcquireRequest, caller, account string) {
-	if op, f := t.acquireOp(r, caller); f == nil {
-		t.abandon(account, op)
+func (t *fastTable) releaseUndelivered(cl *call, r *lockv1.AcquireRequest) {
+	if op, f := t.acquireOp(cl, r); f == nil {
+		t.abandon(cl.account, op)
 	}
 }
 
 // abandon makes one attempt to release the hold that an acquire may have created. Otherwise the hold expires.
 func (t *fastTable) abandon(account string, acquire fast.Op) {
 	release := fast.Op{Verb: fast.Release, Name: acquire.Name, Token: acquire.Token}
-	t.start(account, release, func(*lockv1.FastEvent) {})
+	t.start(account, release, func(*lockv1.FastResult, *lockv1.Failure) {})
 }
 
 // fastAcquireCall is a unary Acquire of a fast lock. It waits by retrying with backoff.
 type fastAcquireCall struct {
 	*call
-	table       *fastTable
-	op          fast.Op
-	generatedID bool // the caller cannot retry to learn of a grant
-	waitUntil   Time
-	backoff     Time
-	retry       timer.Timer
+	table     *fastTable
+	op        fast.Op
+	waitUntil Time
+	backoff   Time
+	retry     timer.Timer
 }
 
 func (a *fastAcquireCall) attempt() {
 	sentAt := a.now()
-	a.table.start(a.account, a.op, func(e *lockv1.FastEvent) {
+	a.table.start(a.account, a.op, func(e *lockv1.FastResult, f *lockv1.Failure) {
 		switch {
-		case e.Failure != nil || a.done:
-			a.fail(e.Failure)
-			if a.generatedID && (e.Ok || codes.Code(e.Failure.GetCode()) == codes.Unavailable) {
+		case f != nil || a.done:
+			a.fail(f)
+			if a.generatedID && (e.GetOk() || codes.Code(f.GetCode()) == codes.Unavailable) {
 				a.table.abandon(a.account, a.op)
 			}
 		case e.Ok:

@@ -23,7 +23,7 @@ func (c *client) sendFast(op *lockv1.FastOp) (f *lockv1.Failure) {
 
 // respondFast responds to the oldest request at a node.
 func (w *sim) respondFast(n *modelNode, ok bool) {
-	resp := &nodev1.Response{Id: n.in[0].Id, Result: &nodev1.Response_Fast{Fast: &lockv1.FastEvent{Ok: ok}}}
+	resp := &nodev1.Response{Id: n.in[0].Id, Result: &nodev1.Response_Fast{Fast: &lockv1.FastResult{Ok: ok}}}
 	n.in = n.in[1:]
 	w.step(Input{Kind: NodeFrame, Node: n.id, Response: &nodev1.ExchangeResponse{Responses: []*nodev1.Response{resp}}})
 }
@@ -95,7 +95,7 @@ func TestFastOpsAreBounded(t *testing.T) {
 		t.Errorf("%d operations in progress, then %v", w.core.Stats().FastOps, last)
 	}
 	for id := range uint64(maxFastOps) {
-		w.step(Input{Kind: FastDone, Fast: &lockv1.FastEvent{Id: id + 1}})
+		w.step(Input{Kind: FastDone, Fast: &lockv1.FastResult{Id: id + 1}})
 	}
 	w.checkNoLeaks(t)
 }

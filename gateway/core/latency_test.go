@@ -272,9 +272,9 @@ func TestResumeRenewsRemoteLeases(t *testing.T) {
 		l.runFor(5 * time.Second)
 		c.poll()
 		s := l.shards[hashShard(l.sim, "x")]
-		var known []*lockv1.KnownEpoch
+		var known []*nodev1.ListedTag
 		for _, r := range s.regs {
-			known = append(known, &lockv1.KnownEpoch{Shard: s.id, Registration: r.num, Epoch: r.epoch})
+			known = append(known, &nodev1.ListedTag{Shard: s.id, Registration: r.num, Epoch: r.epoch})
 		}
 		l.step(Input{Kind: StreamClosed, Stream: c.id})
 		r := &client{

@@ -17,11 +17,11 @@ func TestUnknownFieldsAreNotForwarded(t *testing.T) {
 	c := w.open(1)
 	c.acquire("x", 0)
 	w.settle()
-	known := &lockv1.KnownEpoch{Shard: 1, Registration: 101}
+	known := &nodev1.ListedTag{Shard: 1, Registration: 101}
 	tag := protowire.AppendTag(nil, 99, protowire.BytesType)
 	known.ProtoReflect().SetUnknown(protowire.AppendBytes(tag, make([]byte, 1<<19)))
 	op := c.renewOp()
-	op.GetRenew().Known = []*lockv1.KnownEpoch{known}
+	op.GetRenew().Known = []*nodev1.ListedTag{known}
 	c.send(op)
 	w.now += 100 * time.Millisecond
 	w.step(Input{Kind: Tick})

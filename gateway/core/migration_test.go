@@ -96,7 +96,7 @@ func TestRenewalsFollowMigrations(t *testing.T) {
 			names = append(names, fmt.Sprint("n", i))
 			a.acquire(names[i], 0)
 		}
-		known := map[uint32]*lockv1.KnownEpoch{}
+		known := map[uint32]*nodev1.ListedTag{}
 		renewAt, resyncs := Time(0), 0
 		for i := 0; i < 1500; i++ {
 			if w.now >= renewAt {
@@ -128,7 +128,7 @@ func TestRenewalsFollowMigrations(t *testing.T) {
 			}
 			for _, e := range a.poll() {
 				if inv := e.GetInventory(); inv != nil {
-					known[inv.Shard] = &lockv1.KnownEpoch{
+					known[inv.Shard] = &nodev1.ListedTag{
 						Shard: inv.Shard, Registration: inv.Registration, Epoch: inv.Epoch,
 					}
 				}

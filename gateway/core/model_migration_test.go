@@ -160,7 +160,7 @@ func (g *modelRegistration) bumpEpoch() {
 	g.migrationEpochs = append(g.migrationEpochs, g.epoch)
 }
 
-func (g *modelRegistration) eventsDropped(shard uint32, known []*lockv1.KnownEpoch) bool {
+func (g *modelRegistration) eventsDropped(shard uint32, known []*nodev1.ListedTag) bool {
 	var since uint64
 	for _, k := range known {
 		if k.Shard == shard && k.Registration == g.num {
@@ -282,7 +282,7 @@ func (m *migrator) endDeferred(x *span, s *modelShard) {
 		}
 		l.queue = slices.DeleteFunc(l.queue, func(o *modelAcquire) bool { return o.dead })
 		if l.holder != nil && l.holder.dead {
-			s.free(l.holder, lockv1.EndReason_END_REASON_REGISTRATION_ENDED)
+			s.free(l.holder, nodev1.EndReason_END_REASON_REGISTRATION_ENDED)
 		}
 	}
 	m.w.notify(s)

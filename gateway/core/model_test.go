@@ -37,7 +37,7 @@ type modelAcquire struct {
 	name      string
 	token     uint64
 	state     acquireState
-	endReason lockv1.EndReason
+	endReason nodev1.EndReason
 	dead      bool // its registration ended while the lock was frozen
 }
 
@@ -89,7 +89,7 @@ func (s *modelShard) lock(name string) *modelLock {
 	return l
 }
 
-func (s *modelShard) free(o *modelAcquire, cause lockv1.EndReason) {
+func (s *modelShard) free(o *modelAcquire, cause nodev1.EndReason) {
 	l := s.lock(o.name)
 	if l.holder == o {
 		l.holder = nil
@@ -120,7 +120,7 @@ func (s *modelShard) end(r *modelRegistration, cause lockv1.LostReason) {
 			} else if cause == lockv1.LostReason_LOST_REASON_EXPIRED || cause == lockv1.LostReason_LOST_REASON_REVOKED {
 				r.lost = append(r.lost, &lockv1.LostHold{Name: o.name, Token: o.token, Reason: cause})
 			}
-			s.free(o, lockv1.EndReason_END_REASON_REGISTRATION_ENDED)
+			s.free(o, nodev1.EndReason_END_REASON_REGISTRATION_ENDED)
 		}
 	}
 	s.ended = append(s.ended, r)
@@ -168,15 +168,15 @@ func (s *modelShard) result(o *modelAcquire) *nodev1.Response {
 	a := &nodev1.AcquireResult{}
 	switch o.state {
 	case stateGranted:
-		a.State = &nodev1.AcquireResult_Granted{Granted: &lockv1.GrantedEvent{
+		a.State = &nodev1.AcquireResult_Granted{Granted: &nodev1.Granted{
 			Token: o.token, LeaseMs: 9000, Shard: s.id, Registration: o.reg.num, Epoch: o.reg.epoch,
 		}}
 	case stateWaiting:
-		a.State = &nodev1.AcquireResult_Waiting{Waiting: &lockv1.WaitingEvent{
+		a.State = &nodev1.AcquireResult_Waiting{Waiting: &nodev1.Waiting{
 			Shard: s.id, Registration: o.reg.num, Epoch: o.reg.epoch,
 		}}
 	case stateEnded:
-		a.State = &nodev1.AcquireResult_Ended{Ended: &lockv1.EndedEvent{Reason: o.endReason}}
+		a.State = &nodev1.AcquireResult_Ended{Ended: &nodev1.Ended{Reason: o.endReason}}
 	}
 	return &nodev1.Response{Result: &nodev1.Response_Acquire{Acquire: a}}
 }
@@ -238,7 +238,7 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 			case l.holder == nil:
 				s.grant(l, o)
 			case q.Acquire.WaitMs == 0 && !q.Acquire.Poll:
-				o.state, o.endReason = stateEnded, lockv1.EndReason_END_REASON_BUSY
+				o.state, o.endReason = stateEnded, nodev1.EndReason_END_REASON_BUSY
 			default:
 				o.state = stateWaiting
 				l.queue = append(l.queue, o)
@@ -255,10 +255,10 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		if o == nil {
 			r.acquires[k] = &modelAcquire{
 				reg: r, key: k, name: q.Cancel.Name, state: stateEnded,
-				endReason: lockv1.EndReason_END_REASON_CANCELLED,
+				endReason: nodev1.EndReason_END_REASON_CANCELLED,
 			}
 		} else if o.state != stateEnded {
-			s.free(o, lockv1.EndReason_END_REASON_CANCELLED)
+			s.free(o, nodev1.EndReason_END_REASON_CANCELLED)
 		}
 		return done()
 	case *nodev1.Request_Release:
@@ -272,7 +272,7 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 			}
 			if o := r.acquires[idKey(q.Release.Id)]; o != nil && o.token == q.Release.Token {
 				if o.state == stateGranted {
-					s.free(o, lockv1.EndReason_END_REASON_HOLD_ENDED)
+					s.free(o, nodev1.EndReason_END_REASON_HOLD_ENDED)
 				}
 				return done()
 			}
@@ -284,7 +284,7 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		if o.reg.streamGen == 0 {
 			o.reg.raiseEpoch(o)
 		}
-		s.free(o, lockv1.EndReason_END_REASON_HOLD_ENDED)
+		s.free(o, nodev1.EndReason_END_REASON_HOLD_ENDED)
 		return done()
 	case *nodev1.Request_Close:
 		r := s.regs[q.Close.Registration]

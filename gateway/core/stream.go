@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
@@ -15,152 +14,146 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// maxFrameAge is the age beyond which a client frame is not executed. The age is measured from the gateway
-// timestamp that the frame echoes.
-const maxFrameAge = 30 * time.Second
+// streamCallIDs is the start of the IDs that the Core assigns to the calls of streams.
+const streamCallIDs CallID = 1 << 63
 
 // streamTable holds the session streams of a gateway.
 type streamTable struct {
 	*env
 	byID      map[StreamID]*stream
-	bySession map[shard.SessionID]*stream
-	renewals  renewals
+	bySession map[shard.SessionID][]*stream
+	lastCall  CallID
 	fast      *fastTable
+	// startCall is Core.startCall, which unary calls use too.
+	startCall func(*call, any) *lockv1.Failure
 }
 
-// stream is one client's session stream.
+// stream carries the calls of one session. It saves verifying the session's token for each, and has no other state of
+// the session.
 type stream struct {
 	*env
 	table *streamTable
 	id    StreamID
 	owner shard.Owner // of a session that the stream opens
-	// account is the identity. Without access control it is the address until Open or Resume, then the client name.
+	// account is the identity. Without access control it is the address until the first call, then the client name.
 	account string
 	slot    charge
-	sess    session       // zero until Open or Resume
-	token   string        // the latest session token sent to or received from the client
-	closer  *streamCloser // nil until Close
-	dropped bool
 
-	openedAt, lastReceived, lastSent Time
-	waited                           Time // how long the latest frame may have waited in a paused gateway
-	frameIndex                       int  // index in Output.Streams; stale after the Output is reset
-	pingTimer                        timer.Timer
+	session Identity
+	token   string // the session's; empty until the first call
+	// newcomer is set from the opening of the session until one of its acquires has been admitted.
+	newcomer bool
 
-	halfClosed bool
-	drainTimer timer.Timer
+	calls   []*call // incomplete, in no particular order
+	fastOps int     // incomplete
 
-	renewal  renewal
-	acquires map[uint64]*streamOp // incomplete, by seq
-	ops      int                  // incomplete strict operations of all kinds
-	fastOps  int                  // incomplete
-
-	opsCharge, upkeepCharge charge // the sums for the strict operations
+	lastReceived Time
+	idleTimer    timer.Timer
+	frameIndex   int // index in Output.Streams; stale after the Output is reset
+	halfClosed   bool
+	dropped      bool
 }
 
 func (t *streamTable) open(in *Input) {
-	st := &stream{env: t.env, table: t, id: in.Stream, owner: in.Owner, account: in.Caller, openedAt: t.now(),
-		lastReceived: t.now(), lastSent: t.now(), acquires: map[uint64]*streamOp{}}
+	st := &stream{env: t.env, table: t, id: in.Stream, owner: in.Owner, account: in.Caller, lastReceived: t.now()}
 	t.byID[st.id] = st
-	st.pingTimer.Fire, st.drainTimer.Fire = st.ping, st.endIfDrained
-	st.renewal.acksDue.Fire = func() {
-		if st.renewal.acks != nil {
-			st.frame()
-		}
-	}
+	st.idleTimer.Fire = st.endIfIdle
+	t.timers.After(&st.idleTimer, route.IdleTimeout)
 	if t.stopping {
 		st.end(shuttingDown())
-	} else if f := st.recharge(1); f != nil {
+	} else if f := st.charge(); f != nil {
 		st.end(f)
-	} else {
-		t.timers.After(&st.pingTimer, route.PingInterval)
 	}
 }
 
-// recharge sets the stream's charge to its current account. A returned failure must end the stream.
-func (st *stream) recharge(units int) (f *lockv1.Failure) {
-	if st.slot.units != int64(units) || st.slot.account != st.account {
-		st.slot.refund()
-		st.slot, f = st.pools.streams.take(st.account, units)
-	}
+// charge moves the stream's charge to its current account. A returned failure must end the stream.
+func (st *stream) charge() (f *lockv1.Failure) {
+	st.slot.refund()
+	st.slot, f = st.pools.streams.take(st.account, 1)
 	return f
 }
 
-// shutdown directs all clients to resume at another gateway.
+// shutdown ends all streams. Their clients repeat the open calls at other gateways.
 func (t *streamTable) shutdown() {
 	for _, id := range slices.Sorted(maps.Keys(t.byID)) {
-		t.byID[id].emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_GoAway{GoAway: &lockv1.GoAwayEvent{}}})
+		t.byID[id].end(shuttingDown())
 	}
 }
 
-// ping runs periodically. It ends the stream if the client has been silent for too long, and otherwise
-// ensures that the client has a recent gateway timestamp to echo.
-func (st *stream) ping() {
-	if st.now()-st.lastReceived > route.IdleTimeout {
-		st.end(fail(codes.DeadlineExceeded, reason.StreamIdleTimeout, "", "a frame at least every 30 s",
-			"no frame was received on this stream for 30 s; resume the session on a new stream"))
+// hintLoss asks the clients of a session to renew.
+func (t *streamTable) hintLoss(id shard.SessionID) {
+	for _, st := range t.bySession[id] {
+		st.frame().Renew = true
+	}
+}
+
+func (st *stream) endIfIdle() {
+	if due := st.lastReceived + route.IdleTimeout; due > st.now() {
+		st.timers.Set(&st.idleTimer, due)
 		return
 	}
-	st.replaceToken()
-	// A frame that follows an unanswered renewal postpones the client's failover, and this gateway may not even have
-	// received the renewal. Pings are therefore withheld for as long as the client's timestamp stays fresh.
-	if st.now()-st.lastSent >= maxFrameAge-2*route.PingInterval {
-		st.frame()
-	}
-	st.checkDrained()
-	st.timers.After(&st.pingTimer, route.PingInterval)
+	st.end(fail(codes.DeadlineExceeded, reason.StreamIdleTimeout, "", "a frame at least every 30 s",
+		"no frame was received on this stream for 30 s; attach the session to a new stream"))
 }
 
-// replaceToken sends the client a new session token if the key of its current one is being rotated out.
-func (st *stream) replaceToken() {
-	if next := st.cfg.Tokens.Replace(st.token); next != "" {
-		st.token = next
-		st.emit(&lockv1.SessionEvent{
-			Event: &lockv1.SessionEvent_SessionToken{SessionToken: &lockv1.SessionTokenEvent{SessionId: next}},
-		})
-	}
-}
-
-// checkDrained schedules endIfDrained for later in this step if the stream is half-closed.
-func (st *stream) checkDrained() {
-	if st.halfClosed {
-		st.timers.Set(&st.drainTimer, 0)
-	}
-}
-
-// endIfDrained ends a half-closed stream with OK unless an operation, renewal, registration or close is incomplete.
+// endIfDrained ends a half-closed stream with OK once all its calls are complete.
 func (st *stream) endIfDrained() {
-	if st.ops+st.fastOps == 0 && st.closer == nil && !st.renewal.queued &&
-		!slices.ContainsFunc(st.sess.regs, func(g *registration) bool { return g.state != regLive }) {
+	if st.halfClosed && len(st.calls)+st.fastOps == 0 {
 		st.end(nil)
 	}
 }
 
-// frame returns the stream's frame in the current Output, adding one if necessary. It flushes batched renewal acks, so
-// that later events cannot overtake them.
+// frame returns the stream's frame in the current Output, adding one if necessary.
 func (st *stream) frame() *StreamSend {
 	out := st.out
 	if st.frameIndex >= len(out.Streams) || out.Streams[st.frameIndex].Stream != st.id {
-		st.frameIndex, st.lastSent = len(out.Streams), st.now()
-		out.Streams = append(out.Streams, StreamSend{Stream: st.id, Time: millis(st.now())})
+		st.frameIndex = len(out.Streams)
+		out.Streams = append(out.Streams, StreamSend{Stream: st.id})
 	}
 	f := &out.Streams[st.frameIndex]
 	f.Account = st.account
-	if h := &st.renewal; h.acks != nil {
-		e := h.takeAcks()
-		if e.ElapsedMs = uint32(millis(st.sess.ttl)); e.Number == h.number {
-			e.ElapsedMs = uint32(millis(st.now() - h.arrived))
-		}
-		f.Events = append(f.Events, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Renewed{Renewed: e}})
-	}
 	return f
 }
 
-func (st *stream) emit(e *lockv1.SessionEvent) {
-	if !st.dropped {
-		f := st.frame()
-		f.Events = append(f.Events, e)
+// reply sends the result of a call: f, or response if f is nil.
+func (st *stream) reply(id uint64, response any, f *lockv1.Failure, more bool) {
+	if st.dropped {
+		return
 	}
+	r := &lockv1.Reply{Id: id, More: more}
+	if f != nil {
+		response = f
+	}
+	switch m := response.(type) {
+	case *lockv1.Failure:
+		r.Result = &lockv1.Reply_Failure{Failure: m}
+	case *lockv1.OpenSessionResponse:
+		r.Result = &lockv1.Reply_Open{Open: m}
+	case *lockv1.KeepAliveResponse:
+		r.Result = &lockv1.Reply_KeepAlive{KeepAlive: m}
+	case *lockv1.AcquireResponse:
+		r.Result = &lockv1.Reply_Acquire{Acquire: m}
+	case *lockv1.ReleaseResponse:
+		r.Result = &lockv1.Reply_Release{Release: m}
+	case *lockv1.CancelResponse:
+		r.Result = &lockv1.Reply_Cancel{Cancel: m}
+	case *lockv1.CloseSessionResponse:
+		r.Result = &lockv1.Reply_Close{Close: m}
+	case *lockv1.FastResult:
+		r.Result = &lockv1.Reply_Fast{Fast: m}
+	}
+	frame := st.frame()
+	frame.Replies = append(frame.Replies, r)
+}
+
+// complete sends the final reply to a call.
+func (st *stream) complete(cl *call, response any, f *lockv1.Failure) {
+	last := len(st.calls) - 1
+	st.calls[cl.streamIndex] = st.calls[last]
+	st.calls[cl.streamIndex].streamIndex = cl.streamIndex
+	st.calls = slices.Delete(st.calls, last, last+1)
+	st.reply(cl.replyID, response, f, false)
+	st.endIfDrained()
 }
 
 // end closes the stream with status f, or with OK if f is nil.
@@ -168,201 +161,145 @@ func (st *stream) end(f *lockv1.Failure) {
 	if st.dropped {
 		return
 	}
-	if f != nil {
-		st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Failed{Failed: &lockv1.FailedEvent{Failure: f}}})
-	}
 	frame := st.frame()
 	frame.End, frame.Failure = true, f
 	st.drop()
 }
 
-// drop discards the stream's state. Its holds and waits remain in the shards until the session resumes or expires (G7).
+// drop discards the stream's state. Its calls end as if their callers had disconnected (G7).
 func (st *stream) drop() {
-	t := st.table
+	t, session := st.table, st.session.Session
+	st.dropped = true
 	delete(t.byID, st.id)
-	if t.bySession[st.sess.id] == st {
-		delete(t.bySession, st.sess.id)
+	t.bySession[session] = slices.DeleteFunc(t.bySession[session], func(s *stream) bool { return s == st })
+	if len(t.bySession[session]) == 0 {
+		delete(t.bySession, session)
 	}
 	st.slot.refund()
-	st.opsCharge.refund()
-	st.upkeepCharge.refund()
-	st.dropped = true
-	st.timers.Stop(&st.pingTimer)
-	st.timers.Stop(&st.drainTimer)
-	st.timers.Stop(&st.renewal.acksDue)
-	if x := st.closer; x != nil {
-		st.timers.Stop(&x.timeout)
-		x.search.Stop()
+	st.timers.Stop(&st.idleTimer)
+	for len(st.calls) > 0 {
+		st.calls[len(st.calls)-1].disconnect()
 	}
-	st.routes.DropUnrouted(st.owns)
-	st.sess.discard()
-	st.renewal.stop()
-}
-
-// owns reports whether unrouted work belongs to this stream.
-func (st *stream) owns(w route.Rerouter) bool {
-	o, isOp := w.(*streamOp)
-	f, _ := w.(pendingFollow)
-	return isOp && o.stream == st || f.stream == st
 }
 
 func (st *stream) handleFrame(frame *lockv1.SessionRequest, rejections []*lockv1.Failure) {
-	f := st.checkFrame(frame)
 	st.lastReceived = st.now()
-	st.waited = min(st.pauses.maxWait(st.now()), st.now()-fromMillis(frame.EchoMs))
-	for i := 0; i < len(frame.Ops) && f == nil && !st.dropped; i++ {
+	if len(frame.Calls) > MaxFrameCalls {
+		st.end(fail(codes.InvalidArgument, reason.FrameTooLarge, "calls", "must be at most 1024 in a frame",
+			fmt.Sprintf("a frame must have at most %d calls (has %d)", MaxFrameCalls, len(frame.Calls))))
+		return
+	}
+	for i, c := range frame.Calls {
 		var rejection *lockv1.Failure
 		if rejections != nil {
 			rejection = rejections[i]
 		}
-		if st.sess.streamGen == 0 {
-			if f = rejection; f == nil {
-				f = st.handleFirstOp(frame.Ops[i], frame.Ops[i+1:])
-			}
-		} else if st.closer == nil {
-			st.sess.firstIncompleteSeq = max(st.sess.firstIncompleteSeq, frame.FirstIncompleteSeq)
-			f = st.handleOp(frame.Ops[i], rejection)
-		} else { // operations after Close are ignored, but each renewal gets a report
-			st.renewal.number = max(st.renewal.number, frame.Ops[i].GetRenew().GetNumber())
+		if st.token != "" {
+			st.handleCall(c, rejection)
+		} else if f := st.handleFirstCall(c, rejection); f != nil {
+			st.end(f)
+			return
 		}
 	}
-	if (st.closer != nil || st.renewal.reportDue) && !st.dropped {
-		st.renewal.reportDue = false
-		st.reportUnreachable()
+}
+
+// handleFirstCall selects the stream's session. A returned failure ends the stream.
+func (st *stream) handleFirstCall(c *lockv1.Call, rejection *lockv1.Failure) *lockv1.Failure {
+	if rejection != nil {
+		return rejection
+	}
+	switch r := c.GetRequest().(type) {
+	case *lockv1.Call_Open:
+		return st.openSession(c.Id, r.Open)
+	case *lockv1.Call_Attach:
+		session, f := st.verify(r.Attach.GetSessionId())
+		if f != nil {
+			return f
+		}
+		st.token = r.Attach.SessionId
+		return st.attach(session)
+	}
+	return fail(codes.InvalidArgument, reason.Protocol, "calls", "must begin with open or attach",
+		"the first call of a stream must be open or attach")
+}
+
+func (st *stream) openSession(id uint64, r *lockv1.OpenSessionRequest) *lockv1.Failure {
+	session, f := st.newIdentity(st.owner, r.GetClient(), r.TtlMs)
+	if f != nil {
+		return f
+	}
+	if f := st.attach(session); f != nil {
+		return f
+	}
+	if f := st.admitter.admitSession(st.account, 1); f != nil {
+		return f
+	}
+	st.token, st.newcomer = st.cfg.Tokens.Mint(session), true
+	st.reply(id, &lockv1.OpenSessionResponse{SessionId: st.token, TtlMs: millis(session.TTL)}, nil, false)
+	return nil
+}
+
+func (st *stream) attach(session Identity) *lockv1.Failure {
+	st.session = session
+	st.table.bySession[session.Session] = append(st.table.bySession[session.Session], st)
+	if st.owner != 0 {
+		return nil
+	}
+	st.account = cmp.Or(session.Client, st.account)
+	return st.charge()
+}
+
+// handleCall starts a call of the stream's session, unless it is invalid or the middleware has rejected it.
+func (st *stream) handleCall(c *lockv1.Call, rejection *lockv1.Failure) {
+	if op := c.GetFast(); op != nil {
+		st.table.fast.serveStream(st, c.Id, op, rejection)
+		return
+	}
+	request, f := requestOf(c)
+	if _, concernsLock := request.(acquireRef); !concernsLock || !isOverQuota(rejection) {
+		f = cmp.Or(f, rejection)
 	}
 	if f != nil {
-		st.end(f)
+		st.reply(c.GetId(), nil, f, false)
+		return
+	}
+	st.table.lastCall++
+	cl := &call{env: st.env, id: streamCallIDs + st.table.lastCall, account: st.account, overQuota: rejection,
+		session: &st.session, stream: st, streamIndex: len(st.calls), replyID: c.Id}
+	st.calls = append(st.calls, cl)
+	cl.setDeadline(request, 0)
+	if f := st.table.startCall(cl, request); f != nil {
+		cl.fail(f)
 	}
 }
 
-func (st *stream) checkFrame(f *lockv1.SessionRequest) *lockv1.Failure {
-	switch now := millis(st.now()); {
-	case now > max(f.EchoMs, millis(st.openedAt))+millis(maxFrameAge):
-		return fail(codes.DeadlineExceeded, reason.StaleRequest, "echo_ms", "must be at most 30 s old",
-			"the frame is more than 30 s old and was not executed; resume the session on a new stream")
-	case f.EchoMs > now:
-		return protocolError("echo_ms", "must be a server_time_ms received on this stream")
-	case len(f.Ops) > MaxFrameOps:
-		return fail(codes.InvalidArgument, reason.FrameTooLarge, "ops", "must be at most 1024 in a frame",
-			fmt.Sprintf("a frame must have at most %d ops (has %d)", MaxFrameOps, len(f.Ops)))
-	}
-	// A shard ID is one byte on the wire, so a frame could otherwise occupy the event loop for a long time.
-	shards, entries := len(st.routes.Shards), 0
-	for _, op := range f.Ops {
-		if inventory := op.GetInventory(); inventory != nil {
-			entries += cmp.Or(len(inventory.Shards), shards)
-		}
-	}
-	if limit := 2*shards + maxUnknownShards; entries > limit {
-		return LimitReached("inventory_entries", limit)
-	}
-	return nil
-}
-
-// handleFirstOp opens or resumes the session. A returned failure ends the stream.
-func (st *stream) handleFirstOp(first *lockv1.SessionOp, following []*lockv1.SessionOp) *lockv1.Failure {
-	switch o := first.GetOp().(type) {
-	case *lockv1.SessionOp_Open:
-		id, f := st.newIdentity(st.owner, o.Open.GetClient(), o.Open.TtlMs)
-		if f == nil {
-			f = st.bind(id, 1)
-		}
-		if f == nil {
-			f = st.admitter.admitStream(st.account)
-		}
-		if f == nil {
-			st.token = st.cfg.Tokens.Mint(id)
-			st.emit(&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Opened{Opened: &lockv1.OpenedEvent{
-				SessionId: st.token, TtlMs: millis(id.TTL)}}})
-		}
-		return f
-	case *lockv1.SessionOp_Resume:
-		return st.resume(o.Resume, following)
-	}
-	return protocolError("ops", "must begin with open or resume on a new stream")
-}
-
-// resume continues a session on this stream. The renewals, of which the first must follow in the same frame, install
-// the new stream generation in the shards that they list.
-func (st *stream) resume(r *lockv1.ResumeOp, following []*lockv1.SessionOp) *lockv1.Failure {
-	id, f := st.verify(r.GetSessionId())
-	switch previous := st.table.bySession[id.Session]; {
-	case f != nil:
-		return f
-	case id.Unary:
-		return invalid("session_id", "must come from a stream; a session from OpenSession cannot be resumed")
-	case r.StreamGen == 0:
-		return invalid("stream_gen", "must be 1 plus the number of streams that the session had before")
-	case !slices.ContainsFunc(following, func(o *lockv1.SessionOp) bool { return o.GetRenew() != nil }):
-		return protocolError("ops", "must include a renew op after a resume op")
-	case previous != nil && previous.sess.streamGen >= r.StreamGen:
-		return superseded()
-	case previous != nil:
-		previous.end(superseded())
-	}
-	if f := st.bind(id, r.StreamGen); f != nil {
-		return f
-	}
-	st.emit(&lockv1.SessionEvent{
-		Event: &lockv1.SessionEvent_Resumed{Resumed: &lockv1.ResumedEvent{TtlMs: millis(id.TTL)}},
-	})
-	st.token = r.SessionId
-	st.replaceToken()
-	return nil
-}
-
-func (st *stream) bind(id Identity, streamGen uint64) *lockv1.Failure {
-	if st.owner == 0 {
-		st.account = cmp.Or(id.Client, st.account)
-	}
-	st.sess = session{id: id.Session, ttl: id.TTL, client: id.Client, account: st.account, streamGen: streamGen}
-	st.table.bySession[id.Session] = st
-	st.opsCharge = charge{pool: &st.pools.ops, account: st.account}
-	st.upkeepCharge = charge{pool: &st.pools.upkeepOps, account: st.account}
-	return st.recharge(1)
-}
-
-// handleOp executes an operation of an open session, unless the middleware has rejected it. A returned failure ends the
-// stream; an acquire, cancel, release or fast operation is only rejected individually.
-func (st *stream) handleOp(msg *lockv1.SessionOp, rejection *lockv1.Failure) *lockv1.Failure {
-	switch o := msg.GetOp().(type) {
-	case *lockv1.SessionOp_Acquire:
-		st.acquire(o.Acquire, rejection)
-	case *lockv1.SessionOp_Cancel:
-		r := o.Cancel
-		st.accept(&streamOp{op: op{kind: opCancel}, seq: r.Seq}, r.Name,
-			cmp.Or(checkSeq(r.Seq), checkName(r.Name), rejection))
-	case *lockv1.SessionOp_Release:
-		r := o.Release
-		st.accept(&streamOp{op: op{kind: opRelease, token: r.Token}, seq: r.Seq}, r.Name,
-			cmp.Or(checkSeq(r.Seq), checkName(r.Name), checkToken(r.Token), rejection))
-	case *lockv1.SessionOp_Fast:
-		st.table.fast.serveStream(st, o.Fast, rejection)
+// requestOf returns the request of a call other than the first of its stream, or the rule of streams that it violates.
+func requestOf(c *lockv1.Call) (any, *lockv1.Failure) {
+	var request interface{ GetSessionId() string }
+	switch r := c.GetRequest().(type) {
+	case *lockv1.Call_KeepAlive:
+		request = r.KeepAlive
+	case *lockv1.Call_Acquire:
+		request = r.Acquire
+	case *lockv1.Call_Release:
+		request = r.Release
+	case *lockv1.Call_Cancel:
+		request = r.Cancel
+	case *lockv1.Call_Close:
+		request = r.Close
+	case *lockv1.Call_Open, *lockv1.Call_Attach:
+		return nil, invalid("calls", "may have open or attach only as the first call of a stream")
 	default:
-		if rejection != nil && (msg.GetRenew() == nil || !isOverQuota(rejection)) {
-			return rejection
-		}
-		return st.handleSessionOp(msg, rejection != nil)
+		return nil, fail(codes.Unimplemented, reason.Unimplemented, "", "", "this gateway does not implement the call")
 	}
-	return nil
-}
-
-// handleSessionOp executes an operation that concerns the session as a whole. A returned failure ends the stream.
-func (st *stream) handleSessionOp(msg *lockv1.SessionOp, overQuota bool) *lockv1.Failure {
-	switch o := msg.GetOp().(type) {
-	case *lockv1.SessionOp_Renew:
-		if o.Renew.Number <= st.renewal.number {
-			return protocolError("number", "must increase with each renew op")
-		}
-		st.table.renewals.receive(st, o.Renew, overQuota)
-	case *lockv1.SessionOp_Close:
-		st.close(o.Close.GetAllListed())
-	case *lockv1.SessionOp_Inventory:
-		st.resync(o.Inventory)
-	case *lockv1.SessionOp_Open, *lockv1.SessionOp_Resume:
-		return protocolError("ops", "may contain open or resume only as the first operation of a stream")
-	default:
-		return protocolError("ops", "must contain only operations that this gateway supports")
+	if request.GetSessionId() != "" {
+		return nil, invalid("session_id", "must be unset on a stream, whose first call selects the session")
 	}
-	return nil
+	if isFastCall(request) {
+		return nil, invalid("tier", "must be strict on a stream; use a fast call instead")
+	}
+	if r, ok := request.(acquireRef); ok && r.GetSeq() == 0 {
+		return nil, invalid("seq", "must be 1 or more on a stream")
+	}
+	return request, nil
 }

@@ -130,7 +130,7 @@ func TestRenewalAcksAreBatched(t *testing.T) {
 // The bits of a late response refer to an earlier list, and must not acknowledge the entries of the current one.
 func TestUnchangedBitsRequireTheirList(t *testing.T) {
 	var h renewal
-	h.listsOf(1).abbreviated = &nodev1.Renew{ListId: 2, Known: []*lockv1.KnownEpoch{{Shard: 1}}}
+	h.listsOf(1).abbreviated = &nodev1.Renew{ListId: 2, Known: []*nodev1.ListedTag{{Shard: 1}}}
 	for id, want := range map[uint64]int{1: 0, 2: 1} {
 		if acks := h.expand(1, &nodev1.Renewed{ListId: id, Unchanged: []byte{1}}); len(acks) != want {
 			t.Errorf("list %d: got %v, want %d acks", id, acks, want)

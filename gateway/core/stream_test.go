@@ -92,12 +92,12 @@ func (c *client) renewOp() *lockv1.SessionOp {
 }
 
 // known lists the live registrations that the session's streams have reported.
-func (c *client) known() (list []*lockv1.KnownEpoch) {
+func (c *client) known() (list []*nodev1.ListedTag) {
 	id, _ := plainSessions{}.Verify(c.sessionToken)
 	for _, s := range c.w.shards {
 		for _, r := range s.regs {
 			if r.live && r.sess == id.Session && c.w.reported[[2]uint64{uint64(s.id), r.num}] {
-				list = append(list, &lockv1.KnownEpoch{Shard: s.id, Registration: r.num})
+				list = append(list, &nodev1.ListedTag{Shard: s.id, Registration: r.num})
 			}
 		}
 	}
@@ -336,7 +336,7 @@ func storm(t *testing.T, seed uint64, moving bool) {
 			t.Errorf("client %d: acquires %v never ended", c.id, c.pending)
 		}
 		for _, e := range w.events[c.id] {
-			if e.GetEnded().GetReason() == lockv1.EndReason_END_REASON_REGISTRATION_ENDED ||
+			if e.GetEnded().GetReason() == nodev1.EndReason_END_REASON_REGISTRATION_ENDED ||
 				e.GetRegistrationEnded() != nil {
 				t.Errorf("client %d got %v, but no registration has ended", c.id, e)
 			}
@@ -520,7 +520,7 @@ func TestRejectionsNameTheField(t *testing.T) {
 	} {
 		a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: tc.op}})
 		evs := a.poll()
-		if len(evs) != 1 || evs[0].GetEnded().GetReason() != lockv1.EndReason_END_REASON_REJECTED {
+		if len(evs) != 1 || evs[0].GetEnded().GetReason() != nodev1.EndReason_END_REASON_REJECTED {
 			t.Errorf("%v: events %v", tc.op, evs)
 			continue
 		}

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
-	"github.com/mortise-lock/mortise/placement/relay/paths"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
@@ -19,7 +18,7 @@ type Time = time.Duration
 // StreamID identifies a client's session stream. IDs are never reused.
 type StreamID uint64
 
-// CallID identifies a unary call. IDs are never reused.
+// CallID identifies a unary call. IDs are below 2^63, and never reused.
 type CallID uint64
 
 // Kind is the kind of an Input.
@@ -31,7 +30,7 @@ const (
 	StreamOpened Kind = iota + 1
 	// StreamFrame delivers a frame from a client (Stream, Frame, Rejections).
 	StreamFrame
-	// StreamHalfClosed reports that the client has finished sending. The stream ends with OK once all its operations
+	// StreamHalfClosed reports that the client has finished sending. The stream ends with OK once all its calls
 	// have completed (Stream).
 	StreamHalfClosed
 	// StreamClosed reports that the client cancelled the stream or the connection failed (Stream).
@@ -48,18 +47,15 @@ const (
 	NodeUp
 	// NodeDown reports that the stream to a node failed (Node).
 	NodeDown
-	// NodePath reports a change in how a node is reached (Node, Path).
-	NodePath
 	// NodeFrame delivers a frame from a node (Node, Response, RTT).
 	NodeFrame
 	// MapUpdate delivers a placement map (Map, Router).
 	MapUpdate
 	// Tick reports that the time returned by Core.Next has been reached.
 	Tick
-	// Shutdown sends GoAway to all streams, and makes the Core reject new streams, unary acquires and blocking
-	// Describes.
+	// Shutdown ends all streams, and makes the Core reject new streams, acquires and blocking Describes.
 	Shutdown
-	// FastDone delivers the result of a FastCall (Fast).
+	// FastDone delivers the outcome of a FastCall (Fast).
 	FastDone
 )
 
@@ -71,13 +67,8 @@ type Input struct {
 	Call     CallID
 	Request  any  // a *lockv1.XxxRequest
 	Deadline Time // 0 if the call has none
-	// Rejections is nil, or has the middleware's verdict on each operation of Frame, where nil admits the operation.
-	// A duplicate of an incomplete acquire is never rejected. A resent acquire may already hold or wait, so its
-	// rejection is reported as ambiguous.
-	//
-	// A quota must not cost a client its lock or queue position. With reason QUOTA_EXCEEDED, a resent acquire, a cancel
-	// or a release is therefore sent to its leader, which rejects it only if it concerns no hold or wait. A renewal is
-	// deferred by a tenth of the TTL.
+	// Rejections is nil, or has the middleware's verdict on each call of Frame, where nil admits the call. A quota's
+	// rejection of an acquire, cancel or release is treated like OverQuota.
 	Rejections []*lockv1.Failure
 	// Caller is the client's identity, or its address if Owner is 0. It is recorded as the actor of a forced release or
 	// revocation.
@@ -85,19 +76,19 @@ type Input struct {
 	// Owner is the digest of the client's identity, or 0. It becomes part of the ID of a new session, and
 	// restricts a release by token to the holds of that identity.
 	Owner shard.Owner
-	// OverQuota is a quota's rejection of a unary acquire, cancel or release. The leader decides; see Rejections.
+	// OverQuota is a quota's rejection of an acquire, cancel or release. A quota must not cost a client its lock or
+	// queue position. Unless it is the first attempt of an acquire, the call is therefore sent to its leader, which
+	// rejects it only if it concerns no hold or wait.
 	OverQuota *lockv1.Failure
 	// GeneratedID is set if the gateway generated the acquire's request ID because the caller supplied none.
 	GeneratedID bool
 	Node        uint64
-	Path        paths.Path
 	Response    *nodev1.ExchangeResponse
 	// RTT is the smoothed RTT to the node, or 0 if unknown.
 	RTT    time.Duration
 	Map    *placementv1.Map
 	Router Router
-	// Fast has the FastCall's ID in its Id field.
-	Fast *lockv1.FastEvent
+	Fast   *FastReply
 }
 
 // Router maps lock names to shards according to one placement map.
@@ -136,16 +127,23 @@ type FastCall struct {
 	Op fast.Op
 }
 
+// FastReply is the outcome of a FastCall. Exactly one of Result and Failure is set.
+type FastReply struct {
+	ID      uint64
+	Result  *lockv1.FastResult
+	Failure *lockv1.Failure
+}
+
 // StreamSend is one frame to a client. If End is set, the stream is then closed with status Failure, or OK if that is
 // nil.
 type StreamSend struct {
 	Stream  StreamID
 	Account string // that the stream is charged to
-	Time    uint64 // the gateway's clock in milliseconds
-	Events  []*lockv1.SessionEvent
+	Replies []*lockv1.Reply
+	Renew   bool // as in SessionResponse
 	End     bool
 	Failure *lockv1.Failure
-	// FastMisses counts the events that report an extend or release whose token was not current.
+	// FastMisses counts the replies that report an extend or release whose token was not current.
 	FastMisses int
 }
 
@@ -184,8 +182,6 @@ type Identity struct {
 	Session shard.SessionID
 	TTL     time.Duration
 	Client  string
-	// Unary is set for a session from OpenSession.
-	Unary bool
 }
 
 // Config configures a Core. Tokens and Random are required.
@@ -198,40 +194,39 @@ type Config struct {
 	Retention shard.Retention
 	// Region is the gateway's region. If it has no shards, all shards count as local.
 	Region string
-	// Cores, if set, returns the CPU quota of the process in cores, or 0 if it has none.
-	Cores func() float64
 	// ExternalFast passes fast operations to Output.Fast instead of the shards' leaders.
 	ExternalFast bool
 }
 
-// Limits bound the state that clients can make a gateway keep. A zero field selects its default. Accounts divide
-// Streams, Ops and Calls among them by the rule of package share.
+// Limits bound the state that clients can make a gateway keep. A zero field selects its default. Accounts divide each
+// limit among them by the rule of package share.
 type Limits struct {
-	// Streams limits open session streams. The default is 20,000.
-	Streams int
-	// StreamOps limits the incomplete operations of one stream, including waits. The default is 65,536.
-	StreamOps int
+	// Sessions is the number of sessions from which the gateway opens no new ones. It serves up to twice as many
+	// streams, so that the sessions of a failed gateway can continue. The default is 20,000.
+	Sessions int
 	// Ops limits the incomplete acquires of all streams and, separately, their releases and cancels. The default is
 	// 262,144.
 	Ops int
-	// Calls limits the concurrent unary calls that renew or free locks and, separately, all others. The default is
-	// 20,000.
+	// Calls limits the concurrent unary calls that renew or free locks, together with the renewals of streams, and
+	// separately all other unary calls. The default is 20,000.
 	Calls int
 }
+
+// Streams returns the limit of open session streams.
+func (l Limits) Streams() int { return 2 * l.Sessions }
 
 // WithDefaults returns l with defaults in place of zero or negative fields.
 func (l Limits) WithDefaults() Limits {
 	return Limits{
-		Streams:   cmp.Or(max(l.Streams, 0), 20_000),
-		StreamOps: cmp.Or(max(l.StreamOps, 0), 65_536),
-		Ops:       cmp.Or(max(l.Ops, 0), 262_144),
-		Calls:     cmp.Or(max(l.Calls, 0), 20_000),
+		Sessions: cmp.Or(max(l.Sessions, 0), 20_000),
+		Ops:      cmp.Or(max(l.Ops, 0), 262_144),
+		Calls:    cmp.Or(max(l.Calls, 0), 20_000),
 	}
 }
 
 // Sizes of frames and pages. The Core enforces them, and the bounds in package lockv1, for gRPC and HTTP alike.
 const (
-	MaxFrameOps     = 1024
+	MaxFrameCalls   = 1024
 	DefaultPageSize = 100
 	MaxPageSize     = 1000
 	DefaultSessions = 1000

@@ -84,7 +84,7 @@ func TestStreamOfAnEndedSession(t *testing.T) {
 	}
 	a.acquire("x", 0)
 	w.settle()
-	var ended *lockv1.EndedEvent
+	var ended *nodev1.Ended
 	for _, e := range w.events[1] {
 		if e.GetEnded() != nil {
 			ended = e.GetEnded()

@@ -76,13 +76,6 @@ func checkMillis(field string, ms uint64, limit time.Duration) *lockv1.Failure {
 	return nil
 }
 
-func checkSeq(seq uint64) *lockv1.Failure {
-	if seq == 0 {
-		return invalid("seq", "must be 1 or more")
-	}
-	return nil
-}
-
 func checkToken(token uint64) *lockv1.Failure {
 	if token == 0 {
 		return invalid("token", "must be set to the fencing token of the grant")
@@ -93,7 +86,7 @@ func checkToken(token uint64) *lockv1.Failure {
 	return nil
 }
 
-// acquireParams are the fields that stream and unary acquires share.
+// acquireParams are the validated fields of an acquire.
 type acquireParams struct {
 	name      string
 	mode      lockv1.Mode
@@ -103,7 +96,7 @@ type acquireParams struct {
 	delayMS   uint64
 	minHoldMS uint64
 	value     string
-	poll      bool // unary only
+	poll      bool
 }
 
 // matches reports whether q is a valid retry of p under the same request ID. A poll may change its wait.
@@ -114,20 +107,11 @@ func (p acquireParams) matches(q acquireParams) bool {
 	return p == q
 }
 
-// acquireFields is implemented by both AcquireOp and AcquireRequest.
-type acquireFields interface {
-	GetName() string
-	GetMode() lockv1.Mode
-	GetWaitMs() uint64
-	GetLockDelayMs() uint64
-	GetMinHoldMs() uint64
-	GetValue() string
-}
-
-func checkAcquire(m acquireFields, permits, limit *uint32) (acquireParams, *lockv1.Failure) {
+func checkAcquire(m *lockv1.AcquireRequest) (acquireParams, *lockv1.Failure) {
+	permits, limit := m.Permits, m.Limit
 	p := acquireParams{
 		name: m.GetName(), mode: m.GetMode(), permits: 1, waitMS: m.GetWaitMs(), delayMS: m.GetLockDelayMs(),
-		minHoldMS: m.GetMinHoldMs(), value: m.GetValue(),
+		minHoldMS: m.GetMinHoldMs(), value: m.GetValue(), poll: m.GetPoll(),
 	}
 	if f := checkName(p.name); f != nil {
 		return p, f
@@ -181,13 +165,13 @@ func checkRequestID(s string) ([]byte, *lockv1.Failure) {
 	return id, nil
 }
 
-// acquireID identifies a unary acquire across its caller's retries. At most one field is set.
+// acquireID identifies an acquire across its caller's retries. At most one field is set.
 type acquireID struct {
 	seq       uint64
 	requestID [16]byte
 }
 
-// checkAcquireID validates the fields that identify a unary acquire. It returns the zero value if none is set.
+// checkAcquireID validates the fields that identify an acquire. It returns the zero value if none is set.
 func checkAcquireID(seq, firstIncompleteSeq uint64, requestID string) (id acquireID, f *lockv1.Failure) {
 	switch {
 	case seq > lockv1.MaxSeq:

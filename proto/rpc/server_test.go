@@ -42,7 +42,7 @@ func startGatewayServer(t *testing.T) *grpc.ClientConn {
 
 func TestRequestBounds(t *testing.T) {
 	locks := lockv1.NewLockServiceClient(startGatewayServer(t))
-	send := func(ctx context.Context, entries int, entry *lockv1.KnownEpoch) error {
+	send := func(ctx context.Context, entries int, entry *nodev1.ListedTag) error {
 		renew := &lockv1.RenewOp{}
 		for range entries {
 			renew.Known = append(renew.Known, entry)
@@ -54,10 +54,10 @@ func TestRequestBounds(t *testing.T) {
 		}
 		return err
 	}
-	if err := send(t.Context(), 100_000, &lockv1.KnownEpoch{Shard: 1, Registration: 1, Epoch: 1}); err != nil {
+	if err := send(t.Context(), 100_000, &nodev1.ListedTag{Shard: 1, Registration: 1, Epoch: 1}); err != nil {
 		t.Errorf("a large renewal: %v", err)
 	}
-	err := send(t.Context(), 100_000, &lockv1.KnownEpoch{})
+	err := send(t.Context(), 100_000, &nodev1.ListedTag{})
 	if !strings.Contains(status.Convert(err).Message(), "nested") {
 		t.Errorf("a frame of empty messages: got %v, want it rejected before decoding", err)
 	}

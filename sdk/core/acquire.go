@@ -2,395 +2,266 @@ package core
 
 import (
 	"slices"
-	"time"
 
-	"github.com/mortise-lock/mortise/proto/indexheap"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/sdk/internal/compat"
 )
+
+// acquireTable numbers the acquires (H8).
+type acquireTable struct {
+	lastSeq    uint64
+	lastName   string
+	incomplete []uint64 // the seqs that are neither answered nor abandoned, ascending
+	// lost has a lost hold for each name that has one whose release is not complete.
+	lost map[string]*Acquire
+}
+
+func (t *acquireTable) number(name string) uint64 {
+	t.lastSeq++
+	t.lastName, t.incomplete = name, append(t.incomplete, t.lastSeq)
+	return t.lastSeq
+}
+
+func (t *acquireTable) complete(seq uint64) {
+	if i, ok := slices.BinarySearch(t.incomplete, seq); ok {
+		t.incomplete = slices.Delete(t.incomplete, i, i+1)
+	}
+}
+
+func (t *acquireTable) firstIncomplete() uint64 {
+	if len(t.incomplete) == 0 {
+		return t.lastSeq + 1
+	}
+	return t.incomplete[0]
+}
 
 // phase is the state of an acquire.
 type phase uint8
 
 const (
-	phaseUnsent      phase = iota // not sent under this seq
-	phaseSent                     // sent; awaiting a response
-	phaseWaiting                  // queued at the shard
-	phaseBackoff                  // unsent; waiting for its timer or in the retryQueue
-	phaseUndelivered              // granted; withheld from the application until a renewal ack or inventory confirms it
-	phaseHeld                     // delivered to the application
-	phaseLost                     // lost locally; cancelled after its lock-delay, or by the cancelQueue
-	phaseReleasing                // awaiting the ack of its release
-	phaseCancelling               // awaiting the ack of its cancel
+	phasePending   phase = iota // its call asks for the lock
+	phaseGranted                // it has too little lease to be delivered, and awaits a renewal (H7)
+	phaseHeld                   // delivered
+	phaseDelayed                // lost; it is released after its lock-delay
+	phaseReleasing              // its call releases it for the application
+	phaseEnding                 // its call releases or cancels it, and it reports no further Results
+	phaseEnded
 )
 
-// acquire tracks one request from its start until the server confirms its end. Its id is 0 if the application
-// expects no further Results, as after a cancel.
-type acquire struct {
-	req           Request
-	id            ID
-	seq           uint64
-	firstSent     Time
-	observedAt    Time // when it was first queued, granted, or found in reg after a migration
-	deliveredAt   Time // when ResultGranted was reported
-	ownLease      Time // lease end, ignoring the current registration's renewals and Session.Margin
-	maxHoldAt     Time
-	reg           Registration // zero until queued or granted, and while detached
-	token         uint64
-	epoch         uint64 // reg's epoch when the hold joined it
-	tries         int
-	memberIndex   int32 // index in the members of reg
-	phase         phase
-	throttled     bool // passed through the retryQueue and has not been admitted since
-	releaseResent bool // its release was sent more than once
-	// ambiguous is set if this seq was sent more than once, so that a failure may apply to only one copy.
-	ambiguous bool
-	suspect   bool
-	lost      bool // delivered, then lost by the local clock
-	listed    bool // the inventory being handled lists the hold
+// An Acquire tracks one request from its start until the server has confirmed its end.
+type Acquire struct {
+	s     *Session
+	req   Request
+	call  *call  // nil while it needs none
+	lease *Lease // see leaseTable
+	timer timer  // see checkLease and phaseDelayed
 
-	due            Time // timer expiry; 0 if no timer is set
-	indexheap.Slot      // in the timerHeap
+	seq       uint64 // 0 until it is sent
+	token     uint64 // 0 until it is granted, and once it is to be cancelled
+	ownEnd    Time   // the end of its lease, ignoring the renewals of its current tag
+	maxHoldAt Time
+	warnedFor Time // the end of its lease at the latest ResultSuspect
+
+	index    int32 // in lease.members
+	restarts int32
+	phase    phase
 }
 
-// Acquire starts an acquire and returns the ID that its Results carry.
-func (s *Session) Acquire(now Time, req Request, out *Output) ID {
-	s.tick(now, out)
-	id := ID(s.nextSeq)
-	if s.closed || s.closing {
-		s.nextSeq++
-		out.Results = append(out.Results, Result{ID: id, Owner: req.Owner, Kind: ResultFailed, Failure: out.Failure,
-			Reason: lockv1.EndReason_END_REASON_REGISTRATION_ENDED})
-		s.finish(out)
-		return id
-	}
-	a := &acquire{id: id, req: req}
-	s.assignSeq(a)
-	if !s.retries.holdBack(s, a, now, out) {
-		s.sendAcquire(a, now, out)
-	}
-	s.finish(out)
-	return id
-}
-
-// assignSeq adds an acquire to bySeq under a new seq (invariant K5).
-func (s *Session) assignSeq(a *acquire) {
-	a.seq = s.nextSeq
-	s.nextSeq++
-	s.bySeq[a.seq] = a
-}
-
-// find returns the acquire with the given ID, or nil if it reports no further Results.
-func (s *Session) find(id ID) *acquire {
-	if a := s.bySeq[uint64(id)]; a != nil && a.id == id {
-		return a
-	}
-	return s.retried[id]
-}
-
-// disown stops reporting Results for an acquire.
-func (s *Session) disown(a *acquire) {
-	delete(s.retried, a.id)
-	a.id, a.req.Owner = 0, nil
-}
-
-// remove deletes an acquire for which the server has no hold or wait (invariant K4).
-func (s *Session) remove(a *acquire) {
-	s.timers.set(a, 0)
-	s.removeUndelivered(a)
-	s.setRegistration(a, Registration{})
-	delete(s.bySeq, a.seq)
-	delete(s.retried, a.id)
-	s.advanceFirstIncomplete()
-}
-
-func (s *Session) removeUndelivered(a *acquire) {
-	if a.phase == phaseUndelivered {
-		s.undelivered = slices.DeleteFunc(s.undelivered, func(b *acquire) bool { return b == a })
-	}
-}
-
-// advanceFirstIncomplete moves the deduplication watermark past acquires that will not be resent: those that
-// have ended or were delivered. If it stopped at holds, one long hold would force the server to cache the
-// results of all later acquires.
-func (s *Session) advanceFirstIncomplete() {
-	for ; s.firstIncompleteSeq < s.nextSeq; s.firstIncompleteSeq++ {
-		if a := s.bySeq[s.firstIncompleteSeq]; a != nil && a.phase != phaseHeld && a.phase != phaseReleasing &&
-			a.phase != phaseLost {
-			return
+// Acquire starts an acquire.
+func (s *Session) Acquire(now Time, req Request, out *Output) *Acquire {
+	s.begin(now, out)
+	a := s.newAcquire(req)
+	if s.closing {
+		a.onSessionEnd(Loss{}, s.failure)
+	} else {
+		c := a.newCall()
+		c.start()
+		if rejection := c.window.rejection.Failure; rejection != nil && c.state == callQueued {
+			a.report(Result{Kind: ResultRetrying, Failure: rejection})
 		}
 	}
+	s.finish()
+	return a
 }
 
-// sendAcquire sends an acquire, after any queued cancel of the same lock. If no stream is ready,
-// sendIncomplete sends the acquire later.
-func (s *Session) sendAcquire(a *acquire, now Time, out *Output) {
-	if s.conn.dialNow(); !s.conn.ready() {
+// Cancel abandons an acquire whose grant, if any, the application has not seen. Its wait or hold is removed in the
+// background, and no further Result is reported.
+func (s *Session) Cancel(now Time, a *Acquire, out *Output) {
+	if s.begin(now, out) && a.phase <= phaseDelayed {
+		a.cancel()
+	}
+	s.finish()
+}
+
+func (s *Session) newAcquire(req Request) *Acquire {
+	a := &Acquire{s: s, req: req}
+	a.timer.owner = a
+	a.join(&s.leases.untagged)
+	return a
+}
+
+// cancelOrphan cancels a seq that belongs to no request of the application.
+func (s *Session) cancelOrphan(name string, seq uint64, w *window) {
+	a := s.newAcquire(Request{Name: name})
+	a.seq = seq
+	a.end(phaseEnding, w)
+}
+
+func (a *Acquire) report(r Result) {
+	r.Owner = a.req.Owner
+	a.s.out.Results = append(a.s.out.Results, r)
+}
+
+// newCall replaces the acquire's call with one that asks for the lock.
+func (a *Acquire) newCall() *call {
+	a.stopCall()
+	w := &a.s.calls.prompt
+	if a.req.Wait {
+		w = &a.s.calls.blocking
+	}
+	a.phase, a.call = phasePending, a.s.calls.newCall(acquireOp{a}, w)
+	return a.call
+}
+
+func (a *Acquire) stopCall() {
+	if a.call != nil {
+		a.call.finish()
+		a.call = nil
+	}
+}
+
+// mayExist reports whether a shard may have a hold or wait with the acquire's seq, now or later.
+func (a *Acquire) mayExist() bool { return a.phase != phasePending || a.call.unresolved > 0 }
+
+// cancel ends an acquire that the application has not used (K4).
+func (a *Acquire) cancel() {
+	if !a.mayExist() {
+		a.forget()
 		return
 	}
-	s.cancels.expedite(s, a.req.Name, out)
-	if a.firstSent == 0 {
-		a.firstSent = max(now, 1)
+	a.token = 0
+	a.end(phaseEnding, &a.s.calls.prompt)
+}
+
+// recheck repeats an undelivered acquire whose tag no longer renews it (H6).
+func (a *Acquire) recheck() {
+	a.join(&a.s.leases.untagged)
+	if a.phase == phaseGranted {
+		a.token, a.ownEnd = 0, 0
+		a.newCall().unresolved = 1
 	}
-	if a.phase == phaseUnsent {
-		a.phase = phaseSent
+	a.call.restart(&a.s.calls.prompt)
+}
+
+// startAgain continues under a new seq, at the end of the lock's queue (H8).
+func (a *Acquire) startAgain() {
+	s, old := a.s, a.seq
+	a.dropSeq()
+	s.cancelOrphan(a.req.Name, old, &s.calls.prompt) // a copy may still be in flight to another shard
+	if a.restarts == 0 {
+		a.newCall().start()
 	} else {
-		a.ambiguous = true
+		a.newCall().startAfter(s.cfg.backoff(int(a.restarts)))
+	}
+	a.restarts++
+}
+
+func (a *Acquire) dropSeq() {
+	a.join(&a.s.leases.untagged)
+	a.s.acquires.complete(a.seq)
+	a.seq, a.ownEnd = 0, 0
+}
+
+// acquireOp asks for the lock, and polls while it is queued.
+type acquireOp struct{ *Acquire }
+
+func (a acquireOp) encode(c *call) *lockv1.Call {
+	s, req := a.s, &a.req
+	if a.seq == 0 { // only now, so that a call in a window's queue does not hold back the watermark
+		a.seq = s.acquires.number(req.Name)
+		s.acquires.lost[req.Name].expedite()
 	}
 	m := new(struct { // one allocation
-		op     lockv1.SessionOp
-		kind   lockv1.SessionOp_Acquire
-		msg    lockv1.AcquireOp
+		call   lockv1.Call
+		kind   lockv1.Call_Acquire
+		msg    lockv1.AcquireRequest
 		waitMS uint64
 	})
-	op := &m.msg
-	m.op.Op, m.kind.Acquire = &m.kind, op
-	op.Seq, op.Name, op.Mode, op.Resent, op.Value = a.seq, a.req.Name, a.req.Mode, a.ambiguous, a.req.Value
-	if a.req.Mode == lockv1.Mode_MODE_COUNTED {
-		op.Permits, op.Limit = &a.req.Permits, &a.req.Limit
+	r := &m.msg
+	m.call.Request, m.kind.Acquire = &m.kind, r
+	r.Name, r.Mode, r.Value = req.Name, req.Mode, req.Value
+	r.Seq, r.FirstIncompleteSeq, r.FirstAttempt = a.seq, s.acquires.firstIncomplete(), c.unresolved == 0
+	if req.Mode == lockv1.Mode_MODE_COUNTED {
+		r.Permits, r.Limit = compat.New(req.Permits), compat.New(req.Limit)
 	}
-	if a.req.Wait > 0 {
-		m.waitMS, op.WaitMs = uint64((min(a.req.Wait, MaxWait)+time.Millisecond-1)/time.Millisecond), &m.waitMS
+	if req.Wait {
+		m.waitMS = toMillis(s.cfg.renewInterval())
+		r.Poll, r.WaitMs = true, &m.waitMS
 	}
-	if a.req.LockDelay > 0 {
-		op.LockDelayMs = compat.New(uint64((a.req.LockDelay + time.Millisecond - 1) / time.Millisecond))
+	if req.LockDelay > 0 {
+		r.LockDelayMs = compat.New(toMillis(req.LockDelay))
 	}
-	if a.req.MinHold > 0 {
-		op.MinHoldMs = compat.New(uint64((a.req.MinHold + time.Millisecond - 1) / time.Millisecond))
+	if req.MinHold > 0 {
+		r.MinHoldMs = compat.New(toMillis(req.MinHold))
 	}
-	out.send(&m.op)
+	return &m.call
 }
 
-// retryWithNewSeq restarts an acquire under a new seq after delay, or immediately if delay is 0. The old seq is
-// cancelled if cancelOld is set or if it was sent more than once, because a copy still in flight could be
-// applied under a future registration. Callers set cancelOld when the old seq may survive, for example on the
-// destination of a migration.
-func (s *Session) retryWithNewSeq(a *acquire, cancelOld bool, delay time.Duration, now Time, out *Output) {
-	s.removeUndelivered(a)
-	old := a.seq
-	cancelOld = cancelOld || a.ambiguous
-	s.timers.set(a, 0)
-	s.setRegistration(a, Registration{})
-	a.firstSent, a.ownLease, a.token, a.ambiguous = 0, 0, 0, false
-	a.tries++
-	delete(s.bySeq, old)
-	s.assignSeq(a)
-	if a.id != 0 {
-		s.retried[a.id] = a
-	}
-	if cancelOld {
-		c := &acquire{seq: old, req: a.req, phase: phaseCancelling}
-		c.req.Owner = nil
-		s.bySeq[old] = c
-		s.sendCancel(c, out)
-	}
-	s.advanceFirstIncomplete()
-	if delay > 0 {
-		a.phase = phaseBackoff
-		s.timers.set(a, now+delay)
-		return
-	}
-	a.phase = phaseUnsent
-	s.sendAcquire(a, now, out)
-}
-
-// retryDelay returns the backoff after the given number of retries. The first retry is immediate.
-func (s *Session) retryDelay(tries int) time.Duration {
-	if tries == 0 {
-		return 0
-	}
-	return s.cfg.backoff(tries)
-}
-
-// Cancel abandons an acquire. Its wait or hold is removed in the background, and no further Result is
-// reported. It has no effect after Release.
-func (s *Session) Cancel(now Time, id ID, out *Output) {
-	s.tick(now, out)
-	if a := s.find(id); a != nil && a.phase != phaseReleasing {
-		s.abandon(a, out)
-	}
-	s.finish(out)
-}
-
-// abandon stops reporting Results for an acquire, and cancels the acquire on the server if it was sent.
-func (s *Session) abandon(a *acquire, out *Output) {
-	s.disown(a)
-	switch a.phase {
-	case phaseUnsent, phaseBackoff:
-		s.remove(a) // never sent under this seq
-		return
-	case phaseCancelling:
-		return
-	}
-	s.removeUndelivered(a)
-	a.phase = phaseCancelling
-	s.timers.set(a, 0)
-	s.sendCancel(a, out)
-}
-
-// sendCancel asks the server to end an acquire in phaseCancelling. A cancel voids a minimum hold, which must remain if
-// the application has used the grant, so such a hold is released instead.
-func (s *Session) sendCancel(a *acquire, out *Output) {
-	if a.lost && a.req.MinHold > 0 {
-		s.sendRelease(a, out)
-	} else if s.conn.dialNow(); s.conn.ready() {
-		out.send(&lockv1.SessionOp{
-			Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: a.seq, Name: a.req.Name}},
-		})
+func (a acquireOp) onResult(c *call, at *attempt, reply *lockv1.Reply) {
+	a.s.acquires.complete(a.seq)
+	switch r := reply.GetAcquire(); {
+	case r.GetGranted():
+		a.onGranted(r, at.sentAt)
+	case r.GetQueued():
+		a.onQueued(c, at, r, reply.More)
+	default:
+		c.unresolved--
+		a.report(Result{Kind: ResultBusy, Holders: r.GetHolders()})
+		a.cancel()
 	}
 }
 
-// Release releases a hold; ResultReleased reports completion. For a hold already reported as lost it only
-// skips the rest of the lock-delay.
-func (s *Session) Release(now Time, id ID, out *Output) {
-	s.tick(now, out)
-	if a := s.find(id); a != nil {
-		switch a.phase {
-		case phaseHeld:
-			a.phase = phaseReleasing
-			s.timers.set(a, 0)
-			s.sendRelease(a, out)
-		case phaseLost:
-			s.abandon(a, out)
+func (a acquireOp) onQueued(c *call, at *attempt, r *lockv1.AcquireResponse, more bool) {
+	if a.lease.tag == "" {
+		a.report(Result{Kind: ResultQueued, Seq: a.seq, Position: r.Position, Holders: r.Holders})
+	}
+	a.join(a.s.leases.received(r.Tag))
+	c.window = &a.s.calls.prompt // a poll is no new work
+	if more {
+		c.hold(at, a.s.cfg.renewInterval())
+	} else if at == c.latest {
+		c.restart(c.window)
+	}
+}
+
+func (a acquireOp) onFailure(c *call, f failure) (retry bool) {
+	switch f.reason() {
+	case reason.HoldEnded, reason.StaleRequest, reason.Cancelled:
+		if !f.transient() {
+			a.startAgain()
+			return false
 		}
-	}
-	s.finish(out)
-}
-
-func (s *Session) sendRelease(a *acquire, out *Output) {
-	if s.conn.dialNow(); s.conn.ready() {
-		m := new(struct { // one allocation
-			op   lockv1.SessionOp
-			kind lockv1.SessionOp_Release
-			msg  lockv1.ReleaseOp
-		})
-		m.op.Op, m.kind.Release = &m.kind, &m.msg
-		m.msg.Seq, m.msg.Name, m.msg.Token = a.seq, a.req.Name, a.token
-		out.send(&m.op)
-	}
-}
-
-// MarkLost marks a hold as lost. The caller uses it when it sees the hold's deadline pass before the next
-// Tick.
-func (s *Session) MarkLost(now Time, id ID, loss LostReason, out *Output) {
-	s.tick(now, out)
-	if a := s.find(id); a != nil && a.phase == phaseHeld {
-		s.loseLocally(a, loss, now, out)
-		s.cancels.advance(s, now, out)
-	}
-	s.finish(out)
-}
-
-// loseLocally reports a loss detected by the local clock. The server may still have the hold, so it is
-// cancelled (invariant K3), after its lock-delay if it has one.
-func (s *Session) loseLocally(a *acquire, loss LostReason, now Time, out *Output) {
-	out.Results = append(out.Results, Result{
-		ID: a.id, Owner: a.req.Owner, Kind: ResultLost, Token: a.token, Registration: a.reg, Lost: loss,
-	})
-	a.lost = true
-	if a.req.LockDelay > 0 {
-		a.phase = phaseLost
-		s.timers.set(a, now+a.req.LockDelay)
-		return
-	}
-	if loss == LostDeadline {
-		s.cancels.push(s, a, out)
-		return
-	}
-	s.abandon(a, out)
-}
-
-// handleServerLoss handles the server's report that an acquire's hold or wait has ended.
-func (s *Session) handleServerLoss(a *acquire, loss Loss, now Time, out *Output) {
-	switch a.phase {
-	case phaseHeld:
-		out.Results = append(out.Results, Result{
-			ID: a.id, Owner: a.req.Owner, Kind: ResultLost, Token: a.token, Registration: a.reg,
-			Lost: loss.Reason, Actor: loss.Actor, Comment: loss.Comment,
-		})
-		s.remove(a)
-	case phaseReleasing:
-		// The hold ended before the release arrived, or because of it.
-		out.Results = append(out.Results, Result{ID: a.id, Owner: a.req.Owner, Kind: ResultReleased})
-		s.remove(a)
-	case phaseLost:
-		s.remove(a)
-	case phaseCancelling:
-		if loss.Reason != LostExpired { // an expired wait may have migrated, so only the cancel's ack ends it
-			s.remove(a)
+	case reason.SessionEnded:
+		if actor := f.Detail.Actor; actor != "" {
+			a.s.endRevoked(actor, f.Detail.Comment)
+		} else {
+			a.s.end(Loss{Reason: LostSession}, f.Failure)
 		}
-	case phaseSent, phaseWaiting, phaseUndelivered:
-		// The application never saw a grant, so retry transparently.
-		s.retryWithNewSeq(a, loss.Reason == LostExpired, s.retryDelay(a.tries), now, out)
+		return false
 	}
-}
-
-// leaseEnd returns the earliest time at which the server may expire the hold, assuming no clock drift.
-func (s *Session) leaseEnd(a *acquire) Time {
-	lease := a.ownLease
-	if r := s.registrationOf(a); r != nil && r.renewed {
-		lease = max(lease, r.renewedAt+s.cfg.TTL)
+	// A try-lock waits out one retry delay of a quota, which also paces a caller that loops.
+	impatient := !a.req.Wait && (f.congested() || f.overQuota() && c.failures > 1)
+	if impatient || !f.transient() {
+		a.report(Result{Kind: ResultFailed, Failure: f.Failure})
+		a.cancel()
+		return false
 	}
-	return lease
-}
-
-// deadline returns the time until which the application may rely on the hold.
-func (s *Session) deadline(a *acquire) Time {
-	d := s.leaseEnd(a) - s.Margin()
-	if a.maxHoldAt != 0 {
-		d = min(d, a.maxHoldAt)
+	if !f.broken {
+		a.report(Result{Kind: ResultRetrying, Failure: f.Failure})
 	}
-	return d
-}
-
-// scheduleHoldTimer sets the timer that reports a hold as suspect or lost. While renewals are on time, the
-// registration's timer serves all of its holds.
-func (s *Session) scheduleHoldTimer(a *acquire) {
-	if r := s.registrationOf(a); r != nil && (r.lateAt != 0 || a.req.NoSuspect && r.deadline != 0) {
-		a.suspect = false
-		s.timers.set(a, a.maxHoldAt) // checkLateRenewals reschedules it if renewals stop
-		return
+	if !a.mayExist() {
+		a.dropSeq()
 	}
-	d := s.deadline(a)
-	if suspectAt := s.leaseEnd(a) - s.cfg.TTL/2; !a.suspect && !a.req.NoSuspect && suspectAt < d {
-		d = suspectAt
-	}
-	s.timers.set(a, max(d, 1))
-}
-
-// fireTimer handles the expiry of an acquire's timer, whose meaning depends on the phase.
-func (s *Session) fireTimer(a *acquire, now Time, out *Output) {
-	switch a.phase {
-	case phaseBackoff:
-		a.phase = phaseUnsent
-		s.sendAcquire(a, now, out)
-	case phaseWaiting:
-		// A migrated wait was not found within its lease, so its queue position may be lost.
-		s.retryWithNewSeq(a, true, 0, now, out)
-	case phaseUndelivered:
-		// No renewal made the grant deliverable within a TTL. Cancel it and retry.
-		s.retryWithNewSeq(a, true, s.retryDelay(a.tries), now, out)
-	case phaseHeld:
-		d := s.deadline(a)
-		switch {
-		case now >= d && a.maxHoldAt != 0 && now >= a.maxHoldAt:
-			s.loseLocally(a, LostMaxHold, now, out)
-		case now >= d:
-			s.loseLocally(a, LostDeadline, now, out)
-		default:
-			late := now >= s.leaseEnd(a)-s.cfg.TTL/2
-			if late && !a.suspect && !a.req.NoSuspect {
-				out.Results = append(out.Results,
-					Result{ID: a.id, Owner: a.req.Owner, Kind: ResultSuspect, Deadline: d})
-			}
-			a.suspect = late
-			s.scheduleHoldTimer(a)
-		}
-	case phaseLost:
-		s.cancels.push(s, a, out)
-	case phaseCancelling:
-		s.sendCancel(a, out)
-	case phaseReleasing:
-		s.sendRelease(a, out)
-	}
+	return true
 }

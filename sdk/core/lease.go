@@ -1,199 +1,156 @@
 package core
 
-import (
-	"slices"
-	"time"
+import "slices"
 
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-)
+// A Lease is the holds and waits with one tag. They expire together, so a renewal also covers those that join later.
+type Lease struct {
+	// Owner is for the caller's use.
+	Owner any
 
-// renewalLog records the send times of recent renewals. Renewals are numbered from 1, across streams.
-type renewalLog struct {
-	last    uint64               // number of the newest renewal
-	sent    [renewalLogSize]Time // ring buffer indexed by number
-	ackedAt Time                 // send time of the newest acknowledged renewal
-	acked   bool                 // ackedAt is valid
+	s       *Session
+	tag     string // empty for leaseTable.untagged and leaseTable.affected
+	members []*Acquire
+	// sum is that of the members' seqs, and maxSeq is at least the highest.
+	sum, maxSeq uint64
+
+	end Time // of the latest renewal's lease, or 0
+	// timer fires when the renewal is overdue, and again at the deadline.
+	timer timer
+
+	// missingSince is the start of the earliest round that still needs a result for the tag, or 0.
+	missingSince   Time
+	received       bool // a reply had the tag since the previous round of renewals
+	hasUndelivered bool // a member may be in phaseGranted
 }
 
-func (l *renewalLog) sentAt(number uint64) Time { return l.sent[number%renewalLogSize] }
-
-func (l *renewalLog) lastSentAt() Time { return l.sentAt(l.last) }
-
-// maxRenewInterval caps the renewal interval of sessions with long TTLs. Gateways close a stream that is idle
-// for 30 s, and renewals also detect a dead gateway.
-const maxRenewInterval = 10 * time.Second
-
-// baseInterval returns the renewal interval and ack timeout for a low-latency link.
-func (c *Config) baseInterval() time.Duration { return min(c.TTL/3, maxRenewInterval) }
-
-// maxNetworkRTT is the longest acknowledgement latency that is attributed to the network rather than to queueing.
-const maxNetworkRTT = time.Second
-
-// renewInterval returns the time between renewals. If one renewal is lost, the next must be acknowledged
-// before the lease ends, even at twice the usual latency. Latency above maxNetworkRTT does not shorten the
-// interval further: it indicates overload, which more renewals would worsen.
-func (s *Session) renewInterval() time.Duration {
-	return min(s.cfg.baseInterval(), max((s.cfg.TTL-s.Margin()-2*min(s.conn.ackLatency, maxNetworkRTT))/2, s.cfg.TTL/5))
+// leaseTable holds the acquires. Each is a member of exactly one Lease until it has ended.
+type leaseTable struct {
+	s      *Session
+	byTag  map[string]*Lease
+	tagged []*Lease // the values of byTag, in the order of their creation
+	// affected has the holds that must be renewed by name (H6), and untagged the acquires that need no renewal. Neither
+	// is ever extended.
+	affected, untagged Lease
 }
 
-// nextRenewal returns the time of the renewal after one sent now, at most renewInterval later. It returns to the
-// session's phase, so that a mass reconnect does not leave the renewals of all clients synchronized.
-func (s *Session) nextRenewal(now Time) Time {
-	interval := s.renewInterval()
-	if interval < s.cfg.baseInterval() { // the interval varies with the latency
-		return now + interval - s.cfg.jitter(interval/8)
+func (t *leaseTable) init(s *Session) { t.s, t.byTag = s, map[string]*Lease{} }
+
+// received returns the Lease of a tag in a reply.
+func (t *leaseTable) received(tag string) *Lease {
+	l := t.byTag[tag]
+	if l == nil {
+		l = &Lease{s: t.s, tag: tag}
+		l.timer.owner = l
+		t.byTag[tag], t.tagged = l, append(t.tagged, l)
 	}
-	interval -= interval / 16 // the same mean as above
-	wait := interval - (now+time.Duration(s.cfg.RenewPhase%uint64(interval)))%interval
-	if wait < interval/3 {
-		wait = (wait + interval) / 2 // reach the following instant in two steps
-	}
-	return now + wait
+	l.received = true
+	return l
 }
 
-// renew sends a renewal and records its send time, from which the leases will be measured (invariant K1).
-func (s *Session) renew(now Time, out *Output) {
-	s.renewals.last++
-	s.renewals.sent[s.renewals.last%renewalLogSize] = now
-	s.renewAt = s.nextRenewal(now)
-	op := &lockv1.RenewOp{Number: s.renewals.last, Known: s.renewalList()}
-	if len(op.Known) > 0 && slices.EqualFunc(op.Known, s.conn.cur.listed, func(a, b *lockv1.KnownEpoch) bool {
-		return a.Shard == b.Shard && a.Registration == b.Registration && a.Epoch == b.Epoch && a.Checksum == b.Checksum
-	}) {
-		op.Known, op.Unchanged = nil, true
-	} else {
-		s.conn.cur.listed = op.Known
-	}
-	out.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Renew{Renew: op}})
+func (t *leaseTable) all() []*Lease {
+	return append(slices.Clip(t.tagged), &t.affected, &t.untagged)
 }
 
-// renewalList returns the registrations that need a lease. If there are none, it returns the most recently
-// used registration, so that an idle session still detects a revocation or a gateway that is cut off from the
-// cluster.
-func (s *Session) renewalList() (list []*lockv1.KnownEpoch) {
-	add := func(id uint32, r *registration) {
-		r.listed = true
-		list = append(list, &lockv1.KnownEpoch{
-			Shard: id, Registration: r.number, Epoch: r.knownEpoch, Checksum: r.checksum,
-		})
+func (t *leaseTable) len() (n int) {
+	for _, l := range t.all() {
+		n += len(l.members)
 	}
-	s.pruneDetached()
-	for _, id := range s.shardOrder {
-		r := s.shards[id]
-		r.listed = false
-		if r.used || r.needsInventory() || slices.ContainsFunc(r.members, func(a *acquire) bool { return a.id != 0 }) {
-			add(id, r)
+	return n
+}
+
+// beginRound marks the tags that need a renewal as missing (H5), and forgets the others.
+func (t *leaseTable) beginRound() {
+	t.tagged = slices.DeleteFunc(t.tagged, func(l *Lease) bool {
+		unused := len(l.members) == 0 && !l.received
+		if unused {
+			delete(t.byTag, l.tag)
+			t.s.timers.set(&l.timer, 0)
 		}
-		r.used = false
-	}
-	if r := s.shards[s.lastShard]; len(list) == 0 && r != nil && r.number != 0 && len(r.members) == 0 {
-		add(s.lastShard, r)
-	}
-	return list
+		l.missingSince, l.received = earlier(l.missingSince, t.s.now), false
+		return unused
+	})
 }
 
-// renewBy brings the next renewal forward to the given time, but keeps renewals a tenth of a TTL apart.
-func (s *Session) renewBy(at Time) {
-	s.renewAt = min(s.renewAt, max(at, s.renewals.lastSentAt()+s.cfg.TTL/10))
+// anyMissing reports whether a tag or an affected hold awaits its renewal.
+func (t *leaseTable) anyMissing() bool {
+	return len(t.affected.members) > 0 || slices.ContainsFunc(t.tagged, (*Lease).missing)
 }
 
-// checkLateRenewals starts timers for the holds of registrations whose renewals are late,
-// and recomputes s.lateAt.
-func (s *Session) checkLateRenewals(now Time, out *Output) {
-	s.lateAt = 0
-	for _, id := range s.shardOrder {
-		r := s.shards[id]
-		if at := earlier(r.lateAt, r.deadline); at != 0 && at <= now {
-			if r.lateAt != 0 && r.listed {
-				out.Late += len(r.members)
-				// The gateway acknowledged only other shards, so no ack timeout is running. If it has failed since, the
-				// regular renewal would detect that too late.
-				if s.renewals.ackedAt > r.renewedAt && now >= s.conn.congestedUntil {
-					s.renewBy(now)
-				}
-			}
-			if r.lateAt = 0; r.deadline <= now {
-				r.deadline = 0
-				out.Results = slices.Grow(out.Results, len(r.members))
-			}
-			for _, a := range r.members {
-				if a.phase == phaseHeld && a.id != 0 && (!a.req.NoSuspect || r.deadline == 0) {
-					s.scheduleHoldTimer(a)
-				}
-			}
+// knownSeqs returns the seqs of all acquires.
+func (t *leaseTable) knownSeqs() map[uint64]bool {
+	known := map[uint64]bool{}
+	for _, l := range t.all() {
+		for _, a := range l.members {
+			known[a.seq] = true
 		}
-		s.lateAt = earlier(s.lateAt, earlier(r.lateAt, r.deadline))
+	}
+	return known
+}
+
+// join moves the acquire to a Lease, or to none.
+func (a *Acquire) join(to *Lease) {
+	if from := a.lease; from != nil {
+		last := len(from.members) - 1
+		from.members[a.index] = from.members[last]
+		from.members[a.index].index = a.index
+		from.members = slices.Delete(from.members, last, last+1)
+		from.sum -= a.seq
+	}
+	a.lease = to
+	if to != nil {
+		a.index, to.members = int32(len(to.members)), append(to.members, a)
+		to.sum, to.maxSeq = to.sum+a.seq, max(to.maxSeq, a.seq)
 	}
 }
 
-// handleRenewed extends the leases of the acknowledged registrations, and no others, to one TTL after the
-// renewal's send time.
-func (s *Session) handleRenewed(e *lockv1.RenewedEvent, now Time, out *Output) {
-	if e.Stale {
-		s.renewAt = min(s.renewAt, now)
+func (l *Lease) missing() bool { return l.missingSince != 0 }
+
+// sumBelow returns the sum of the members' seqs that are below a bound.
+func (l *Lease) sumBelow(bound uint64) uint64 {
+	if l.maxSeq < bound {
+		return l.sum
+	}
+	var sum uint64
+	for _, a := range l.members {
+		if a.seq < bound {
+			sum += a.seq
+		}
+	}
+	return sum
+}
+
+// extend applies a renewal (K6), and delivers the grants that were waiting for it. Holds whose deadline had passed are
+// no longer members (H4, K2).
+func (l *Lease) extend(end Time) {
+	s := l.s
+	if end <= l.end {
 		return
 	}
-	if !e.Unchanged {
-		s.conn.cur.acks = e.Acks
-	}
-	acks := e.Acks
-	if e.Unchanged {
-		acks = s.conn.cur.acks
-	}
-	if e.Number == 0 || e.Number > s.renewals.last || s.renewals.last-e.Number >= renewalLogSize {
+	l.end = end
+	s.out.Extensions = append(s.out.Extensions, Extension{l, end - s.cfg.margin()})
+	s.timers.set(&l.timer, max(end-s.cfg.warningReserve(), 1))
+	if !l.hasUndelivered {
 		return
 	}
-	sent := s.renewals.sentAt(e.Number)
-	s.conn.recordAck(e, now)
-	if !s.renewals.acked || sent > s.renewals.ackedAt {
-		s.renewals.acked, s.renewals.ackedAt = true, sent
-	}
-	for _, c := range acks {
-		s.noteRestored(c, e.Number, now, out)
-		r := s.observeRegistration(c.Shard, c.Registration, now, out)
-		if r == nil {
-			continue
-		}
-		for _, ev := range c.Events {
-			if ev.Epoch > r.knownEpoch {
-				s.handleLostHold(c.Shard, c.Registration, ev.GetLost(), now, out)
-			}
-		}
-		dropped := c.EventsDropped && c.Epoch > r.knownEpoch
-		if !dropped {
-			r.knownEpoch = max(r.knownEpoch, c.Epoch)
-		}
-		if !dropped && len(r.deferredAcks) == 0 {
-			s.extendLease(c.Shard, r, sent, now, out)
-			if r.diverged(c.ChecksumDiff, e.Number, now) {
-				s.suspectOrphan(c.Shard, now)
-			}
-			continue
-		}
-		r.deferAck(c.Epoch, sent)
-		if dropped && c.Inventory != nil {
-			s.reconcile(c.Inventory, r, sent, true, now, out)
-		} else {
-			s.scheduleInventory(now)
+	l.hasUndelivered = false
+	for _, a := range slices.Clone(l.members) {
+		if a.phase == phaseGranted && !a.deliverIfFresh() {
+			l.hasUndelivered = true
 		}
 	}
-	s.checkLateRenewals(now, out)
 }
 
-// extendLease applies the ack of a renewal sent at the given time to all holds of r, and delivers the grants
-// that were waiting for it.
-func (s *Session) extendLease(shard uint32, r *registration, sent Time, now Time, out *Output) {
-	if !r.renewed || sent > r.renewedAt {
-		r.renewedAt, r.renewed = sent, true
-		if r.deadline = sent + s.cfg.TTL - s.Margin(); sent+s.cfg.TTL/2 > now {
-			r.lateAt = sent + s.cfg.TTL/2
+func (l *Lease) onTimer() {
+	s := l.s
+	if deadline := l.end - s.cfg.margin(); s.now < deadline {
+		s.timers.set(&l.timer, deadline)
+		if l.missing() {
+			s.out.Late += len(l.members)
 		}
-		s.lateAt = earlier(s.lateAt, earlier(r.lateAt, r.deadline))
-		out.Extensions = append(out.Extensions, LeaseExtension{Registration{shard, r.number}, r.deadline})
 	}
-	for _, a := range slices.Clone(s.undelivered) {
-		if a.reg.Shard == shard {
-			s.deliver(a, now, out)
+	for _, a := range slices.Clone(l.members) {
+		if a.phase == phaseHeld {
+			a.checkLease()
 		}
 	}
 }

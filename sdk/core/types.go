@@ -10,28 +10,6 @@ import (
 // suspension.
 type Time = time.Duration
 
-// Limits and intervals.
-const (
-	// MaxWait is the longest wait that the server accepts. An acquire with a longer wait is retried, at the
-	// back of the queue, whenever MaxWait elapses.
-	MaxWait = lockv1.MaxWait
-	// minSchedulingMargin is the minimum allowance for scheduling delay in a hold's deadline.
-	minSchedulingMargin = 20 * time.Millisecond
-	// checksumMismatchTimeout is how long the client's and the shard's checksums of a registration's seqs may
-	// differ before an inventory is requested.
-	checksumMismatchTimeout = 60 * time.Second
-	// minInventoryInterval rate-limits inventory requests. TTL/8 applies if shorter, because lease extensions
-	// depend on inventories during a migration.
-	minInventoryInterval = time.Second
-	// renewalLogSize is the number of renewal send times retained. Acks of older renewals are ignored.
-	renewalLogSize = 64
-	maxDialBackoff = time.Second
-	// maxDialTimeout caps the dial timeout, excluding its allowance for the RTT.
-	maxDialTimeout = 4 * time.Second
-	// overloadedDialTimeout applies after a rejection for overload, when a slow handshake is to be expected.
-	overloadedDialTimeout = 20 * time.Second
-)
-
 // Config configures a Session.
 type Config struct {
 	Client    string        // client name shown to admins and waiters
@@ -50,65 +28,39 @@ type Config struct {
 // StreamID identifies a dial and the resulting stream. IDs are never reused.
 type StreamID uint64
 
-// ID identifies an acquire for the application. It is the acquire's first seq, and is stable across retries.
-type ID uint64
-
 // Request holds the parameters of an acquire.
 type Request struct {
-	// The fields with pointers come first, here and in acquire, because the garbage collector scans up to the last one.
-
-	// Owner is returned in the acquire's Results and Moves, so that the caller needs no table of IDs.
+	// Owner is returned in the acquire's Results, so that the caller needs no table of acquires.
 	Owner   any
 	Name    string
 	Value   string
 	Mode    lockv1.Mode
 	Permits uint32 // counted only
 	Limit   uint32 // counted only
-	// NoSuspect suppresses ResultSuspect. The hold then needs no timer of its own when renewals are late.
-	// With many holds, setting those timers would delay the renewals further.
-	NoSuspect bool
-	Wait      time.Duration
+	// Wait makes the acquire queue for the lock, and outlast overload and quotas, until it is cancelled.
+	Wait bool
+	// Warn requests ResultSuspect.
+	Warn      bool
 	LockDelay time.Duration
 	MaxHold   time.Duration // 0: no cap
 	MinHold   time.Duration
 }
 
-// Registration identifies a session's record in one shard.
-type Registration struct {
-	Shard  uint32
-	Number uint64
-}
-
 // Dial asks the caller to open a stream to a gateway. The caller reports the outcome with [Session.Connected]
 // or [Session.Broken].
 type Dial struct {
-	Stream   StreamID
+	Stream StreamID
+	// Gateway is below [Gateways]. Streams with the same value may share a connection; others must not.
+	Gateway  int
 	Endpoint int
-	// Fresh requests a new connection, because the pooled one may be dead.
-	Fresh bool
-	// AwaitHeader tells the caller to wait for the gateway's response header before it calls
-	// [Session.Connected]. It is set when the dial would replace an existing stream.
-	AwaitHeader bool
-	// Rebalance marks a dial that would move a healthy session to a preferred gateway. The caller must report
-	// it as failed unless the response header says that the gateway is ready.
-	Rebalance bool
+	// Replaces is a stream whose connection must not be used, or 0. That stream is not dropped before this dial.
+	Replaces StreamID
 }
 
-// LeaseExtension extends the deadline of every hold in a registration.
-type LeaseExtension struct {
-	Registration Registration
-	Deadline     Time
-}
-
-// Move reassigns a hold to another registration. From then on, only that registration extends its deadline.
-type Move struct {
-	ID    ID
-	Owner any // from the Request
-	// Registration is zero while the hold is detached: it has left one shard and has not been found on
-	// another yet.
-	Registration Registration
-	// Deadline is the hold's own deadline, including all extensions by its previous registration.
-	Deadline Time
+// Send is a call to send on a connected stream.
+type Send struct {
+	Stream StreamID
+	Call   *lockv1.Call
 }
 
 // ResultKind is the type of a Result.
@@ -116,20 +68,26 @@ type ResultKind uint8
 
 // Each kind lists the Result fields that it sets.
 const (
-	// ResultGranted delivers a hold: Seq, Token, Registration, Deadline and MaxHoldAt.
+	// ResultGranted delivers a hold: Seq, Token, Lease, Deadline and MaxHoldAt.
 	ResultGranted ResultKind = iota + 1
-	// ResultFailed ends an acquire without a grant: Reason, Holders and Failure.
+	// ResultBusy ends an acquire that does not wait: Holders.
+	ResultBusy
+	// ResultFailed ends an acquire without a grant: Failure, which is nil if the session was closed.
 	ResultFailed
-	// ResultQueued reports a wait in the lock's queue: Seq, Position and Holders.
+	// ResultQueued reports a wait in the lock's queue, at least once for each seq: Seq, Position and Holders.
 	ResultQueued
-	// ResultRetrying reports a rejection that will be retried: Failure.
+	// ResultRetrying reports a gateway's rejection that will be retried: Failure.
 	ResultRetrying
+	// ResultMoved reports that another Lease extends a hold from now on: Lease and Deadline.
+	ResultMoved
 	// ResultSuspect warns that a hold's renewals are late: Deadline.
 	ResultSuspect
-	// ResultLost ends a hold without a release: Token, Lost, Actor and Comment.
+	// ResultLost ends a hold without a release: Token and Loss.
 	ResultLost
 	// ResultReleased completes a release: Failure, if the server rejected it.
 	ResultReleased
+	// ResultFast ends a fast call: Fast or Failure, and Ambiguous.
+	ResultFast
 )
 
 // LostReason says why a hold ended without a release.
@@ -177,39 +135,41 @@ type Loss struct {
 	Actor, Comment string
 }
 
-// Result reports the progress or outcome of an acquire. Kind determines which fields are set.
+// Result reports the progress or outcome of an acquire or a fast call. Kind determines which fields are set.
 type Result struct {
-	ID    ID
-	Owner any // from the Request
+	Owner any // from the request
 	Kind  ResultKind
-	// Seq is the acquire's current sequence number, which changes with each retry.
-	Seq          uint64
-	Token        uint64
-	Registration Registration
-	// Deadline is the time at which the hold will be lost. For ResultGranted it ignores the registration's
-	// LeaseExtensions, which the caller tracks separately. For ResultSuspect it includes them.
-	Deadline       Time
-	MaxHoldAt      Time // when Request.MaxHold elapses; 0 if unlimited
-	Lost           LostReason
-	Actor, Comment string // set if an admin caused the loss
-	Reason         lockv1.EndReason
-	Position       uint64
-	Holders        []*lockv1.Holder
-	Failure        *lockv1.Failure
+	// Seq is the acquire's current sequence number, which changes if it has to start again.
+	Seq   uint64
+	Token uint64
+	// The hold is lost at Deadline or at the deadline of Lease, whichever is later, but at MaxHoldAt at the latest.
+	Lease     *Lease
+	Deadline  Time
+	MaxHoldAt Time // 0 if unlimited
+	Loss      Loss
+	Position  uint64
+	Holders   []*lockv1.Holder
+	Failure   *lockv1.Failure
+	Fast      *lockv1.FastResult
+	// Ambiguous is set if an attempt whose result is unknown may have taken effect.
+	Ambiguous bool
 }
 
-// Output accumulates the actions that a Session requests. The caller performs them and then calls Reset. It
-// must apply the fields Moves, Extensions and Results in that order.
+// Extension sets the deadline of a Lease.
+type Extension struct {
+	Lease    *Lease
+	Deadline Time
+}
+
+// Output accumulates the actions that a Session requests. The caller performs them in the order of the fields, and
+// then calls Reset.
 type Output struct {
-	Dial       []Dial
-	Drop       []StreamID
-	Ops        []*lockv1.SessionOp // to send on Stream, in order
-	Stream     StreamID            // the current stream; 0 if none
 	Results    []Result
-	Moves      []Move
-	Extensions []LeaseExtension
-	Ended      []Registration // registrations whose leases will not be extended again
-	Late       int            // number of holds and waits whose renewals have just become late
+	Extensions []Extension
+	Dial       []Dial
+	Sends      []Send
+	Drop       []StreamID
+	Late       int // number of holds and waits whose renewals have just become overdue
 	// Closed reports that the session has ended. Failure is nil unless the server reported an error.
 	Closed  bool
 	Failure *lockv1.Failure
@@ -217,16 +177,18 @@ type Output struct {
 	Wake Time
 }
 
-func (o *Output) send(op *lockv1.SessionOp) { o.Ops = append(o.Ops, op) }
+// maxIdleResults is the capacity above which Reset frees the buffer, as after the loss of many holds.
+const maxIdleResults = 256
 
 // Reset empties an output for reuse.
 func (o *Output) Reset() {
-	clear(o.Ops)
 	clear(o.Results)
-	clear(o.Moves)
-	if cap(o.Results) > 256 {
-		o.Results = nil // free the large buffer left after many holds were lost at once
+	clear(o.Extensions)
+	clear(o.Sends)
+	if cap(o.Results) > maxIdleResults {
+		o.Results = nil
 	}
-	*o = Output{Dial: o.Dial[:0], Drop: o.Drop[:0], Ops: o.Ops[:0], Results: o.Results[:0],
-		Moves: o.Moves[:0], Extensions: o.Extensions[:0], Ended: o.Ended[:0]}
+	*o = Output{
+		Results: o.Results[:0], Extensions: o.Extensions[:0], Dial: o.Dial[:0], Sends: o.Sends[:0], Drop: o.Drop[:0],
+	}
 }

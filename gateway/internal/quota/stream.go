@@ -169,7 +169,7 @@ func (st *stream) observe(event *lockv1.SessionEvent) {
 }
 
 // fastEnded adds an extend or release with a wrong token to the traffic reports, since no quota rejects it.
-func (st *stream) fastEnded(e *lockv1.FastEvent) {
+func (st *stream) fastEnded(e *lockv1.FastResult) {
 	st.e.countRejection(e.Failure.GetDetail())
 	switch notHeld := !e.Ok && e.Holder == nil && e.Failure == nil; {
 	case st.describes > 0 && (notHeld || e.Ok && e.Holder != nil):

@@ -103,7 +103,7 @@ func TestEncodeUnusualMessages(t *testing.T) {
 func typicalFrames(n int) []wire.Message {
 	var (
 		name    = strings.Repeat("n", 60)
-		granted = &lockv1.GrantedEvent{Seq: 1000, Token: 1 << 40, LeaseMs: 9000, Shard: 3, Registration: 7, Epoch: 1}
+		granted = &nodev1.Granted{Seq: 1000, Token: 1 << 40, LeaseMs: 9000, Shard: 3, Registration: 7, Epoch: 1}
 		a, b    = &lockv1.SessionRequest{EchoMs: 5000}, &lockv1.SessionResponse{ServerTimeMs: 5000}
 		c, d    = &nodev1.ExchangeRequest{EchoMs: 5000}, &nodev1.ExchangeResponse{NodeTimeMs: 5000}
 	)

@@ -17,14 +17,14 @@ type fastLock struct {
 }
 
 // fastOp applies an operation with the semantics of fast.Backend.
-func (m *Model) fastOp(s *Session, op *lockv1.FastOp, now Time) *lockv1.FastEvent {
+func (m *Model) fastOp(s *Session, op *lockv1.FastOp, now Time) *lockv1.FastResult {
 	l, held := m.fastLocks[op.Name]
 	if held && l.deadline < now {
 		delete(m.fastLocks, op.Name)
 		held = false
 	}
 	own := held && l.token == op.Token
-	e := &lockv1.FastEvent{Id: op.Id}
+	e := &lockv1.FastResult{Id: op.Id}
 	switch {
 	case op.Verb == fast.Acquire && (own || !held), op.Verb == fast.Extend && own:
 		ttl := cmp.Or(time.Duration(op.TtlMs)*time.Millisecond, fast.DefaultTTL)

@@ -52,7 +52,7 @@ type Session struct {
 	streamGen uint64
 	stream    uint64 // 0: none
 	regs      map[uint32]*registration
-	listed    []*lockv1.KnownEpoch    // the registrations listed by the last RenewOp
+	listed    []*nodev1.ListedTag    // the registrations listed by the last RenewOp
 	results   map[uint64]cachedResult // by seq
 }
 
@@ -60,7 +60,7 @@ type Session struct {
 type cachedResult struct {
 	shard uint32
 	name  string
-	cause lockv1.EndReason
+	cause nodev1.EndReason
 }
 
 type registration struct {
@@ -272,7 +272,7 @@ func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
 		m.acquire(s, o.Acquire, now)
 	case *lockv1.SessionOp_Cancel:
 		m.register(s, m.shard(o.Cancel.Name), now)
-		m.cacheResult(s, o.Cancel.Seq, o.Cancel.Name, lockv1.EndReason_END_REASON_CANCELLED)
+		m.cacheResult(s, o.Cancel.Seq, o.Cancel.Name, nodev1.EndReason_END_REASON_CANCELLED)
 		if slices.ContainsFunc(m.holds, func(h *Hold) bool { return h.Session == s && h.Seq == o.Cancel.Seq }) {
 			delete(m.reserved, o.Cancel.Name)
 		}
@@ -283,13 +283,13 @@ func (m *Model) sessionOp(s *Session, op *lockv1.SessionOp, now Time) {
 	case *lockv1.SessionOp_Release:
 		m.register(s, m.shard(o.Release.Name), now)
 		e := &lockv1.ReleasedEvent{Seq: o.Release.Seq}
-		if !m.drop(s, o.Release.Seq, now) && s.results[o.Release.Seq].cause != lockv1.EndReason_END_REASON_HOLD_ENDED {
+		if !m.drop(s, o.Release.Seq, now) && s.results[o.Release.Seq].cause != nodev1.EndReason_END_REASON_HOLD_ENDED {
 			e.Failure = &lockv1.Failure{
 				Code: int32(codes.FailedPrecondition), Message: "not current",
 				Detail: &lockv1.ErrorDetail{Reason: reason.TokenNotCurrent},
 			}
 		}
-		m.cacheResult(s, o.Release.Seq, o.Release.Name, lockv1.EndReason_END_REASON_HOLD_ENDED)
+		m.cacheResult(s, o.Release.Seq, o.Release.Name, nodev1.EndReason_END_REASON_HOLD_ENDED)
 		m.Send(s.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: e}})
 	case *lockv1.SessionOp_Inventory:
 		m.sendInventories(s)
@@ -321,7 +321,7 @@ func (m *Model) checksum(s *Session, shard uint32) (sum uint64) {
 }
 
 // cacheResult records the final result of an acquire.
-func (m *Model) cacheResult(s *Session, seq uint64, name string, cause lockv1.EndReason) {
+func (m *Model) cacheResult(s *Session, seq uint64, name string, cause nodev1.EndReason) {
 	s.results[seq] = cachedResult{m.shard(name), name, cause}
 }
 
@@ -346,7 +346,7 @@ func (m *Model) acquire(s *Session, a *lockv1.AcquireOp, now Time) {
 	}
 	if m.Reject != nil {
 		if f := m.Reject(a); f != nil {
-			m.sendEnded(s, a.Seq, lockv1.EndReason_END_REASON_REJECTED, f)
+			m.sendEnded(s, a.Seq, nodev1.EndReason_END_REASON_REJECTED, f)
 			return
 		}
 	}
@@ -362,8 +362,8 @@ func (m *Model) acquire(s *Session, a *lockv1.AcquireOp, now Time) {
 	}
 	if a.GetWaitMs() == 0 {
 		m.waits = slices.DeleteFunc(m.waits, func(x *wait) bool { return x == w })
-		m.cacheResult(s, a.Seq, a.Name, lockv1.EndReason_END_REASON_BUSY)
-		m.sendEnded(s, a.Seq, lockv1.EndReason_END_REASON_BUSY, nil)
+		m.cacheResult(s, a.Seq, a.Name, nodev1.EndReason_END_REASON_BUSY)
+		m.sendEnded(s, a.Seq, nodev1.EndReason_END_REASON_BUSY, nil)
 		return
 	}
 	m.sendWaiting(w)
@@ -381,9 +381,9 @@ func (m *Model) holders(name string) (list []*lockv1.Holder) {
 	return list
 }
 
-func (m *Model) sendEnded(s *Session, seq uint64, cause lockv1.EndReason, f *lockv1.Failure) {
-	e := &lockv1.EndedEvent{Seq: seq, Reason: cause, Failure: f}
-	if cause == lockv1.EndReason_END_REASON_BUSY || cause == lockv1.EndReason_END_REASON_WAIT_TIMEOUT {
+func (m *Model) sendEnded(s *Session, seq uint64, cause nodev1.EndReason, f *lockv1.Failure) {
+	e := &nodev1.Ended{Seq: seq, Reason: cause, Failure: f}
+	if cause == nodev1.EndReason_END_REASON_BUSY || cause == nodev1.EndReason_END_REASON_WAIT_TIMEOUT {
 		e.Holders = m.holders(s.results[seq].name)
 	}
 	m.Send(s.stream, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Ended{Ended: e}})
@@ -400,13 +400,13 @@ func (m *Model) sendWaiting(w *wait) {
 		}
 	}
 	m.Send(w.Session.stream,
-		&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: &lockv1.WaitingEvent{Seq: w.Seq,
+		&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Waiting{Waiting: &nodev1.Waiting{Seq: w.Seq,
 			Position: uint64(pos), Shard: w.Shard, Registration: w.Reg, Holders: m.holders(w.Name)}}})
 }
 
 func (m *Model) sendGranted(h *Hold, r *registration, now Time) {
 	m.Send(h.Session.stream,
-		&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: &lockv1.GrantedEvent{Seq: h.Seq,
+		&lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: &nodev1.Granted{Seq: h.Seq,
 			Token: h.Token, LeaseMs: uint64(max(r.deadline-now, 0) / time.Millisecond),
 			Shard: h.Shard, Registration: r.number, Epoch: r.epoch}}})
 }
@@ -558,8 +558,8 @@ func (m *Model) Tick(now Time) {
 	for _, w := range slices.Clone(m.waits) {
 		if w.until < now && m.migrations[w.Name] == nil && slices.Contains(m.waits, w) {
 			m.waits = slices.DeleteFunc(m.waits, func(x *wait) bool { return x == w })
-			m.cacheResult(w.Session, w.Seq, w.Name, lockv1.EndReason_END_REASON_WAIT_TIMEOUT)
-			m.sendEnded(w.Session, w.Seq, lockv1.EndReason_END_REASON_WAIT_TIMEOUT, nil)
+			m.cacheResult(w.Session, w.Seq, w.Name, nodev1.EndReason_END_REASON_WAIT_TIMEOUT)
+			m.sendEnded(w.Session, w.Seq, nodev1.EndReason_END_REASON_WAIT_TIMEOUT, nil)
 		}
 	}
 	m.grantAllWaiters(now)
@@ -579,7 +579,7 @@ func (m *Model) Force(name string, now Time) {
 		r.epoch++
 		lost := &lockv1.LostHold{Name: name, Token: h.Token, Seq: h.Seq, Reason: lockv1.LostReason_LOST_REASON_FORCED}
 		r.events = append(r.events, &lockv1.EpochEvent{Epoch: r.epoch, Kind: &lockv1.EpochEvent_Lost{Lost: lost}})
-		m.cacheResult(h.Session, h.Seq, name, lockv1.EndReason_END_REASON_HOLD_ENDED)
+		m.cacheResult(h.Session, h.Seq, name, nodev1.EndReason_END_REASON_HOLD_ENDED)
 		m.Send(h.Session.stream, &lockv1.SessionEvent{
 			Event: &lockv1.SessionEvent_Lost{
 				Lost: &lockv1.LostEvent{Shard: h.Shard, Registration: r.number, Epoch: r.epoch, Hold: lost},

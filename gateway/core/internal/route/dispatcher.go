@@ -2,13 +2,11 @@ package route
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/relay/paths"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -66,7 +64,6 @@ type Dispatcher struct {
 	nextShard  shard.ID // the lowest shard ID that the map has not allocated
 	shards     map[shard.ID]*Shard
 	nodes      map[uint64]*Node
-	impaired   map[uint64]paths.Path // the nodes that are relayed or silent
 
 	inFlight map[uint64]*Request // by attempt ID
 	lastID   uint64
@@ -85,7 +82,7 @@ type Dispatcher struct {
 func New(timers *timer.Queue, random func() uint64, region string) *Dispatcher {
 	d := &Dispatcher{timers: timers, random: random, region: region,
 		shards: map[shard.ID]*Shard{}, nodes: map[uint64]*Node{}, inFlight: map[uint64]*Request{},
-		impaired: map[uint64]paths.Path{}, load: load{}, fastLoad: load{}}
+		load: load{}, fastLoad: load{}}
 	d.rerouteTimer.Fire = d.reroute
 	return d
 }
@@ -120,7 +117,7 @@ func (d *Dispatcher) UpdateMap(m *placementv1.Map, router Router) {
 		return
 	}
 	d.router, d.generation, d.ClusterID, d.nextShard = router, m.Generation, m.ClusterId, shard.ID(m.NextShardId)
-	maps.DeleteFunc(d.impaired, func(id uint64, _ paths.Path) bool { return placement.NodeByID(m, id) == nil })
+
 	previous := slices.Clone(d.Shards)
 	owned := make([][]shard.Selector, len(previous))
 	for i, s := range previous {
@@ -144,11 +141,6 @@ func (d *Dispatcher) UpdateMap(m *placementv1.Map, router Router) {
 		}
 	}
 	d.reroute()
-	for _, s := range previous {
-		if d.shards[s.ID] == nil {
-			s.failRequests()
-		}
-	}
 	d.WakeLocates()
 }
 

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
-	"github.com/mortise-lock/mortise/placement/relay/paths"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -14,7 +13,7 @@ import (
 const (
 	// IdleTimeout is how long a node or client stream may go without an incoming frame before it is dropped.
 	IdleTimeout = 30 * time.Second
-	// PingInterval is how often node and client streams get an empty frame if they need one.
+	// PingInterval is how often a node stream gets an empty frame.
 	PingInterval = 5 * time.Second
 	// responseTimeout replaces IdleTimeout for a node from which a response is overdue.
 	responseTimeout     = 5 * time.Second
@@ -30,23 +29,21 @@ type Node struct {
 	// ConnectedAt is when the current stream was opened.
 	ConnectedAt Time
 
-	d              *Dispatcher
-	up             bool
-	echo           uint64 // largest node_time_ms received on this stream
-	lastReceived   Time
-	lastPing       Time
-	activeUntil    Time // see silent
-	rtt            Time // smoothed; 0 if unknown
-	minRTT         Time // the smallest value of rtt on this stream; approximates the RTT without queueing
-	frameIndex     int  // index in Output.Nodes; stale after the Output is reset
-	healthTimer    timer.Timer
-	congestion     congestion
-	renewedThrough Time
-	recoversAt     Time // see ObserveRenewal
-	fast           fastTraffic
-	windows        load                // the commands that count against Window
-	backlogs       map[string]*backlog // by account
-	abandoned      map[uint64]slot     // by attempt ID
+	d            *Dispatcher
+	up           bool
+	echo         uint64 // largest node_time_ms received on this stream
+	lastReceived Time
+	lastPing     Time
+	rtt          Time // smoothed; 0 if unknown
+	minRTT       Time // the smallest value of rtt on this stream; approximates the RTT without queueing
+	frameIndex   int  // index in Output.Nodes; stale after the Output is reset
+	healthTimer  timer.Timer
+	congestion   congestion
+	recoversAt   Time // see ObserveRenewal
+	fast         fastTraffic
+	windows      load                // the commands that count against Window
+	backlogs     map[string]*backlog // by account
+	abandoned    map[uint64]slot     // by attempt ID
 }
 
 // connectedNode returns the node if its stream is open, or nil.
@@ -116,9 +113,6 @@ func (d *Dispatcher) BeginFrame(id uint64, f *nodev1.ExchangeResponse, rtt time.
 	n.rtt = min(cmp.Or(rtt, n.rtt), maxRTT)
 	n.minRTT = min(cmp.Or(n.minRTT, n.rtt), n.rtt)
 	n.lastReceived, n.echo = d.timers.Now, max(n.echo, f.NodeTimeMs)
-	if len(f.Responses)+len(f.Renewed) > 0 {
-		n.activeUntil = d.timers.Now + paths.ProbeTimeout
-	}
 	for _, h := range f.Leaders {
 		if s := d.shards[shard.ID(h.Shard)]; s != nil && h.Node == 0 && h.Term == s.Term && s.LeaderID == id {
 			s.setLeader(0) // the leader itself reports that it stepped down; it cannot lead again in this term
@@ -138,12 +132,6 @@ func (n *Node) Frame() *NodeSend {
 	}
 	return &out.Nodes[n.frameIndex]
 }
-
-// Renewed records that the node has acknowledged a renewal that was sent at the given time.
-func (n *Node) Renewed(sentAt Time) { n.renewedThrough = max(n.renewedThrough, sentAt) }
-
-// RenewedThrough returns the send time of the newest renewal that the node has acknowledged.
-func (n *Node) RenewedThrough() Time { return n.renewedThrough }
 
 // Timeout returns d plus four RTTs to the node, which allows for a retransmission and for head-of-line blocking.
 func (n *Node) Timeout(d time.Duration) time.Duration { return d + 4*n.rtt }
@@ -213,7 +201,7 @@ func (n *Node) HandleResponse(resp *nodev1.Response) {
 		return
 	}
 	command, isCommand := r.Owner.(Command)
-	if (isCommand || r.Msg.GetRegister() != nil) && !r.Waiting {
+	if isCommand && !r.Waiting {
 		n.observe(r, resp, d.timers.Now)
 	} else if r.Msg.GetFast() != nil {
 		n.fast.latency = d.timers.Now - r.sentAt
@@ -235,7 +223,7 @@ func (n *Node) HandleResponse(resp *nodev1.Response) {
 	if resp.GetAcquire().GetWaiting() != nil {
 		n.count(r, -1)
 		r.Waiting = true
-	} else if !resp.GetInventory().GetMore() {
+	} else {
 		r.Stop()
 	}
 	r.Owner.OnResponse(resp)

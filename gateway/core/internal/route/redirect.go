@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -62,9 +61,9 @@ func (d *Dispatcher) AwaitMap(w Rerouter) {
 	d.timers.Within(&d.rerouteTimer, MaxBackoff)
 }
 
-// DropUnrouted cancels AwaitMap for all work that matches.
-func (d *Dispatcher) DropUnrouted(match func(Rerouter) bool) {
-	d.Unrouted = slices.DeleteFunc(d.Unrouted, match)
+// DropUnrouted cancels AwaitMap.
+func (d *Dispatcher) DropUnrouted(w Rerouter) {
+	d.Unrouted = slices.DeleteFunc(d.Unrouted, func(other Rerouter) bool { return other == w })
 }
 
 func (d *Dispatcher) reroute() {
@@ -114,27 +113,18 @@ func (s *Shard) onMoved(r *Request, to shard.ID) {
 // frozenQueue holds the requests of one shard that are delayed because their names are being migrated.
 type frozenQueue struct {
 	requests []*Request
-	// blocked has the keys of delayed commands. Later commands with the same key must not overtake them (G11).
-	blocked map[orderKey]bool
+	// blocked has the names of delayed commands. Later commands with the same name must not overtake them (G11).
+	blocked map[string]bool
 	timer   timer.Timer
 }
 
-// orderKey identifies commands that must stay in FIFO order.
-type orderKey struct {
-	group *Group
-	name  string
-}
-
 func (q *frozenQueue) blocks(r *Request) bool {
-	return r.byName && q.blocked[orderKey{r.Group, r.Name}]
+	return r.byName && q.blocked[r.Name]
 }
 
 func (s *Shard) onFrozen(r *Request, dest shard.ID) {
 	s.backoff, s.hops, r.Frozen, r.frozenDest = 0, 0, true, dest
 	s.delay(r)
-	if command, ok := r.Owner.(Command); ok && s.d.shards[dest] != nil {
-		command.OnFrozen(dest)
-	}
 }
 
 // delay adds r to the frozen queue. A migration to a remote shard takes longer, so the retry interval grows with the
@@ -143,7 +133,7 @@ func (s *Shard) delay(r *Request) {
 	d, q := s.d, &s.frozen
 	r.delayed, q.requests = true, append(q.requests, r)
 	if _, ok := r.Owner.(Command); ok {
-		q.blocked[orderKey{r.Group, r.Name}] = true
+		q.blocked[r.Name] = true
 	}
 	interval := frozenRetryInterval
 	if dest := d.shards[r.frozenDest]; r.Frozen && dest != nil && d.nodes[dest.LeaderID] != nil {
@@ -186,20 +176,6 @@ func (s *Shard) notifyAssignment() {
 		next = r.next
 		if o, ok := r.Owner.(AssignmentObserver); ok {
 			o.OnAssignment(s)
-		}
-	}
-}
-
-// failRequests fails the requests of sessions that only the removed shard s could serve. They have no timeout.
-func (s *Shard) failRequests() {
-	var requests []*Request
-	for r := s.requests.first; r != nil; r = r.next {
-		requests = append(requests, r)
-	}
-	for _, r := range requests { // a response can stop other requests
-		if _, ok := r.Owner.(Rerouter); !ok && r.Group != nil && r.Shard == s {
-			r.Stop()
-			r.Owner.OnResponse(&nodev1.Response{Failure: s.d.Unreachable(s.ID)})
 		}
 	}
 }

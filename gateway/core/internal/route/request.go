@@ -1,8 +1,6 @@
 package route
 
 import (
-	"slices"
-
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
@@ -12,8 +10,8 @@ import (
 
 // Owner receives the responses to a Request.
 type Owner interface {
-	// OnResponse is called with the final response, and before that with any "waiting" results of an acquire or parts
-	// of an inventory. Retryable failures are not passed on.
+	// OnResponse is called with the final response, and before that with any "waiting" results of an acquire.
+	// Retryable failures are not passed on.
 	OnResponse(resp *nodev1.Response)
 }
 
@@ -23,13 +21,11 @@ type OwnerFunc func(resp *nodev1.Response)
 // OnResponse calls f.
 func (f OwnerFunc) OnResponse(resp *nodev1.Response) { f(resp) }
 
-// Command is the Owner of an acquire, cancel or release. Commands with the same Group and Name stay in order while the
+// Command is the Owner of an acquire, cancel or release. Commands with the same Name stay in order while the
 // name is frozen (G11), and their latency drives congestion detection.
 type Command interface {
 	Owner
 	Rerouter
-	// OnFrozen reports that the name is migrating to dest, a shard in the map. The request will be retried.
-	OnFrozen(dest shard.ID)
 	// OnRetryNotAdmitted reports that admission control rejected a retry, although an earlier attempt may have been
 	// applied. It either stops or resends the request and returns true, or returns false to receive f in OnResponse.
 	OnRetryNotAdmitted(f *lockv1.Failure) bool
@@ -41,8 +37,6 @@ type Request struct {
 	// Msg holds the operation in Msg.Op, Msg.OverQuota and Msg.Account. Its other fields are set per attempt.
 	Msg   nodev1.Request
 	Owner Owner
-	// Group, if not nil, lists the request while it is outstanding.
-	Group *Group
 	// Name is the lock name by which Dispatcher.Resolve routes the request.
 	Name     string
 	Redirect Redirect
@@ -73,20 +67,6 @@ type Request struct {
 	inWindow bool // it counts against Window
 
 	prev, next *Request // in Shard.requests
-	groupIndex int
-}
-
-// Group is the set of outstanding requests of one client. The zero value is empty.
-type Group struct {
-	// Requests is read-only and unordered. Stopping a request moves the last one into its place.
-	Requests []*Request
-}
-
-// Stop stops all requests of the group.
-func (g *Group) Stop() {
-	for len(g.Requests) > 0 {
-		g.Requests[len(g.Requests)-1].Stop()
-	}
 }
 
 // InFlight reports whether an attempt has been sent and awaits its final response.
@@ -101,12 +81,6 @@ func (r *Request) Stop() {
 	}
 	r.Shard.requests.remove(r)
 	r.Shard, r.delayed = nil, false
-	if g := r.Group; g != nil {
-		last := len(g.Requests) - 1
-		g.Requests[r.groupIndex] = g.Requests[last]
-		g.Requests[r.groupIndex].groupIndex = r.groupIndex
-		g.Requests = slices.Delete(g.Requests, last, last+1)
-	}
 }
 
 // park abandons the attempt in flight, if any, so that its response is ignored. The request stays outstanding.

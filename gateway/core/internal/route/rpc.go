@@ -72,7 +72,7 @@ func (r *RPC) Stop() {
 	}
 	r.finished = true
 	if r.Shard == nil {
-		r.d.DropUnrouted(func(w Rerouter) bool { return w == r })
+		r.d.DropUnrouted(r)
 	}
 	r.Request.Stop()
 }

@@ -49,7 +49,7 @@ type Shard struct {
 }
 
 func newShard(d *Dispatcher, id shard.ID) *Shard {
-	s := &Shard{ID: id, d: d, frozen: frozenQueue{blocked: map[orderKey]bool{}}, suspended: map[string]bool{}}
+	s := &Shard{ID: id, d: d, frozen: frozenQueue{blocked: map[string]bool{}}, suspended: map[string]bool{}}
 	s.frozen.timer.Fire = s.retryDelayed
 	s.backoffTimer.Fire = func() {
 		s.hops = 0
@@ -108,9 +108,6 @@ func (s *Shard) Start(r *Request) {
 	s.d.lastSeq++
 	r.Shard, r.Seq, r.Frozen = s, s.d.lastSeq, false
 	s.requests.push(r)
-	if g := r.Group; g != nil {
-		r.groupIndex, g.Requests = len(g.Requests), append(g.Requests, r)
-	}
 	if s.frozen.blocks(r) {
 		s.delay(r)
 	} else if s.readyFor(r) {

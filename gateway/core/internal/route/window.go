@@ -118,7 +118,7 @@ func (n *Node) drain(account string, b *backlog) {
 		case r == nil: // abandoned
 		case r.Shard.suspended[account]:
 			r.park()
-		case r.Shard.frozen.blocked[orderKey{r.Group, r.Name}]:
+		case r.Shard.frozen.blocked[r.Name]:
 			r.park()
 			r.Shard.delay(r)
 		default:

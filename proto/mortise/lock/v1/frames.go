@@ -7,30 +7,29 @@ import "github.com/mortise-lock/mortise/proto/internal/wire"
 
 // CodeFields is for internal use.
 func (m *SessionRequest) CodeFields(c *wire.Coder) {
-	wire.Varint(c, 1, &m.EchoMs)
-	wire.Varint(c, 2, &m.FirstIncompleteSeq)
-	wire.Repeated(c, 3, &m.Ops)
+	wire.Repeated(c, 1, &m.Calls)
 }
 
 // CodeFields is for internal use.
-func (m *SessionOp) CodeFields(c *wire.Coder) {
+func (m *Call) CodeFields(c *wire.Coder) {
+	wire.Varint(c, 1, &m.Id)
 	switch c.Next() {
-	case 4:
-		x, msg := wire.Pair[SessionOp_Acquire, AcquireOp]()
-		m.Op, x.Acquire = x, msg
+	case 5:
+		x, msg := wire.Pair[Call_Acquire, AcquireRequest]()
+		m.Request, x.Acquire = x, msg
 	case 6:
-		x, msg := wire.Pair[SessionOp_Release, ReleaseOp]()
-		m.Op, x.Release = x, msg
+		x, msg := wire.Pair[Call_Release, ReleaseRequest]()
+		m.Request, x.Release = x, msg
 	case 9:
-		x, msg := wire.Pair[SessionOp_Fast, FastOp]()
-		m.Op, x.Fast = x, msg
+		x, msg := wire.Pair[Call_Fast, FastOp]()
+		m.Request, x.Fast = x, msg
 	}
-	switch x := m.Op.(type) {
-	case *SessionOp_Acquire:
-		wire.Case(c, 4, x.Acquire)
-	case *SessionOp_Release:
+	switch x := m.Request.(type) {
+	case *Call_Acquire:
+		wire.Case(c, 5, x.Acquire)
+	case *Call_Release:
 		wire.Case(c, 6, x.Release)
-	case *SessionOp_Fast:
+	case *Call_Fast:
 		wire.Case(c, 9, x.Fast)
 	default:
 		c.Decline()
@@ -38,87 +37,95 @@ func (m *SessionOp) CodeFields(c *wire.Coder) {
 }
 
 // CodeFields is for internal use.
-func (m *AcquireOp) CodeFields(c *wire.Coder) {
-	wire.Varint(c, 1, &m.Seq)
+func (m *AcquireRequest) CodeFields(c *wire.Coder) {
+	wire.String(c, 1, &m.SessionId)
 	wire.String(c, 2, &m.Name)
 	wire.Varint(c, 3, &m.Mode)
 	wire.Optional(c, 4, &m.Permits)
 	wire.Optional(c, 5, &m.Limit)
 	wire.Optional(c, 6, &m.WaitMs)
 	wire.Optional(c, 7, &m.LockDelayMs)
+	wire.Varint(c, 8, &m.Tier)
+	wire.String(c, 9, &m.RequestId)
+	wire.Bool(c, 10, &m.Poll)
+	wire.Optional(c, 11, &m.TtlMs)
 	wire.String(c, 12, &m.Value)
 	wire.Optional(c, 13, &m.MinHoldMs)
-	wire.Bool(c, 15, &m.Resent)
+	wire.Varint(c, 14, &m.Seq)
+	wire.Varint(c, 15, &m.FirstIncompleteSeq)
+	wire.Bool(c, 16, &m.FirstAttempt)
 }
 
 // CodeFields is for internal use.
-func (m *ReleaseOp) CodeFields(c *wire.Coder) {
-	wire.Varint(c, 1, &m.Seq)
-	wire.String(c, 2, &m.Name)
-	wire.Varint(c, 3, &m.Token)
+func (m *ReleaseRequest) CodeFields(c *wire.Coder) {
+	wire.String(c, 1, &m.Name)
+	wire.Varint(c, 2, &m.Token)
+	wire.String(c, 3, &m.SessionId)
+	wire.String(c, 4, &m.RequestId)
+	wire.Varint(c, 5, &m.Tier)
+	wire.Varint(c, 6, &m.Seq)
+	wire.Varint(c, 7, &m.FirstIncompleteSeq)
 }
 
 // CodeFields is for internal use.
 func (m *FastOp) CodeFields(c *wire.Coder) {
-	wire.Varint(c, 1, &m.Id)
-	wire.Varint(c, 2, &m.Verb)
-	wire.String(c, 3, &m.Name)
-	wire.Varint(c, 4, &m.Token)
-	wire.Varint(c, 5, &m.TtlMs)
+	wire.Varint(c, 1, &m.Verb)
+	wire.String(c, 2, &m.Name)
+	wire.Varint(c, 3, &m.Token)
+	wire.Varint(c, 4, &m.TtlMs)
 }
 
 // CodeFields is for internal use.
 func (m *SessionResponse) CodeFields(c *wire.Coder) {
-	wire.Varint(c, 1, &m.ServerTimeMs)
-	wire.Repeated(c, 2, &m.Events)
+	wire.Repeated(c, 1, &m.Replies)
+	wire.Bool(c, 2, &m.Renew)
 }
 
 // CodeFields is for internal use.
-func (m *SessionEvent) CodeFields(c *wire.Coder) {
+func (m *Reply) CodeFields(c *wire.Coder) {
+	wire.Varint(c, 1, &m.Id)
+	wire.Bool(c, 2, &m.More)
 	switch c.Next() {
-	case 4:
-		x, msg := wire.Pair[SessionEvent_Granted, GrantedEvent]()
-		m.Event, x.Granted = x, msg
-	case 8:
-		x, msg := wire.Pair[SessionEvent_Released, ReleasedEvent]()
-		m.Event, x.Released = x, msg
-	case 15:
-		x, msg := wire.Pair[SessionEvent_Fast, FastEvent]()
-		m.Event, x.Fast = x, msg
+	case 6:
+		x, msg := wire.Pair[Reply_Acquire, AcquireResponse]()
+		m.Result, x.Acquire = x, msg
+	case 7:
+		x, msg := wire.Pair[Reply_Release, ReleaseResponse]()
+		m.Result, x.Release = x, msg
+	case 10:
+		x, msg := wire.Pair[Reply_Fast, FastResult]()
+		m.Result, x.Fast = x, msg
 	}
-	switch x := m.Event.(type) {
-	case *SessionEvent_Granted:
-		wire.Case(c, 4, x.Granted)
-	case *SessionEvent_Released:
-		wire.Case(c, 8, x.Released)
-	case *SessionEvent_Fast:
-		wire.Case(c, 15, x.Fast)
+	switch x := m.Result.(type) {
+	case *Reply_Acquire:
+		wire.Case(c, 6, x.Acquire)
+	case *Reply_Release:
+		wire.Case(c, 7, x.Release)
+	case *Reply_Fast:
+		wire.Case(c, 10, x.Fast)
 	default:
 		c.Decline()
 	}
 }
 
 // CodeFields is for internal use.
-func (m *GrantedEvent) CodeFields(c *wire.Coder) {
-	wire.Varint(c, 1, &m.Seq)
+func (m *AcquireResponse) CodeFields(c *wire.Coder) {
+	wire.Bool(c, 1, &m.Granted)
 	wire.Varint(c, 2, &m.Token)
-	wire.Varint(c, 3, &m.LeaseMs)
-	wire.Varint(c, 4, &m.Shard)
-	wire.Varint(c, 5, &m.Registration)
-	wire.Varint(c, 6, &m.Epoch)
+	wire.Varint(c, 3, &m.LeaseForMs)
+	wire.Varint(c, 4, &m.LeaseUntilUnixMs)
+	wire.Repeated(c, 5, &m.Holders)
+	wire.Bool(c, 6, &m.Fenced)
+	wire.Bool(c, 7, &m.Queued)
+	wire.String(c, 8, &m.Tag)
+	wire.Varint(c, 9, &m.Position)
 }
 
 // CodeFields is for internal use.
-func (m *ReleasedEvent) CodeFields(c *wire.Coder) {
-	wire.Varint(c, 1, &m.Seq)
-	wire.Nested(c, 2, &m.Failure)
-}
+func (*ReleaseResponse) CodeFields(*wire.Coder) {}
 
 // CodeFields is for internal use.
-func (m *FastEvent) CodeFields(c *wire.Coder) {
-	wire.Varint(c, 1, &m.Id)
-	wire.Bool(c, 2, &m.Ok)
-	wire.Nested(c, 3, &m.Holder)
-	wire.Nested(c, 4, &m.Failure)
-	wire.Bool(c, 5, &m.External)
+func (m *FastResult) CodeFields(c *wire.Coder) {
+	wire.Bool(c, 1, &m.Ok)
+	wire.Nested(c, 2, &m.Holder)
 }

@@ -5,14 +5,9 @@ import (
 	"strings"
 )
 
-const (
-	// ClusterIDHeader is a gRPC metadata key and an HTTP header. In a request it names the cluster
-	// that the client expects; in a response, the cluster that the gateway serves.
-	ClusterIDHeader = "mortise-cluster-id"
-	// ReadyHeader is response metadata of a Session stream: "true" if the gateway is ready and has
-	// capacity for the stream, else "false". Clients should rebalance only to a ready gateway.
-	ReadyHeader = "mortise-ready"
-)
+// ClusterIDHeader is a gRPC metadata key and an HTTP header. In a request it names the cluster that the client expects;
+// in a response, the cluster that the gateway serves.
+const ClusterIDHeader = "mortise-cluster-id"
 
 // ValidateClusterID checks the format of a cluster ID. Callers prefix the error with the field name.
 func ValidateClusterID(id string) error {

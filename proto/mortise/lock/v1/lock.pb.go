@@ -138,7 +138,7 @@ func (Tier) EnumDescriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{1}
 }
 
-// FastVerb selects the operation of a FastOp. The comments define FastEvent.ok.
+// FastVerb selects the operation of a FastOp. The comments define FastResult.ok.
 type FastVerb int32
 
 const (
@@ -266,74 +266,6 @@ func (LostReason) EnumDescriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{3}
 }
 
-// EndReason is the cause for which an acquire ended.
-type EndReason int32
-
-const (
-	EndReason_END_REASON_UNSPECIFIED EndReason = 0
-	// The lock was unavailable and wait_ms was 0.
-	EndReason_END_REASON_BUSY EndReason = 1
-	// wait_ms elapsed.
-	EndReason_END_REASON_WAIT_TIMEOUT EndReason = 2
-	// The client cancelled the acquire.
-	EndReason_END_REASON_CANCELLED EndReason = 3
-	// A resent acquire had been granted, and its hold has since ended.
-	EndReason_END_REASON_HOLD_ENDED EndReason = 4
-	// The registration ended. A retry must use a new seq.
-	EndReason_END_REASON_REGISTRATION_ENDED EndReason = 5
-	// The acquire was rejected; see EndedEvent.failure.
-	EndReason_END_REASON_REJECTED EndReason = 6
-)
-
-// Enum value maps for EndReason.
-var (
-	EndReason_name = map[int32]string{
-		0: "END_REASON_UNSPECIFIED",
-		1: "END_REASON_BUSY",
-		2: "END_REASON_WAIT_TIMEOUT",
-		3: "END_REASON_CANCELLED",
-		4: "END_REASON_HOLD_ENDED",
-		5: "END_REASON_REGISTRATION_ENDED",
-		6: "END_REASON_REJECTED",
-	}
-	EndReason_value = map[string]int32{
-		"END_REASON_UNSPECIFIED":        0,
-		"END_REASON_BUSY":               1,
-		"END_REASON_WAIT_TIMEOUT":       2,
-		"END_REASON_CANCELLED":          3,
-		"END_REASON_HOLD_ENDED":         4,
-		"END_REASON_REGISTRATION_ENDED": 5,
-		"END_REASON_REJECTED":           6,
-	}
-)
-
-func (x EndReason) Enum() *EndReason {
-	p := new(EndReason)
-	*p = x
-	return p
-}
-
-func (x EndReason) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (EndReason) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_lock_v1_lock_proto_enumTypes[4].Descriptor()
-}
-
-func (EndReason) Type() protoreflect.EnumType {
-	return &file_mortise_lock_v1_lock_proto_enumTypes[4]
-}
-
-func (x EndReason) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use EndReason.Descriptor instead.
-func (EndReason) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{4}
-}
-
 type HoldState int32
 
 const (
@@ -373,11 +305,11 @@ func (x HoldState) String() string {
 }
 
 func (HoldState) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_lock_v1_lock_proto_enumTypes[5].Descriptor()
+	return file_mortise_lock_v1_lock_proto_enumTypes[4].Descriptor()
 }
 
 func (HoldState) Type() protoreflect.EnumType {
-	return &file_mortise_lock_v1_lock_proto_enumTypes[5]
+	return &file_mortise_lock_v1_lock_proto_enumTypes[4]
 }
 
 func (x HoldState) Number() protoreflect.EnumNumber {
@@ -386,7 +318,7 @@ func (x HoldState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use HoldState.Descriptor instead.
 func (HoldState) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{5}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{4}
 }
 
 // Failure is an error inside a stream frame. Unary calls return the same information as a gRPC status with
@@ -471,8 +403,11 @@ type ErrorDetail struct {
 	// The generation of the server's placement map.
 	MapGeneration uint64 `protobuf:"varint,7,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
 	// Name of the limit that was reached and its value.
-	LimitName     string `protobuf:"bytes,8,opt,name=limit_name,json=limitName,proto3" json:"limit_name,omitempty"`
-	LimitValue    uint64 `protobuf:"varint,9,opt,name=limit_value,json=limitValue,proto3" json:"limit_value,omitempty"`
+	LimitName  string `protobuf:"bytes,8,opt,name=limit_name,json=limitName,proto3" json:"limit_name,omitempty"`
+	LimitValue uint64 `protobuf:"varint,9,opt,name=limit_value,json=limitValue,proto3" json:"limit_value,omitempty"`
+	// For SESSION_ENDED after a revocation: the admin's identity, which is never empty, and stated reason.
+	Actor         string `protobuf:"bytes,10,opt,name=actor,proto3" json:"actor,omitempty"`
+	Comment       string `protobuf:"bytes,11,opt,name=comment,proto3" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -568,6 +503,20 @@ func (x *ErrorDetail) GetLimitValue() uint64 {
 		return x.LimitValue
 	}
 	return 0
+}
+
+func (x *ErrorDetail) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
+}
+
+func (x *ErrorDetail) GetComment() string {
+	if x != nil {
+		return x.Comment
+	}
+	return ""
 }
 
 // Holder describes one hold of a lock.
@@ -681,14 +630,8 @@ func (x *Holder) GetValue() string {
 // SessionRequest is one frame from the client.
 type SessionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The largest server_time_ms received on this stream; 0 in the first frame. If it is more than 30 s old,
-	// the gateway drops the frame and ends the stream, so that long-delayed frames have no effect.
-	EchoMs uint64 `protobuf:"varint,1,opt,name=echo_ms,json=echoMs,proto3" json:"echo_ms,omitempty"`
-	// The deduplication watermark: every acquire with a lower seq has ended or is known to be granted, and will
-	// not be resent. It never decreases.
-	FirstIncompleteSeq uint64 `protobuf:"varint,2,opt,name=first_incomplete_seq,json=firstIncompleteSeq,proto3" json:"first_incomplete_seq,omitempty"`
-	// At most 1,024 operations; a frame has at most 1 MiB.
-	Ops           []*SessionOp `protobuf:"bytes,3,rep,name=ops,proto3" json:"ops,omitempty"`
+	// At most 1,024 calls; a frame has at most 1 MiB.
+	Calls         []*Call `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -723,60 +666,48 @@ func (*SessionRequest) Descriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *SessionRequest) GetEchoMs() uint64 {
+func (x *SessionRequest) GetCalls() []*Call {
 	if x != nil {
-		return x.EchoMs
-	}
-	return 0
-}
-
-func (x *SessionRequest) GetFirstIncompleteSeq() uint64 {
-	if x != nil {
-		return x.FirstIncompleteSeq
-	}
-	return 0
-}
-
-func (x *SessionRequest) GetOps() []*SessionOp {
-	if x != nil {
-		return x.Ops
+		return x.Calls
 	}
 	return nil
 }
 
-// SessionOp is one operation of a client.
-type SessionOp struct {
+// Call is one request on a stream. The first must be `open` or `attach`, which selects the stream's session, and its
+// failure ends the stream. The later ones belong to that session, and must leave session_id, tier and request_id unset.
+type Call struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Op:
+	// Chosen by the client, and returned in the call's replies.
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Types that are valid to be assigned to Request:
 	//
-	//	*SessionOp_Open
-	//	*SessionOp_Resume
-	//	*SessionOp_Renew
-	//	*SessionOp_Acquire
-	//	*SessionOp_Cancel
-	//	*SessionOp_Release
-	//	*SessionOp_Close
-	//	*SessionOp_Inventory
-	//	*SessionOp_Fast
-	Op            isSessionOp_Op `protobuf_oneof:"op"`
+	//	*Call_Open
+	//	*Call_Attach
+	//	*Call_KeepAlive
+	//	*Call_Acquire
+	//	*Call_Release
+	//	*Call_Cancel
+	//	*Call_Close
+	//	*Call_Fast
+	Request       isCall_Request `protobuf_oneof:"request"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SessionOp) Reset() {
-	*x = SessionOp{}
+func (x *Call) Reset() {
+	*x = Call{}
 	mi := &file_mortise_lock_v1_lock_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SessionOp) String() string {
+func (x *Call) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SessionOp) ProtoMessage() {}
+func (*Call) ProtoMessage() {}
 
-func (x *SessionOp) ProtoReflect() protoreflect.Message {
+func (x *Call) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_lock_v1_lock_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -788,183 +719,173 @@ func (x *SessionOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SessionOp.ProtoReflect.Descriptor instead.
-func (*SessionOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use Call.ProtoReflect.Descriptor instead.
+func (*Call) Descriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *SessionOp) GetOp() isSessionOp_Op {
+func (x *Call) GetId() uint64 {
 	if x != nil {
-		return x.Op
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Call) GetRequest() isCall_Request {
+	if x != nil {
+		return x.Request
 	}
 	return nil
 }
 
-func (x *SessionOp) GetOpen() *OpenOp {
+func (x *Call) GetOpen() *OpenSessionRequest {
 	if x != nil {
-		if x, ok := x.Op.(*SessionOp_Open); ok {
+		if x, ok := x.Request.(*Call_Open); ok {
 			return x.Open
 		}
 	}
 	return nil
 }
 
-func (x *SessionOp) GetResume() *ResumeOp {
+func (x *Call) GetAttach() *AttachRequest {
 	if x != nil {
-		if x, ok := x.Op.(*SessionOp_Resume); ok {
-			return x.Resume
+		if x, ok := x.Request.(*Call_Attach); ok {
+			return x.Attach
 		}
 	}
 	return nil
 }
 
-func (x *SessionOp) GetRenew() *RenewOp {
+func (x *Call) GetKeepAlive() *KeepAliveRequest {
 	if x != nil {
-		if x, ok := x.Op.(*SessionOp_Renew); ok {
-			return x.Renew
+		if x, ok := x.Request.(*Call_KeepAlive); ok {
+			return x.KeepAlive
 		}
 	}
 	return nil
 }
 
-func (x *SessionOp) GetAcquire() *AcquireOp {
+func (x *Call) GetAcquire() *AcquireRequest {
 	if x != nil {
-		if x, ok := x.Op.(*SessionOp_Acquire); ok {
+		if x, ok := x.Request.(*Call_Acquire); ok {
 			return x.Acquire
 		}
 	}
 	return nil
 }
 
-func (x *SessionOp) GetCancel() *CancelOp {
+func (x *Call) GetRelease() *ReleaseRequest {
 	if x != nil {
-		if x, ok := x.Op.(*SessionOp_Cancel); ok {
-			return x.Cancel
-		}
-	}
-	return nil
-}
-
-func (x *SessionOp) GetRelease() *ReleaseOp {
-	if x != nil {
-		if x, ok := x.Op.(*SessionOp_Release); ok {
+		if x, ok := x.Request.(*Call_Release); ok {
 			return x.Release
 		}
 	}
 	return nil
 }
 
-func (x *SessionOp) GetClose() *CloseOp {
+func (x *Call) GetCancel() *CancelRequest {
 	if x != nil {
-		if x, ok := x.Op.(*SessionOp_Close); ok {
+		if x, ok := x.Request.(*Call_Cancel); ok {
+			return x.Cancel
+		}
+	}
+	return nil
+}
+
+func (x *Call) GetClose() *CloseSessionRequest {
+	if x != nil {
+		if x, ok := x.Request.(*Call_Close); ok {
 			return x.Close
 		}
 	}
 	return nil
 }
 
-func (x *SessionOp) GetInventory() *InventoryOp {
+func (x *Call) GetFast() *FastOp {
 	if x != nil {
-		if x, ok := x.Op.(*SessionOp_Inventory); ok {
-			return x.Inventory
-		}
-	}
-	return nil
-}
-
-func (x *SessionOp) GetFast() *FastOp {
-	if x != nil {
-		if x, ok := x.Op.(*SessionOp_Fast); ok {
+		if x, ok := x.Request.(*Call_Fast); ok {
 			return x.Fast
 		}
 	}
 	return nil
 }
 
-type isSessionOp_Op interface {
-	isSessionOp_Op()
+type isCall_Request interface {
+	isCall_Request()
 }
 
-type SessionOp_Open struct {
-	Open *OpenOp `protobuf:"bytes,1,opt,name=open,proto3,oneof"`
+type Call_Open struct {
+	Open *OpenSessionRequest `protobuf:"bytes,2,opt,name=open,proto3,oneof"`
 }
 
-type SessionOp_Resume struct {
-	Resume *ResumeOp `protobuf:"bytes,2,opt,name=resume,proto3,oneof"`
+type Call_Attach struct {
+	Attach *AttachRequest `protobuf:"bytes,3,opt,name=attach,proto3,oneof"`
 }
 
-type SessionOp_Renew struct {
-	Renew *RenewOp `protobuf:"bytes,3,opt,name=renew,proto3,oneof"`
+type Call_KeepAlive struct {
+	// With neither tags nor holds, it renews nothing instead of searching.
+	KeepAlive *KeepAliveRequest `protobuf:"bytes,4,opt,name=keep_alive,json=keepAlive,proto3,oneof"`
 }
 
-type SessionOp_Acquire struct {
-	Acquire *AcquireOp `protobuf:"bytes,4,opt,name=acquire,proto3,oneof"`
+type Call_Acquire struct {
+	// These three require a seq.
+	Acquire *AcquireRequest `protobuf:"bytes,5,opt,name=acquire,proto3,oneof"`
 }
 
-type SessionOp_Cancel struct {
-	Cancel *CancelOp `protobuf:"bytes,5,opt,name=cancel,proto3,oneof"`
+type Call_Release struct {
+	Release *ReleaseRequest `protobuf:"bytes,6,opt,name=release,proto3,oneof"`
 }
 
-type SessionOp_Release struct {
-	Release *ReleaseOp `protobuf:"bytes,6,opt,name=release,proto3,oneof"`
+type Call_Cancel struct {
+	Cancel *CancelRequest `protobuf:"bytes,7,opt,name=cancel,proto3,oneof"`
 }
 
-type SessionOp_Close struct {
-	Close *CloseOp `protobuf:"bytes,7,opt,name=close,proto3,oneof"`
+type Call_Close struct {
+	Close *CloseSessionRequest `protobuf:"bytes,8,opt,name=close,proto3,oneof"`
 }
 
-type SessionOp_Inventory struct {
-	Inventory *InventoryOp `protobuf:"bytes,8,opt,name=inventory,proto3,oneof"`
-}
-
-type SessionOp_Fast struct {
+type Call_Fast struct {
 	Fast *FastOp `protobuf:"bytes,9,opt,name=fast,proto3,oneof"`
 }
 
-func (*SessionOp_Open) isSessionOp_Op() {}
+func (*Call_Open) isCall_Request() {}
 
-func (*SessionOp_Resume) isSessionOp_Op() {}
+func (*Call_Attach) isCall_Request() {}
 
-func (*SessionOp_Renew) isSessionOp_Op() {}
+func (*Call_KeepAlive) isCall_Request() {}
 
-func (*SessionOp_Acquire) isSessionOp_Op() {}
+func (*Call_Acquire) isCall_Request() {}
 
-func (*SessionOp_Cancel) isSessionOp_Op() {}
+func (*Call_Release) isCall_Request() {}
 
-func (*SessionOp_Release) isSessionOp_Op() {}
+func (*Call_Cancel) isCall_Request() {}
 
-func (*SessionOp_Close) isSessionOp_Op() {}
+func (*Call_Close) isCall_Request() {}
 
-func (*SessionOp_Inventory) isSessionOp_Op() {}
+func (*Call_Fast) isCall_Request() {}
 
-func (*SessionOp_Fast) isSessionOp_Op() {}
-
-// OpenOp opens a session. It must be the first operation of the stream.
-type OpenOp struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The client name, visible to other clients: 1 to 256 bytes of UTF-8 without control, invisible or
-	// bidirectional formatting characters.
-	Client string `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	// 1,000 to 600,000; unset: 10,000.
-	TtlMs         *uint64 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
+// AttachRequest selects an existing session for a stream. It has no reply, and concerns no shard.
+type AttachRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	SessionId     string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *OpenOp) Reset() {
-	*x = OpenOp{}
+func (x *AttachRequest) Reset() {
+	*x = AttachRequest{}
 	mi := &file_mortise_lock_v1_lock_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *OpenOp) String() string {
+func (x *AttachRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*OpenOp) ProtoMessage() {}
+func (*AttachRequest) ProtoMessage() {}
 
-func (x *OpenOp) ProtoReflect() protoreflect.Message {
+func (x *AttachRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_mortise_lock_v1_lock_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -976,111 +897,44 @@ func (x *OpenOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use OpenOp.ProtoReflect.Descriptor instead.
-func (*OpenOp) Descriptor() ([]byte, []int) {
+// Deprecated: Use AttachRequest.ProtoReflect.Descriptor instead.
+func (*AttachRequest) Descriptor() ([]byte, []int) {
 	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *OpenOp) GetClient() string {
-	if x != nil {
-		return x.Client
-	}
-	return ""
-}
-
-func (x *OpenOp) GetTtlMs() uint64 {
-	if x != nil && x.TtlMs != nil {
-		return *x.TtlMs
-	}
-	return 0
-}
-
-// ResumeOp attaches an existing session to this stream. It must be the first operation of the stream, and a
-// RenewOp must follow in the same frame.
-type ResumeOp struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// The stream generation: 1 for the stream that opened the session, incremented for each later stream. It
-	// fences the earlier streams.
-	StreamGen     uint64 `protobuf:"varint,2,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ResumeOp) Reset() {
-	*x = ResumeOp{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ResumeOp) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ResumeOp) ProtoMessage() {}
-
-func (x *ResumeOp) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ResumeOp.ProtoReflect.Descriptor instead.
-func (*ResumeOp) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *ResumeOp) GetSessionId() string {
+func (x *AttachRequest) GetSessionId() string {
 	if x != nil {
 		return x.SessionId
 	}
 	return ""
 }
 
-func (x *ResumeOp) GetStreamGen() uint64 {
-	if x != nil {
-		return x.StreamGen
-	}
-	return 0
-}
-
-// RenewOp is a renewal. Once it is acknowledged, the client measures the lease from the time it sent the
-// op.
-type RenewOp struct {
+// SessionResponse is one frame from the gateway.
+type SessionResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Incremented for each RenewOp of the session, across all its streams.
-	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	// The registrations to renew, at most one per shard. It must include every
-	// registration with a hold or a wait; an empty one needs no renewal.
-	Known []*KnownEpoch `protobuf:"bytes,2,rep,name=known,proto3" json:"known,omitempty"`
-	// If set, the `known` field is omitted because it equals that of the previous RenewOp on this stream.
-	Unchanged     bool `protobuf:"varint,3,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	// In any order.
+	Replies []*Reply `protobuf:"bytes,1,rep,name=replies,proto3" json:"replies,omitempty"`
+	// The session may have lost a hold. A KeepAlive tells the client which one, sooner than its next regular renewal.
+	Renew         bool `protobuf:"varint,2,opt,name=renew,proto3" json:"renew,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *RenewOp) Reset() {
-	*x = RenewOp{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
+func (x *SessionResponse) Reset() {
+	*x = SessionResponse{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *RenewOp) String() string {
+func (x *SessionResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*RenewOp) ProtoMessage() {}
+func (*SessionResponse) ProtoMessage() {}
 
-func (x *RenewOp) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
+func (x *SessionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1091,61 +945,61 @@ func (x *RenewOp) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use RenewOp.ProtoReflect.Descriptor instead.
-func (*RenewOp) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{7}
+// Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
+func (*SessionResponse) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{6}
 }
 
-func (x *RenewOp) GetNumber() uint64 {
+func (x *SessionResponse) GetReplies() []*Reply {
 	if x != nil {
-		return x.Number
-	}
-	return 0
-}
-
-func (x *RenewOp) GetKnown() []*KnownEpoch {
-	if x != nil {
-		return x.Known
+		return x.Replies
 	}
 	return nil
 }
 
-func (x *RenewOp) GetUnchanged() bool {
+func (x *SessionResponse) GetRenew() bool {
 	if x != nil {
-		return x.Unchanged
+		return x.Renew
 	}
 	return false
 }
 
-// KnownEpoch is the client's view of one registration.
-type KnownEpoch struct {
+// Reply is a response to a Call. Each call has exactly one without `more`, unless the stream ends first.
+type Reply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	// 0: the session's live registration in the shard, if it has one.
-	Registration uint64 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
-	// The newest epoch applied. Events up to it are not sent again.
-	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Sum of the seqs of the registration's holds and waits, modulo 2^64.
-	Checksum      uint64 `protobuf:"varint,4,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Another reply follows. An acquire with `poll` reports in this way that it is queued, before wait_ms has passed.
+	More bool `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
+	// Types that are valid to be assigned to Result:
+	//
+	//	*Reply_Failure
+	//	*Reply_Open
+	//	*Reply_KeepAlive
+	//	*Reply_Acquire
+	//	*Reply_Release
+	//	*Reply_Cancel
+	//	*Reply_Close
+	//	*Reply_Fast
+	Result        isReply_Result `protobuf_oneof:"result"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *KnownEpoch) Reset() {
-	*x = KnownEpoch{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
+func (x *Reply) Reset() {
+	*x = Reply{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *KnownEpoch) String() string {
+func (x *Reply) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*KnownEpoch) ProtoMessage() {}
+func (*Reply) ProtoMessage() {}
 
-func (x *KnownEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
+func (x *Reply) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1156,301 +1010,174 @@ func (x *KnownEpoch) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use KnownEpoch.ProtoReflect.Descriptor instead.
-func (*KnownEpoch) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{8}
+// Deprecated: Use Reply.ProtoReflect.Descriptor instead.
+func (*Reply) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{7}
 }
 
-func (x *KnownEpoch) GetShard() uint32 {
+func (x *Reply) GetId() uint64 {
 	if x != nil {
-		return x.Shard
+		return x.Id
 	}
 	return 0
 }
 
-func (x *KnownEpoch) GetRegistration() uint64 {
+func (x *Reply) GetMore() bool {
 	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *KnownEpoch) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-func (x *KnownEpoch) GetChecksum() uint64 {
-	if x != nil {
-		return x.Checksum
-	}
-	return 0
-}
-
-// AcquireOp requests a strict lock. It is idempotent: resending the same seq returns the acquire's current state.
-type AcquireOp struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The acquire's sequence number within the session. It starts at 1 and is never reused.
-	Seq uint64 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
-	// 1 to 512 bytes of UTF-8 without control characters.
-	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Mode Mode   `protobuf:"varint,3,opt,name=mode,proto3,enum=mortise.lock.v1.Mode" json:"mode,omitempty"`
-	// For MODE_COUNTED only: the permits to take (at least 1, the default) and the semaphore's capacity.
-	Permits *uint32 `protobuf:"varint,4,opt,name=permits,proto3,oneof" json:"permits,omitempty"`
-	Limit   *uint32 `protobuf:"varint,5,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
-	// Unset or 0: do not queue. At most 86,400,000 (a day).
-	WaitMs *uint64 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
-	// How long the lock stays unavailable if this hold expires. At most 60,000.
-	LockDelayMs *uint64 `protobuf:"varint,7,opt,name=lock_delay_ms,json=lockDelayMs,proto3,oneof" json:"lock_delay_ms,omitempty"`
-	// Data that other clients see in Holder.value, such as a leader's address. At most 1,024 bytes.
-	Value string `protobuf:"bytes,12,opt,name=value,proto3" json:"value,omitempty"`
-	// For MODE_EXCLUSIVE only: the lock is not granted again until this long after the grant, even if the hold is
-	// released or expires earlier. At most 604,800,000 (7 days). A cancel or a forced release ends the minimum hold, so
-	// a client must release, not cancel, a hold that its application has seen.
-	MinHoldMs *uint64 `protobuf:"varint,13,opt,name=min_hold_ms,json=minHoldMs,proto3,oneof" json:"min_hold_ms,omitempty"`
-	// This seq was sent before, so it may already hold or wait. An overloaded
-	// gateway forwards it instead of rejecting it.
-	Resent        bool `protobuf:"varint,15,opt,name=resent,proto3" json:"resent,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *AcquireOp) Reset() {
-	*x = AcquireOp{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *AcquireOp) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*AcquireOp) ProtoMessage() {}
-
-func (x *AcquireOp) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use AcquireOp.ProtoReflect.Descriptor instead.
-func (*AcquireOp) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{9}
-}
-
-func (x *AcquireOp) GetSeq() uint64 {
-	if x != nil {
-		return x.Seq
-	}
-	return 0
-}
-
-func (x *AcquireOp) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *AcquireOp) GetMode() Mode {
-	if x != nil {
-		return x.Mode
-	}
-	return Mode_MODE_UNSPECIFIED
-}
-
-func (x *AcquireOp) GetPermits() uint32 {
-	if x != nil && x.Permits != nil {
-		return *x.Permits
-	}
-	return 0
-}
-
-func (x *AcquireOp) GetLimit() uint32 {
-	if x != nil && x.Limit != nil {
-		return *x.Limit
-	}
-	return 0
-}
-
-func (x *AcquireOp) GetWaitMs() uint64 {
-	if x != nil && x.WaitMs != nil {
-		return *x.WaitMs
-	}
-	return 0
-}
-
-func (x *AcquireOp) GetLockDelayMs() uint64 {
-	if x != nil && x.LockDelayMs != nil {
-		return *x.LockDelayMs
-	}
-	return 0
-}
-
-func (x *AcquireOp) GetValue() string {
-	if x != nil {
-		return x.Value
-	}
-	return ""
-}
-
-func (x *AcquireOp) GetMinHoldMs() uint64 {
-	if x != nil && x.MinHoldMs != nil {
-		return *x.MinHoldMs
-	}
-	return 0
-}
-
-func (x *AcquireOp) GetResent() bool {
-	if x != nil {
-		return x.Resent
+		return x.More
 	}
 	return false
 }
 
-// CancelOp ends an acquire's hold or wait and prevents a later grant.
-type CancelOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Seq           uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CancelOp) Reset() {
-	*x = CancelOp{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CancelOp) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CancelOp) ProtoMessage() {}
-
-func (x *CancelOp) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
+func (x *Reply) GetResult() isReply_Result {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
+		return x.Result
+	}
+	return nil
+}
+
+func (x *Reply) GetFailure() *Failure {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_Failure); ok {
+			return x.Failure
 		}
-		return ms
 	}
-	return mi.MessageOf(x)
+	return nil
 }
 
-// Deprecated: Use CancelOp.ProtoReflect.Descriptor instead.
-func (*CancelOp) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{10}
-}
-
-func (x *CancelOp) GetSeq() uint64 {
+func (x *Reply) GetOpen() *OpenSessionResponse {
 	if x != nil {
-		return x.Seq
-	}
-	return 0
-}
-
-func (x *CancelOp) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-// ReleaseOp ends an acquire's hold. It is idempotent.
-type ReleaseOp struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Seq           uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Token         uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReleaseOp) Reset() {
-	*x = ReleaseOp{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReleaseOp) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReleaseOp) ProtoMessage() {}
-
-func (x *ReleaseOp) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
+		if x, ok := x.Result.(*Reply_Open); ok {
+			return x.Open
 		}
-		return ms
 	}
-	return mi.MessageOf(x)
+	return nil
 }
 
-// Deprecated: Use ReleaseOp.ProtoReflect.Descriptor instead.
-func (*ReleaseOp) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *ReleaseOp) GetSeq() uint64 {
+func (x *Reply) GetKeepAlive() *KeepAliveResponse {
 	if x != nil {
-		return x.Seq
+		if x, ok := x.Result.(*Reply_KeepAlive); ok {
+			return x.KeepAlive
+		}
 	}
-	return 0
+	return nil
 }
 
-func (x *ReleaseOp) GetName() string {
+func (x *Reply) GetAcquire() *AcquireResponse {
 	if x != nil {
-		return x.Name
+		if x, ok := x.Result.(*Reply_Acquire); ok {
+			return x.Acquire
+		}
 	}
-	return ""
+	return nil
 }
 
-func (x *ReleaseOp) GetToken() uint64 {
+func (x *Reply) GetRelease() *ReleaseResponse {
 	if x != nil {
-		return x.Token
+		if x, ok := x.Result.(*Reply_Release); ok {
+			return x.Release
+		}
 	}
-	return 0
+	return nil
 }
 
-// FastOp is an idempotent operation on a lock of TIER_FAST. It never queues, and yields exactly one FastEvent unless
-// the stream ends. Operations in flight may be reordered. The session only supplies the holder's client name.
+func (x *Reply) GetCancel() *CancelResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_Cancel); ok {
+			return x.Cancel
+		}
+	}
+	return nil
+}
+
+func (x *Reply) GetClose() *CloseSessionResponse {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_Close); ok {
+			return x.Close
+		}
+	}
+	return nil
+}
+
+func (x *Reply) GetFast() *FastResult {
+	if x != nil {
+		if x, ok := x.Result.(*Reply_Fast); ok {
+			return x.Fast
+		}
+	}
+	return nil
+}
+
+type isReply_Result interface {
+	isReply_Result()
+}
+
+type Reply_Failure struct {
+	Failure *Failure `protobuf:"bytes,3,opt,name=failure,proto3,oneof"`
+}
+
+type Reply_Open struct {
+	Open *OpenSessionResponse `protobuf:"bytes,4,opt,name=open,proto3,oneof"`
+}
+
+type Reply_KeepAlive struct {
+	KeepAlive *KeepAliveResponse `protobuf:"bytes,5,opt,name=keep_alive,json=keepAlive,proto3,oneof"`
+}
+
+type Reply_Acquire struct {
+	Acquire *AcquireResponse `protobuf:"bytes,6,opt,name=acquire,proto3,oneof"`
+}
+
+type Reply_Release struct {
+	Release *ReleaseResponse `protobuf:"bytes,7,opt,name=release,proto3,oneof"`
+}
+
+type Reply_Cancel struct {
+	Cancel *CancelResponse `protobuf:"bytes,8,opt,name=cancel,proto3,oneof"`
+}
+
+type Reply_Close struct {
+	Close *CloseSessionResponse `protobuf:"bytes,9,opt,name=close,proto3,oneof"`
+}
+
+type Reply_Fast struct {
+	Fast *FastResult `protobuf:"bytes,10,opt,name=fast,proto3,oneof"`
+}
+
+func (*Reply_Failure) isReply_Result() {}
+
+func (*Reply_Open) isReply_Result() {}
+
+func (*Reply_KeepAlive) isReply_Result() {}
+
+func (*Reply_Acquire) isReply_Result() {}
+
+func (*Reply_Release) isReply_Result() {}
+
+func (*Reply_Cancel) isReply_Result() {}
+
+func (*Reply_Close) isReply_Result() {}
+
+func (*Reply_Fast) isReply_Result() {}
+
+// FastOp is an idempotent operation on a lock of TIER_FAST. It never queues, and operations in flight may be reordered.
+// After a failure with UNAVAILABLE it may have been applied. The session only supplies the holder's client name.
 type FastOp struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Chosen by the client, and returned in the FastEvent.
-	Id   uint64   `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Verb FastVerb `protobuf:"varint,2,opt,name=verb,proto3,enum=mortise.lock.v1.FastVerb" json:"verb,omitempty"`
-	// As in AcquireOp.
-	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Verb  FastVerb               `protobuf:"varint,1,opt,name=verb,proto3,enum=mortise.lock.v1.FastVerb" json:"verb,omitempty"`
+	// As in AcquireRequest.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// Identifies the hold: 1 to 2^53-1, chosen at random by the client for each acquire. Optional for DESCRIBE.
-	Token uint64 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
+	Token uint64 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
 	// For ACQUIRE and EXTEND: 100 to 600,000; unset or 0: 8,000.
-	TtlMs         uint64 `protobuf:"varint,5,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	TtlMs         uint64 `protobuf:"varint,4,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FastOp) Reset() {
 	*x = FastOp{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1462,7 +1189,7 @@ func (x *FastOp) String() string {
 func (*FastOp) ProtoMessage() {}
 
 func (x *FastOp) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1475,14 +1202,7 @@ func (x *FastOp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FastOp.ProtoReflect.Descriptor instead.
 func (*FastOp) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{12}
-}
-
-func (x *FastOp) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FastOp) GetVerb() FastVerb {
@@ -1513,520 +1233,33 @@ func (x *FastOp) GetTtlMs() uint64 {
 	return 0
 }
 
-// CloseOp ends the session and releases its strict holds.
-type CloseOp struct {
+// FastResult is the response to FastOp.
+type FastResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Every hold and wait is in a registration that a RenewOp on this stream
-	// listed, or was requested on this stream only. If unset on a resumed stream,
-	// the gateway searches all shards for the session.
-	AllListed     bool `protobuf:"varint,1,opt,name=all_listed,json=allListed,proto3" json:"all_listed,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CloseOp) Reset() {
-	*x = CloseOp{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CloseOp) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CloseOp) ProtoMessage() {}
-
-func (x *CloseOp) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CloseOp.ProtoReflect.Descriptor instead.
-func (*CloseOp) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{13}
-}
-
-func (x *CloseOp) GetAllListed() bool {
-	if x != nil {
-		return x.AllListed
-	}
-	return false
-}
-
-// InventoryOp requests the session's holds and waits, so that the client can resync. Requests that arrive
-// while a registration is being listed are coalesced into one further inventory.
-type InventoryOp struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Shards to list; empty: all that this stream has used or resumed.
-	Shards []uint32 `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
-	// For these registrations, the client needs only the changes after the given epoch; see
-	// InventoryEvent.delta. Entries are in the same order as `shards`.
-	Since         []*KnownEpoch `protobuf:"bytes,2,rep,name=since,proto3" json:"since,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *InventoryOp) Reset() {
-	*x = InventoryOp{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *InventoryOp) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*InventoryOp) ProtoMessage() {}
-
-func (x *InventoryOp) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use InventoryOp.ProtoReflect.Descriptor instead.
-func (*InventoryOp) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *InventoryOp) GetShards() []uint32 {
-	if x != nil {
-		return x.Shards
-	}
-	return nil
-}
-
-func (x *InventoryOp) GetSince() []*KnownEpoch {
-	if x != nil {
-		return x.Since
-	}
-	return nil
-}
-
-// SessionResponse is one frame from the gateway.
-type SessionResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The gateway's monotonic time since its start. The client returns it in SessionRequest.echo_ms.
-	ServerTimeMs  uint64          `protobuf:"varint,1,opt,name=server_time_ms,json=serverTimeMs,proto3" json:"server_time_ms,omitempty"`
-	Events        []*SessionEvent `protobuf:"bytes,2,rep,name=events,proto3" json:"events,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SessionResponse) Reset() {
-	*x = SessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SessionResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SessionResponse) ProtoMessage() {}
-
-func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
-func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *SessionResponse) GetServerTimeMs() uint64 {
-	if x != nil {
-		return x.ServerTimeMs
-	}
-	return 0
-}
-
-func (x *SessionResponse) GetEvents() []*SessionEvent {
-	if x != nil {
-		return x.Events
-	}
-	return nil
-}
-
-// SessionEvent is a response to an operation or an unsolicited notification.
-type SessionEvent struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Types that are valid to be assigned to Event:
-	//
-	//	*SessionEvent_Opened
-	//	*SessionEvent_Resumed
-	//	*SessionEvent_Renewed
-	//	*SessionEvent_Granted
-	//	*SessionEvent_Waiting
-	//	*SessionEvent_Ended
-	//	*SessionEvent_Cancelled
-	//	*SessionEvent_Released
-	//	*SessionEvent_Lost
-	//	*SessionEvent_RegistrationEnded
-	//	*SessionEvent_Inventory
-	//	*SessionEvent_Closed
-	//	*SessionEvent_GoAway
-	//	*SessionEvent_Failed
-	//	*SessionEvent_SessionToken
-	//	*SessionEvent_Fast
-	//	*SessionEvent_Unreachable
-	Event         isSessionEvent_Event `protobuf_oneof:"event"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SessionEvent) Reset() {
-	*x = SessionEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SessionEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SessionEvent) ProtoMessage() {}
-
-func (x *SessionEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SessionEvent.ProtoReflect.Descriptor instead.
-func (*SessionEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{16}
-}
-
-func (x *SessionEvent) GetEvent() isSessionEvent_Event {
-	if x != nil {
-		return x.Event
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetOpened() *OpenedEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Opened); ok {
-			return x.Opened
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetResumed() *ResumedEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Resumed); ok {
-			return x.Resumed
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetRenewed() *RenewedEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Renewed); ok {
-			return x.Renewed
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetGranted() *GrantedEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Granted); ok {
-			return x.Granted
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetWaiting() *WaitingEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Waiting); ok {
-			return x.Waiting
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetEnded() *EndedEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Ended); ok {
-			return x.Ended
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetCancelled() *CancelledEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Cancelled); ok {
-			return x.Cancelled
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetReleased() *ReleasedEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Released); ok {
-			return x.Released
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetLost() *LostEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Lost); ok {
-			return x.Lost
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetRegistrationEnded() *RegistrationEndedEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_RegistrationEnded); ok {
-			return x.RegistrationEnded
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetInventory() *InventoryEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Inventory); ok {
-			return x.Inventory
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetClosed() *ClosedEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Closed); ok {
-			return x.Closed
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetGoAway() *GoAwayEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_GoAway); ok {
-			return x.GoAway
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetFailed() *FailedEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Failed); ok {
-			return x.Failed
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetSessionToken() *SessionTokenEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_SessionToken); ok {
-			return x.SessionToken
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetFast() *FastEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Fast); ok {
-			return x.Fast
-		}
-	}
-	return nil
-}
-
-func (x *SessionEvent) GetUnreachable() *UnreachableEvent {
-	if x != nil {
-		if x, ok := x.Event.(*SessionEvent_Unreachable); ok {
-			return x.Unreachable
-		}
-	}
-	return nil
-}
-
-type isSessionEvent_Event interface {
-	isSessionEvent_Event()
-}
-
-type SessionEvent_Opened struct {
-	Opened *OpenedEvent `protobuf:"bytes,1,opt,name=opened,proto3,oneof"`
-}
-
-type SessionEvent_Resumed struct {
-	Resumed *ResumedEvent `protobuf:"bytes,2,opt,name=resumed,proto3,oneof"`
-}
-
-type SessionEvent_Renewed struct {
-	Renewed *RenewedEvent `protobuf:"bytes,3,opt,name=renewed,proto3,oneof"`
-}
-
-type SessionEvent_Granted struct {
-	Granted *GrantedEvent `protobuf:"bytes,4,opt,name=granted,proto3,oneof"`
-}
-
-type SessionEvent_Waiting struct {
-	Waiting *WaitingEvent `protobuf:"bytes,5,opt,name=waiting,proto3,oneof"`
-}
-
-type SessionEvent_Ended struct {
-	Ended *EndedEvent `protobuf:"bytes,6,opt,name=ended,proto3,oneof"`
-}
-
-type SessionEvent_Cancelled struct {
-	Cancelled *CancelledEvent `protobuf:"bytes,7,opt,name=cancelled,proto3,oneof"`
-}
-
-type SessionEvent_Released struct {
-	Released *ReleasedEvent `protobuf:"bytes,8,opt,name=released,proto3,oneof"`
-}
-
-type SessionEvent_Lost struct {
-	Lost *LostEvent `protobuf:"bytes,9,opt,name=lost,proto3,oneof"`
-}
-
-type SessionEvent_RegistrationEnded struct {
-	RegistrationEnded *RegistrationEndedEvent `protobuf:"bytes,10,opt,name=registration_ended,json=registrationEnded,proto3,oneof"`
-}
-
-type SessionEvent_Inventory struct {
-	Inventory *InventoryEvent `protobuf:"bytes,11,opt,name=inventory,proto3,oneof"`
-}
-
-type SessionEvent_Closed struct {
-	Closed *ClosedEvent `protobuf:"bytes,12,opt,name=closed,proto3,oneof"`
-}
-
-type SessionEvent_GoAway struct {
-	GoAway *GoAwayEvent `protobuf:"bytes,13,opt,name=go_away,json=goAway,proto3,oneof"`
-}
-
-type SessionEvent_Failed struct {
-	Failed *FailedEvent `protobuf:"bytes,14,opt,name=failed,proto3,oneof"`
-}
-
-type SessionEvent_SessionToken struct {
-	SessionToken *SessionTokenEvent `protobuf:"bytes,30,opt,name=session_token,json=sessionToken,proto3,oneof"`
-}
-
-type SessionEvent_Fast struct {
-	Fast *FastEvent `protobuf:"bytes,15,opt,name=fast,proto3,oneof"`
-}
-
-type SessionEvent_Unreachable struct {
-	Unreachable *UnreachableEvent `protobuf:"bytes,16,opt,name=unreachable,proto3,oneof"`
-}
-
-func (*SessionEvent_Opened) isSessionEvent_Event() {}
-
-func (*SessionEvent_Resumed) isSessionEvent_Event() {}
-
-func (*SessionEvent_Renewed) isSessionEvent_Event() {}
-
-func (*SessionEvent_Granted) isSessionEvent_Event() {}
-
-func (*SessionEvent_Waiting) isSessionEvent_Event() {}
-
-func (*SessionEvent_Ended) isSessionEvent_Event() {}
-
-func (*SessionEvent_Cancelled) isSessionEvent_Event() {}
-
-func (*SessionEvent_Released) isSessionEvent_Event() {}
-
-func (*SessionEvent_Lost) isSessionEvent_Event() {}
-
-func (*SessionEvent_RegistrationEnded) isSessionEvent_Event() {}
-
-func (*SessionEvent_Inventory) isSessionEvent_Event() {}
-
-func (*SessionEvent_Closed) isSessionEvent_Event() {}
-
-func (*SessionEvent_GoAway) isSessionEvent_Event() {}
-
-func (*SessionEvent_Failed) isSessionEvent_Event() {}
-
-func (*SessionEvent_SessionToken) isSessionEvent_Event() {}
-
-func (*SessionEvent_Fast) isSessionEvent_Event() {}
-
-func (*SessionEvent_Unreachable) isSessionEvent_Event() {}
-
-// FastEvent is the response to FastOp.
-type FastEvent struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	// See FastVerb.
-	Ok bool `protobuf:"varint,2,opt,name=ok,proto3" json:"ok,omitempty"`
+	Ok bool `protobuf:"varint,1,opt,name=ok,proto3" json:"ok,omitempty"`
 	// The current hold, after a DESCRIBE with ok or an ACQUIRE without. Fields that the backend does not store are unset.
 	// The token suffices to release the lock, so it is 0 unless it equals FastOp.token.
-	Holder *Holder `protobuf:"bytes,3,opt,name=holder,proto3" json:"holder,omitempty"`
-	// If set, the other results are unset. With UNAVAILABLE the operation may have been applied.
-	Failure *Failure `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
-	// Set if the result is from Redis. It then does not show that the gateway can reach the nodes.
-	External      bool `protobuf:"varint,5,opt,name=external,proto3" json:"external,omitempty"`
+	Holder        *Holder `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *FastEvent) Reset() {
-	*x = FastEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
+func (x *FastResult) Reset() {
+	*x = FastResult{}
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *FastEvent) String() string {
+func (x *FastResult) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*FastEvent) ProtoMessage() {}
+func (*FastResult) ProtoMessage() {}
 
-func (x *FastEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
+func (x *FastResult) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2037,407 +1270,24 @@ func (x *FastEvent) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use FastEvent.ProtoReflect.Descriptor instead.
-func (*FastEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{17}
+// Deprecated: Use FastResult.ProtoReflect.Descriptor instead.
+func (*FastResult) Descriptor() ([]byte, []int) {
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{9}
 }
 
-func (x *FastEvent) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-func (x *FastEvent) GetOk() bool {
+func (x *FastResult) GetOk() bool {
 	if x != nil {
 		return x.Ok
 	}
 	return false
 }
 
-func (x *FastEvent) GetHolder() *Holder {
+func (x *FastResult) GetHolder() *Holder {
 	if x != nil {
 		return x.Holder
 	}
 	return nil
 }
-
-func (x *FastEvent) GetFailure() *Failure {
-	if x != nil {
-		return x.Failure
-	}
-	return nil
-}
-
-func (x *FastEvent) GetExternal() bool {
-	if x != nil {
-		return x.External
-	}
-	return false
-}
-
-// OpenedEvent is the response to OpenOp.
-type OpenedEvent struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The session token: an opaque secret that every gateway of the cluster accepts from the identity that opened it.
-	SessionId     string `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	TtlMs         uint64 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *OpenedEvent) Reset() {
-	*x = OpenedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *OpenedEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*OpenedEvent) ProtoMessage() {}
-
-func (x *OpenedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use OpenedEvent.ProtoReflect.Descriptor instead.
-func (*OpenedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *OpenedEvent) GetSessionId() string {
-	if x != nil {
-		return x.SessionId
-	}
-	return ""
-}
-
-func (x *OpenedEvent) GetTtlMs() uint64 {
-	if x != nil {
-		return x.TtlMs
-	}
-	return 0
-}
-
-// ResumedEvent is the response to ResumeOp. The client then resends its pending operations. Losses that it
-// missed arrive with the next RenewedEvent.
-type ResumedEvent struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	TtlMs         uint64                 `protobuf:"varint,1,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ResumedEvent) Reset() {
-	*x = ResumedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ResumedEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ResumedEvent) ProtoMessage() {}
-
-func (x *ResumedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ResumedEvent.ProtoReflect.Descriptor instead.
-func (*ResumedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *ResumedEvent) GetTtlMs() uint64 {
-	if x != nil {
-		return x.TtlMs
-	}
-	return 0
-}
-
-// RenewedEvent acknowledges one RenewOp for some of its registrations. One op can produce several events. The
-// client must not extend the lease of a registration without an ack.
-type RenewedEvent struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Number uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	Acks   []*RenewAck            `protobuf:"bytes,2,rep,name=acks,proto3" json:"acks,omitempty"`
-	// If set, the `acks` field is omitted because it equals that of the previous RenewedEvent on this stream.
-	Unchanged bool `protobuf:"varint,3,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
-	// The RenewOp was discarded, because it may have waited in a paused gateway for more than a third of the TTL. The
-	// client should send another. This event does not count as the previous one for `unchanged`.
-	Stale bool `protobuf:"varint,4,opt,name=stale,proto3" json:"stale,omitempty"`
-	// The time from the RenewOp's arrival at the gateway to this event, or the TTL if a later RenewOp has arrived. The
-	// rest of the latency is that of the client's link, which another gateway might avoid.
-	ElapsedMs     uint32 `protobuf:"varint,5,opt,name=elapsed_ms,json=elapsedMs,proto3" json:"elapsed_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RenewedEvent) Reset() {
-	*x = RenewedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RenewedEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RenewedEvent) ProtoMessage() {}
-
-func (x *RenewedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RenewedEvent.ProtoReflect.Descriptor instead.
-func (*RenewedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *RenewedEvent) GetNumber() uint64 {
-	if x != nil {
-		return x.Number
-	}
-	return 0
-}
-
-func (x *RenewedEvent) GetAcks() []*RenewAck {
-	if x != nil {
-		return x.Acks
-	}
-	return nil
-}
-
-func (x *RenewedEvent) GetUnchanged() bool {
-	if x != nil {
-		return x.Unchanged
-	}
-	return false
-}
-
-func (x *RenewedEvent) GetStale() bool {
-	if x != nil {
-		return x.Stale
-	}
-	return false
-}
-
-func (x *RenewedEvent) GetElapsedMs() uint32 {
-	if x != nil {
-		return x.ElapsedMs
-	}
-	return 0
-}
-
-// RenewAck confirms the renewal of one registration.
-type RenewAck struct {
-	state        protoimpl.MessageState `protogen:"open.v1"`
-	Shard        uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	Registration uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
-	// The registration's epoch when the renewal was confirmed.
-	Epoch uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The events after KnownEpoch.epoch, oldest first. The client applies them before it extends the leases of
-	// the remaining holds.
-	Events []*EpochEvent `protobuf:"bytes,4,rep,name=events,proto3" json:"events,omitempty"`
-	// The `events` field is incomplete, because old events were discarded or holds migrated to or from another
-	// shard. The client must obtain an inventory of this epoch or later; the ack then applies to the holds
-	// listed there.
-	EventsDropped bool `protobuf:"varint,5,opt,name=events_dropped,json=eventsDropped,proto3" json:"events_dropped,omitempty"`
-	// With events_dropped, an inventory of this epoch if it is small: a delta since KnownEpoch.epoch or, if its `delta`
-	// field is unset, the full inventory. It is equivalent to the response to an InventoryOp that was sent with the
-	// renewal.
-	Inventory *InventoryEvent `protobuf:"bytes,6,opt,name=inventory,proto3" json:"inventory,omitempty"`
-	// The shard's checksum minus KnownEpoch.checksum. Operations in flight cause
-	// transient differences; a stable one calls for an InventoryOp.
-	ChecksumDiff  int64 `protobuf:"zigzag64,15,opt,name=checksum_diff,json=checksumDiff,proto3" json:"checksum_diff,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RenewAck) Reset() {
-	*x = RenewAck{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RenewAck) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RenewAck) ProtoMessage() {}
-
-func (x *RenewAck) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RenewAck.ProtoReflect.Descriptor instead.
-func (*RenewAck) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{21}
-}
-
-func (x *RenewAck) GetShard() uint32 {
-	if x != nil {
-		return x.Shard
-	}
-	return 0
-}
-
-func (x *RenewAck) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *RenewAck) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-func (x *RenewAck) GetEvents() []*EpochEvent {
-	if x != nil {
-		return x.Events
-	}
-	return nil
-}
-
-func (x *RenewAck) GetEventsDropped() bool {
-	if x != nil {
-		return x.EventsDropped
-	}
-	return false
-}
-
-func (x *RenewAck) GetInventory() *InventoryEvent {
-	if x != nil {
-		return x.Inventory
-	}
-	return nil
-}
-
-func (x *RenewAck) GetChecksumDiff() int64 {
-	if x != nil {
-		return x.ChecksumDiff
-	}
-	return 0
-}
-
-// EpochEvent is a numbered change to a registration's holds that the session did not request.
-type EpochEvent struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Epoch uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// Types that are valid to be assigned to Kind:
-	//
-	//	*EpochEvent_Lost
-	Kind          isEpochEvent_Kind `protobuf_oneof:"kind"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *EpochEvent) Reset() {
-	*x = EpochEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *EpochEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*EpochEvent) ProtoMessage() {}
-
-func (x *EpochEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use EpochEvent.ProtoReflect.Descriptor instead.
-func (*EpochEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{22}
-}
-
-func (x *EpochEvent) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-func (x *EpochEvent) GetKind() isEpochEvent_Kind {
-	if x != nil {
-		return x.Kind
-	}
-	return nil
-}
-
-func (x *EpochEvent) GetLost() *LostHold {
-	if x != nil {
-		if x, ok := x.Kind.(*EpochEvent_Lost); ok {
-			return x.Lost
-		}
-	}
-	return nil
-}
-
-type isEpochEvent_Kind interface {
-	isEpochEvent_Kind()
-}
-
-type EpochEvent_Lost struct {
-	Lost *LostHold `protobuf:"bytes,2,opt,name=lost,proto3,oneof"`
-}
-
-func (*EpochEvent_Lost) isEpochEvent_Kind() {}
 
 // LostHold identifies a hold that ended without a release by its session.
 type LostHold struct {
@@ -2455,7 +1305,7 @@ type LostHold struct {
 
 func (x *LostHold) Reset() {
 	*x = LostHold{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2467,7 +1317,7 @@ func (x *LostHold) String() string {
 func (*LostHold) ProtoMessage() {}
 
 func (x *LostHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2480,7 +1330,7 @@ func (x *LostHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostHold.ProtoReflect.Descriptor instead.
 func (*LostHold) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{23}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *LostHold) GetName() string {
@@ -2525,1061 +1375,10 @@ func (x *LostHold) GetComment() string {
 	return ""
 }
 
-// GrantedEvent reports that an acquire holds its lock.
-type GrantedEvent struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Seq   uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
-	Token uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
-	// The lease that remained when the leader proposed the grant. The client measures it from the time it first
-	// sent the acquire. After a long wait it may have elapsed already; the hold is then usable once a
-	// RenewedEvent acknowledges its registration.
-	LeaseMs       uint64 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
-	Shard         uint32 `protobuf:"varint,4,opt,name=shard,proto3" json:"shard,omitempty"`
-	Registration  uint64 `protobuf:"varint,5,opt,name=registration,proto3" json:"registration,omitempty"`
-	Epoch         uint64 `protobuf:"varint,6,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GrantedEvent) Reset() {
-	*x = GrantedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GrantedEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GrantedEvent) ProtoMessage() {}
-
-func (x *GrantedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GrantedEvent.ProtoReflect.Descriptor instead.
-func (*GrantedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{24}
-}
-
-func (x *GrantedEvent) GetSeq() uint64 {
-	if x != nil {
-		return x.Seq
-	}
-	return 0
-}
-
-func (x *GrantedEvent) GetToken() uint64 {
-	if x != nil {
-		return x.Token
-	}
-	return 0
-}
-
-func (x *GrantedEvent) GetLeaseMs() uint64 {
-	if x != nil {
-		return x.LeaseMs
-	}
-	return 0
-}
-
-func (x *GrantedEvent) GetShard() uint32 {
-	if x != nil {
-		return x.Shard
-	}
-	return 0
-}
-
-func (x *GrantedEvent) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *GrantedEvent) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-// WaitingEvent reports that an acquire is queued.
-type WaitingEvent struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Seq   uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
-	// The number of waiters ahead of it when the event was sent.
-	Position      uint64    `protobuf:"varint,2,opt,name=position,proto3" json:"position,omitempty"`
-	Shard         uint32    `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
-	Registration  uint64    `protobuf:"varint,4,opt,name=registration,proto3" json:"registration,omitempty"`
-	Holders       []*Holder `protobuf:"bytes,5,rep,name=holders,proto3" json:"holders,omitempty"`
-	Epoch         uint64    `protobuf:"varint,6,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WaitingEvent) Reset() {
-	*x = WaitingEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WaitingEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WaitingEvent) ProtoMessage() {}
-
-func (x *WaitingEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WaitingEvent.ProtoReflect.Descriptor instead.
-func (*WaitingEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{25}
-}
-
-func (x *WaitingEvent) GetSeq() uint64 {
-	if x != nil {
-		return x.Seq
-	}
-	return 0
-}
-
-func (x *WaitingEvent) GetPosition() uint64 {
-	if x != nil {
-		return x.Position
-	}
-	return 0
-}
-
-func (x *WaitingEvent) GetShard() uint32 {
-	if x != nil {
-		return x.Shard
-	}
-	return 0
-}
-
-func (x *WaitingEvent) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *WaitingEvent) GetHolders() []*Holder {
-	if x != nil {
-		return x.Holders
-	}
-	return nil
-}
-
-func (x *WaitingEvent) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-// EndedEvent reports that an acquire has no hold and will not be granted.
-type EndedEvent struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Seq    uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
-	Reason EndReason              `protobuf:"varint,2,opt,name=reason,proto3,enum=mortise.lock.v1.EndReason" json:"reason,omitempty"`
-	// The current holders, for BUSY and WAIT_TIMEOUT.
-	Holders []*Holder `protobuf:"bytes,3,rep,name=holders,proto3" json:"holders,omitempty"`
-	// For REJECTED.
-	Failure       *Failure `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *EndedEvent) Reset() {
-	*x = EndedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *EndedEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*EndedEvent) ProtoMessage() {}
-
-func (x *EndedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use EndedEvent.ProtoReflect.Descriptor instead.
-func (*EndedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{26}
-}
-
-func (x *EndedEvent) GetSeq() uint64 {
-	if x != nil {
-		return x.Seq
-	}
-	return 0
-}
-
-func (x *EndedEvent) GetReason() EndReason {
-	if x != nil {
-		return x.Reason
-	}
-	return EndReason_END_REASON_UNSPECIFIED
-}
-
-func (x *EndedEvent) GetHolders() []*Holder {
-	if x != nil {
-		return x.Holders
-	}
-	return nil
-}
-
-func (x *EndedEvent) GetFailure() *Failure {
-	if x != nil {
-		return x.Failure
-	}
-	return nil
-}
-
-// CancelledEvent is the response to CancelOp. Unless failure is set, the acquire has no hold.
-type CancelledEvent struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Seq           uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
-	Failure       *Failure               `protobuf:"bytes,2,opt,name=failure,proto3" json:"failure,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CancelledEvent) Reset() {
-	*x = CancelledEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CancelledEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CancelledEvent) ProtoMessage() {}
-
-func (x *CancelledEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CancelledEvent.ProtoReflect.Descriptor instead.
-func (*CancelledEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{27}
-}
-
-func (x *CancelledEvent) GetSeq() uint64 {
-	if x != nil {
-		return x.Seq
-	}
-	return 0
-}
-
-func (x *CancelledEvent) GetFailure() *Failure {
-	if x != nil {
-		return x.Failure
-	}
-	return nil
-}
-
-// ReleasedEvent is the response to ReleaseOp.
-type ReleasedEvent struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Seq   uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
-	// Unset if this session released the hold, now or earlier.
-	Failure       *Failure `protobuf:"bytes,2,opt,name=failure,proto3" json:"failure,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReleasedEvent) Reset() {
-	*x = ReleasedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReleasedEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReleasedEvent) ProtoMessage() {}
-
-func (x *ReleasedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReleasedEvent.ProtoReflect.Descriptor instead.
-func (*ReleasedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{28}
-}
-
-func (x *ReleasedEvent) GetSeq() uint64 {
-	if x != nil {
-		return x.Seq
-	}
-	return 0
-}
-
-func (x *ReleasedEvent) GetFailure() *Failure {
-	if x != nil {
-		return x.Failure
-	}
-	return nil
-}
-
-// LostEvent notifies the client that a hold ended without its request. The next RenewAck repeats the loss in
-// its events.
-type LostEvent struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shard         uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	Registration  uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Hold          *LostHold              `protobuf:"bytes,4,opt,name=hold,proto3" json:"hold,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *LostEvent) Reset() {
-	*x = LostEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *LostEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*LostEvent) ProtoMessage() {}
-
-func (x *LostEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use LostEvent.ProtoReflect.Descriptor instead.
-func (*LostEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{29}
-}
-
-func (x *LostEvent) GetShard() uint32 {
-	if x != nil {
-		return x.Shard
-	}
-	return 0
-}
-
-func (x *LostEvent) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *LostEvent) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-func (x *LostEvent) GetHold() *LostHold {
-	if x != nil {
-		return x.Hold
-	}
-	return nil
-}
-
-// RegistrationEndedEvent notifies the client that its registration in one shard ended, together with its
-// holds and waits there.
-type RegistrationEndedEvent struct {
-	state        protoimpl.MessageState `protogen:"open.v1"`
-	Shard        uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	Registration uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
-	Reason       LostReason             `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
-	// As in LostHold, for REVOKED.
-	Actor   string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
-	Comment string `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
-	// As in InventoryEvent, for EXPIRED and IDLE. Holds and waits that migrated to these shards may still be
-	// live.
-	MovedToShards []uint32 `protobuf:"varint,6,rep,packed,name=moved_to_shards,json=movedToShards,proto3" json:"moved_to_shards,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RegistrationEndedEvent) Reset() {
-	*x = RegistrationEndedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RegistrationEndedEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RegistrationEndedEvent) ProtoMessage() {}
-
-func (x *RegistrationEndedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RegistrationEndedEvent.ProtoReflect.Descriptor instead.
-func (*RegistrationEndedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
-}
-
-func (x *RegistrationEndedEvent) GetShard() uint32 {
-	if x != nil {
-		return x.Shard
-	}
-	return 0
-}
-
-func (x *RegistrationEndedEvent) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *RegistrationEndedEvent) GetReason() LostReason {
-	if x != nil {
-		return x.Reason
-	}
-	return LostReason_LOST_REASON_UNSPECIFIED
-}
-
-func (x *RegistrationEndedEvent) GetActor() string {
-	if x != nil {
-		return x.Actor
-	}
-	return ""
-}
-
-func (x *RegistrationEndedEvent) GetComment() string {
-	if x != nil {
-		return x.Comment
-	}
-	return ""
-}
-
-func (x *RegistrationEndedEvent) GetMovedToShards() []uint32 {
-	if x != nil {
-		return x.MovedToShards
-	}
-	return nil
-}
-
-// InventoryEvent is a consistent snapshot of one registration's holds and waits. A long inventory arrives in
-// ordered parts; the client resyncs after the last.
-//
-// Locks migrate between shards while in use. If a listed hold has the seq and fencing token of a hold that the client
-// tracks under another registration, it now belongs to this one: it keeps the later of its lease deadlines
-// and is renewed by this registration's acks. A wait keeps its seq and queue position. Resending it with the
-// same seq is always safe, whereas a new seq joins the end of the queue.
-type InventoryEvent struct {
-	state        protoimpl.MessageState `protogen:"open.v1"`
-	Shard        uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	Registration uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
-	Epoch        uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Holds        []*InventoryHold       `protobuf:"bytes,4,rep,name=holds,proto3" json:"holds,omitempty"`
-	Waits        []*InventoryWait       `protobuf:"bytes,5,rep,name=waits,proto3" json:"waits,omitempty"`
-	// The part's index. Part 0 starts a new inventory and discards any incomplete one.
-	Part uint32 `protobuf:"varint,6,opt,name=part,proto3" json:"part,omitempty"`
-	// Another part follows.
-	More bool `protobuf:"varint,7,opt,name=more,proto3" json:"more,omitempty"`
-	// Destinations of the registration's recent migrations. If this is not empty, a hold missing
-	// from the inventory may have migrated: it keeps its current lease, and is renewed through the registration
-	// whose inventory lists its token.
-	MovedToShards []uint32 `protobuf:"varint,8,rep,packed,name=moved_to_shards,json=movedToShards,proto3" json:"moved_to_shards,omitempty"`
-	// Set in the last part if the inventory contains only the changes after InventoryOp.since.
-	Delta         *InventoryDelta `protobuf:"bytes,9,opt,name=delta,proto3" json:"delta,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *InventoryEvent) Reset() {
-	*x = InventoryEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *InventoryEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*InventoryEvent) ProtoMessage() {}
-
-func (x *InventoryEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use InventoryEvent.ProtoReflect.Descriptor instead.
-func (*InventoryEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
-}
-
-func (x *InventoryEvent) GetShard() uint32 {
-	if x != nil {
-		return x.Shard
-	}
-	return 0
-}
-
-func (x *InventoryEvent) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *InventoryEvent) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-func (x *InventoryEvent) GetHolds() []*InventoryHold {
-	if x != nil {
-		return x.Holds
-	}
-	return nil
-}
-
-func (x *InventoryEvent) GetWaits() []*InventoryWait {
-	if x != nil {
-		return x.Waits
-	}
-	return nil
-}
-
-func (x *InventoryEvent) GetPart() uint32 {
-	if x != nil {
-		return x.Part
-	}
-	return 0
-}
-
-func (x *InventoryEvent) GetMore() bool {
-	if x != nil {
-		return x.More
-	}
-	return false
-}
-
-func (x *InventoryEvent) GetMovedToShards() []uint32 {
-	if x != nil {
-		return x.MovedToShards
-	}
-	return nil
-}
-
-func (x *InventoryEvent) GetDelta() *InventoryDelta {
-	if x != nil {
-		return x.Delta
-	}
-	return nil
-}
-
-// InventoryDelta restricts an inventory to the seqs that epoch events affected.
-type InventoryDelta struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The affected seqs and the incoming ones, ascending. If the inventory has no hold or wait for one of them, that
-	// acquire has left the registration.
-	Scope []uint64 `protobuf:"varint,1,rep,packed,name=scope,proto3" json:"scope,omitempty"`
-	// The checksum of the full inventory, as in KnownEpoch.
-	Checksum      uint64 `protobuf:"varint,2,opt,name=checksum,proto3" json:"checksum,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *InventoryDelta) Reset() {
-	*x = InventoryDelta{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *InventoryDelta) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*InventoryDelta) ProtoMessage() {}
-
-func (x *InventoryDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use InventoryDelta.ProtoReflect.Descriptor instead.
-func (*InventoryDelta) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
-}
-
-func (x *InventoryDelta) GetScope() []uint64 {
-	if x != nil {
-		return x.Scope
-	}
-	return nil
-}
-
-func (x *InventoryDelta) GetChecksum() uint64 {
-	if x != nil {
-		return x.Checksum
-	}
-	return 0
-}
-
-// InventoryHold is one hold of the session.
-type InventoryHold struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Seq   uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
-	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Token uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
-	// The hold is migrating to this shard, and the source may still list it. Renewals at either shard protect it.
-	// A client keeps to the source until that no longer lists the hold.
-	Incoming      bool `protobuf:"varint,4,opt,name=incoming,proto3" json:"incoming,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *InventoryHold) Reset() {
-	*x = InventoryHold{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *InventoryHold) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*InventoryHold) ProtoMessage() {}
-
-func (x *InventoryHold) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use InventoryHold.ProtoReflect.Descriptor instead.
-func (*InventoryHold) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
-}
-
-func (x *InventoryHold) GetSeq() uint64 {
-	if x != nil {
-		return x.Seq
-	}
-	return 0
-}
-
-func (x *InventoryHold) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *InventoryHold) GetToken() uint64 {
-	if x != nil {
-		return x.Token
-	}
-	return 0
-}
-
-func (x *InventoryHold) GetIncoming() bool {
-	if x != nil {
-		return x.Incoming
-	}
-	return false
-}
-
-// InventoryWait is one wait of the session.
-type InventoryWait struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Seq   uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
-	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// As in InventoryHold.
-	Incoming      bool `protobuf:"varint,3,opt,name=incoming,proto3" json:"incoming,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *InventoryWait) Reset() {
-	*x = InventoryWait{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *InventoryWait) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*InventoryWait) ProtoMessage() {}
-
-func (x *InventoryWait) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use InventoryWait.ProtoReflect.Descriptor instead.
-func (*InventoryWait) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
-}
-
-func (x *InventoryWait) GetSeq() uint64 {
-	if x != nil {
-		return x.Seq
-	}
-	return 0
-}
-
-func (x *InventoryWait) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *InventoryWait) GetIncoming() bool {
-	if x != nil {
-		return x.Incoming
-	}
-	return false
-}
-
-// ClosedEvent is the response to CloseOp, and the last event of the stream.
-type ClosedEvent struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Failure       *Failure               `protobuf:"bytes,1,opt,name=failure,proto3" json:"failure,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ClosedEvent) Reset() {
-	*x = ClosedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ClosedEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ClosedEvent) ProtoMessage() {}
-
-func (x *ClosedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ClosedEvent.ProtoReflect.Descriptor instead.
-func (*ClosedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
-}
-
-func (x *ClosedEvent) GetFailure() *Failure {
-	if x != nil {
-		return x.Failure
-	}
-	return nil
-}
-
-// SessionTokenEvent replaces the session token after a rotation of the cluster key. The client must resume with
-// the new token, because the previous one stops working when its key is removed.
-type SessionTokenEvent struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	SessionId     string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SessionTokenEvent) Reset() {
-	*x = SessionTokenEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SessionTokenEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SessionTokenEvent) ProtoMessage() {}
-
-func (x *SessionTokenEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SessionTokenEvent.ProtoReflect.Descriptor instead.
-func (*SessionTokenEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
-}
-
-func (x *SessionTokenEvent) GetSessionId() string {
-	if x != nil {
-		return x.SessionId
-	}
-	return ""
-}
-
-// GoAwayEvent reports that the gateway is shutting down. The client should resume at another gateway.
-type GoAwayEvent struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *GoAwayEvent) Reset() {
-	*x = GoAwayEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *GoAwayEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*GoAwayEvent) ProtoMessage() {}
-
-func (x *GoAwayEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use GoAwayEvent.ProtoReflect.Descriptor instead.
-func (*GoAwayEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
-}
-
-// UnreachableEvent reports that a renewal or an operation waits for shards of which the gateway reaches neither the
-// leader nor a quorum. Each shard causes at most one such event per RenewOp, and the gateway keeps trying. The client
-// should try the other gateways, but back off: the shards may have no quorum at all.
-type UnreachableEvent struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// In ascending order.
-	Shards []uint32 `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
-	// The number of the newest RenewOp that the gateway has received.
-	Number        uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *UnreachableEvent) Reset() {
-	*x = UnreachableEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *UnreachableEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*UnreachableEvent) ProtoMessage() {}
-
-func (x *UnreachableEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use UnreachableEvent.ProtoReflect.Descriptor instead.
-func (*UnreachableEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
-}
-
-func (x *UnreachableEvent) GetShards() []uint32 {
-	if x != nil {
-		return x.Shards
-	}
-	return nil
-}
-
-func (x *UnreachableEvent) GetNumber() uint64 {
-	if x != nil {
-		return x.Number
-	}
-	return 0
-}
-
-// FailedEvent reports a fatal stream error, such as an invalid session token. It is the last event of the
-// stream.
-type FailedEvent struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Failure       *Failure               `protobuf:"bytes,1,opt,name=failure,proto3" json:"failure,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *FailedEvent) Reset() {
-	*x = FailedEvent{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *FailedEvent) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*FailedEvent) ProtoMessage() {}
-
-func (x *FailedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use FailedEvent.ProtoReflect.Descriptor instead.
-func (*FailedEvent) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
-}
-
-func (x *FailedEvent) GetFailure() *Failure {
-	if x != nil {
-		return x.Failure
-	}
-	return nil
-}
-
 type OpenSessionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The client name, as in OpenOp.
+	// The client name, visible to other clients: 1 to 256 bytes of UTF-8 without control, invisible or bidirectional
+	// formatting characters.
 	Client string `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
 	// 1,000 to 600,000; unset: 10,000.
 	TtlMs         *uint64 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
@@ -3589,7 +1388,7 @@ type OpenSessionRequest struct {
 
 func (x *OpenSessionRequest) Reset() {
 	*x = OpenSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3601,7 +1400,7 @@ func (x *OpenSessionRequest) String() string {
 func (*OpenSessionRequest) ProtoMessage() {}
 
 func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3614,7 +1413,7 @@ func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *OpenSessionRequest) GetClient() string {
@@ -3633,7 +1432,7 @@ func (x *OpenSessionRequest) GetTtlMs() uint64 {
 
 type OpenSessionResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The session token, as in OpenedEvent.
+	// The session token: an opaque secret that every gateway of the cluster accepts from the identity that opened it.
 	SessionId     string `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	TtlMs         uint64 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3642,7 +1441,7 @@ type OpenSessionResponse struct {
 
 func (x *OpenSessionResponse) Reset() {
 	*x = OpenSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3654,7 +1453,7 @@ func (x *OpenSessionResponse) String() string {
 func (*OpenSessionResponse) ProtoMessage() {}
 
 func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3667,7 +1466,7 @@ func (x *OpenSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionResponse.ProtoReflect.Descriptor instead.
 func (*OpenSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *OpenSessionResponse) GetSessionId() string {
@@ -3703,7 +1502,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3715,7 +1514,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3728,7 +1527,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *KeepAliveRequest) GetSessionId() string {
@@ -3770,7 +1569,7 @@ type HoldRef struct {
 
 func (x *HoldRef) Reset() {
 	*x = HoldRef{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3782,7 +1581,7 @@ func (x *HoldRef) String() string {
 func (*HoldRef) ProtoMessage() {}
 
 func (x *HoldRef) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3795,7 +1594,7 @@ func (x *HoldRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRef.ProtoReflect.Descriptor instead.
 func (*HoldRef) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *HoldRef) GetName() string {
@@ -3830,7 +1629,7 @@ type HoldStatus struct {
 
 func (x *HoldStatus) Reset() {
 	*x = HoldStatus{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3842,7 +1641,7 @@ func (x *HoldStatus) String() string {
 func (*HoldStatus) ProtoMessage() {}
 
 func (x *HoldStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3855,7 +1654,7 @@ func (x *HoldStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldStatus.ProtoReflect.Descriptor instead.
 func (*HoldStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *HoldStatus) GetName() string {
@@ -3936,7 +1735,7 @@ type KeepAliveResponse struct {
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3948,7 +1747,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3961,7 +1760,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *KeepAliveResponse) GetLeaseForMs() uint64 {
@@ -4035,7 +1834,7 @@ type ChangedTag struct {
 
 func (x *ChangedTag) Reset() {
 	*x = ChangedTag{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4047,7 +1846,7 @@ func (x *ChangedTag) String() string {
 func (*ChangedTag) ProtoMessage() {}
 
 func (x *ChangedTag) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4060,7 +1859,7 @@ func (x *ChangedTag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangedTag.ProtoReflect.Descriptor instead.
 func (*ChangedTag) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ChangedTag) GetTag() string {
@@ -4095,7 +1894,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4107,7 +1906,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[47]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4120,7 +1919,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{47}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Orphan) GetName() string {
@@ -4152,7 +1951,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4164,7 +1963,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[48]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4177,7 +1976,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{48}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CloseSessionRequest) GetSessionId() string {
@@ -4209,7 +2008,7 @@ type CloseSessionResponse struct {
 
 func (x *CloseSessionResponse) Reset() {
 	*x = CloseSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4221,7 +2020,7 @@ func (x *CloseSessionResponse) String() string {
 func (*CloseSessionResponse) ProtoMessage() {}
 
 func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[49]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4234,19 +2033,22 @@ func (x *CloseSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionResponse.ProtoReflect.Descriptor instead.
 func (*CloseSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{49}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{20}
 }
 
-// AcquireRequest requests a lock for a unary session. Fields without a comment are as in AcquireOp.
+// AcquireRequest requests a lock.
 type AcquireRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	SessionId string                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Mode      Mode                   `protobuf:"varint,3,opt,name=mode,proto3,enum=mortise.lock.v1.Mode" json:"mode,omitempty"`
-	Permits   *uint32                `protobuf:"varint,4,opt,name=permits,proto3,oneof" json:"permits,omitempty"`
-	Limit     *uint32                `protobuf:"varint,5,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
-	// Over HTTP at most 30,000; over gRPC at most 86,400,000.
-	WaitMs      *uint64 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
+	// 1 to 512 bytes of UTF-8 without control characters.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Mode Mode   `protobuf:"varint,3,opt,name=mode,proto3,enum=mortise.lock.v1.Mode" json:"mode,omitempty"`
+	// For MODE_COUNTED only: the permits to take (at least 1, the default) and the semaphore's capacity.
+	Permits *uint32 `protobuf:"varint,4,opt,name=permits,proto3,oneof" json:"permits,omitempty"`
+	Limit   *uint32 `protobuf:"varint,5,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
+	// Unset or 0: do not queue. Over HTTP at most 30,000; over gRPC at most 86,400,000 (a day).
+	WaitMs *uint64 `protobuf:"varint,6,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
+	// How long the lock stays unavailable if this hold expires. At most 60,000.
 	LockDelayMs *uint64 `protobuf:"varint,7,opt,name=lock_delay_ms,json=lockDelayMs,proto3,oneof" json:"lock_delay_ms,omitempty"`
 	// With TIER_FAST the mode must be exclusive, waiters are not ordered, and lock_delay_ms, poll, value and min_hold_ms
 	// are not allowed. session_id is then optional and only names the holder. A retry with the same request_id gets the
@@ -4268,8 +2070,12 @@ type AcquireRequest struct {
 	// lasts at most a day.
 	Poll bool `protobuf:"varint,10,opt,name=poll,proto3" json:"poll,omitempty"`
 	// For TIER_FAST only: the lock's TTL, 100 to 600,000; unset: 8,000. See Extend.
-	TtlMs     *uint64 `protobuf:"varint,11,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
-	Value     string  `protobuf:"bytes,12,opt,name=value,proto3" json:"value,omitempty"`
+	TtlMs *uint64 `protobuf:"varint,11,opt,name=ttl_ms,json=ttlMs,proto3,oneof" json:"ttl_ms,omitempty"`
+	// Data that other clients see in Holder.value, such as a leader's address. At most 1,024 bytes.
+	Value string `protobuf:"bytes,12,opt,name=value,proto3" json:"value,omitempty"`
+	// For MODE_EXCLUSIVE only: the lock is not granted again until this long after the grant, even if the hold is
+	// released or expires earlier. At most 604,800,000 (7 days). A cancel or a forced release ends the minimum hold, so
+	// a client must release, not cancel, a hold that its application has seen.
 	MinHoldMs *uint64 `protobuf:"varint,13,opt,name=min_hold_ms,json=minHoldMs,proto3,oneof" json:"min_hold_ms,omitempty"`
 	// For the strict tier, instead of request_id: the acquire's number within the session, 1 to 2^53-1 and never reused.
 	// A retry returns the acquire's current state. It fails with STALE_REQUEST if the acquire neither holds nor waits,
@@ -4277,13 +2083,16 @@ type AcquireRequest struct {
 	Seq uint64 `protobuf:"varint,14,opt,name=seq,proto3" json:"seq,omitempty"`
 	// With seq, the deduplication watermark: every acquire with a lower seq has had a response or was abandoned.
 	FirstIncompleteSeq uint64 `protobuf:"varint,15,opt,name=first_incomplete_seq,json=firstIncompleteSeq,proto3" json:"first_incomplete_seq,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// No earlier request had this seq or request_id, so the acquire cannot hold or wait yet. The gateway may then reject
+	// it for overload or a quota without asking the shard.
+	FirstAttempt  bool `protobuf:"varint,16,opt,name=first_attempt,json=firstAttempt,proto3" json:"first_attempt,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AcquireRequest) Reset() {
 	*x = AcquireRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4295,7 +2104,7 @@ func (x *AcquireRequest) String() string {
 func (*AcquireRequest) ProtoMessage() {}
 
 func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[50]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4308,7 +2117,7 @@ func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireRequest.ProtoReflect.Descriptor instead.
 func (*AcquireRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{50}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AcquireRequest) GetSessionId() string {
@@ -4416,6 +2225,13 @@ func (x *AcquireRequest) GetFirstIncompleteSeq() uint64 {
 	return 0
 }
 
+func (x *AcquireRequest) GetFirstAttempt() bool {
+	if x != nil {
+		return x.FirstAttempt
+	}
+	return false
+}
+
 type AcquireResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Granted bool                   `protobuf:"varint,1,opt,name=granted,proto3" json:"granted,omitempty"`
@@ -4432,14 +2248,16 @@ type AcquireResponse struct {
 	Queued bool `protobuf:"varint,7,opt,name=queued,proto3" json:"queued,omitempty"`
 	// Set if a strict acquire is granted or queued: the opaque value by which KeepAlive renews it. Many acquires share a
 	// tag.
-	Tag           string `protobuf:"bytes,8,opt,name=tag,proto3" json:"tag,omitempty"`
+	Tag string `protobuf:"bytes,8,opt,name=tag,proto3" json:"tag,omitempty"`
+	// With `queued`: the number of waiters ahead of it when the shard last reported the wait.
+	Position      uint64 `protobuf:"varint,9,opt,name=position,proto3" json:"position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AcquireResponse) Reset() {
 	*x = AcquireResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4451,7 +2269,7 @@ func (x *AcquireResponse) String() string {
 func (*AcquireResponse) ProtoMessage() {}
 
 func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[51]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4464,7 +2282,7 @@ func (x *AcquireResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResponse.ProtoReflect.Descriptor instead.
 func (*AcquireResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{51}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AcquireResponse) GetGranted() bool {
@@ -4523,6 +2341,13 @@ func (x *AcquireResponse) GetTag() string {
 	return ""
 }
 
+func (x *AcquireResponse) GetPosition() uint64 {
+	if x != nil {
+		return x.Position
+	}
+	return 0
+}
+
 type ExtendRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4535,7 +2360,7 @@ type ExtendRequest struct {
 
 func (x *ExtendRequest) Reset() {
 	*x = ExtendRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4547,7 +2372,7 @@ func (x *ExtendRequest) String() string {
 func (*ExtendRequest) ProtoMessage() {}
 
 func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[52]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4560,7 +2385,7 @@ func (x *ExtendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendRequest.ProtoReflect.Descriptor instead.
 func (*ExtendRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{52}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ExtendRequest) GetName() string {
@@ -4594,7 +2419,7 @@ type ExtendResponse struct {
 
 func (x *ExtendResponse) Reset() {
 	*x = ExtendResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4606,7 +2431,7 @@ func (x *ExtendResponse) String() string {
 func (*ExtendResponse) ProtoMessage() {}
 
 func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[53]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4619,7 +2444,7 @@ func (x *ExtendResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendResponse.ProtoReflect.Descriptor instead.
 func (*ExtendResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{53}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ExtendResponse) GetLeaseForMs() uint64 {
@@ -4648,7 +2473,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4660,7 +2485,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[54]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4673,7 +2498,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{54}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ReleaseRequest) GetName() string {
@@ -4733,7 +2558,7 @@ type ReleaseResponse struct {
 
 func (x *ReleaseResponse) Reset() {
 	*x = ReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4745,7 +2570,7 @@ func (x *ReleaseResponse) String() string {
 func (*ReleaseResponse) ProtoMessage() {}
 
 func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[55]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4758,7 +2583,7 @@ func (x *ReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{55}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{26}
 }
 
 type CancelRequest struct {
@@ -4776,7 +2601,7 @@ type CancelRequest struct {
 
 func (x *CancelRequest) Reset() {
 	*x = CancelRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4788,7 +2613,7 @@ func (x *CancelRequest) String() string {
 func (*CancelRequest) ProtoMessage() {}
 
 func (x *CancelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[56]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4801,7 +2626,7 @@ func (x *CancelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRequest.ProtoReflect.Descriptor instead.
 func (*CancelRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{56}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CancelRequest) GetSessionId() string {
@@ -4847,7 +2672,7 @@ type CancelResponse struct {
 
 func (x *CancelResponse) Reset() {
 	*x = CancelResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4859,7 +2684,7 @@ func (x *CancelResponse) String() string {
 func (*CancelResponse) ProtoMessage() {}
 
 func (x *CancelResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[57]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4872,7 +2697,7 @@ func (x *CancelResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelResponse.ProtoReflect.Descriptor instead.
 func (*CancelResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{57}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{28}
 }
 
 type DescribeRequest struct {
@@ -4890,7 +2715,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4902,7 +2727,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[58]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4915,7 +2740,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{58}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DescribeRequest) GetName() string {
@@ -4971,7 +2796,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4983,7 +2808,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[59]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4996,7 +2821,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{59}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DescribeResponse) GetName() string {
@@ -5084,7 +2909,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5096,7 +2921,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[60]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5109,7 +2934,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{60}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Waiter) GetClient() string {
@@ -5165,7 +2990,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5177,7 +3002,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[61]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5190,7 +3015,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{61}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListRequest) GetWithWaiters() bool {
@@ -5244,7 +3069,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5256,7 +3081,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[62]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5269,7 +3094,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{62}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListResponse) GetLocks() []*DescribeResponse {
@@ -5304,7 +3129,7 @@ type CheckTokenRequest struct {
 
 func (x *CheckTokenRequest) Reset() {
 	*x = CheckTokenRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5316,7 +3141,7 @@ func (x *CheckTokenRequest) String() string {
 func (*CheckTokenRequest) ProtoMessage() {}
 
 func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[63]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5329,7 +3154,7 @@ func (x *CheckTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenRequest.ProtoReflect.Descriptor instead.
 func (*CheckTokenRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{63}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CheckTokenRequest) GetName() string {
@@ -5362,7 +3187,7 @@ type CheckTokenResponse struct {
 
 func (x *CheckTokenResponse) Reset() {
 	*x = CheckTokenResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5374,7 +3199,7 @@ func (x *CheckTokenResponse) String() string {
 func (*CheckTokenResponse) ProtoMessage() {}
 
 func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[64]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5387,7 +3212,7 @@ func (x *CheckTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTokenResponse.ProtoReflect.Descriptor instead.
 func (*CheckTokenResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{64}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CheckTokenResponse) GetCurrent() bool {
@@ -5405,7 +3230,7 @@ type ListStrictOnlyRequest struct {
 
 func (x *ListStrictOnlyRequest) Reset() {
 	*x = ListStrictOnlyRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5417,7 +3242,7 @@ func (x *ListStrictOnlyRequest) String() string {
 func (*ListStrictOnlyRequest) ProtoMessage() {}
 
 func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[65]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5430,7 +3255,7 @@ func (x *ListStrictOnlyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyRequest.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{65}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{36}
 }
 
 type ListStrictOnlyResponse struct {
@@ -5448,7 +3273,7 @@ type ListStrictOnlyResponse struct {
 
 func (x *ListStrictOnlyResponse) Reset() {
 	*x = ListStrictOnlyResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5460,7 +3285,7 @@ func (x *ListStrictOnlyResponse) String() string {
 func (*ListStrictOnlyResponse) ProtoMessage() {}
 
 func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[66]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5473,7 +3298,7 @@ func (x *ListStrictOnlyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListStrictOnlyResponse.ProtoReflect.Descriptor instead.
 func (*ListStrictOnlyResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{66}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListStrictOnlyResponse) GetPatterns() []string {
@@ -5512,7 +3337,7 @@ type ForceReleaseRequest struct {
 
 func (x *ForceReleaseRequest) Reset() {
 	*x = ForceReleaseRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5524,7 +3349,7 @@ func (x *ForceReleaseRequest) String() string {
 func (*ForceReleaseRequest) ProtoMessage() {}
 
 func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[67]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5537,7 +3362,7 @@ func (x *ForceReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ForceReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{67}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ForceReleaseRequest) GetName() string {
@@ -5575,7 +3400,7 @@ type ForceReleaseResponse struct {
 
 func (x *ForceReleaseResponse) Reset() {
 	*x = ForceReleaseResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5587,7 +3412,7 @@ func (x *ForceReleaseResponse) String() string {
 func (*ForceReleaseResponse) ProtoMessage() {}
 
 func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[68]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5600,7 +3425,7 @@ func (x *ForceReleaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceReleaseResponse.ProtoReflect.Descriptor instead.
 func (*ForceReleaseResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{68}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ForceReleaseResponse) GetReleased() []*Holder {
@@ -5637,7 +3462,7 @@ type SetLimitRequest struct {
 
 func (x *SetLimitRequest) Reset() {
 	*x = SetLimitRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5649,7 +3474,7 @@ func (x *SetLimitRequest) String() string {
 func (*SetLimitRequest) ProtoMessage() {}
 
 func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[69]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5662,7 +3487,7 @@ func (x *SetLimitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitRequest.ProtoReflect.Descriptor instead.
 func (*SetLimitRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{69}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SetLimitRequest) GetName() string {
@@ -5698,7 +3523,7 @@ type SetLimitResponse struct {
 
 func (x *SetLimitResponse) Reset() {
 	*x = SetLimitResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5710,7 +3535,7 @@ func (x *SetLimitResponse) String() string {
 func (*SetLimitResponse) ProtoMessage() {}
 
 func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[70]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5723,7 +3548,7 @@ func (x *SetLimitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimitResponse.ProtoReflect.Descriptor instead.
 func (*SetLimitResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{70}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SetLimitResponse) GetPreviousLimit() uint32 {
@@ -5752,7 +3577,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5764,7 +3589,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[71]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5777,7 +3602,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{71}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListSessionsRequest) GetClientPrefix() string {
@@ -5808,7 +3633,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5820,7 +3645,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[72]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5833,7 +3658,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{72}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*SessionInfo {
@@ -5873,7 +3698,7 @@ type SessionInfo struct {
 
 func (x *SessionInfo) Reset() {
 	*x = SessionInfo{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[73]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5885,7 +3710,7 @@ func (x *SessionInfo) String() string {
 func (*SessionInfo) ProtoMessage() {}
 
 func (x *SessionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[73]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5898,7 +3723,7 @@ func (x *SessionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionInfo.ProtoReflect.Descriptor instead.
 func (*SessionInfo) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{73}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SessionInfo) GetId() string {
@@ -5955,7 +3780,7 @@ type RevokeSessionRequest struct {
 
 func (x *RevokeSessionRequest) Reset() {
 	*x = RevokeSessionRequest{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[74]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5967,7 +3792,7 @@ func (x *RevokeSessionRequest) String() string {
 func (*RevokeSessionRequest) ProtoMessage() {}
 
 func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[74]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5980,7 +3805,7 @@ func (x *RevokeSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionRequest.ProtoReflect.Descriptor instead.
 func (*RevokeSessionRequest) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{74}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RevokeSessionRequest) GetId() string {
@@ -6015,7 +3840,7 @@ type RevokeSessionResponse struct {
 
 func (x *RevokeSessionResponse) Reset() {
 	*x = RevokeSessionResponse{}
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[75]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6027,7 +3852,7 @@ func (x *RevokeSessionResponse) String() string {
 func (*RevokeSessionResponse) ProtoMessage() {}
 
 func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_lock_v1_lock_proto_msgTypes[75]
+	mi := &file_mortise_lock_v1_lock_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6040,7 +3865,7 @@ func (x *RevokeSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeSessionResponse.ProtoReflect.Descriptor instead.
 func (*RevokeSessionResponse) Descriptor() ([]byte, []int) {
-	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{75}
+	return file_mortise_lock_v1_lock_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RevokeSessionResponse) GetHoldsReleased() uint64 {
@@ -6093,7 +3918,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\aFailure\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x124\n" +
-	"\x06detail\x18\x03 \x01(\v2\x1c.mortise.lock.v1.ErrorDetailR\x06detail\"\xa5\x02\n" +
+	"\x06detail\x18\x03 \x01(\v2\x1c.mortise.lock.v1.ErrorDetailR\x06detail\"\xd5\x02\n" +
 	"\vErrorDetail\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05field\x18\x02 \x01(\tR\x05field\x12\x12\n" +
@@ -6105,7 +3930,10 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\n" +
 	"limit_name\x18\b \x01(\tR\tlimitName\x12\x1f\n" +
 	"\vlimit_value\x18\t \x01(\x04R\n" +
-	"limitValue\"\xf3\x01\n" +
+	"limitValue\x12\x14\n" +
+	"\x05actor\x18\n" +
+	" \x01(\tR\x05actor\x12\x18\n" +
+	"\acomment\x18\v \x01(\tR\acomment\"\xf3\x01\n" +
 	"\x06Holder\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12)\n" +
@@ -6114,211 +3942,57 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\vheld_for_ms\x18\x05 \x01(\x04R\theldForMs\x12&\n" +
 	"\x0fgranted_unix_ms\x18\x06 \x01(\x03R\rgrantedUnixMs\x12\x18\n" +
 	"\asession\x18\a \x01(\tR\asession\x12\x14\n" +
-	"\x05value\x18\b \x01(\tR\x05value\"\x89\x01\n" +
-	"\x0eSessionRequest\x12\x17\n" +
-	"\aecho_ms\x18\x01 \x01(\x04R\x06echoMs\x120\n" +
-	"\x14first_incomplete_seq\x18\x02 \x01(\x04R\x12firstIncompleteSeq\x12,\n" +
-	"\x03ops\x18\x03 \x03(\v2\x1a.mortise.lock.v1.SessionOpR\x03ops\"\xeb\x03\n" +
-	"\tSessionOp\x12-\n" +
-	"\x04open\x18\x01 \x01(\v2\x17.mortise.lock.v1.OpenOpH\x00R\x04open\x123\n" +
-	"\x06resume\x18\x02 \x01(\v2\x19.mortise.lock.v1.ResumeOpH\x00R\x06resume\x120\n" +
-	"\x05renew\x18\x03 \x01(\v2\x18.mortise.lock.v1.RenewOpH\x00R\x05renew\x126\n" +
-	"\aacquire\x18\x04 \x01(\v2\x1a.mortise.lock.v1.AcquireOpH\x00R\aacquire\x123\n" +
-	"\x06cancel\x18\x05 \x01(\v2\x19.mortise.lock.v1.CancelOpH\x00R\x06cancel\x126\n" +
-	"\arelease\x18\x06 \x01(\v2\x1a.mortise.lock.v1.ReleaseOpH\x00R\arelease\x120\n" +
-	"\x05close\x18\a \x01(\v2\x18.mortise.lock.v1.CloseOpH\x00R\x05close\x12<\n" +
-	"\tinventory\x18\b \x01(\v2\x1c.mortise.lock.v1.InventoryOpH\x00R\tinventory\x12-\n" +
-	"\x04fast\x18\t \x01(\v2\x17.mortise.lock.v1.FastOpH\x00R\x04fastB\x04\n" +
-	"\x02op\"G\n" +
-	"\x06OpenOp\x12\x16\n" +
-	"\x06client\x18\x01 \x01(\tR\x06client\x12\x1a\n" +
-	"\x06ttl_ms\x18\x02 \x01(\x04H\x00R\x05ttlMs\x88\x01\x01B\t\n" +
-	"\a_ttl_ms\"H\n" +
-	"\bResumeOp\x12\x1d\n" +
+	"\x05value\x18\b \x01(\tR\x05value\"=\n" +
+	"\x0eSessionRequest\x12+\n" +
+	"\x05calls\x18\x01 \x03(\v2\x15.mortise.lock.v1.CallR\x05calls\"\xfb\x03\n" +
+	"\x04Call\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x129\n" +
+	"\x04open\x18\x02 \x01(\v2#.mortise.lock.v1.OpenSessionRequestH\x00R\x04open\x128\n" +
+	"\x06attach\x18\x03 \x01(\v2\x1e.mortise.lock.v1.AttachRequestH\x00R\x06attach\x12B\n" +
 	"\n" +
-	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x1d\n" +
+	"keep_alive\x18\x04 \x01(\v2!.mortise.lock.v1.KeepAliveRequestH\x00R\tkeepAlive\x12;\n" +
+	"\aacquire\x18\x05 \x01(\v2\x1f.mortise.lock.v1.AcquireRequestH\x00R\aacquire\x12;\n" +
+	"\arelease\x18\x06 \x01(\v2\x1f.mortise.lock.v1.ReleaseRequestH\x00R\arelease\x128\n" +
+	"\x06cancel\x18\a \x01(\v2\x1e.mortise.lock.v1.CancelRequestH\x00R\x06cancel\x12<\n" +
+	"\x05close\x18\b \x01(\v2$.mortise.lock.v1.CloseSessionRequestH\x00R\x05close\x12-\n" +
+	"\x04fast\x18\t \x01(\v2\x17.mortise.lock.v1.FastOpH\x00R\x04fastB\t\n" +
+	"\arequest\".\n" +
+	"\rAttachRequest\x12\x1d\n" +
 	"\n" +
-	"stream_gen\x18\x02 \x01(\x04R\tstreamGen\"r\n" +
-	"\aRenewOp\x12\x16\n" +
-	"\x06number\x18\x01 \x01(\x04R\x06number\x121\n" +
-	"\x05known\x18\x02 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05known\x12\x1c\n" +
-	"\tunchanged\x18\x03 \x01(\bR\tunchanged\"x\n" +
+	"session_id\x18\x01 \x01(\tR\tsessionId\"Y\n" +
+	"\x0fSessionResponse\x120\n" +
+	"\areplies\x18\x01 \x03(\v2\x16.mortise.lock.v1.ReplyR\areplies\x12\x14\n" +
+	"\x05renew\x18\x02 \x01(\bR\x05renew\"\x95\x04\n" +
+	"\x05Reply\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\x124\n" +
+	"\afailure\x18\x03 \x01(\v2\x18.mortise.lock.v1.FailureH\x00R\afailure\x12:\n" +
+	"\x04open\x18\x04 \x01(\v2$.mortise.lock.v1.OpenSessionResponseH\x00R\x04open\x12C\n" +
 	"\n" +
-	"KnownEpoch\x12\x14\n" +
-	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
-	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x1a\n" +
-	"\bchecksum\x18\x04 \x01(\x04R\bchecksum\"\xfa\x02\n" +
-	"\tAcquireOp\x12\x10\n" +
-	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12)\n" +
-	"\x04mode\x18\x03 \x01(\x0e2\x15.mortise.lock.v1.ModeR\x04mode\x12\x1d\n" +
-	"\apermits\x18\x04 \x01(\rH\x00R\apermits\x88\x01\x01\x12\x19\n" +
-	"\x05limit\x18\x05 \x01(\rH\x01R\x05limit\x88\x01\x01\x12\x1c\n" +
-	"\await_ms\x18\x06 \x01(\x04H\x02R\x06waitMs\x88\x01\x01\x12'\n" +
-	"\rlock_delay_ms\x18\a \x01(\x04H\x03R\vlockDelayMs\x88\x01\x01\x12\x14\n" +
-	"\x05value\x18\f \x01(\tR\x05value\x12#\n" +
-	"\vmin_hold_ms\x18\r \x01(\x04H\x04R\tminHoldMs\x88\x01\x01\x12\x16\n" +
-	"\x06resent\x18\x0f \x01(\bR\x06resentB\n" +
-	"\n" +
-	"\b_permitsB\b\n" +
-	"\x06_limitB\n" +
-	"\n" +
-	"\b_wait_msB\x10\n" +
-	"\x0e_lock_delay_msB\x0e\n" +
-	"\f_min_hold_msJ\x04\b\b\x10\t\"0\n" +
-	"\bCancelOp\x12\x10\n" +
-	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"G\n" +
-	"\tReleaseOp\x12\x10\n" +
-	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
+	"keep_alive\x18\x05 \x01(\v2\".mortise.lock.v1.KeepAliveResponseH\x00R\tkeepAlive\x12<\n" +
+	"\aacquire\x18\x06 \x01(\v2 .mortise.lock.v1.AcquireResponseH\x00R\aacquire\x12<\n" +
+	"\arelease\x18\a \x01(\v2 .mortise.lock.v1.ReleaseResponseH\x00R\arelease\x129\n" +
+	"\x06cancel\x18\b \x01(\v2\x1f.mortise.lock.v1.CancelResponseH\x00R\x06cancel\x12=\n" +
+	"\x05close\x18\t \x01(\v2%.mortise.lock.v1.CloseSessionResponseH\x00R\x05close\x121\n" +
+	"\x04fast\x18\n" +
+	" \x01(\v2\x1b.mortise.lock.v1.FastResultH\x00R\x04fastB\b\n" +
+	"\x06result\"x\n" +
+	"\x06FastOp\x12-\n" +
+	"\x04verb\x18\x01 \x01(\x0e2\x19.mortise.lock.v1.FastVerbR\x04verb\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x03 \x01(\x04R\x05token\"\x88\x01\n" +
-	"\x06FastOp\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x12-\n" +
-	"\x04verb\x18\x02 \x01(\x0e2\x19.mortise.lock.v1.FastVerbR\x04verb\x12\x12\n" +
-	"\x04name\x18\x03 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x04 \x01(\x04R\x05token\x12\x15\n" +
-	"\x06ttl_ms\x18\x05 \x01(\x04R\x05ttlMs\"(\n" +
-	"\aCloseOp\x12\x1d\n" +
+	"\x05token\x18\x03 \x01(\x04R\x05token\x12\x15\n" +
+	"\x06ttl_ms\x18\x04 \x01(\x04R\x05ttlMs\"M\n" +
 	"\n" +
-	"all_listed\x18\x01 \x01(\bR\tallListed\"X\n" +
-	"\vInventoryOp\x12\x16\n" +
-	"\x06shards\x18\x01 \x03(\rR\x06shards\x121\n" +
-	"\x05since\x18\x02 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05since\"n\n" +
-	"\x0fSessionResponse\x12$\n" +
-	"\x0eserver_time_ms\x18\x01 \x01(\x04R\fserverTimeMs\x125\n" +
-	"\x06events\x18\x02 \x03(\v2\x1d.mortise.lock.v1.SessionEventR\x06events\"\xa9\b\n" +
-	"\fSessionEvent\x126\n" +
-	"\x06opened\x18\x01 \x01(\v2\x1c.mortise.lock.v1.OpenedEventH\x00R\x06opened\x129\n" +
-	"\aresumed\x18\x02 \x01(\v2\x1d.mortise.lock.v1.ResumedEventH\x00R\aresumed\x129\n" +
-	"\arenewed\x18\x03 \x01(\v2\x1d.mortise.lock.v1.RenewedEventH\x00R\arenewed\x129\n" +
-	"\agranted\x18\x04 \x01(\v2\x1d.mortise.lock.v1.GrantedEventH\x00R\agranted\x129\n" +
-	"\awaiting\x18\x05 \x01(\v2\x1d.mortise.lock.v1.WaitingEventH\x00R\awaiting\x123\n" +
-	"\x05ended\x18\x06 \x01(\v2\x1b.mortise.lock.v1.EndedEventH\x00R\x05ended\x12?\n" +
-	"\tcancelled\x18\a \x01(\v2\x1f.mortise.lock.v1.CancelledEventH\x00R\tcancelled\x12<\n" +
-	"\breleased\x18\b \x01(\v2\x1e.mortise.lock.v1.ReleasedEventH\x00R\breleased\x120\n" +
-	"\x04lost\x18\t \x01(\v2\x1a.mortise.lock.v1.LostEventH\x00R\x04lost\x12X\n" +
-	"\x12registration_ended\x18\n" +
-	" \x01(\v2'.mortise.lock.v1.RegistrationEndedEventH\x00R\x11registrationEnded\x12?\n" +
-	"\tinventory\x18\v \x01(\v2\x1f.mortise.lock.v1.InventoryEventH\x00R\tinventory\x126\n" +
-	"\x06closed\x18\f \x01(\v2\x1c.mortise.lock.v1.ClosedEventH\x00R\x06closed\x127\n" +
-	"\ago_away\x18\r \x01(\v2\x1c.mortise.lock.v1.GoAwayEventH\x00R\x06goAway\x126\n" +
-	"\x06failed\x18\x0e \x01(\v2\x1c.mortise.lock.v1.FailedEventH\x00R\x06failed\x12I\n" +
-	"\rsession_token\x18\x1e \x01(\v2\".mortise.lock.v1.SessionTokenEventH\x00R\fsessionToken\x120\n" +
-	"\x04fast\x18\x0f \x01(\v2\x1a.mortise.lock.v1.FastEventH\x00R\x04fast\x12E\n" +
-	"\vunreachable\x18\x10 \x01(\v2!.mortise.lock.v1.UnreachableEventH\x00R\vunreachableB\a\n" +
-	"\x05event\"\xac\x01\n" +
-	"\tFastEvent\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x0e\n" +
-	"\x02ok\x18\x02 \x01(\bR\x02ok\x12/\n" +
-	"\x06holder\x18\x03 \x01(\v2\x17.mortise.lock.v1.HolderR\x06holder\x122\n" +
-	"\afailure\x18\x04 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\x12\x1a\n" +
-	"\bexternal\x18\x05 \x01(\bR\bexternal\"C\n" +
-	"\vOpenedEvent\x12\x1d\n" +
-	"\n" +
-	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x15\n" +
-	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"%\n" +
-	"\fResumedEvent\x12\x15\n" +
-	"\x06ttl_ms\x18\x01 \x01(\x04R\x05ttlMs\"\xa8\x01\n" +
-	"\fRenewedEvent\x12\x16\n" +
-	"\x06number\x18\x01 \x01(\x04R\x06number\x12-\n" +
-	"\x04acks\x18\x02 \x03(\v2\x19.mortise.lock.v1.RenewAckR\x04acks\x12\x1c\n" +
-	"\tunchanged\x18\x03 \x01(\bR\tunchanged\x12\x14\n" +
-	"\x05stale\x18\x04 \x01(\bR\x05stale\x12\x1d\n" +
-	"\n" +
-	"elapsed_ms\x18\x05 \x01(\rR\telapsedMs\"\x9a\x02\n" +
-	"\bRenewAck\x12\x14\n" +
-	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
-	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x123\n" +
-	"\x06events\x18\x04 \x03(\v2\x1b.mortise.lock.v1.EpochEventR\x06events\x12%\n" +
-	"\x0eevents_dropped\x18\x05 \x01(\bR\reventsDropped\x12=\n" +
-	"\tinventory\x18\x06 \x01(\v2\x1f.mortise.lock.v1.InventoryEventR\tinventory\x12#\n" +
-	"\rchecksum_diff\x18\x0f \x01(\x12R\fchecksumDiff\"[\n" +
-	"\n" +
-	"EpochEvent\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12/\n" +
-	"\x04lost\x18\x02 \x01(\v2\x19.mortise.lock.v1.LostHoldH\x00R\x04lostB\x06\n" +
-	"\x04kind\"\xab\x01\n" +
+	"FastResult\x12\x0e\n" +
+	"\x02ok\x18\x01 \x01(\bR\x02ok\x12/\n" +
+	"\x06holder\x18\x02 \x01(\v2\x17.mortise.lock.v1.HolderR\x06holder\"\xab\x01\n" +
 	"\bLostHold\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x10\n" +
 	"\x03seq\x18\x03 \x01(\x04R\x03seq\x123\n" +
 	"\x06reason\x18\x04 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
 	"\x05actor\x18\x05 \x01(\tR\x05actor\x12\x18\n" +
-	"\acomment\x18\x06 \x01(\tR\acomment\"\xa1\x01\n" +
-	"\fGrantedEvent\x12\x10\n" +
-	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x19\n" +
-	"\blease_ms\x18\x03 \x01(\x04R\aleaseMs\x12\x14\n" +
-	"\x05shard\x18\x04 \x01(\rR\x05shard\x12\"\n" +
-	"\fregistration\x18\x05 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x06 \x01(\x04R\x05epoch\"\xbf\x01\n" +
-	"\fWaitingEvent\x12\x10\n" +
-	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1a\n" +
-	"\bposition\x18\x02 \x01(\x04R\bposition\x12\x14\n" +
-	"\x05shard\x18\x03 \x01(\rR\x05shard\x12\"\n" +
-	"\fregistration\x18\x04 \x01(\x04R\fregistration\x121\n" +
-	"\aholders\x18\x05 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x14\n" +
-	"\x05epoch\x18\x06 \x01(\x04R\x05epoch\"\xb9\x01\n" +
-	"\n" +
-	"EndedEvent\x12\x10\n" +
-	"\x03seq\x18\x01 \x01(\x04R\x03seq\x122\n" +
-	"\x06reason\x18\x02 \x01(\x0e2\x1a.mortise.lock.v1.EndReasonR\x06reason\x121\n" +
-	"\aholders\x18\x03 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x122\n" +
-	"\afailure\x18\x04 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"V\n" +
-	"\x0eCancelledEvent\x12\x10\n" +
-	"\x03seq\x18\x01 \x01(\x04R\x03seq\x122\n" +
-	"\afailure\x18\x02 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"U\n" +
-	"\rReleasedEvent\x12\x10\n" +
-	"\x03seq\x18\x01 \x01(\x04R\x03seq\x122\n" +
-	"\afailure\x18\x02 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"\x8a\x01\n" +
-	"\tLostEvent\x12\x14\n" +
-	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
-	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12-\n" +
-	"\x04hold\x18\x04 \x01(\v2\x19.mortise.lock.v1.LostHoldR\x04hold\"\xdf\x01\n" +
-	"\x16RegistrationEndedEvent\x12\x14\n" +
-	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
-	"\fregistration\x18\x02 \x01(\x04R\fregistration\x123\n" +
-	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
-	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x18\n" +
-	"\acomment\x18\x05 \x01(\tR\acomment\x12&\n" +
-	"\x0fmoved_to_shards\x18\x06 \x03(\rR\rmovedToShards\"\xd3\x02\n" +
-	"\x0eInventoryEvent\x12\x14\n" +
-	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
-	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x124\n" +
-	"\x05holds\x18\x04 \x03(\v2\x1e.mortise.lock.v1.InventoryHoldR\x05holds\x124\n" +
-	"\x05waits\x18\x05 \x03(\v2\x1e.mortise.lock.v1.InventoryWaitR\x05waits\x12\x12\n" +
-	"\x04part\x18\x06 \x01(\rR\x04part\x12\x12\n" +
-	"\x04more\x18\a \x01(\bR\x04more\x12&\n" +
-	"\x0fmoved_to_shards\x18\b \x03(\rR\rmovedToShards\x125\n" +
-	"\x05delta\x18\t \x01(\v2\x1f.mortise.lock.v1.InventoryDeltaR\x05delta\"B\n" +
-	"\x0eInventoryDelta\x12\x14\n" +
-	"\x05scope\x18\x01 \x03(\x04R\x05scope\x12\x1a\n" +
-	"\bchecksum\x18\x02 \x01(\x04R\bchecksum\"g\n" +
-	"\rInventoryHold\x12\x10\n" +
-	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x03 \x01(\x04R\x05token\x12\x1a\n" +
-	"\bincoming\x18\x04 \x01(\bR\bincoming\"Q\n" +
-	"\rInventoryWait\x12\x10\n" +
-	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
-	"\bincoming\x18\x03 \x01(\bR\bincoming\"A\n" +
-	"\vClosedEvent\x122\n" +
-	"\afailure\x18\x01 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"2\n" +
-	"\x11SessionTokenEvent\x12\x1d\n" +
-	"\n" +
-	"session_id\x18\x01 \x01(\tR\tsessionId\"\r\n" +
-	"\vGoAwayEvent\"B\n" +
-	"\x10UnreachableEvent\x12\x16\n" +
-	"\x06shards\x18\x01 \x03(\rR\x06shards\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\"A\n" +
-	"\vFailedEvent\x122\n" +
-	"\afailure\x18\x01 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"S\n" +
+	"\acomment\x18\x06 \x01(\tR\acomment\"S\n" +
 	"\x12OpenSessionRequest\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x12\x1a\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x04H\x00R\x05ttlMs\x88\x01\x01B\t\n" +
@@ -6372,7 +4046,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
 	"\x04tags\x18\x02 \x03(\tR\x04tags\x12\x14\n" +
 	"\x05names\x18\x03 \x03(\tR\x05names\"\x16\n" +
-	"\x14CloseSessionResponse\"\xb7\x04\n" +
+	"\x14CloseSessionResponse\"\xdc\x04\n" +
 	"\x0eAcquireRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
@@ -6391,7 +4065,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x05value\x18\f \x01(\tR\x05value\x12#\n" +
 	"\vmin_hold_ms\x18\r \x01(\x04H\x05R\tminHoldMs\x88\x01\x01\x12\x10\n" +
 	"\x03seq\x18\x0e \x01(\x04R\x03seq\x120\n" +
-	"\x14first_incomplete_seq\x18\x0f \x01(\x04R\x12firstIncompleteSeqB\n" +
+	"\x14first_incomplete_seq\x18\x0f \x01(\x04R\x12firstIncompleteSeq\x12#\n" +
+	"\rfirst_attempt\x18\x10 \x01(\bR\ffirstAttemptB\n" +
 	"\n" +
 	"\b_permitsB\b\n" +
 	"\x06_limitB\n" +
@@ -6399,7 +4074,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\b_wait_msB\x10\n" +
 	"\x0e_lock_delay_msB\t\n" +
 	"\a_ttl_msB\x0e\n" +
-	"\f_min_hold_ms\"\x87\x02\n" +
+	"\f_min_hold_ms\"\xa3\x02\n" +
 	"\x0fAcquireResponse\x12\x18\n" +
 	"\agranted\x18\x01 \x01(\bR\agranted\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12 \n" +
@@ -6409,7 +4084,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\aholders\x18\x05 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x16\n" +
 	"\x06fenced\x18\x06 \x01(\bR\x06fenced\x12\x16\n" +
 	"\x06queued\x18\a \x01(\bR\x06queued\x12\x10\n" +
-	"\x03tag\x18\b \x01(\tR\x03tag\"`\n" +
+	"\x03tag\x18\b \x01(\tR\x03tag\x12\x1a\n" +
+	"\bposition\x18\t \x01(\x04R\bposition\"`\n" +
 	"\rExtendRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x1a\n" +
@@ -6554,15 +4230,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x13LOST_REASON_REVOKED\x10\x03\x12!\n" +
 	"\x1dLOST_REASON_RELEASED_BY_TOKEN\x10\x04\x12\x16\n" +
 	"\x12LOST_REASON_CLOSED\x10\x05\x12\x14\n" +
-	"\x10LOST_REASON_IDLE\x10\x06*\xca\x01\n" +
-	"\tEndReason\x12\x1a\n" +
-	"\x16END_REASON_UNSPECIFIED\x10\x00\x12\x13\n" +
-	"\x0fEND_REASON_BUSY\x10\x01\x12\x1b\n" +
-	"\x17END_REASON_WAIT_TIMEOUT\x10\x02\x12\x18\n" +
-	"\x14END_REASON_CANCELLED\x10\x03\x12\x19\n" +
-	"\x15END_REASON_HOLD_ENDED\x10\x04\x12!\n" +
-	"\x1dEND_REASON_REGISTRATION_ENDED\x10\x05\x12\x17\n" +
-	"\x13END_REASON_REJECTED\x10\x06*i\n" +
+	"\x10LOST_REASON_IDLE\x10\x06*i\n" +
 	"\tHoldState\x12\x1a\n" +
 	"\x16HOLD_STATE_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fHOLD_STATE_HELD\x10\x01\x12\x13\n" +
@@ -6600,207 +4268,146 @@ func file_mortise_lock_v1_lock_proto_rawDescGZIP() []byte {
 	return file_mortise_lock_v1_lock_proto_rawDescData
 }
 
-var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
+var file_mortise_lock_v1_lock_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_mortise_lock_v1_lock_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_mortise_lock_v1_lock_proto_goTypes = []any{
 	(Mode)(0),                      // 0: mortise.lock.v1.Mode
 	(Tier)(0),                      // 1: mortise.lock.v1.Tier
 	(FastVerb)(0),                  // 2: mortise.lock.v1.FastVerb
 	(LostReason)(0),                // 3: mortise.lock.v1.LostReason
-	(EndReason)(0),                 // 4: mortise.lock.v1.EndReason
-	(HoldState)(0),                 // 5: mortise.lock.v1.HoldState
-	(*Failure)(nil),                // 6: mortise.lock.v1.Failure
-	(*ErrorDetail)(nil),            // 7: mortise.lock.v1.ErrorDetail
-	(*Holder)(nil),                 // 8: mortise.lock.v1.Holder
-	(*SessionRequest)(nil),         // 9: mortise.lock.v1.SessionRequest
-	(*SessionOp)(nil),              // 10: mortise.lock.v1.SessionOp
-	(*OpenOp)(nil),                 // 11: mortise.lock.v1.OpenOp
-	(*ResumeOp)(nil),               // 12: mortise.lock.v1.ResumeOp
-	(*RenewOp)(nil),                // 13: mortise.lock.v1.RenewOp
-	(*KnownEpoch)(nil),             // 14: mortise.lock.v1.KnownEpoch
-	(*AcquireOp)(nil),              // 15: mortise.lock.v1.AcquireOp
-	(*CancelOp)(nil),               // 16: mortise.lock.v1.CancelOp
-	(*ReleaseOp)(nil),              // 17: mortise.lock.v1.ReleaseOp
-	(*FastOp)(nil),                 // 18: mortise.lock.v1.FastOp
-	(*CloseOp)(nil),                // 19: mortise.lock.v1.CloseOp
-	(*InventoryOp)(nil),            // 20: mortise.lock.v1.InventoryOp
-	(*SessionResponse)(nil),        // 21: mortise.lock.v1.SessionResponse
-	(*SessionEvent)(nil),           // 22: mortise.lock.v1.SessionEvent
-	(*FastEvent)(nil),              // 23: mortise.lock.v1.FastEvent
-	(*OpenedEvent)(nil),            // 24: mortise.lock.v1.OpenedEvent
-	(*ResumedEvent)(nil),           // 25: mortise.lock.v1.ResumedEvent
-	(*RenewedEvent)(nil),           // 26: mortise.lock.v1.RenewedEvent
-	(*RenewAck)(nil),               // 27: mortise.lock.v1.RenewAck
-	(*EpochEvent)(nil),             // 28: mortise.lock.v1.EpochEvent
-	(*LostHold)(nil),               // 29: mortise.lock.v1.LostHold
-	(*GrantedEvent)(nil),           // 30: mortise.lock.v1.GrantedEvent
-	(*WaitingEvent)(nil),           // 31: mortise.lock.v1.WaitingEvent
-	(*EndedEvent)(nil),             // 32: mortise.lock.v1.EndedEvent
-	(*CancelledEvent)(nil),         // 33: mortise.lock.v1.CancelledEvent
-	(*ReleasedEvent)(nil),          // 34: mortise.lock.v1.ReleasedEvent
-	(*LostEvent)(nil),              // 35: mortise.lock.v1.LostEvent
-	(*RegistrationEndedEvent)(nil), // 36: mortise.lock.v1.RegistrationEndedEvent
-	(*InventoryEvent)(nil),         // 37: mortise.lock.v1.InventoryEvent
-	(*InventoryDelta)(nil),         // 38: mortise.lock.v1.InventoryDelta
-	(*InventoryHold)(nil),          // 39: mortise.lock.v1.InventoryHold
-	(*InventoryWait)(nil),          // 40: mortise.lock.v1.InventoryWait
-	(*ClosedEvent)(nil),            // 41: mortise.lock.v1.ClosedEvent
-	(*SessionTokenEvent)(nil),      // 42: mortise.lock.v1.SessionTokenEvent
-	(*GoAwayEvent)(nil),            // 43: mortise.lock.v1.GoAwayEvent
-	(*UnreachableEvent)(nil),       // 44: mortise.lock.v1.UnreachableEvent
-	(*FailedEvent)(nil),            // 45: mortise.lock.v1.FailedEvent
-	(*OpenSessionRequest)(nil),     // 46: mortise.lock.v1.OpenSessionRequest
-	(*OpenSessionResponse)(nil),    // 47: mortise.lock.v1.OpenSessionResponse
-	(*KeepAliveRequest)(nil),       // 48: mortise.lock.v1.KeepAliveRequest
-	(*HoldRef)(nil),                // 49: mortise.lock.v1.HoldRef
-	(*HoldStatus)(nil),             // 50: mortise.lock.v1.HoldStatus
-	(*KeepAliveResponse)(nil),      // 51: mortise.lock.v1.KeepAliveResponse
-	(*ChangedTag)(nil),             // 52: mortise.lock.v1.ChangedTag
-	(*Orphan)(nil),                 // 53: mortise.lock.v1.Orphan
-	(*CloseSessionRequest)(nil),    // 54: mortise.lock.v1.CloseSessionRequest
-	(*CloseSessionResponse)(nil),   // 55: mortise.lock.v1.CloseSessionResponse
-	(*AcquireRequest)(nil),         // 56: mortise.lock.v1.AcquireRequest
-	(*AcquireResponse)(nil),        // 57: mortise.lock.v1.AcquireResponse
-	(*ExtendRequest)(nil),          // 58: mortise.lock.v1.ExtendRequest
-	(*ExtendResponse)(nil),         // 59: mortise.lock.v1.ExtendResponse
-	(*ReleaseRequest)(nil),         // 60: mortise.lock.v1.ReleaseRequest
-	(*ReleaseResponse)(nil),        // 61: mortise.lock.v1.ReleaseResponse
-	(*CancelRequest)(nil),          // 62: mortise.lock.v1.CancelRequest
-	(*CancelResponse)(nil),         // 63: mortise.lock.v1.CancelResponse
-	(*DescribeRequest)(nil),        // 64: mortise.lock.v1.DescribeRequest
-	(*DescribeResponse)(nil),       // 65: mortise.lock.v1.DescribeResponse
-	(*Waiter)(nil),                 // 66: mortise.lock.v1.Waiter
-	(*ListRequest)(nil),            // 67: mortise.lock.v1.ListRequest
-	(*ListResponse)(nil),           // 68: mortise.lock.v1.ListResponse
-	(*CheckTokenRequest)(nil),      // 69: mortise.lock.v1.CheckTokenRequest
-	(*CheckTokenResponse)(nil),     // 70: mortise.lock.v1.CheckTokenResponse
-	(*ListStrictOnlyRequest)(nil),  // 71: mortise.lock.v1.ListStrictOnlyRequest
-	(*ListStrictOnlyResponse)(nil), // 72: mortise.lock.v1.ListStrictOnlyResponse
-	(*ForceReleaseRequest)(nil),    // 73: mortise.lock.v1.ForceReleaseRequest
-	(*ForceReleaseResponse)(nil),   // 74: mortise.lock.v1.ForceReleaseResponse
-	(*SetLimitRequest)(nil),        // 75: mortise.lock.v1.SetLimitRequest
-	(*SetLimitResponse)(nil),       // 76: mortise.lock.v1.SetLimitResponse
-	(*ListSessionsRequest)(nil),    // 77: mortise.lock.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),   // 78: mortise.lock.v1.ListSessionsResponse
-	(*SessionInfo)(nil),            // 79: mortise.lock.v1.SessionInfo
-	(*RevokeSessionRequest)(nil),   // 80: mortise.lock.v1.RevokeSessionRequest
-	(*RevokeSessionResponse)(nil),  // 81: mortise.lock.v1.RevokeSessionResponse
-	nil,                            // 82: mortise.lock.v1.KeepAliveRequest.TagsEntry
+	(HoldState)(0),                 // 4: mortise.lock.v1.HoldState
+	(*Failure)(nil),                // 5: mortise.lock.v1.Failure
+	(*ErrorDetail)(nil),            // 6: mortise.lock.v1.ErrorDetail
+	(*Holder)(nil),                 // 7: mortise.lock.v1.Holder
+	(*SessionRequest)(nil),         // 8: mortise.lock.v1.SessionRequest
+	(*Call)(nil),                   // 9: mortise.lock.v1.Call
+	(*AttachRequest)(nil),          // 10: mortise.lock.v1.AttachRequest
+	(*SessionResponse)(nil),        // 11: mortise.lock.v1.SessionResponse
+	(*Reply)(nil),                  // 12: mortise.lock.v1.Reply
+	(*FastOp)(nil),                 // 13: mortise.lock.v1.FastOp
+	(*FastResult)(nil),             // 14: mortise.lock.v1.FastResult
+	(*LostHold)(nil),               // 15: mortise.lock.v1.LostHold
+	(*OpenSessionRequest)(nil),     // 16: mortise.lock.v1.OpenSessionRequest
+	(*OpenSessionResponse)(nil),    // 17: mortise.lock.v1.OpenSessionResponse
+	(*KeepAliveRequest)(nil),       // 18: mortise.lock.v1.KeepAliveRequest
+	(*HoldRef)(nil),                // 19: mortise.lock.v1.HoldRef
+	(*HoldStatus)(nil),             // 20: mortise.lock.v1.HoldStatus
+	(*KeepAliveResponse)(nil),      // 21: mortise.lock.v1.KeepAliveResponse
+	(*ChangedTag)(nil),             // 22: mortise.lock.v1.ChangedTag
+	(*Orphan)(nil),                 // 23: mortise.lock.v1.Orphan
+	(*CloseSessionRequest)(nil),    // 24: mortise.lock.v1.CloseSessionRequest
+	(*CloseSessionResponse)(nil),   // 25: mortise.lock.v1.CloseSessionResponse
+	(*AcquireRequest)(nil),         // 26: mortise.lock.v1.AcquireRequest
+	(*AcquireResponse)(nil),        // 27: mortise.lock.v1.AcquireResponse
+	(*ExtendRequest)(nil),          // 28: mortise.lock.v1.ExtendRequest
+	(*ExtendResponse)(nil),         // 29: mortise.lock.v1.ExtendResponse
+	(*ReleaseRequest)(nil),         // 30: mortise.lock.v1.ReleaseRequest
+	(*ReleaseResponse)(nil),        // 31: mortise.lock.v1.ReleaseResponse
+	(*CancelRequest)(nil),          // 32: mortise.lock.v1.CancelRequest
+	(*CancelResponse)(nil),         // 33: mortise.lock.v1.CancelResponse
+	(*DescribeRequest)(nil),        // 34: mortise.lock.v1.DescribeRequest
+	(*DescribeResponse)(nil),       // 35: mortise.lock.v1.DescribeResponse
+	(*Waiter)(nil),                 // 36: mortise.lock.v1.Waiter
+	(*ListRequest)(nil),            // 37: mortise.lock.v1.ListRequest
+	(*ListResponse)(nil),           // 38: mortise.lock.v1.ListResponse
+	(*CheckTokenRequest)(nil),      // 39: mortise.lock.v1.CheckTokenRequest
+	(*CheckTokenResponse)(nil),     // 40: mortise.lock.v1.CheckTokenResponse
+	(*ListStrictOnlyRequest)(nil),  // 41: mortise.lock.v1.ListStrictOnlyRequest
+	(*ListStrictOnlyResponse)(nil), // 42: mortise.lock.v1.ListStrictOnlyResponse
+	(*ForceReleaseRequest)(nil),    // 43: mortise.lock.v1.ForceReleaseRequest
+	(*ForceReleaseResponse)(nil),   // 44: mortise.lock.v1.ForceReleaseResponse
+	(*SetLimitRequest)(nil),        // 45: mortise.lock.v1.SetLimitRequest
+	(*SetLimitResponse)(nil),       // 46: mortise.lock.v1.SetLimitResponse
+	(*ListSessionsRequest)(nil),    // 47: mortise.lock.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),   // 48: mortise.lock.v1.ListSessionsResponse
+	(*SessionInfo)(nil),            // 49: mortise.lock.v1.SessionInfo
+	(*RevokeSessionRequest)(nil),   // 50: mortise.lock.v1.RevokeSessionRequest
+	(*RevokeSessionResponse)(nil),  // 51: mortise.lock.v1.RevokeSessionResponse
+	nil,                            // 52: mortise.lock.v1.KeepAliveRequest.TagsEntry
 }
 var file_mortise_lock_v1_lock_proto_depIdxs = []int32{
-	7,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
-	8,  // 1: mortise.lock.v1.ErrorDetail.holders:type_name -> mortise.lock.v1.Holder
+	6,  // 0: mortise.lock.v1.Failure.detail:type_name -> mortise.lock.v1.ErrorDetail
+	7,  // 1: mortise.lock.v1.ErrorDetail.holders:type_name -> mortise.lock.v1.Holder
 	0,  // 2: mortise.lock.v1.Holder.mode:type_name -> mortise.lock.v1.Mode
-	10, // 3: mortise.lock.v1.SessionRequest.ops:type_name -> mortise.lock.v1.SessionOp
-	11, // 4: mortise.lock.v1.SessionOp.open:type_name -> mortise.lock.v1.OpenOp
-	12, // 5: mortise.lock.v1.SessionOp.resume:type_name -> mortise.lock.v1.ResumeOp
-	13, // 6: mortise.lock.v1.SessionOp.renew:type_name -> mortise.lock.v1.RenewOp
-	15, // 7: mortise.lock.v1.SessionOp.acquire:type_name -> mortise.lock.v1.AcquireOp
-	16, // 8: mortise.lock.v1.SessionOp.cancel:type_name -> mortise.lock.v1.CancelOp
-	17, // 9: mortise.lock.v1.SessionOp.release:type_name -> mortise.lock.v1.ReleaseOp
-	19, // 10: mortise.lock.v1.SessionOp.close:type_name -> mortise.lock.v1.CloseOp
-	20, // 11: mortise.lock.v1.SessionOp.inventory:type_name -> mortise.lock.v1.InventoryOp
-	18, // 12: mortise.lock.v1.SessionOp.fast:type_name -> mortise.lock.v1.FastOp
-	14, // 13: mortise.lock.v1.RenewOp.known:type_name -> mortise.lock.v1.KnownEpoch
-	0,  // 14: mortise.lock.v1.AcquireOp.mode:type_name -> mortise.lock.v1.Mode
-	2,  // 15: mortise.lock.v1.FastOp.verb:type_name -> mortise.lock.v1.FastVerb
-	14, // 16: mortise.lock.v1.InventoryOp.since:type_name -> mortise.lock.v1.KnownEpoch
-	22, // 17: mortise.lock.v1.SessionResponse.events:type_name -> mortise.lock.v1.SessionEvent
-	24, // 18: mortise.lock.v1.SessionEvent.opened:type_name -> mortise.lock.v1.OpenedEvent
-	25, // 19: mortise.lock.v1.SessionEvent.resumed:type_name -> mortise.lock.v1.ResumedEvent
-	26, // 20: mortise.lock.v1.SessionEvent.renewed:type_name -> mortise.lock.v1.RenewedEvent
-	30, // 21: mortise.lock.v1.SessionEvent.granted:type_name -> mortise.lock.v1.GrantedEvent
-	31, // 22: mortise.lock.v1.SessionEvent.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	32, // 23: mortise.lock.v1.SessionEvent.ended:type_name -> mortise.lock.v1.EndedEvent
-	33, // 24: mortise.lock.v1.SessionEvent.cancelled:type_name -> mortise.lock.v1.CancelledEvent
-	34, // 25: mortise.lock.v1.SessionEvent.released:type_name -> mortise.lock.v1.ReleasedEvent
-	35, // 26: mortise.lock.v1.SessionEvent.lost:type_name -> mortise.lock.v1.LostEvent
-	36, // 27: mortise.lock.v1.SessionEvent.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	37, // 28: mortise.lock.v1.SessionEvent.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	41, // 29: mortise.lock.v1.SessionEvent.closed:type_name -> mortise.lock.v1.ClosedEvent
-	43, // 30: mortise.lock.v1.SessionEvent.go_away:type_name -> mortise.lock.v1.GoAwayEvent
-	45, // 31: mortise.lock.v1.SessionEvent.failed:type_name -> mortise.lock.v1.FailedEvent
-	42, // 32: mortise.lock.v1.SessionEvent.session_token:type_name -> mortise.lock.v1.SessionTokenEvent
-	23, // 33: mortise.lock.v1.SessionEvent.fast:type_name -> mortise.lock.v1.FastEvent
-	44, // 34: mortise.lock.v1.SessionEvent.unreachable:type_name -> mortise.lock.v1.UnreachableEvent
-	8,  // 35: mortise.lock.v1.FastEvent.holder:type_name -> mortise.lock.v1.Holder
-	6,  // 36: mortise.lock.v1.FastEvent.failure:type_name -> mortise.lock.v1.Failure
-	27, // 37: mortise.lock.v1.RenewedEvent.acks:type_name -> mortise.lock.v1.RenewAck
-	28, // 38: mortise.lock.v1.RenewAck.events:type_name -> mortise.lock.v1.EpochEvent
-	37, // 39: mortise.lock.v1.RenewAck.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	29, // 40: mortise.lock.v1.EpochEvent.lost:type_name -> mortise.lock.v1.LostHold
-	3,  // 41: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
-	8,  // 42: mortise.lock.v1.WaitingEvent.holders:type_name -> mortise.lock.v1.Holder
-	4,  // 43: mortise.lock.v1.EndedEvent.reason:type_name -> mortise.lock.v1.EndReason
-	8,  // 44: mortise.lock.v1.EndedEvent.holders:type_name -> mortise.lock.v1.Holder
-	6,  // 45: mortise.lock.v1.EndedEvent.failure:type_name -> mortise.lock.v1.Failure
-	6,  // 46: mortise.lock.v1.CancelledEvent.failure:type_name -> mortise.lock.v1.Failure
-	6,  // 47: mortise.lock.v1.ReleasedEvent.failure:type_name -> mortise.lock.v1.Failure
-	29, // 48: mortise.lock.v1.LostEvent.hold:type_name -> mortise.lock.v1.LostHold
-	3,  // 49: mortise.lock.v1.RegistrationEndedEvent.reason:type_name -> mortise.lock.v1.LostReason
-	39, // 50: mortise.lock.v1.InventoryEvent.holds:type_name -> mortise.lock.v1.InventoryHold
-	40, // 51: mortise.lock.v1.InventoryEvent.waits:type_name -> mortise.lock.v1.InventoryWait
-	38, // 52: mortise.lock.v1.InventoryEvent.delta:type_name -> mortise.lock.v1.InventoryDelta
-	6,  // 53: mortise.lock.v1.ClosedEvent.failure:type_name -> mortise.lock.v1.Failure
-	6,  // 54: mortise.lock.v1.FailedEvent.failure:type_name -> mortise.lock.v1.Failure
-	49, // 55: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
-	82, // 56: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
-	5,  // 57: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
-	3,  // 58: mortise.lock.v1.HoldStatus.reason:type_name -> mortise.lock.v1.LostReason
-	52, // 59: mortise.lock.v1.KeepAliveResponse.changed_tags:type_name -> mortise.lock.v1.ChangedTag
-	50, // 60: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
-	53, // 61: mortise.lock.v1.KeepAliveResponse.orphans:type_name -> mortise.lock.v1.Orphan
-	0,  // 62: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
-	1,  // 63: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 64: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
-	1,  // 65: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
-	1,  // 66: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 67: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
-	0,  // 68: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
-	66, // 69: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
-	0,  // 70: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
-	65, // 71: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
-	1,  // 72: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
-	8,  // 73: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
-	79, // 74: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
-	29, // 75: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
-	9,  // 76: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
-	46, // 77: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
-	48, // 78: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
-	54, // 79: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
-	56, // 80: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
-	58, // 81: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
-	60, // 82: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
-	62, // 83: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
-	64, // 84: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
-	67, // 85: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
-	69, // 86: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
-	71, // 87: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
-	73, // 88: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
-	75, // 89: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
-	77, // 90: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
-	80, // 91: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
-	21, // 92: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
-	47, // 93: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
-	51, // 94: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
-	55, // 95: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
-	57, // 96: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
-	59, // 97: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
-	61, // 98: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
-	63, // 99: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
-	65, // 100: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
-	68, // 101: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
-	70, // 102: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
-	72, // 103: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
-	74, // 104: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
-	76, // 105: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
-	78, // 106: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
-	81, // 107: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
-	92, // [92:108] is the sub-list for method output_type
-	76, // [76:92] is the sub-list for method input_type
-	76, // [76:76] is the sub-list for extension type_name
-	76, // [76:76] is the sub-list for extension extendee
-	0,  // [0:76] is the sub-list for field type_name
+	9,  // 3: mortise.lock.v1.SessionRequest.calls:type_name -> mortise.lock.v1.Call
+	16, // 4: mortise.lock.v1.Call.open:type_name -> mortise.lock.v1.OpenSessionRequest
+	10, // 5: mortise.lock.v1.Call.attach:type_name -> mortise.lock.v1.AttachRequest
+	18, // 6: mortise.lock.v1.Call.keep_alive:type_name -> mortise.lock.v1.KeepAliveRequest
+	26, // 7: mortise.lock.v1.Call.acquire:type_name -> mortise.lock.v1.AcquireRequest
+	30, // 8: mortise.lock.v1.Call.release:type_name -> mortise.lock.v1.ReleaseRequest
+	32, // 9: mortise.lock.v1.Call.cancel:type_name -> mortise.lock.v1.CancelRequest
+	24, // 10: mortise.lock.v1.Call.close:type_name -> mortise.lock.v1.CloseSessionRequest
+	13, // 11: mortise.lock.v1.Call.fast:type_name -> mortise.lock.v1.FastOp
+	12, // 12: mortise.lock.v1.SessionResponse.replies:type_name -> mortise.lock.v1.Reply
+	5,  // 13: mortise.lock.v1.Reply.failure:type_name -> mortise.lock.v1.Failure
+	17, // 14: mortise.lock.v1.Reply.open:type_name -> mortise.lock.v1.OpenSessionResponse
+	21, // 15: mortise.lock.v1.Reply.keep_alive:type_name -> mortise.lock.v1.KeepAliveResponse
+	27, // 16: mortise.lock.v1.Reply.acquire:type_name -> mortise.lock.v1.AcquireResponse
+	31, // 17: mortise.lock.v1.Reply.release:type_name -> mortise.lock.v1.ReleaseResponse
+	33, // 18: mortise.lock.v1.Reply.cancel:type_name -> mortise.lock.v1.CancelResponse
+	25, // 19: mortise.lock.v1.Reply.close:type_name -> mortise.lock.v1.CloseSessionResponse
+	14, // 20: mortise.lock.v1.Reply.fast:type_name -> mortise.lock.v1.FastResult
+	2,  // 21: mortise.lock.v1.FastOp.verb:type_name -> mortise.lock.v1.FastVerb
+	7,  // 22: mortise.lock.v1.FastResult.holder:type_name -> mortise.lock.v1.Holder
+	3,  // 23: mortise.lock.v1.LostHold.reason:type_name -> mortise.lock.v1.LostReason
+	19, // 24: mortise.lock.v1.KeepAliveRequest.holds:type_name -> mortise.lock.v1.HoldRef
+	52, // 25: mortise.lock.v1.KeepAliveRequest.tags:type_name -> mortise.lock.v1.KeepAliveRequest.TagsEntry
+	4,  // 26: mortise.lock.v1.HoldStatus.state:type_name -> mortise.lock.v1.HoldState
+	3,  // 27: mortise.lock.v1.HoldStatus.reason:type_name -> mortise.lock.v1.LostReason
+	22, // 28: mortise.lock.v1.KeepAliveResponse.changed_tags:type_name -> mortise.lock.v1.ChangedTag
+	20, // 29: mortise.lock.v1.KeepAliveResponse.holds:type_name -> mortise.lock.v1.HoldStatus
+	23, // 30: mortise.lock.v1.KeepAliveResponse.orphans:type_name -> mortise.lock.v1.Orphan
+	0,  // 31: mortise.lock.v1.AcquireRequest.mode:type_name -> mortise.lock.v1.Mode
+	1,  // 32: mortise.lock.v1.AcquireRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 33: mortise.lock.v1.AcquireResponse.holders:type_name -> mortise.lock.v1.Holder
+	1,  // 34: mortise.lock.v1.ReleaseRequest.tier:type_name -> mortise.lock.v1.Tier
+	1,  // 35: mortise.lock.v1.DescribeRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 36: mortise.lock.v1.DescribeResponse.holders:type_name -> mortise.lock.v1.Holder
+	0,  // 37: mortise.lock.v1.DescribeResponse.mode:type_name -> mortise.lock.v1.Mode
+	36, // 38: mortise.lock.v1.DescribeResponse.queue:type_name -> mortise.lock.v1.Waiter
+	0,  // 39: mortise.lock.v1.Waiter.mode:type_name -> mortise.lock.v1.Mode
+	35, // 40: mortise.lock.v1.ListResponse.locks:type_name -> mortise.lock.v1.DescribeResponse
+	1,  // 41: mortise.lock.v1.CheckTokenRequest.tier:type_name -> mortise.lock.v1.Tier
+	7,  // 42: mortise.lock.v1.ForceReleaseResponse.released:type_name -> mortise.lock.v1.Holder
+	49, // 43: mortise.lock.v1.ListSessionsResponse.sessions:type_name -> mortise.lock.v1.SessionInfo
+	15, // 44: mortise.lock.v1.RevokeSessionResponse.released:type_name -> mortise.lock.v1.LostHold
+	8,  // 45: mortise.lock.v1.LockService.Session:input_type -> mortise.lock.v1.SessionRequest
+	16, // 46: mortise.lock.v1.LockService.OpenSession:input_type -> mortise.lock.v1.OpenSessionRequest
+	18, // 47: mortise.lock.v1.LockService.KeepAlive:input_type -> mortise.lock.v1.KeepAliveRequest
+	24, // 48: mortise.lock.v1.LockService.CloseSession:input_type -> mortise.lock.v1.CloseSessionRequest
+	26, // 49: mortise.lock.v1.LockService.Acquire:input_type -> mortise.lock.v1.AcquireRequest
+	28, // 50: mortise.lock.v1.LockService.Extend:input_type -> mortise.lock.v1.ExtendRequest
+	30, // 51: mortise.lock.v1.LockService.Release:input_type -> mortise.lock.v1.ReleaseRequest
+	32, // 52: mortise.lock.v1.LockService.Cancel:input_type -> mortise.lock.v1.CancelRequest
+	34, // 53: mortise.lock.v1.LockService.Describe:input_type -> mortise.lock.v1.DescribeRequest
+	37, // 54: mortise.lock.v1.LockService.List:input_type -> mortise.lock.v1.ListRequest
+	39, // 55: mortise.lock.v1.LockService.CheckToken:input_type -> mortise.lock.v1.CheckTokenRequest
+	41, // 56: mortise.lock.v1.LockService.ListStrictOnly:input_type -> mortise.lock.v1.ListStrictOnlyRequest
+	43, // 57: mortise.lock.v1.LockService.ForceRelease:input_type -> mortise.lock.v1.ForceReleaseRequest
+	45, // 58: mortise.lock.v1.LockService.SetLimit:input_type -> mortise.lock.v1.SetLimitRequest
+	47, // 59: mortise.lock.v1.LockService.ListSessions:input_type -> mortise.lock.v1.ListSessionsRequest
+	50, // 60: mortise.lock.v1.LockService.RevokeSession:input_type -> mortise.lock.v1.RevokeSessionRequest
+	11, // 61: mortise.lock.v1.LockService.Session:output_type -> mortise.lock.v1.SessionResponse
+	17, // 62: mortise.lock.v1.LockService.OpenSession:output_type -> mortise.lock.v1.OpenSessionResponse
+	21, // 63: mortise.lock.v1.LockService.KeepAlive:output_type -> mortise.lock.v1.KeepAliveResponse
+	25, // 64: mortise.lock.v1.LockService.CloseSession:output_type -> mortise.lock.v1.CloseSessionResponse
+	27, // 65: mortise.lock.v1.LockService.Acquire:output_type -> mortise.lock.v1.AcquireResponse
+	29, // 66: mortise.lock.v1.LockService.Extend:output_type -> mortise.lock.v1.ExtendResponse
+	31, // 67: mortise.lock.v1.LockService.Release:output_type -> mortise.lock.v1.ReleaseResponse
+	33, // 68: mortise.lock.v1.LockService.Cancel:output_type -> mortise.lock.v1.CancelResponse
+	35, // 69: mortise.lock.v1.LockService.Describe:output_type -> mortise.lock.v1.DescribeResponse
+	38, // 70: mortise.lock.v1.LockService.List:output_type -> mortise.lock.v1.ListResponse
+	40, // 71: mortise.lock.v1.LockService.CheckToken:output_type -> mortise.lock.v1.CheckTokenResponse
+	42, // 72: mortise.lock.v1.LockService.ListStrictOnly:output_type -> mortise.lock.v1.ListStrictOnlyResponse
+	44, // 73: mortise.lock.v1.LockService.ForceRelease:output_type -> mortise.lock.v1.ForceReleaseResponse
+	46, // 74: mortise.lock.v1.LockService.SetLimit:output_type -> mortise.lock.v1.SetLimitResponse
+	48, // 75: mortise.lock.v1.LockService.ListSessions:output_type -> mortise.lock.v1.ListSessionsResponse
+	51, // 76: mortise.lock.v1.LockService.RevokeSession:output_type -> mortise.lock.v1.RevokeSessionResponse
+	61, // [61:77] is the sub-list for method output_type
+	45, // [45:61] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_mortise_lock_v1_lock_proto_init() }
@@ -6809,54 +4416,39 @@ func file_mortise_lock_v1_lock_proto_init() {
 		return
 	}
 	file_mortise_lock_v1_lock_proto_msgTypes[4].OneofWrappers = []any{
-		(*SessionOp_Open)(nil),
-		(*SessionOp_Resume)(nil),
-		(*SessionOp_Renew)(nil),
-		(*SessionOp_Acquire)(nil),
-		(*SessionOp_Cancel)(nil),
-		(*SessionOp_Release)(nil),
-		(*SessionOp_Close)(nil),
-		(*SessionOp_Inventory)(nil),
-		(*SessionOp_Fast)(nil),
+		(*Call_Open)(nil),
+		(*Call_Attach)(nil),
+		(*Call_KeepAlive)(nil),
+		(*Call_Acquire)(nil),
+		(*Call_Release)(nil),
+		(*Call_Cancel)(nil),
+		(*Call_Close)(nil),
+		(*Call_Fast)(nil),
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[5].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[9].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[16].OneofWrappers = []any{
-		(*SessionEvent_Opened)(nil),
-		(*SessionEvent_Resumed)(nil),
-		(*SessionEvent_Renewed)(nil),
-		(*SessionEvent_Granted)(nil),
-		(*SessionEvent_Waiting)(nil),
-		(*SessionEvent_Ended)(nil),
-		(*SessionEvent_Cancelled)(nil),
-		(*SessionEvent_Released)(nil),
-		(*SessionEvent_Lost)(nil),
-		(*SessionEvent_RegistrationEnded)(nil),
-		(*SessionEvent_Inventory)(nil),
-		(*SessionEvent_Closed)(nil),
-		(*SessionEvent_GoAway)(nil),
-		(*SessionEvent_Failed)(nil),
-		(*SessionEvent_SessionToken)(nil),
-		(*SessionEvent_Fast)(nil),
-		(*SessionEvent_Unreachable)(nil),
+	file_mortise_lock_v1_lock_proto_msgTypes[7].OneofWrappers = []any{
+		(*Reply_Failure)(nil),
+		(*Reply_Open)(nil),
+		(*Reply_KeepAlive)(nil),
+		(*Reply_Acquire)(nil),
+		(*Reply_Release)(nil),
+		(*Reply_Cancel)(nil),
+		(*Reply_Close)(nil),
+		(*Reply_Fast)(nil),
 	}
-	file_mortise_lock_v1_lock_proto_msgTypes[22].OneofWrappers = []any{
-		(*EpochEvent_Lost)(nil),
-	}
-	file_mortise_lock_v1_lock_proto_msgTypes[40].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[50].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[52].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[58].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[61].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[67].OneofWrappers = []any{}
-	file_mortise_lock_v1_lock_proto_msgTypes[71].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[11].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[21].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[23].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[29].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[32].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[38].OneofWrappers = []any{}
+	file_mortise_lock_v1_lock_proto_msgTypes[42].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_lock_v1_lock_proto_rawDesc), len(file_mortise_lock_v1_lock_proto_rawDesc)),
-			NumEnums:      6,
-			NumMessages:   77,
+			NumEnums:      5,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -46,16 +46,16 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// LockService is served by every gateway. A session can be used through any gateway, but has at most one
-// active stream.
+// LockService is served by every gateway. Each call of a session can go to any gateway.
 type LockServiceClient interface {
-	// Session is the stream of one session. The first operation of the first frame opens or resumes the
-	// session, RenewOp renews it and CloseOp ends it. A frame can contain many operations. An oversized or
-	// malformed frame ends the stream but not the session.
+	// Session carries the calls of one session in batches. They behave like the unary calls of the same names, except as
+	// noted in Call. A session can have any number of streams. The end of a stream does not affect the session, but
+	// leaves the outcome of its open calls unknown.
+	//
+	// A gateway ends a stream after an oversized or malformed frame, after 30 s without a frame, and when it shuts down.
 	Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionResponse], error)
-	// OpenSession returns the token of a new unary session. It commits nothing: the session registers in a shard with its
-	// first acquire there, and has a separate lease in each. Acquire and KeepAlive accept only unary sessions, and a
-	// stream cannot resume one.
+	// OpenSession returns the token of a new session. It commits nothing: the session registers in a shard with its first
+	// acquire there, and has a separate lease in each.
 	OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error)
 	// KeepAlive renews leases. A successful call may have renewed only some of them, or none; see KeepAliveResponse.
 	KeepAlive(ctx context.Context, in *KeepAliveRequest, opts ...grpc.CallOption) (*KeepAliveResponse, error)
@@ -105,8 +105,7 @@ type LockServiceClient interface {
 	// ListSessions lists live registrations, grouped by session.
 	ListSessions(ctx context.Context, in *ListSessionsRequest, opts ...grpc.CallOption) (*ListSessionsResponse, error)
 	// RevokeSession lets an admin end a session. Lock-delays apply as for an expiry. Every shard records the revocation
-	// and rejects the session's later calls (see CloseSession). A stream receives a RegistrationEndedEvent, and must
-	// abandon the session.
+	// and rejects the session's later calls (see CloseSession).
 	//
 	// If the response lists unreachable_shards, or the call fails with UNAVAILABLE, the revocation is incomplete. The
 	// gateway continues it for 15 minutes, unless it restarts. Repeat the call to confirm the outcome: a response
@@ -289,16 +288,16 @@ func (c *lockServiceClient) RevokeSession(ctx context.Context, in *RevokeSession
 // All implementations must embed UnimplementedLockServiceServer
 // for forward compatibility.
 //
-// LockService is served by every gateway. A session can be used through any gateway, but has at most one
-// active stream.
+// LockService is served by every gateway. Each call of a session can go to any gateway.
 type LockServiceServer interface {
-	// Session is the stream of one session. The first operation of the first frame opens or resumes the
-	// session, RenewOp renews it and CloseOp ends it. A frame can contain many operations. An oversized or
-	// malformed frame ends the stream but not the session.
+	// Session carries the calls of one session in batches. They behave like the unary calls of the same names, except as
+	// noted in Call. A session can have any number of streams. The end of a stream does not affect the session, but
+	// leaves the outcome of its open calls unknown.
+	//
+	// A gateway ends a stream after an oversized or malformed frame, after 30 s without a frame, and when it shuts down.
 	Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error
-	// OpenSession returns the token of a new unary session. It commits nothing: the session registers in a shard with its
-	// first acquire there, and has a separate lease in each. Acquire and KeepAlive accept only unary sessions, and a
-	// stream cannot resume one.
+	// OpenSession returns the token of a new session. It commits nothing: the session registers in a shard with its first
+	// acquire there, and has a separate lease in each.
 	OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error)
 	// KeepAlive renews leases. A successful call may have renewed only some of them, or none; see KeepAliveResponse.
 	KeepAlive(context.Context, *KeepAliveRequest) (*KeepAliveResponse, error)
@@ -348,8 +347,7 @@ type LockServiceServer interface {
 	// ListSessions lists live registrations, grouped by session.
 	ListSessions(context.Context, *ListSessionsRequest) (*ListSessionsResponse, error)
 	// RevokeSession lets an admin end a session. Lock-delays apply as for an expiry. Every shard records the revocation
-	// and rejects the session's later calls (see CloseSession). A stream receives a RegistrationEndedEvent, and must
-	// abandon the session.
+	// and rejects the session's later calls (see CloseSession).
 	//
 	// If the response lists unreachable_shards, or the call fails with UNAVAILABLE, the revocation is incomplete. The
 	// gateway continues it for 15 minutes, unless it restarts. Repeat the call to confirm the outcome: a response

@@ -76,12 +76,10 @@ func (m *Release) CodeFields(c *wire.Coder) {
 
 // CodeFields is for internal use.
 func (m *SessionHeader) CodeFields(c *wire.Coder) {
-	wire.Varint(c, 1, &m.Registration)
-	wire.Varint(c, 2, &m.StreamGen)
-	wire.Varint(c, 3, &m.FirstIncompleteSeq)
-	wire.Bytes(c, 4, &m.SessionId)
-	wire.String(c, 5, &m.Client)
-	wire.Varint(c, 6, &m.TtlMs)
+	wire.Bytes(c, 1, &m.SessionId)
+	wire.String(c, 2, &m.Client)
+	wire.Varint(c, 3, &m.TtlMs)
+	wire.Varint(c, 4, &m.FirstIncompleteSeq)
 }
 
 // CodeFields is for internal use.
@@ -104,7 +102,7 @@ func (m *ExchangeResponse) CodeFields(c *wire.Coder) {
 	wire.Varint(c, 1, &m.NodeTimeMs)
 	wire.Repeated(c, 2, &m.Responses)
 	wire.Repeated(c, 3, &m.Renewed)
-	wire.Repeated(c, 4, &m.Pushes)
+	wire.Repeated(c, 4, &m.Hints)
 	wire.Repeated(c, 5, &m.Leaders)
 	wire.String(c, 6, &m.KeyCheck)
 	wire.Varint(c, 7, &m.Pong)
@@ -124,7 +122,7 @@ func (m *Response) CodeFields(c *wire.Coder) {
 		x, msg := wire.Pair[Response_Done, Done]()
 		m.Result, x.Done = x, msg
 	case 22:
-		x, msg := wire.Pair[Response_Fast, lockv1.FastEvent]()
+		x, msg := wire.Pair[Response_Fast, lockv1.FastResult]()
 		m.Result, x.Fast = x, msg
 	}
 	switch x := m.Result.(type) {
@@ -143,7 +141,7 @@ func (m *Response) CodeFields(c *wire.Coder) {
 func (m *AcquireResult) CodeFields(c *wire.Coder) {
 	switch c.Next() {
 	case 1:
-		x, msg := wire.Pair[AcquireResult_Granted, lockv1.GrantedEvent]()
+		x, msg := wire.Pair[AcquireResult_Granted, Granted]()
 		m.State, x.Granted = x, msg
 	}
 	switch x := m.State.(type) {
@@ -152,6 +150,15 @@ func (m *AcquireResult) CodeFields(c *wire.Coder) {
 	default:
 		c.Decline()
 	}
+}
+
+// CodeFields is for internal use.
+func (m *Granted) CodeFields(c *wire.Coder) {
+	wire.Varint(c, 1, &m.Token)
+	wire.Varint(c, 2, &m.LeaseMs)
+	wire.Varint(c, 3, &m.Shard)
+	wire.Varint(c, 4, &m.Registration)
+	wire.Varint(c, 5, &m.Epoch)
 }
 
 // CodeFields is for internal use.

@@ -25,6 +25,74 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// EndReason is the cause for which an acquire ended.
+type EndReason int32
+
+const (
+	EndReason_END_REASON_UNSPECIFIED EndReason = 0
+	// The lock was unavailable and wait_ms was 0.
+	EndReason_END_REASON_BUSY EndReason = 1
+	// wait_ms elapsed.
+	EndReason_END_REASON_WAIT_TIMEOUT EndReason = 2
+	// The client cancelled the acquire.
+	EndReason_END_REASON_CANCELLED EndReason = 3
+	// A resent acquire had been granted, and its hold has since ended.
+	EndReason_END_REASON_HOLD_ENDED EndReason = 4
+	// The registration ended.
+	EndReason_END_REASON_REGISTRATION_ENDED EndReason = 5
+	// The acquire was rejected; see Ended.failure.
+	EndReason_END_REASON_REJECTED EndReason = 6
+)
+
+// Enum value maps for EndReason.
+var (
+	EndReason_name = map[int32]string{
+		0: "END_REASON_UNSPECIFIED",
+		1: "END_REASON_BUSY",
+		2: "END_REASON_WAIT_TIMEOUT",
+		3: "END_REASON_CANCELLED",
+		4: "END_REASON_HOLD_ENDED",
+		5: "END_REASON_REGISTRATION_ENDED",
+		6: "END_REASON_REJECTED",
+	}
+	EndReason_value = map[string]int32{
+		"END_REASON_UNSPECIFIED":        0,
+		"END_REASON_BUSY":               1,
+		"END_REASON_WAIT_TIMEOUT":       2,
+		"END_REASON_CANCELLED":          3,
+		"END_REASON_HOLD_ENDED":         4,
+		"END_REASON_REGISTRATION_ENDED": 5,
+		"END_REASON_REJECTED":           6,
+	}
+)
+
+func (x EndReason) Enum() *EndReason {
+	p := new(EndReason)
+	*p = x
+	return p
+}
+
+func (x EndReason) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (EndReason) Descriptor() protoreflect.EnumDescriptor {
+	return file_mortise_node_v1_node_proto_enumTypes[0].Descriptor()
+}
+
+func (EndReason) Type() protoreflect.EnumType {
+	return &file_mortise_node_v1_node_proto_enumTypes[0]
+}
+
+func (x EndReason) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use EndReason.Descriptor instead.
+func (EndReason) EnumDescriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{0}
+}
+
 // ProbeRenewal selects whether a Probe renews the session's registration.
 type ProbeRenewal int32
 
@@ -62,11 +130,11 @@ func (x ProbeRenewal) String() string {
 }
 
 func (ProbeRenewal) Descriptor() protoreflect.EnumDescriptor {
-	return file_mortise_node_v1_node_proto_enumTypes[0].Descriptor()
+	return file_mortise_node_v1_node_proto_enumTypes[1].Descriptor()
 }
 
 func (ProbeRenewal) Type() protoreflect.EnumType {
-	return &file_mortise_node_v1_node_proto_enumTypes[0]
+	return &file_mortise_node_v1_node_proto_enumTypes[1]
 }
 
 func (x ProbeRenewal) Number() protoreflect.EnumNumber {
@@ -75,7 +143,7 @@ func (x ProbeRenewal) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ProbeRenewal.Descriptor instead.
 func (ProbeRenewal) EnumDescriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{0}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{1}
 }
 
 type ReportGatewayRequest struct {
@@ -435,7 +503,7 @@ type ExchangeResponse struct {
 	NodeTimeMs uint64      `protobuf:"varint,1,opt,name=node_time_ms,json=nodeTimeMs,proto3" json:"node_time_ms,omitempty"`
 	Responses  []*Response `protobuf:"bytes,2,rep,name=responses,proto3" json:"responses,omitempty"`
 	Renewed    []*Renewed  `protobuf:"bytes,3,rep,name=renewed,proto3" json:"renewed,omitempty"`
-	Pushes     []*Push     `protobuf:"bytes,4,rep,name=pushes,proto3" json:"pushes,omitempty"`
+	Hints      []*LossHint `protobuf:"bytes,4,rep,name=hints,proto3" json:"hints,omitempty"`
 	// The known leaders of the shards that this node hosts: all of them in the first frame, then only changes.
 	Leaders []*LeaderHint `protobuf:"bytes,5,rep,name=leaders,proto3" json:"leaders,omitempty"`
 	// The IDs of the node's cluster keys, to detect a mismatch: separated by commas, with the primary key first. Set in
@@ -498,9 +566,9 @@ func (x *ExchangeResponse) GetRenewed() []*Renewed {
 	return nil
 }
 
-func (x *ExchangeResponse) GetPushes() []*Push {
+func (x *ExchangeResponse) GetHints() []*LossHint {
 	if x != nil {
-		return x.Pushes
+		return x.Hints
 	}
 	return nil
 }
@@ -659,7 +727,6 @@ type Request struct {
 	Account string `protobuf:"bytes,51,opt,name=account,proto3" json:"account,omitempty"`
 	// Types that are valid to be assigned to Op:
 	//
-	//	*Request_Register
 	//	*Request_Acquire
 	//	*Request_Cancel
 	//	*Request_Release
@@ -667,7 +734,6 @@ type Request struct {
 	//	*Request_ForceRelease
 	//	*Request_Describe
 	//	*Request_List
-	//	*Request_Inventory
 	//	*Request_Locate
 	//	*Request_CheckToken
 	//	*Request_ListRegistrations
@@ -758,15 +824,6 @@ func (x *Request) GetOp() isRequest_Op {
 	return nil
 }
 
-func (x *Request) GetRegister() *Register {
-	if x != nil {
-		if x, ok := x.Op.(*Request_Register); ok {
-			return x.Register
-		}
-	}
-	return nil
-}
-
 func (x *Request) GetAcquire() *Acquire {
 	if x != nil {
 		if x, ok := x.Op.(*Request_Acquire); ok {
@@ -830,15 +887,6 @@ func (x *Request) GetList() *List {
 	return nil
 }
 
-func (x *Request) GetInventory() *Inventory {
-	if x != nil {
-		if x, ok := x.Op.(*Request_Inventory); ok {
-			return x.Inventory
-		}
-	}
-	return nil
-}
-
 func (x *Request) GetLocate() *Locate {
 	if x != nil {
 		if x, ok := x.Op.(*Request_Locate); ok {
@@ -897,10 +945,6 @@ type isRequest_Op interface {
 	isRequest_Op()
 }
 
-type Request_Register struct {
-	Register *Register `protobuf:"bytes,4,opt,name=register,proto3,oneof"`
-}
-
 type Request_Acquire struct {
 	Acquire *Acquire `protobuf:"bytes,6,opt,name=acquire,proto3,oneof"`
 }
@@ -929,10 +973,6 @@ type Request_List struct {
 	List *List `protobuf:"bytes,12,opt,name=list,proto3,oneof"`
 }
 
-type Request_Inventory struct {
-	Inventory *Inventory `protobuf:"bytes,13,opt,name=inventory,proto3,oneof"`
-}
-
 type Request_Locate struct {
 	Locate *Locate `protobuf:"bytes,14,opt,name=locate,proto3,oneof"`
 }
@@ -957,8 +997,6 @@ type Request_SetLimit struct {
 	SetLimit *SetLimit `protobuf:"bytes,23,opt,name=set_limit,json=setLimit,proto3,oneof"`
 }
 
-func (*Request_Register) isRequest_Op() {}
-
 func (*Request_Acquire) isRequest_Op() {}
 
 func (*Request_Cancel) isRequest_Op() {}
@@ -972,8 +1010,6 @@ func (*Request_ForceRelease) isRequest_Op() {}
 func (*Request_Describe) isRequest_Op() {}
 
 func (*Request_List) isRequest_Op() {}
-
-func (*Request_Inventory) isRequest_Op() {}
 
 func (*Request_Locate) isRequest_Op() {}
 
@@ -1066,23 +1102,18 @@ func (x *Fast) GetClient() string {
 	return ""
 }
 
-// SessionHeader identifies the registration and stream that issued a command.
+// SessionHeader identifies the session of a command. The command uses the session's live registration. An acquire, a
+// cancel or a close creates one if necessary.
 type SessionHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The registration's number in this shard; 0 for unary calls.
-	Registration uint64 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
-	// The client stream's generation; 0 for unary calls. The state machine rejects a command whose generation
-	// is below the registration's.
-	StreamGen uint64 `protobuf:"varint,2,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
+	// 16 bytes.
+	SessionId []byte `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	Client    string `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
+	TtlMs     uint64 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	// Cached results below this seq may be discarded.
-	FirstIncompleteSeq uint64 `protobuf:"varint,3,opt,name=first_incomplete_seq,json=firstIncompleteSeq,proto3" json:"first_incomplete_seq,omitempty"`
-	// For unary calls, as in Register. The command uses the session's live registration. An acquire or a cancel creates
-	// one if necessary.
-	SessionId     []byte `protobuf:"bytes,4,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Client        string `protobuf:"bytes,5,opt,name=client,proto3" json:"client,omitempty"`
-	TtlMs         uint64 `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	FirstIncompleteSeq uint64 `protobuf:"varint,4,opt,name=first_incomplete_seq,json=firstIncompleteSeq,proto3" json:"first_incomplete_seq,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *SessionHeader) Reset() {
@@ -1115,27 +1146,6 @@ func (*SessionHeader) Descriptor() ([]byte, []int) {
 	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
-func (x *SessionHeader) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *SessionHeader) GetStreamGen() uint64 {
-	if x != nil {
-		return x.StreamGen
-	}
-	return 0
-}
-
-func (x *SessionHeader) GetFirstIncompleteSeq() uint64 {
-	if x != nil {
-		return x.FirstIncompleteSeq
-	}
-	return 0
-}
-
 func (x *SessionHeader) GetSessionId() []byte {
 	if x != nil {
 		return x.SessionId
@@ -1157,84 +1167,11 @@ func (x *SessionHeader) GetTtlMs() uint64 {
 	return 0
 }
 
-// Register creates the session's registration in the shard, or returns the existing one.
-type Register struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// 16 bytes.
-	SessionId []byte `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Client    string `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
-	TtlMs     uint64 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	StreamGen uint64 `protobuf:"varint,4,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
-	// The session may already have holds or waits in the shard, which migrated there or need releasing. The
-	// request is then admitted even while new work is rejected with DISK_FULL or MEMORY_LOW.
-	HasState      bool `protobuf:"varint,5,opt,name=has_state,json=hasState,proto3" json:"has_state,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Register) Reset() {
-	*x = Register{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Register) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Register) ProtoMessage() {}
-
-func (x *Register) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
+func (x *SessionHeader) GetFirstIncompleteSeq() uint64 {
 	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Register.ProtoReflect.Descriptor instead.
-func (*Register) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{11}
-}
-
-func (x *Register) GetSessionId() []byte {
-	if x != nil {
-		return x.SessionId
-	}
-	return nil
-}
-
-func (x *Register) GetClient() string {
-	if x != nil {
-		return x.Client
-	}
-	return ""
-}
-
-func (x *Register) GetTtlMs() uint64 {
-	if x != nil {
-		return x.TtlMs
+		return x.FirstIncompleteSeq
 	}
 	return 0
-}
-
-func (x *Register) GetStreamGen() uint64 {
-	if x != nil {
-		return x.StreamGen
-	}
-	return 0
-}
-
-func (x *Register) GetHasState() bool {
-	if x != nil {
-		return x.HasState
-	}
-	return false
 }
 
 // Acquire yields at most one AcquireResult with `waiting`, then exactly one with a final state. A duplicate
@@ -1260,7 +1197,7 @@ type Acquire struct {
 
 func (x *Acquire) Reset() {
 	*x = Acquire{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1272,7 +1209,7 @@ func (x *Acquire) String() string {
 func (*Acquire) ProtoMessage() {}
 
 func (x *Acquire) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1285,7 +1222,7 @@ func (x *Acquire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acquire.ProtoReflect.Descriptor instead.
 func (*Acquire) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Acquire) GetHeader() *SessionHeader {
@@ -1377,7 +1314,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1389,7 +1326,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1402,7 +1339,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Cancel) GetHeader() *SessionHeader {
@@ -1441,7 +1378,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1453,7 +1390,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1466,7 +1403,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Release) GetHeader() *SessionHeader {
@@ -1504,26 +1441,21 @@ func (x *Release) GetOwner() uint64 {
 	return 0
 }
 
-// CloseRegistration ends a registration and releases its holds.
+// CloseRegistration ends a session's registration and releases its holds, or records the end if it has none.
 type CloseRegistration struct {
-	state        protoimpl.MessageState `protogen:"open.v1"`
-	Registration uint64                 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
-	// 0 for a unary call, which skips the stream generation check.
-	StreamGen uint64         `protobuf:"varint,2,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
-	Reason    v11.LostReason `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *SessionHeader         `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Reason v11.LostReason         `protobuf:"varint,2,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
 	// For REVOKED: the admin's identity and stated reason, at most 512 bytes each.
-	Actor   string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
-	Comment string `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
-	// Replaces `registration` and `stream_gen` if the number is unknown. One log command then ends the session's
-	// registration, or records the end if it has none. Fails like Register. `has_state` is ignored.
-	Register      *Register `protobuf:"bytes,6,opt,name=register,proto3" json:"register,omitempty"`
+	Actor         string `protobuf:"bytes,3,opt,name=actor,proto3" json:"actor,omitempty"`
+	Comment       string `protobuf:"bytes,4,opt,name=comment,proto3" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CloseRegistration) Reset() {
 	*x = CloseRegistration{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1535,7 +1467,7 @@ func (x *CloseRegistration) String() string {
 func (*CloseRegistration) ProtoMessage() {}
 
 func (x *CloseRegistration) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1548,21 +1480,14 @@ func (x *CloseRegistration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseRegistration.ProtoReflect.Descriptor instead.
 func (*CloseRegistration) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
-func (x *CloseRegistration) GetRegistration() uint64 {
+func (x *CloseRegistration) GetHeader() *SessionHeader {
 	if x != nil {
-		return x.Registration
+		return x.Header
 	}
-	return 0
-}
-
-func (x *CloseRegistration) GetStreamGen() uint64 {
-	if x != nil {
-		return x.StreamGen
-	}
-	return 0
+	return nil
 }
 
 func (x *CloseRegistration) GetReason() v11.LostReason {
@@ -1586,13 +1511,6 @@ func (x *CloseRegistration) GetComment() string {
 	return ""
 }
 
-func (x *CloseRegistration) GetRegister() *Register {
-	if x != nil {
-		return x.Register
-	}
-	return nil
-}
-
 // ForceRelease ends holds on behalf of an admin.
 type ForceRelease struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1607,7 +1525,7 @@ type ForceRelease struct {
 
 func (x *ForceRelease) Reset() {
 	*x = ForceRelease{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1619,7 +1537,7 @@ func (x *ForceRelease) String() string {
 func (*ForceRelease) ProtoMessage() {}
 
 func (x *ForceRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1632,7 +1550,7 @@ func (x *ForceRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForceRelease.ProtoReflect.Descriptor instead.
 func (*ForceRelease) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ForceRelease) GetName() string {
@@ -1674,7 +1592,7 @@ type SetLimit struct {
 
 func (x *SetLimit) Reset() {
 	*x = SetLimit{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1686,7 +1604,7 @@ func (x *SetLimit) String() string {
 func (*SetLimit) ProtoMessage() {}
 
 func (x *SetLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1699,7 +1617,7 @@ func (x *SetLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLimit.ProtoReflect.Descriptor instead.
 func (*SetLimit) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SetLimit) GetName() string {
@@ -1729,7 +1647,7 @@ type Describe struct {
 
 func (x *Describe) Reset() {
 	*x = Describe{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1741,7 +1659,7 @@ func (x *Describe) String() string {
 func (*Describe) ProtoMessage() {}
 
 func (x *Describe) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1754,7 +1672,7 @@ func (x *Describe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Describe.ProtoReflect.Descriptor instead.
 func (*Describe) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Describe) GetName() string {
@@ -1794,7 +1712,7 @@ type List struct {
 
 func (x *List) Reset() {
 	*x = List{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1806,7 +1724,7 @@ func (x *List) String() string {
 func (*List) ProtoMessage() {}
 
 func (x *List) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1819,7 +1737,7 @@ func (x *List) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use List.ProtoReflect.Descriptor instead.
 func (*List) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *List) GetWithWaiters() bool {
@@ -1857,69 +1775,6 @@ func (x *List) GetMax() uint32 {
 	return 0
 }
 
-// Inventory reads a registration's holds and waits, linearizably.
-type Inventory struct {
-	state        protoimpl.MessageState `protogen:"open.v1"`
-	Registration uint64                 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
-	// The read may wait up to 200 ms to share the ReadIndex round of the shard's next Raft heartbeat.
-	Batchable bool `protobuf:"varint,2,opt,name=batchable,proto3" json:"batchable,omitempty"`
-	// If not 0, the response may be limited to the changes after this epoch.
-	SinceEpoch    uint64 `protobuf:"varint,13,opt,name=since_epoch,json=sinceEpoch,proto3" json:"since_epoch,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Inventory) Reset() {
-	*x = Inventory{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Inventory) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Inventory) ProtoMessage() {}
-
-func (x *Inventory) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Inventory.ProtoReflect.Descriptor instead.
-func (*Inventory) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
-}
-
-func (x *Inventory) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *Inventory) GetBatchable() bool {
-	if x != nil {
-		return x.Batchable
-	}
-	return false
-}
-
-func (x *Inventory) GetSinceEpoch() uint64 {
-	if x != nil {
-		return x.SinceEpoch
-	}
-	return 0
-}
-
 // Locate finds a session's registrations in all shards that the node leads; Request.shard is ignored. It is
 // linearizable per shard.
 type Locate struct {
@@ -1931,7 +1786,7 @@ type Locate struct {
 
 func (x *Locate) Reset() {
 	*x = Locate{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1943,7 +1798,7 @@ func (x *Locate) String() string {
 func (*Locate) ProtoMessage() {}
 
 func (x *Locate) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1956,7 +1811,7 @@ func (x *Locate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Locate.ProtoReflect.Descriptor instead.
 func (*Locate) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Locate) GetSessionId() []byte {
@@ -1977,7 +1832,7 @@ type CheckToken struct {
 
 func (x *CheckToken) Reset() {
 	*x = CheckToken{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1989,7 +1844,7 @@ func (x *CheckToken) String() string {
 func (*CheckToken) ProtoMessage() {}
 
 func (x *CheckToken) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2002,7 +1857,7 @@ func (x *CheckToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckToken.ProtoReflect.Descriptor instead.
 func (*CheckToken) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CheckToken) GetName() string {
@@ -2031,7 +1886,7 @@ type ListRegistrations struct {
 
 func (x *ListRegistrations) Reset() {
 	*x = ListRegistrations{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2043,7 +1898,7 @@ func (x *ListRegistrations) String() string {
 func (*ListRegistrations) ProtoMessage() {}
 
 func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2056,7 +1911,7 @@ func (x *ListRegistrations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRegistrations.ProtoReflect.Descriptor instead.
 func (*ListRegistrations) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListRegistrations) GetMax() uint32 {
@@ -2084,18 +1939,16 @@ type Response struct {
 	// With NOT_LEADER: the leader, if the node knows it.
 	Leader *LeaderHint `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
 	// With MOVED, or with FROZEN at the source: the migration's destination. After MOVED (FAILED_PRECONDITION) the
-	// gateway resends the request there, with the session's registration in that shard and the same AcquireId.
+	// gateway resends the request there.
 	// After FROZEN (UNAVAILABLE) the request had no effect, and the gateway retries at this shard after a
 	// backoff.
 	MovedTo uint32 `protobuf:"varint,15,opt,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"`
 	// Types that are valid to be assigned to Result:
 	//
-	//	*Response_Register
 	//	*Response_Acquire
 	//	*Response_Done
 	//	*Response_Describe
 	//	*Response_List
-	//	*Response_Inventory
 	//	*Response_Locate
 	//	*Response_CheckToken
 	//	*Response_ForceRelease
@@ -2111,7 +1964,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2123,7 +1976,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2136,7 +1989,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Response) GetId() uint64 {
@@ -2174,15 +2027,6 @@ func (x *Response) GetResult() isResponse_Result {
 	return nil
 }
 
-func (x *Response) GetRegister() *RegisterResult {
-	if x != nil {
-		if x, ok := x.Result.(*Response_Register); ok {
-			return x.Register
-		}
-	}
-	return nil
-}
-
 func (x *Response) GetAcquire() *AcquireResult {
 	if x != nil {
 		if x, ok := x.Result.(*Response_Acquire); ok {
@@ -2214,15 +2058,6 @@ func (x *Response) GetList() *ListResult {
 	if x != nil {
 		if x, ok := x.Result.(*Response_List); ok {
 			return x.List
-		}
-	}
-	return nil
-}
-
-func (x *Response) GetInventory() *v11.InventoryEvent {
-	if x != nil {
-		if x, ok := x.Result.(*Response_Inventory); ok {
-			return x.Inventory
 		}
 	}
 	return nil
@@ -2282,7 +2117,7 @@ func (x *Response) GetProbe() *ProbeResult {
 	return nil
 }
 
-func (x *Response) GetFast() *v11.FastEvent {
+func (x *Response) GetFast() *v11.FastResult {
 	if x != nil {
 		if x, ok := x.Result.(*Response_Fast); ok {
 			return x.Fast
@@ -2304,10 +2139,6 @@ type isResponse_Result interface {
 	isResponse_Result()
 }
 
-type Response_Register struct {
-	Register *RegisterResult `protobuf:"bytes,4,opt,name=register,proto3,oneof"`
-}
-
 type Response_Acquire struct {
 	Acquire *AcquireResult `protobuf:"bytes,5,opt,name=acquire,proto3,oneof"`
 }
@@ -2322,10 +2153,6 @@ type Response_Describe struct {
 
 type Response_List struct {
 	List *ListResult `protobuf:"bytes,8,opt,name=list,proto3,oneof"`
-}
-
-type Response_Inventory struct {
-	Inventory *v11.InventoryEvent `protobuf:"bytes,9,opt,name=inventory,proto3,oneof"`
 }
 
 type Response_Locate struct {
@@ -2353,15 +2180,12 @@ type Response_Probe struct {
 }
 
 type Response_Fast struct {
-	// Only `ok` and `holder` are set.
-	Fast *v11.FastEvent `protobuf:"bytes,22,opt,name=fast,proto3,oneof"`
+	Fast *v11.FastResult `protobuf:"bytes,22,opt,name=fast,proto3,oneof"`
 }
 
 type Response_SetLimit struct {
 	SetLimit *v11.SetLimitResponse `protobuf:"bytes,23,opt,name=set_limit,json=setLimit,proto3,oneof"`
 }
-
-func (*Response_Register) isResponse_Result() {}
 
 func (*Response_Acquire) isResponse_Result() {}
 
@@ -2370,8 +2194,6 @@ func (*Response_Done) isResponse_Result() {}
 func (*Response_Describe) isResponse_Result() {}
 
 func (*Response_List) isResponse_Result() {}
-
-func (*Response_Inventory) isResponse_Result() {}
 
 func (*Response_Locate) isResponse_Result() {}
 
@@ -2398,7 +2220,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2410,7 +2232,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2423,7 +2245,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{23}
 }
 
 type CloseResult struct {
@@ -2442,7 +2264,7 @@ type CloseResult struct {
 
 func (x *CloseResult) Reset() {
 	*x = CloseResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2454,7 +2276,7 @@ func (x *CloseResult) String() string {
 func (*CloseResult) ProtoMessage() {}
 
 func (x *CloseResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2467,7 +2289,7 @@ func (x *CloseResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseResult.ProtoReflect.Descriptor instead.
 func (*CloseResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CloseResult) GetHoldsReleased() uint64 {
@@ -2505,68 +2327,6 @@ func (x *CloseResult) GetMovedToShards() []uint32 {
 	return nil
 }
 
-type RegisterResult struct {
-	state        protoimpl.MessageState `protogen:"open.v1"`
-	Registration uint64                 `protobuf:"varint,1,opt,name=registration,proto3" json:"registration,omitempty"`
-	Epoch        uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The registration's stream generation. If it exceeds the request's, the requesting stream has been
-	// superseded.
-	StreamGen     uint64 `protobuf:"varint,3,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RegisterResult) Reset() {
-	*x = RegisterResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RegisterResult) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RegisterResult) ProtoMessage() {}
-
-func (x *RegisterResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RegisterResult.ProtoReflect.Descriptor instead.
-func (*RegisterResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
-}
-
-func (x *RegisterResult) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *RegisterResult) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-func (x *RegisterResult) GetStreamGen() uint64 {
-	if x != nil {
-		return x.StreamGen
-	}
-	return 0
-}
-
 // AcquireResult is the state of an acquire.
 type AcquireResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2582,7 +2342,7 @@ type AcquireResult struct {
 
 func (x *AcquireResult) Reset() {
 	*x = AcquireResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2594,7 +2354,7 @@ func (x *AcquireResult) String() string {
 func (*AcquireResult) ProtoMessage() {}
 
 func (x *AcquireResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2607,7 +2367,7 @@ func (x *AcquireResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireResult.ProtoReflect.Descriptor instead.
 func (*AcquireResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *AcquireResult) GetState() isAcquireResult_State {
@@ -2617,7 +2377,7 @@ func (x *AcquireResult) GetState() isAcquireResult_State {
 	return nil
 }
 
-func (x *AcquireResult) GetGranted() *v11.GrantedEvent {
+func (x *AcquireResult) GetGranted() *Granted {
 	if x != nil {
 		if x, ok := x.State.(*AcquireResult_Granted); ok {
 			return x.Granted
@@ -2626,7 +2386,7 @@ func (x *AcquireResult) GetGranted() *v11.GrantedEvent {
 	return nil
 }
 
-func (x *AcquireResult) GetWaiting() *v11.WaitingEvent {
+func (x *AcquireResult) GetWaiting() *Waiting {
 	if x != nil {
 		if x, ok := x.State.(*AcquireResult_Waiting); ok {
 			return x.Waiting
@@ -2635,7 +2395,7 @@ func (x *AcquireResult) GetWaiting() *v11.WaitingEvent {
 	return nil
 }
 
-func (x *AcquireResult) GetEnded() *v11.EndedEvent {
+func (x *AcquireResult) GetEnded() *Ended {
 	if x != nil {
 		if x, ok := x.State.(*AcquireResult_Ended); ok {
 			return x.Ended
@@ -2650,17 +2410,17 @@ type isAcquireResult_State interface {
 
 type AcquireResult_Granted struct {
 	// Final.
-	Granted *v11.GrantedEvent `protobuf:"bytes,1,opt,name=granted,proto3,oneof"`
+	Granted *Granted `protobuf:"bytes,1,opt,name=granted,proto3,oneof"`
 }
 
 type AcquireResult_Waiting struct {
 	// A response with a final state follows.
-	Waiting *v11.WaitingEvent `protobuf:"bytes,2,opt,name=waiting,proto3,oneof"`
+	Waiting *Waiting `protobuf:"bytes,2,opt,name=waiting,proto3,oneof"`
 }
 
 type AcquireResult_Ended struct {
 	// Final.
-	Ended *v11.EndedEvent `protobuf:"bytes,3,opt,name=ended,proto3,oneof"`
+	Ended *Ended `protobuf:"bytes,3,opt,name=ended,proto3,oneof"`
 }
 
 func (*AcquireResult_Granted) isAcquireResult_State() {}
@@ -2668,6 +2428,228 @@ func (*AcquireResult_Granted) isAcquireResult_State() {}
 func (*AcquireResult_Waiting) isAcquireResult_State() {}
 
 func (*AcquireResult_Ended) isAcquireResult_State() {}
+
+// Granted reports that an acquire holds its lock.
+type Granted struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Token uint64                 `protobuf:"varint,1,opt,name=token,proto3" json:"token,omitempty"`
+	// The lease that remained when the leader proposed the grant. It counts from any time before that, such as the
+	// sending of the acquire.
+	LeaseMs uint64 `protobuf:"varint,2,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`
+	// The hold's tag.
+	Shard         uint32 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
+	Registration  uint64 `protobuf:"varint,4,opt,name=registration,proto3" json:"registration,omitempty"`
+	Epoch         uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Granted) Reset() {
+	*x = Granted{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Granted) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Granted) ProtoMessage() {}
+
+func (x *Granted) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Granted.ProtoReflect.Descriptor instead.
+func (*Granted) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *Granted) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *Granted) GetLeaseMs() uint64 {
+	if x != nil {
+		return x.LeaseMs
+	}
+	return 0
+}
+
+func (x *Granted) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *Granted) GetRegistration() uint64 {
+	if x != nil {
+		return x.Registration
+	}
+	return 0
+}
+
+func (x *Granted) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+// Waiting reports that an acquire is queued.
+type Waiting struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of waiters ahead of it.
+	Position uint64        `protobuf:"varint,1,opt,name=position,proto3" json:"position,omitempty"`
+	Holders  []*v11.Holder `protobuf:"bytes,2,rep,name=holders,proto3" json:"holders,omitempty"`
+	// The wait's tag.
+	Shard         uint32 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
+	Registration  uint64 `protobuf:"varint,4,opt,name=registration,proto3" json:"registration,omitempty"`
+	Epoch         uint64 `protobuf:"varint,5,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Waiting) Reset() {
+	*x = Waiting{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Waiting) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Waiting) ProtoMessage() {}
+
+func (x *Waiting) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Waiting.ProtoReflect.Descriptor instead.
+func (*Waiting) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *Waiting) GetPosition() uint64 {
+	if x != nil {
+		return x.Position
+	}
+	return 0
+}
+
+func (x *Waiting) GetHolders() []*v11.Holder {
+	if x != nil {
+		return x.Holders
+	}
+	return nil
+}
+
+func (x *Waiting) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *Waiting) GetRegistration() uint64 {
+	if x != nil {
+		return x.Registration
+	}
+	return 0
+}
+
+func (x *Waiting) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+// Ended reports that an acquire has no hold and will not be granted.
+type Ended struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Reason EndReason              `protobuf:"varint,1,opt,name=reason,proto3,enum=mortise.node.v1.EndReason" json:"reason,omitempty"`
+	// The current holders, for BUSY and WAIT_TIMEOUT.
+	Holders []*v11.Holder `protobuf:"bytes,2,rep,name=holders,proto3" json:"holders,omitempty"`
+	// For REJECTED.
+	Failure       *v11.Failure `protobuf:"bytes,3,opt,name=failure,proto3" json:"failure,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Ended) Reset() {
+	*x = Ended{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Ended) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Ended) ProtoMessage() {}
+
+func (x *Ended) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Ended.ProtoReflect.Descriptor instead.
+func (*Ended) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *Ended) GetReason() EndReason {
+	if x != nil {
+		return x.Reason
+	}
+	return EndReason_END_REASON_UNSPECIFIED
+}
+
+func (x *Ended) GetHolders() []*v11.Holder {
+	if x != nil {
+		return x.Holders
+	}
+	return nil
+}
+
+func (x *Ended) GetFailure() *v11.Failure {
+	if x != nil {
+		return x.Failure
+	}
+	return nil
+}
 
 type ListResult struct {
 	state protoimpl.MessageState  `protogen:"open.v1"`
@@ -2797,7 +2779,7 @@ func (x *LocateResult) GetMapGeneration() uint64 {
 	return 0
 }
 
-// Probe reads a session's state in one shard, linearizably. See docs/internals/unary-sessions.md.
+// Probe reads a session's state in one shard, linearizably. See docs/internals/sessions.md.
 type Probe struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 16 bytes.
@@ -3300,24 +3282,19 @@ func (x *RenewBatch) GetRenewals() []*Renew {
 	return nil
 }
 
-// Renew renews the registrations in `known`. With stream_gen 0 these are the tags of a KeepAlive: a shard can then have
-// several entries, no list is cached, and the results are Renewed.unchanged and Renewed.tags instead of acks.
+// Renew renews those tags of a KeepAlive whose shards the gateway expects the node to lead.
 type Renew struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	SessionId []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// The client's RenewOp.number. For a KeepAlive, a number that identifies this message at the gateway.
-	Number    uint64            `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	StreamGen uint64            `protobuf:"varint,3,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
-	Known     []*v11.KnownEpoch `protobuf:"bytes,4,rep,name=known,proto3" json:"known,omitempty"`
-	// Only the shards listed in `known` are renewed. The node caches that list under this ID for at least 30 s
-	// after its last use. A later Renew with the same session and stream_gen on this stream may then send only
-	// the ID. An ID that is not cached is ignored.
-	ListId uint64 `protobuf:"varint,15,opt,name=list_id,json=listId,proto3" json:"list_id,omitempty"`
+	// Identifies this message at the gateway.
+	Number uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	// A shard can have several entries.
+	Tags []*ListedTag `protobuf:"bytes,3,rep,name=tags,proto3" json:"tags,omitempty"`
 	// See Request.account.
-	Account string `protobuf:"bytes,5,opt,name=account,proto3" json:"account,omitempty"`
-	// For a KeepAlive: as in Probe and in mortise.lock.v1.KeepAliveRequest.
-	AgeMs         uint64 `protobuf:"varint,6,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
-	ChecksumBelow uint64 `protobuf:"varint,7,opt,name=checksum_below,json=checksumBelow,proto3" json:"checksum_below,omitempty"`
+	Account string `protobuf:"bytes,4,opt,name=account,proto3" json:"account,omitempty"`
+	// As in Probe and in mortise.lock.v1.KeepAliveRequest.
+	AgeMs         uint64 `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	ChecksumBelow uint64 `protobuf:"varint,6,opt,name=checksum_below,json=checksumBelow,proto3" json:"checksum_below,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3366,25 +3343,11 @@ func (x *Renew) GetNumber() uint64 {
 	return 0
 }
 
-func (x *Renew) GetStreamGen() uint64 {
+func (x *Renew) GetTags() []*ListedTag {
 	if x != nil {
-		return x.StreamGen
-	}
-	return 0
-}
-
-func (x *Renew) GetKnown() []*v11.KnownEpoch {
-	if x != nil {
-		return x.Known
+		return x.Tags
 	}
 	return nil
-}
-
-func (x *Renew) GetListId() uint64 {
-	if x != nil {
-		return x.ListId
-	}
-	return 0
 }
 
 func (x *Renew) GetAccount() string {
@@ -3408,27 +3371,91 @@ func (x *Renew) GetChecksumBelow() uint64 {
 	return 0
 }
 
-// Renewed acknowledges a Renew for the registrations in acks. One Renew can produce several, one per worker
-// and ReadIndex round. Shards that this node does not lead appear in leader_hints instead.
+// ListedTag is one entry of KeepAliveRequest.tags.
+type ListedTag struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Shard         uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	Registration  uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Checksum      uint64                 `protobuf:"varint,4,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListedTag) Reset() {
+	*x = ListedTag{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListedTag) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListedTag) ProtoMessage() {}
+
+func (x *ListedTag) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListedTag.ProtoReflect.Descriptor instead.
+func (*ListedTag) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *ListedTag) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *ListedTag) GetRegistration() uint64 {
+	if x != nil {
+		return x.Registration
+	}
+	return 0
+}
+
+func (x *ListedTag) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *ListedTag) GetChecksum() uint64 {
+	if x != nil {
+		return x.Checksum
+	}
+	return 0
+}
+
+// Renewed has the results for some tags of a Renew. One Renew can produce several, one per worker and ReadIndex round.
+// Shards that this node does not lead appear in leader_hints instead.
 type Renewed struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
-	SessionId   []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Number      uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
-	Acks        []*v11.RenewAck        `protobuf:"bytes,3,rep,name=acks,proto3" json:"acks,omitempty"`
-	LeaderHints []*LeaderHint          `protobuf:"bytes,4,rep,name=leader_hints,json=leaderHints,proto3" json:"leader_hints,omitempty"`
-	StreamGen   uint64                 `protobuf:"varint,5,opt,name=stream_gen,json=streamGen,proto3" json:"stream_gen,omitempty"`
-	// Set in response to a Renew that sent only a list ID, or tags. Bit i%8 of unchanged[i/8] means that entry i of the
-	// list was renewed at its epoch.
-	ListId        uint64       `protobuf:"varint,14,opt,name=list_id,json=listId,proto3" json:"list_id,omitempty"`
-	Unchanged     []byte       `protobuf:"bytes,15,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
-	Tags          []*TagResult `protobuf:"bytes,6,rep,name=tags,proto3" json:"tags,omitempty"`
+	Number      uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	LeaderHints []*LeaderHint          `protobuf:"bytes,2,rep,name=leader_hints,json=leaderHints,proto3" json:"leader_hints,omitempty"`
+	// Bit i%8 of unchanged[i/8] means that entry i was renewed at its epoch.
+	Unchanged     []byte       `protobuf:"bytes,3,opt,name=unchanged,proto3" json:"unchanged,omitempty"`
+	Tags          []*TagResult `protobuf:"bytes,4,rep,name=tags,proto3" json:"tags,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Renewed) Reset() {
 	*x = Renewed{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3440,7 +3467,7 @@ func (x *Renewed) String() string {
 func (*Renewed) ProtoMessage() {}
 
 func (x *Renewed) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[39]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3453,14 +3480,7 @@ func (x *Renewed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Renewed.ProtoReflect.Descriptor instead.
 func (*Renewed) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{39}
-}
-
-func (x *Renewed) GetSessionId() []byte {
-	if x != nil {
-		return x.SessionId
-	}
-	return nil
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Renewed) GetNumber() uint64 {
@@ -3470,32 +3490,11 @@ func (x *Renewed) GetNumber() uint64 {
 	return 0
 }
 
-func (x *Renewed) GetAcks() []*v11.RenewAck {
-	if x != nil {
-		return x.Acks
-	}
-	return nil
-}
-
 func (x *Renewed) GetLeaderHints() []*LeaderHint {
 	if x != nil {
 		return x.LeaderHints
 	}
 	return nil
-}
-
-func (x *Renewed) GetStreamGen() uint64 {
-	if x != nil {
-		return x.StreamGen
-	}
-	return 0
-}
-
-func (x *Renewed) GetListId() uint64 {
-	if x != nil {
-		return x.ListId
-	}
-	return 0
 }
 
 func (x *Renewed) GetUnchanged() []byte {
@@ -3515,7 +3514,7 @@ func (x *Renewed) GetTags() []*TagResult {
 // TagResult is the result for a tag of which there is more to report than its renewal.
 type TagResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The index in Renew.known.
+	// The index in Renew.tags.
 	Entry uint32 `protobuf:"varint,1,opt,name=entry,proto3" json:"entry,omitempty"`
 	// The epoch at which the registration was renewed. 0 means that all acquires with the tag are affected.
 	Epoch uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
@@ -3528,7 +3527,7 @@ type TagResult struct {
 
 func (x *TagResult) Reset() {
 	*x = TagResult{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3540,7 +3539,7 @@ func (x *TagResult) String() string {
 func (*TagResult) ProtoMessage() {}
 
 func (x *TagResult) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[40]
+	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3553,7 +3552,7 @@ func (x *TagResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TagResult.ProtoReflect.Descriptor instead.
 func (*TagResult) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{40}
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *TagResult) GetEntry() uint32 {
@@ -3584,35 +3583,29 @@ func (x *TagResult) GetOrphans() []*v11.Orphan {
 	return nil
 }
 
-// Push is an unsolicited notification for a session.
-type Push struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	SessionId []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	// Types that are valid to be assigned to Event:
-	//
-	//	*Push_Lost
-	//	*Push_RegistrationEnded
-	//	*Push_Moved
-	Event         isPush_Event `protobuf_oneof:"event"`
+// LossHint tells the gateway that last served a registration that it has lost a hold. Hints can be lost.
+type LossHint struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	SessionId     []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Push) Reset() {
-	*x = Push{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+func (x *LossHint) Reset() {
+	*x = LossHint{}
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Push) String() string {
+func (x *LossHint) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Push) ProtoMessage() {}
+func (*LossHint) ProtoMessage() {}
 
-func (x *Push) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[41]
+func (x *LossHint) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3623,135 +3616,16 @@ func (x *Push) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Push.ProtoReflect.Descriptor instead.
-func (*Push) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{41}
+// Deprecated: Use LossHint.ProtoReflect.Descriptor instead.
+func (*LossHint) Descriptor() ([]byte, []int) {
+	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
 }
 
-func (x *Push) GetSessionId() []byte {
+func (x *LossHint) GetSessionId() []byte {
 	if x != nil {
 		return x.SessionId
 	}
 	return nil
-}
-
-func (x *Push) GetEvent() isPush_Event {
-	if x != nil {
-		return x.Event
-	}
-	return nil
-}
-
-func (x *Push) GetLost() *v11.LostEvent {
-	if x != nil {
-		if x, ok := x.Event.(*Push_Lost); ok {
-			return x.Lost
-		}
-	}
-	return nil
-}
-
-func (x *Push) GetRegistrationEnded() *v11.RegistrationEndedEvent {
-	if x != nil {
-		if x, ok := x.Event.(*Push_RegistrationEnded); ok {
-			return x.RegistrationEnded
-		}
-	}
-	return nil
-}
-
-func (x *Push) GetMoved() *Moved {
-	if x != nil {
-		if x, ok := x.Event.(*Push_Moved); ok {
-			return x.Moved
-		}
-	}
-	return nil
-}
-
-type isPush_Event interface {
-	isPush_Event()
-}
-
-type Push_Lost struct {
-	Lost *v11.LostEvent `protobuf:"bytes,2,opt,name=lost,proto3,oneof"`
-}
-
-type Push_RegistrationEnded struct {
-	RegistrationEnded *v11.RegistrationEndedEvent `protobuf:"bytes,3,opt,name=registration_ended,json=registrationEnded,proto3,oneof"`
-}
-
-type Push_Moved struct {
-	Moved *Moved `protobuf:"bytes,4,opt,name=moved,proto3,oneof"`
-}
-
-func (*Push_Lost) isPush_Event() {}
-
-func (*Push_RegistrationEnded) isPush_Event() {}
-
-func (*Push_Moved) isPush_Event() {}
-
-// Moved reports that some holds or waits of a registration migrated to the session's registration in
-// to_shard, which must be renewed from now on. The pending requests of migrated waits fail with MOVED and
-// must be resent there.
-type Moved struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shard         uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	Registration  uint64                 `protobuf:"varint,2,opt,name=registration,proto3" json:"registration,omitempty"`
-	ToShard       uint32                 `protobuf:"varint,3,opt,name=to_shard,json=toShard,proto3" json:"to_shard,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Moved) Reset() {
-	*x = Moved{}
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Moved) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Moved) ProtoMessage() {}
-
-func (x *Moved) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_node_v1_node_proto_msgTypes[42]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Moved.ProtoReflect.Descriptor instead.
-func (*Moved) Descriptor() ([]byte, []int) {
-	return file_mortise_node_v1_node_proto_rawDescGZIP(), []int{42}
-}
-
-func (x *Moved) GetShard() uint32 {
-	if x != nil {
-		return x.Shard
-	}
-	return 0
-}
-
-func (x *Moved) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
-	}
-	return 0
-}
-
-func (x *Moved) GetToShard() uint32 {
-	if x != nil {
-		return x.ToShard
-	}
-	return 0
 }
 
 // QuotaSubject is a client or a lock name prefix.
@@ -7211,13 +7085,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1a\n" +
 	"\bacquires\x18\x02 \x01(\x04R\bacquires\x12'\n" +
 	"\x0flatency_buckets\x18\x03 \x03(\x04R\x0elatencyBuckets\x12$\n" +
-	"\x0elatency_sum_us\x18\x04 \x01(\x04R\flatencySumUs\"\xb8\x02\n" +
+	"\x0elatency_sum_us\x18\x04 \x01(\x04R\flatencySumUs\"\xba\x02\n" +
 	"\x10ExchangeResponse\x12 \n" +
 	"\fnode_time_ms\x18\x01 \x01(\x04R\n" +
 	"nodeTimeMs\x127\n" +
 	"\tresponses\x18\x02 \x03(\v2\x19.mortise.node.v1.ResponseR\tresponses\x122\n" +
-	"\arenewed\x18\x03 \x03(\v2\x18.mortise.node.v1.RenewedR\arenewed\x12-\n" +
-	"\x06pushes\x18\x04 \x03(\v2\x15.mortise.node.v1.PushR\x06pushes\x125\n" +
+	"\arenewed\x18\x03 \x03(\v2\x18.mortise.node.v1.RenewedR\arenewed\x12/\n" +
+	"\x05hints\x18\x04 \x03(\v2\x19.mortise.node.v1.LossHintR\x05hints\x125\n" +
 	"\aleaders\x18\x05 \x03(\v2\x1b.mortise.node.v1.LeaderHintR\aleaders\x12\x1b\n" +
 	"\tkey_check\x18\x06 \x01(\tR\bkeyCheck\x12\x12\n" +
 	"\x04pong\x18\a \x01(\x04R\x04pong\"J\n" +
@@ -7229,7 +7103,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\xa6\b\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\xb1\a\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12%\n" +
@@ -7237,8 +7111,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\bshedding\x18\x05 \x01(\bR\bshedding\x127\n" +
 	"\n" +
 	"over_quota\x182 \x01(\v2\x18.mortise.lock.v1.FailureR\toverQuota\x12\x18\n" +
-	"\aaccount\x183 \x01(\tR\aaccount\x127\n" +
-	"\bregister\x18\x04 \x01(\v2\x19.mortise.node.v1.RegisterH\x00R\bregister\x124\n" +
+	"\aaccount\x183 \x01(\tR\aaccount\x124\n" +
 	"\aacquire\x18\x06 \x01(\v2\x18.mortise.node.v1.AcquireH\x00R\aacquire\x121\n" +
 	"\x06cancel\x18\a \x01(\v2\x17.mortise.node.v1.CancelH\x00R\x06cancel\x124\n" +
 	"\arelease\x18\b \x01(\v2\x18.mortise.node.v1.ReleaseH\x00R\arelease\x12:\n" +
@@ -7246,8 +7119,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\rforce_release\x18\n" +
 	" \x01(\v2\x1d.mortise.node.v1.ForceReleaseH\x00R\fforceRelease\x127\n" +
 	"\bdescribe\x18\v \x01(\v2\x19.mortise.node.v1.DescribeH\x00R\bdescribe\x12+\n" +
-	"\x04list\x18\f \x01(\v2\x15.mortise.node.v1.ListH\x00R\x04list\x12:\n" +
-	"\tinventory\x18\r \x01(\v2\x1a.mortise.node.v1.InventoryH\x00R\tinventory\x121\n" +
+	"\x04list\x18\f \x01(\v2\x15.mortise.node.v1.ListH\x00R\x04list\x121\n" +
 	"\x06locate\x18\x0e \x01(\v2\x17.mortise.node.v1.LocateH\x00R\x06locate\x12>\n" +
 	"\vcheck_token\x18\x0f \x01(\v2\x1b.mortise.node.v1.CheckTokenH\x00R\n" +
 	"checkToken\x12S\n" +
@@ -7261,24 +7133,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x04R\x05token\x12\x15\n" +
 	"\x06ttl_ms\x18\x04 \x01(\x04R\x05ttlMs\x12\x16\n" +
-	"\x06client\x18\x05 \x01(\tR\x06client\"\xd2\x01\n" +
-	"\rSessionHeader\x12\"\n" +
-	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1d\n" +
-	"\n" +
-	"stream_gen\x18\x02 \x01(\x04R\tstreamGen\x120\n" +
-	"\x14first_incomplete_seq\x18\x03 \x01(\x04R\x12firstIncompleteSeq\x12\x1d\n" +
-	"\n" +
-	"session_id\x18\x04 \x01(\fR\tsessionId\x12\x16\n" +
-	"\x06client\x18\x05 \x01(\tR\x06client\x12\x15\n" +
-	"\x06ttl_ms\x18\x06 \x01(\x04R\x05ttlMs\"\x94\x01\n" +
-	"\bRegister\x12\x1d\n" +
+	"\x06client\x18\x05 \x01(\tR\x06client\"\x8f\x01\n" +
+	"\rSessionHeader\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x15\n" +
-	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x12\x1d\n" +
-	"\n" +
-	"stream_gen\x18\x04 \x01(\x04R\tstreamGen\x12\x1b\n" +
-	"\thas_state\x18\x05 \x01(\bR\bhasState\"\xe3\x02\n" +
+	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x120\n" +
+	"\x14first_incomplete_seq\x18\x04 \x01(\x04R\x12firstIncompleteSeq\"\xe3\x02\n" +
 	"\aAcquire\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
@@ -7300,15 +7161,12 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x04 \x01(\x04R\x05token\x12\x14\n" +
-	"\x05owner\x18( \x01(\x04R\x05owner\"\xf2\x01\n" +
-	"\x11CloseRegistration\x12\"\n" +
-	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1d\n" +
-	"\n" +
-	"stream_gen\x18\x02 \x01(\x04R\tstreamGen\x123\n" +
-	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
-	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x18\n" +
-	"\acomment\x18\x05 \x01(\tR\acomment\x125\n" +
-	"\bregister\x18\x06 \x01(\v2\x19.mortise.node.v1.RegisterR\bregister\"f\n" +
+	"\x05owner\x18( \x01(\x04R\x05owner\"\xb0\x01\n" +
+	"\x11CloseRegistration\x126\n" +
+	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x123\n" +
+	"\x06reason\x18\x02 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
+	"\x05actor\x18\x03 \x01(\tR\x05actor\x12\x18\n" +
+	"\acomment\x18\x04 \x01(\tR\acomment\"f\n" +
 	"\fForceRelease\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x14\n" +
@@ -7326,12 +7184,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\asession\x18P \x01(\fR\asession\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\tR\x05after\x12\x10\n" +
-	"\x03max\x18\x03 \x01(\rR\x03max\"n\n" +
-	"\tInventory\x12\"\n" +
-	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x1c\n" +
-	"\tbatchable\x18\x02 \x01(\bR\tbatchable\x12\x1f\n" +
-	"\vsince_epoch\x18\r \x01(\x04R\n" +
-	"sinceEpoch\"'\n" +
+	"\x03max\x18\x03 \x01(\rR\x03max\"'\n" +
 	"\x06Locate\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\"6\n" +
@@ -7341,18 +7194,16 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\"J\n" +
 	"\x11ListRegistrations\x12\x10\n" +
 	"\x03max\x18\x01 \x01(\rR\x03max\x12#\n" +
-	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\"\x8f\b\n" +
+	"\rclient_prefix\x18\x02 \x01(\tR\fclientPrefix\"\x90\a\n" +
 	"\bResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x122\n" +
 	"\afailure\x18\x02 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\x123\n" +
 	"\x06leader\x18\x03 \x01(\v2\x1b.mortise.node.v1.LeaderHintR\x06leader\x12\x19\n" +
-	"\bmoved_to\x18\x0f \x01(\rR\amovedTo\x12=\n" +
-	"\bregister\x18\x04 \x01(\v2\x1f.mortise.node.v1.RegisterResultH\x00R\bregister\x12:\n" +
+	"\bmoved_to\x18\x0f \x01(\rR\amovedTo\x12:\n" +
 	"\aacquire\x18\x05 \x01(\v2\x1e.mortise.node.v1.AcquireResultH\x00R\aacquire\x12+\n" +
 	"\x04done\x18\x06 \x01(\v2\x15.mortise.node.v1.DoneH\x00R\x04done\x12?\n" +
 	"\bdescribe\x18\a \x01(\v2!.mortise.lock.v1.DescribeResponseH\x00R\bdescribe\x121\n" +
-	"\x04list\x18\b \x01(\v2\x1b.mortise.node.v1.ListResultH\x00R\x04list\x12?\n" +
-	"\tinventory\x18\t \x01(\v2\x1f.mortise.lock.v1.InventoryEventH\x00R\tinventory\x127\n" +
+	"\x04list\x18\b \x01(\v2\x1b.mortise.node.v1.ListResultH\x00R\x04list\x127\n" +
 	"\x06locate\x18\n" +
 	" \x01(\v2\x1d.mortise.node.v1.LocateResultH\x00R\x06locate\x12F\n" +
 	"\vcheck_token\x18\v \x01(\v2#.mortise.lock.v1.CheckTokenResponseH\x00R\n" +
@@ -7360,8 +7211,8 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\rforce_release\x18\f \x01(\v2%.mortise.lock.v1.ForceReleaseResponseH\x00R\fforceRelease\x12Y\n" +
 	"\x12list_registrations\x18\r \x01(\v2(.mortise.node.v1.ListRegistrationsResultH\x00R\x11listRegistrations\x124\n" +
 	"\x05close\x18\x0e \x01(\v2\x1c.mortise.node.v1.CloseResultH\x00R\x05close\x124\n" +
-	"\x05probe\x18\x14 \x01(\v2\x1c.mortise.node.v1.ProbeResultH\x00R\x05probe\x120\n" +
-	"\x04fast\x18\x16 \x01(\v2\x1a.mortise.lock.v1.FastEventH\x00R\x04fast\x12@\n" +
+	"\x05probe\x18\x14 \x01(\v2\x1c.mortise.node.v1.ProbeResultH\x00R\x05probe\x121\n" +
+	"\x04fast\x18\x16 \x01(\v2\x1b.mortise.lock.v1.FastResultH\x00R\x04fast\x12@\n" +
 	"\tset_limit\x18\x17 \x01(\v2!.mortise.lock.v1.SetLimitResponseH\x00R\bsetLimitB\b\n" +
 	"\x06result\"\x06\n" +
 	"\x04Done\"\xc4\x01\n" +
@@ -7371,17 +7222,28 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\vwaits_ended\x18\x03 \x01(\x04R\n" +
 	"waitsEnded\x12-\n" +
 	"\x04lost\x18\x04 \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lost\x12&\n" +
-	"\x0fmoved_to_shards\x18\x05 \x03(\rR\rmovedToShards\"i\n" +
-	"\x0eRegisterResult\x12\"\n" +
-	"\fregistration\x18\x01 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1d\n" +
-	"\n" +
-	"stream_gen\x18\x03 \x01(\x04R\tstreamGen\"\xc3\x01\n" +
-	"\rAcquireResult\x129\n" +
-	"\agranted\x18\x01 \x01(\v2\x1d.mortise.lock.v1.GrantedEventH\x00R\agranted\x129\n" +
-	"\awaiting\x18\x02 \x01(\v2\x1d.mortise.lock.v1.WaitingEventH\x00R\awaiting\x123\n" +
-	"\x05ended\x18\x03 \x01(\v2\x1b.mortise.lock.v1.EndedEventH\x00R\x05endedB\a\n" +
-	"\x05state\"\x8d\x01\n" +
+	"\x0fmoved_to_shards\x18\x05 \x03(\rR\rmovedToShards\"\xb4\x01\n" +
+	"\rAcquireResult\x124\n" +
+	"\agranted\x18\x01 \x01(\v2\x18.mortise.node.v1.GrantedH\x00R\agranted\x124\n" +
+	"\awaiting\x18\x02 \x01(\v2\x18.mortise.node.v1.WaitingH\x00R\awaiting\x12.\n" +
+	"\x05ended\x18\x03 \x01(\v2\x16.mortise.node.v1.EndedH\x00R\x05endedB\a\n" +
+	"\x05state\"\x8a\x01\n" +
+	"\aGranted\x12\x14\n" +
+	"\x05token\x18\x01 \x01(\x04R\x05token\x12\x19\n" +
+	"\blease_ms\x18\x02 \x01(\x04R\aleaseMs\x12\x14\n" +
+	"\x05shard\x18\x03 \x01(\rR\x05shard\x12\"\n" +
+	"\fregistration\x18\x04 \x01(\x04R\fregistration\x12\x14\n" +
+	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\"\xa8\x01\n" +
+	"\aWaiting\x12\x1a\n" +
+	"\bposition\x18\x01 \x01(\x04R\bposition\x121\n" +
+	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x14\n" +
+	"\x05shard\x18\x03 \x01(\rR\x05shard\x12\"\n" +
+	"\fregistration\x18\x04 \x01(\x04R\fregistration\x12\x14\n" +
+	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\"\xa2\x01\n" +
+	"\x05Ended\x122\n" +
+	"\x06reason\x18\x01 \x01(\x0e2\x1a.mortise.node.v1.EndReasonR\x06reason\x121\n" +
+	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x122\n" +
+	"\afailure\x18\x03 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"\x8d\x01\n" +
 	"\n" +
 	"ListResult\x127\n" +
 	"\x05locks\x18\x01 \x03(\v2!.mortise.lock.v1.DescribeResponseR\x05locks\x12\x12\n" +
@@ -7431,45 +7293,33 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x05waits\x18\x06 \x01(\x04R\x05waits\"@\n" +
 	"\n" +
 	"RenewBatch\x122\n" +
-	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\x81\x02\n" +
+	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\xc6\x01\n" +
 	"\x05Renew\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x1d\n" +
-	"\n" +
-	"stream_gen\x18\x03 \x01(\x04R\tstreamGen\x121\n" +
-	"\x05known\x18\x04 \x03(\v2\x1b.mortise.lock.v1.KnownEpochR\x05known\x12\x17\n" +
-	"\alist_id\x18\x0f \x01(\x04R\x06listId\x12\x18\n" +
-	"\aaccount\x18\x05 \x01(\tR\aaccount\x12\x15\n" +
-	"\x06age_ms\x18\x06 \x01(\x04R\x05ageMs\x12%\n" +
-	"\x0echecksum_below\x18\a \x01(\x04R\rchecksumBelow\"\xb5\x02\n" +
-	"\aRenewed\x12\x1d\n" +
-	"\n" +
-	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\x12-\n" +
-	"\x04acks\x18\x03 \x03(\v2\x19.mortise.lock.v1.RenewAckR\x04acks\x12>\n" +
-	"\fleader_hints\x18\x04 \x03(\v2\x1b.mortise.node.v1.LeaderHintR\vleaderHints\x12\x1d\n" +
-	"\n" +
-	"stream_gen\x18\x05 \x01(\x04R\tstreamGen\x12\x17\n" +
-	"\alist_id\x18\x0e \x01(\x04R\x06listId\x12\x1c\n" +
-	"\tunchanged\x18\x0f \x01(\fR\tunchanged\x12.\n" +
-	"\x04tags\x18\x06 \x03(\v2\x1a.mortise.node.v1.TagResultR\x04tags\"\x86\x01\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\x12.\n" +
+	"\x04tags\x18\x03 \x03(\v2\x1a.mortise.node.v1.ListedTagR\x04tags\x12\x18\n" +
+	"\aaccount\x18\x04 \x01(\tR\aaccount\x12\x15\n" +
+	"\x06age_ms\x18\x05 \x01(\x04R\x05ageMs\x12%\n" +
+	"\x0echecksum_below\x18\x06 \x01(\x04R\rchecksumBelow\"w\n" +
+	"\tListedTag\x12\x14\n" +
+	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
+	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x1a\n" +
+	"\bchecksum\x18\x04 \x01(\x04R\bchecksum\"\xaf\x01\n" +
+	"\aRenewed\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x12>\n" +
+	"\fleader_hints\x18\x02 \x03(\v2\x1b.mortise.node.v1.LeaderHintR\vleaderHints\x12\x1c\n" +
+	"\tunchanged\x18\x03 \x01(\fR\tunchanged\x12.\n" +
+	"\x04tags\x18\x04 \x03(\v2\x1a.mortise.node.v1.TagResultR\x04tags\"\x86\x01\n" +
 	"\tTagResult\x12\x14\n" +
 	"\x05entry\x18\x01 \x01(\rR\x05entry\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1a\n" +
 	"\baffected\x18\x03 \x03(\x04R\baffected\x121\n" +
-	"\aorphans\x18\x04 \x03(\v2\x17.mortise.lock.v1.OrphanR\aorphans\"\xea\x01\n" +
-	"\x04Push\x12\x1d\n" +
+	"\aorphans\x18\x04 \x03(\v2\x17.mortise.lock.v1.OrphanR\aorphans\")\n" +
+	"\bLossHint\x12\x1d\n" +
 	"\n" +
-	"session_id\x18\x01 \x01(\fR\tsessionId\x120\n" +
-	"\x04lost\x18\x02 \x01(\v2\x1a.mortise.lock.v1.LostEventH\x00R\x04lost\x12X\n" +
-	"\x12registration_ended\x18\x03 \x01(\v2'.mortise.lock.v1.RegistrationEndedEventH\x00R\x11registrationEnded\x12.\n" +
-	"\x05moved\x18\x04 \x01(\v2\x16.mortise.node.v1.MovedH\x00R\x05movedB\a\n" +
-	"\x05event\"\\\n" +
-	"\x05Moved\x12\x14\n" +
-	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\"\n" +
-	"\fregistration\x18\x02 \x01(\x04R\fregistration\x12\x19\n" +
-	"\bto_shard\x18\x03 \x01(\rR\atoShard\"Z\n" +
+	"session_id\x18\x01 \x01(\fR\tsessionId\"Z\n" +
 	"\fQuotaSubject\x126\n" +
 	"\x05scope\x18\x01 \x01(\x0e2 .mortise.placement.v1.QuotaScopeR\x05scope\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\xff\x01\n" +
@@ -7755,7 +7605,15 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\x12\x1f\n" +
 	"\vtoken_floor\x18\x02 \x01(\x04R\n" +
 	"tokenFloor\x12-\n" +
-	"\x12bootstrapped_nodes\x18\x03 \x03(\x04R\x11bootstrappedNodes*i\n" +
+	"\x12bootstrapped_nodes\x18\x03 \x03(\x04R\x11bootstrappedNodes*\xca\x01\n" +
+	"\tEndReason\x12\x1a\n" +
+	"\x16END_REASON_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fEND_REASON_BUSY\x10\x01\x12\x1b\n" +
+	"\x17END_REASON_WAIT_TIMEOUT\x10\x02\x12\x18\n" +
+	"\x14END_REASON_CANCELLED\x10\x03\x12\x19\n" +
+	"\x15END_REASON_HOLD_ENDED\x10\x04\x12!\n" +
+	"\x1dEND_REASON_REGISTRATION_ENDED\x10\x05\x12\x17\n" +
+	"\x13END_REASON_REJECTED\x10\x06*i\n" +
 	"\fProbeRenewal\x12\x1d\n" +
 	"\x19PROBE_RENEWAL_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14PROBE_RENEWAL_ALWAYS\x10\x01\x12 \n" +
@@ -7799,294 +7657,284 @@ func file_mortise_node_v1_node_proto_rawDescGZIP() []byte {
 	return file_mortise_node_v1_node_proto_rawDescData
 }
 
-var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_mortise_node_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
 var file_mortise_node_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 94)
 var file_mortise_node_v1_node_proto_goTypes = []any{
-	(ProbeRenewal)(0),                  // 0: mortise.node.v1.ProbeRenewal
-	(*ReportGatewayRequest)(nil),       // 1: mortise.node.v1.ReportGatewayRequest
-	(*FastNames)(nil),                  // 2: mortise.node.v1.FastNames
-	(*ReportGatewayResponse)(nil),      // 3: mortise.node.v1.ReportGatewayResponse
-	(*ExchangeRequest)(nil),            // 4: mortise.node.v1.ExchangeRequest
-	(*CallerSample)(nil),               // 5: mortise.node.v1.CallerSample
-	(*ExchangeResponse)(nil),           // 6: mortise.node.v1.ExchangeResponse
-	(*LeaderHint)(nil),                 // 7: mortise.node.v1.LeaderHint
-	(*AcquireId)(nil),                  // 8: mortise.node.v1.AcquireId
-	(*Request)(nil),                    // 9: mortise.node.v1.Request
-	(*Fast)(nil),                       // 10: mortise.node.v1.Fast
-	(*SessionHeader)(nil),              // 11: mortise.node.v1.SessionHeader
-	(*Register)(nil),                   // 12: mortise.node.v1.Register
-	(*Acquire)(nil),                    // 13: mortise.node.v1.Acquire
-	(*Cancel)(nil),                     // 14: mortise.node.v1.Cancel
-	(*Release)(nil),                    // 15: mortise.node.v1.Release
-	(*CloseRegistration)(nil),          // 16: mortise.node.v1.CloseRegistration
-	(*ForceRelease)(nil),               // 17: mortise.node.v1.ForceRelease
-	(*SetLimit)(nil),                   // 18: mortise.node.v1.SetLimit
-	(*Describe)(nil),                   // 19: mortise.node.v1.Describe
-	(*List)(nil),                       // 20: mortise.node.v1.List
-	(*Inventory)(nil),                  // 21: mortise.node.v1.Inventory
-	(*Locate)(nil),                     // 22: mortise.node.v1.Locate
-	(*CheckToken)(nil),                 // 23: mortise.node.v1.CheckToken
-	(*ListRegistrations)(nil),          // 24: mortise.node.v1.ListRegistrations
-	(*Response)(nil),                   // 25: mortise.node.v1.Response
-	(*Done)(nil),                       // 26: mortise.node.v1.Done
-	(*CloseResult)(nil),                // 27: mortise.node.v1.CloseResult
-	(*RegisterResult)(nil),             // 28: mortise.node.v1.RegisterResult
-	(*AcquireResult)(nil),              // 29: mortise.node.v1.AcquireResult
-	(*ListResult)(nil),                 // 30: mortise.node.v1.ListResult
-	(*LocateResult)(nil),               // 31: mortise.node.v1.LocateResult
-	(*Probe)(nil),                      // 32: mortise.node.v1.Probe
-	(*ProbedHold)(nil),                 // 33: mortise.node.v1.ProbedHold
-	(*ProbeResult)(nil),                // 34: mortise.node.v1.ProbeResult
-	(*Located)(nil),                    // 35: mortise.node.v1.Located
-	(*ListRegistrationsResult)(nil),    // 36: mortise.node.v1.ListRegistrationsResult
-	(*RegistrationInfo)(nil),           // 37: mortise.node.v1.RegistrationInfo
-	(*RenewBatch)(nil),                 // 38: mortise.node.v1.RenewBatch
-	(*Renew)(nil),                      // 39: mortise.node.v1.Renew
-	(*Renewed)(nil),                    // 40: mortise.node.v1.Renewed
-	(*TagResult)(nil),                  // 41: mortise.node.v1.TagResult
-	(*Push)(nil),                       // 42: mortise.node.v1.Push
-	(*Moved)(nil),                      // 43: mortise.node.v1.Moved
-	(*QuotaSubject)(nil),               // 44: mortise.node.v1.QuotaSubject
-	(*SyncUsageRequest)(nil),           // 45: mortise.node.v1.SyncUsageRequest
-	(*AccountReport)(nil),              // 46: mortise.node.v1.AccountReport
-	(*SessionReport)(nil),              // 47: mortise.node.v1.SessionReport
-	(*Traffic)(nil),                    // 48: mortise.node.v1.Traffic
-	(*SyncUsageResponse)(nil),          // 49: mortise.node.v1.SyncUsageResponse
-	(*AccountTotal)(nil),               // 50: mortise.node.v1.AccountTotal
-	(*RaftRequest)(nil),                // 51: mortise.node.v1.RaftRequest
-	(*Position)(nil),                   // 52: mortise.node.v1.Position
-	(*Positions)(nil),                  // 53: mortise.node.v1.Positions
-	(*RaftHello)(nil),                  // 54: mortise.node.v1.RaftHello
-	(*RaftResponse)(nil),               // 55: mortise.node.v1.RaftResponse
-	(*SnapshotRequest)(nil),            // 56: mortise.node.v1.SnapshotRequest
-	(*SnapshotHeader)(nil),             // 57: mortise.node.v1.SnapshotHeader
-	(*SnapshotResponse)(nil),           // 58: mortise.node.v1.SnapshotResponse
-	(*BootstrapRequest)(nil),           // 59: mortise.node.v1.BootstrapRequest
-	(*BootstrapResponse)(nil),          // 60: mortise.node.v1.BootstrapResponse
-	(*StatusRequest)(nil),              // 61: mortise.node.v1.StatusRequest
-	(*HashReplicaRequest)(nil),         // 62: mortise.node.v1.HashReplicaRequest
-	(*HashReplicaResponse)(nil),        // 63: mortise.node.v1.HashReplicaResponse
-	(*StatusResponse)(nil),             // 64: mortise.node.v1.StatusResponse
-	(*IdentifyRequest)(nil),            // 65: mortise.node.v1.IdentifyRequest
-	(*IdentifyResponse)(nil),           // 66: mortise.node.v1.IdentifyResponse
-	(*PredecessorRequest)(nil),         // 67: mortise.node.v1.PredecessorRequest
-	(*PredecessorResponse)(nil),        // 68: mortise.node.v1.PredecessorResponse
-	(*ReportExitRequest)(nil),          // 69: mortise.node.v1.ReportExitRequest
-	(*ReportExitResponse)(nil),         // 70: mortise.node.v1.ReportExitResponse
-	(*UpdateNodeRequest)(nil),          // 71: mortise.node.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),         // 72: mortise.node.v1.UpdateNodeResponse
-	(*SetMembersRequest)(nil),          // 73: mortise.node.v1.SetMembersRequest
-	(*SetMembersResponse)(nil),         // 74: mortise.node.v1.SetMembersResponse
-	(*MemberStatus)(nil),               // 75: mortise.node.v1.MemberStatus
-	(*DriveMigrationRequest)(nil),      // 76: mortise.node.v1.DriveMigrationRequest
-	(*DriveMigrationResponse)(nil),     // 77: mortise.node.v1.DriveMigrationResponse
-	(*CountNamesRequest)(nil),          // 78: mortise.node.v1.CountNamesRequest
-	(*CountNamesResponse)(nil),         // 79: mortise.node.v1.CountNamesResponse
-	(*MigrationStepRequest)(nil),       // 80: mortise.node.v1.MigrationStepRequest
-	(*MigrationStepResponse)(nil),      // 81: mortise.node.v1.MigrationStepResponse
-	(*LoadRequest)(nil),                // 82: mortise.node.v1.LoadRequest
-	(*LoadResponse)(nil),               // 83: mortise.node.v1.LoadResponse
-	(*ReportMemoryRequest)(nil),        // 84: mortise.node.v1.ReportMemoryRequest
-	(*ReportMemoryResponse)(nil),       // 85: mortise.node.v1.ReportMemoryResponse
-	(*RegionRTT)(nil),                  // 86: mortise.node.v1.RegionRTT
-	(*LoadCounters)(nil),               // 87: mortise.node.v1.LoadCounters
-	(*ShardLoadReport)(nil),            // 88: mortise.node.v1.ShardLoadReport
-	(*CallerCount)(nil),                // 89: mortise.node.v1.CallerCount
-	(*HotName)(nil),                    // 90: mortise.node.v1.HotName
-	(*JoinRequest)(nil),                // 91: mortise.node.v1.JoinRequest
-	(*JoinResponse)(nil),               // 92: mortise.node.v1.JoinResponse
-	(*InitPlan)(nil),                   // 93: mortise.node.v1.InitPlan
-	nil,                                // 94: mortise.node.v1.Positions.PeersEntry
-	(*v1.GatewayStatus)(nil),           // 95: mortise.placement.v1.GatewayStatus
-	(*v1.NameLoad)(nil),                // 96: mortise.placement.v1.NameLoad
-	(*v1.GatewayVersion)(nil),          // 97: mortise.placement.v1.GatewayVersion
-	(*v11.Failure)(nil),                // 98: mortise.lock.v1.Failure
-	(v11.FastVerb)(0),                  // 99: mortise.lock.v1.FastVerb
-	(v11.Mode)(0),                      // 100: mortise.lock.v1.Mode
-	(v11.LostReason)(0),                // 101: mortise.lock.v1.LostReason
-	(*v11.DescribeResponse)(nil),       // 102: mortise.lock.v1.DescribeResponse
-	(*v11.InventoryEvent)(nil),         // 103: mortise.lock.v1.InventoryEvent
-	(*v11.CheckTokenResponse)(nil),     // 104: mortise.lock.v1.CheckTokenResponse
-	(*v11.ForceReleaseResponse)(nil),   // 105: mortise.lock.v1.ForceReleaseResponse
-	(*v11.FastEvent)(nil),              // 106: mortise.lock.v1.FastEvent
-	(*v11.SetLimitResponse)(nil),       // 107: mortise.lock.v1.SetLimitResponse
-	(*v11.LostHold)(nil),               // 108: mortise.lock.v1.LostHold
-	(*v11.GrantedEvent)(nil),           // 109: mortise.lock.v1.GrantedEvent
-	(*v11.WaitingEvent)(nil),           // 110: mortise.lock.v1.WaitingEvent
-	(*v11.EndedEvent)(nil),             // 111: mortise.lock.v1.EndedEvent
-	(*v1.Selector)(nil),                // 112: mortise.placement.v1.Selector
-	(*v11.HoldRef)(nil),                // 113: mortise.lock.v1.HoldRef
-	(v11.HoldState)(0),                 // 114: mortise.lock.v1.HoldState
-	(*v11.KnownEpoch)(nil),             // 115: mortise.lock.v1.KnownEpoch
-	(*v11.RenewAck)(nil),               // 116: mortise.lock.v1.RenewAck
-	(*v11.Orphan)(nil),                 // 117: mortise.lock.v1.Orphan
-	(*v11.LostEvent)(nil),              // 118: mortise.lock.v1.LostEvent
-	(*v11.RegistrationEndedEvent)(nil), // 119: mortise.lock.v1.RegistrationEndedEvent
-	(v1.QuotaScope)(0),                 // 120: mortise.placement.v1.QuotaScope
-	(*v1.Map)(nil),                     // 121: mortise.placement.v1.Map
-	(*v1.NodeStatus)(nil),              // 122: mortise.placement.v1.NodeStatus
-	(*v1.UpdateNodeCommand)(nil),       // 123: mortise.placement.v1.UpdateNodeCommand
-	(*v1.Replica)(nil),                 // 124: mortise.placement.v1.Replica
-	(*v1.Migration)(nil),               // 125: mortise.placement.v1.Migration
-	(*v1.Node)(nil),                    // 126: mortise.placement.v1.Node
+	(EndReason)(0),                   // 0: mortise.node.v1.EndReason
+	(ProbeRenewal)(0),                // 1: mortise.node.v1.ProbeRenewal
+	(*ReportGatewayRequest)(nil),     // 2: mortise.node.v1.ReportGatewayRequest
+	(*FastNames)(nil),                // 3: mortise.node.v1.FastNames
+	(*ReportGatewayResponse)(nil),    // 4: mortise.node.v1.ReportGatewayResponse
+	(*ExchangeRequest)(nil),          // 5: mortise.node.v1.ExchangeRequest
+	(*CallerSample)(nil),             // 6: mortise.node.v1.CallerSample
+	(*ExchangeResponse)(nil),         // 7: mortise.node.v1.ExchangeResponse
+	(*LeaderHint)(nil),               // 8: mortise.node.v1.LeaderHint
+	(*AcquireId)(nil),                // 9: mortise.node.v1.AcquireId
+	(*Request)(nil),                  // 10: mortise.node.v1.Request
+	(*Fast)(nil),                     // 11: mortise.node.v1.Fast
+	(*SessionHeader)(nil),            // 12: mortise.node.v1.SessionHeader
+	(*Acquire)(nil),                  // 13: mortise.node.v1.Acquire
+	(*Cancel)(nil),                   // 14: mortise.node.v1.Cancel
+	(*Release)(nil),                  // 15: mortise.node.v1.Release
+	(*CloseRegistration)(nil),        // 16: mortise.node.v1.CloseRegistration
+	(*ForceRelease)(nil),             // 17: mortise.node.v1.ForceRelease
+	(*SetLimit)(nil),                 // 18: mortise.node.v1.SetLimit
+	(*Describe)(nil),                 // 19: mortise.node.v1.Describe
+	(*List)(nil),                     // 20: mortise.node.v1.List
+	(*Locate)(nil),                   // 21: mortise.node.v1.Locate
+	(*CheckToken)(nil),               // 22: mortise.node.v1.CheckToken
+	(*ListRegistrations)(nil),        // 23: mortise.node.v1.ListRegistrations
+	(*Response)(nil),                 // 24: mortise.node.v1.Response
+	(*Done)(nil),                     // 25: mortise.node.v1.Done
+	(*CloseResult)(nil),              // 26: mortise.node.v1.CloseResult
+	(*AcquireResult)(nil),            // 27: mortise.node.v1.AcquireResult
+	(*Granted)(nil),                  // 28: mortise.node.v1.Granted
+	(*Waiting)(nil),                  // 29: mortise.node.v1.Waiting
+	(*Ended)(nil),                    // 30: mortise.node.v1.Ended
+	(*ListResult)(nil),               // 31: mortise.node.v1.ListResult
+	(*LocateResult)(nil),             // 32: mortise.node.v1.LocateResult
+	(*Probe)(nil),                    // 33: mortise.node.v1.Probe
+	(*ProbedHold)(nil),               // 34: mortise.node.v1.ProbedHold
+	(*ProbeResult)(nil),              // 35: mortise.node.v1.ProbeResult
+	(*Located)(nil),                  // 36: mortise.node.v1.Located
+	(*ListRegistrationsResult)(nil),  // 37: mortise.node.v1.ListRegistrationsResult
+	(*RegistrationInfo)(nil),         // 38: mortise.node.v1.RegistrationInfo
+	(*RenewBatch)(nil),               // 39: mortise.node.v1.RenewBatch
+	(*Renew)(nil),                    // 40: mortise.node.v1.Renew
+	(*ListedTag)(nil),                // 41: mortise.node.v1.ListedTag
+	(*Renewed)(nil),                  // 42: mortise.node.v1.Renewed
+	(*TagResult)(nil),                // 43: mortise.node.v1.TagResult
+	(*LossHint)(nil),                 // 44: mortise.node.v1.LossHint
+	(*QuotaSubject)(nil),             // 45: mortise.node.v1.QuotaSubject
+	(*SyncUsageRequest)(nil),         // 46: mortise.node.v1.SyncUsageRequest
+	(*AccountReport)(nil),            // 47: mortise.node.v1.AccountReport
+	(*SessionReport)(nil),            // 48: mortise.node.v1.SessionReport
+	(*Traffic)(nil),                  // 49: mortise.node.v1.Traffic
+	(*SyncUsageResponse)(nil),        // 50: mortise.node.v1.SyncUsageResponse
+	(*AccountTotal)(nil),             // 51: mortise.node.v1.AccountTotal
+	(*RaftRequest)(nil),              // 52: mortise.node.v1.RaftRequest
+	(*Position)(nil),                 // 53: mortise.node.v1.Position
+	(*Positions)(nil),                // 54: mortise.node.v1.Positions
+	(*RaftHello)(nil),                // 55: mortise.node.v1.RaftHello
+	(*RaftResponse)(nil),             // 56: mortise.node.v1.RaftResponse
+	(*SnapshotRequest)(nil),          // 57: mortise.node.v1.SnapshotRequest
+	(*SnapshotHeader)(nil),           // 58: mortise.node.v1.SnapshotHeader
+	(*SnapshotResponse)(nil),         // 59: mortise.node.v1.SnapshotResponse
+	(*BootstrapRequest)(nil),         // 60: mortise.node.v1.BootstrapRequest
+	(*BootstrapResponse)(nil),        // 61: mortise.node.v1.BootstrapResponse
+	(*StatusRequest)(nil),            // 62: mortise.node.v1.StatusRequest
+	(*HashReplicaRequest)(nil),       // 63: mortise.node.v1.HashReplicaRequest
+	(*HashReplicaResponse)(nil),      // 64: mortise.node.v1.HashReplicaResponse
+	(*StatusResponse)(nil),           // 65: mortise.node.v1.StatusResponse
+	(*IdentifyRequest)(nil),          // 66: mortise.node.v1.IdentifyRequest
+	(*IdentifyResponse)(nil),         // 67: mortise.node.v1.IdentifyResponse
+	(*PredecessorRequest)(nil),       // 68: mortise.node.v1.PredecessorRequest
+	(*PredecessorResponse)(nil),      // 69: mortise.node.v1.PredecessorResponse
+	(*ReportExitRequest)(nil),        // 70: mortise.node.v1.ReportExitRequest
+	(*ReportExitResponse)(nil),       // 71: mortise.node.v1.ReportExitResponse
+	(*UpdateNodeRequest)(nil),        // 72: mortise.node.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),       // 73: mortise.node.v1.UpdateNodeResponse
+	(*SetMembersRequest)(nil),        // 74: mortise.node.v1.SetMembersRequest
+	(*SetMembersResponse)(nil),       // 75: mortise.node.v1.SetMembersResponse
+	(*MemberStatus)(nil),             // 76: mortise.node.v1.MemberStatus
+	(*DriveMigrationRequest)(nil),    // 77: mortise.node.v1.DriveMigrationRequest
+	(*DriveMigrationResponse)(nil),   // 78: mortise.node.v1.DriveMigrationResponse
+	(*CountNamesRequest)(nil),        // 79: mortise.node.v1.CountNamesRequest
+	(*CountNamesResponse)(nil),       // 80: mortise.node.v1.CountNamesResponse
+	(*MigrationStepRequest)(nil),     // 81: mortise.node.v1.MigrationStepRequest
+	(*MigrationStepResponse)(nil),    // 82: mortise.node.v1.MigrationStepResponse
+	(*LoadRequest)(nil),              // 83: mortise.node.v1.LoadRequest
+	(*LoadResponse)(nil),             // 84: mortise.node.v1.LoadResponse
+	(*ReportMemoryRequest)(nil),      // 85: mortise.node.v1.ReportMemoryRequest
+	(*ReportMemoryResponse)(nil),     // 86: mortise.node.v1.ReportMemoryResponse
+	(*RegionRTT)(nil),                // 87: mortise.node.v1.RegionRTT
+	(*LoadCounters)(nil),             // 88: mortise.node.v1.LoadCounters
+	(*ShardLoadReport)(nil),          // 89: mortise.node.v1.ShardLoadReport
+	(*CallerCount)(nil),              // 90: mortise.node.v1.CallerCount
+	(*HotName)(nil),                  // 91: mortise.node.v1.HotName
+	(*JoinRequest)(nil),              // 92: mortise.node.v1.JoinRequest
+	(*JoinResponse)(nil),             // 93: mortise.node.v1.JoinResponse
+	(*InitPlan)(nil),                 // 94: mortise.node.v1.InitPlan
+	nil,                              // 95: mortise.node.v1.Positions.PeersEntry
+	(*v1.GatewayStatus)(nil),         // 96: mortise.placement.v1.GatewayStatus
+	(*v1.NameLoad)(nil),              // 97: mortise.placement.v1.NameLoad
+	(*v1.GatewayVersion)(nil),        // 98: mortise.placement.v1.GatewayVersion
+	(*v11.Failure)(nil),              // 99: mortise.lock.v1.Failure
+	(v11.FastVerb)(0),                // 100: mortise.lock.v1.FastVerb
+	(v11.Mode)(0),                    // 101: mortise.lock.v1.Mode
+	(v11.LostReason)(0),              // 102: mortise.lock.v1.LostReason
+	(*v11.DescribeResponse)(nil),     // 103: mortise.lock.v1.DescribeResponse
+	(*v11.CheckTokenResponse)(nil),   // 104: mortise.lock.v1.CheckTokenResponse
+	(*v11.ForceReleaseResponse)(nil), // 105: mortise.lock.v1.ForceReleaseResponse
+	(*v11.FastResult)(nil),           // 106: mortise.lock.v1.FastResult
+	(*v11.SetLimitResponse)(nil),     // 107: mortise.lock.v1.SetLimitResponse
+	(*v11.LostHold)(nil),             // 108: mortise.lock.v1.LostHold
+	(*v11.Holder)(nil),               // 109: mortise.lock.v1.Holder
+	(*v1.Selector)(nil),              // 110: mortise.placement.v1.Selector
+	(*v11.HoldRef)(nil),              // 111: mortise.lock.v1.HoldRef
+	(v11.HoldState)(0),               // 112: mortise.lock.v1.HoldState
+	(*v11.Orphan)(nil),               // 113: mortise.lock.v1.Orphan
+	(v1.QuotaScope)(0),               // 114: mortise.placement.v1.QuotaScope
+	(*v1.Map)(nil),                   // 115: mortise.placement.v1.Map
+	(*v1.NodeStatus)(nil),            // 116: mortise.placement.v1.NodeStatus
+	(*v1.UpdateNodeCommand)(nil),     // 117: mortise.placement.v1.UpdateNodeCommand
+	(*v1.Replica)(nil),               // 118: mortise.placement.v1.Replica
+	(*v1.Migration)(nil),             // 119: mortise.placement.v1.Migration
+	(*v1.Node)(nil),                  // 120: mortise.placement.v1.Node
 }
 var file_mortise_node_v1_node_proto_depIdxs = []int32{
-	95,  // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
-	2,   // 1: mortise.node.v1.ReportGatewayRequest.fast_names:type_name -> mortise.node.v1.FastNames
-	96,  // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
-	9,   // 3: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
-	38,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
-	97,  // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
-	5,   // 6: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
-	25,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
-	40,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
-	42,  // 9: mortise.node.v1.ExchangeResponse.pushes:type_name -> mortise.node.v1.Push
-	7,   // 10: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
-	98,  // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
-	12,  // 12: mortise.node.v1.Request.register:type_name -> mortise.node.v1.Register
-	13,  // 13: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
-	14,  // 14: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
-	15,  // 15: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
-	16,  // 16: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
-	17,  // 17: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
-	19,  // 18: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
-	20,  // 19: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
-	21,  // 20: mortise.node.v1.Request.inventory:type_name -> mortise.node.v1.Inventory
-	22,  // 21: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
-	23,  // 22: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
-	24,  // 23: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
-	32,  // 24: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
-	10,  // 25: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
-	18,  // 26: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
-	99,  // 27: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
-	11,  // 28: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
-	8,   // 29: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
-	100, // 30: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
-	11,  // 31: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
-	8,   // 32: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
-	11,  // 33: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
-	8,   // 34: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
-	101, // 35: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
-	12,  // 36: mortise.node.v1.CloseRegistration.register:type_name -> mortise.node.v1.Register
-	98,  // 37: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
-	7,   // 38: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
-	28,  // 39: mortise.node.v1.Response.register:type_name -> mortise.node.v1.RegisterResult
-	29,  // 40: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
-	26,  // 41: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
-	102, // 42: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
-	30,  // 43: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
-	103, // 44: mortise.node.v1.Response.inventory:type_name -> mortise.lock.v1.InventoryEvent
-	31,  // 45: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
-	104, // 46: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
-	105, // 47: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
-	36,  // 48: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
-	27,  // 49: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
-	34,  // 50: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
-	106, // 51: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastEvent
-	107, // 52: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
-	108, // 53: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
-	109, // 54: mortise.node.v1.AcquireResult.granted:type_name -> mortise.lock.v1.GrantedEvent
-	110, // 55: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.lock.v1.WaitingEvent
-	111, // 56: mortise.node.v1.AcquireResult.ended:type_name -> mortise.lock.v1.EndedEvent
-	102, // 57: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	112, // 58: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	35,  // 59: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	7,   // 60: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	0,   // 61: mortise.node.v1.Probe.renewal:type_name -> mortise.node.v1.ProbeRenewal
-	113, // 62: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
-	114, // 63: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
-	101, // 64: mortise.node.v1.ProbedHold.reason:type_name -> mortise.lock.v1.LostReason
-	33,  // 65: mortise.node.v1.ProbeResult.named:type_name -> mortise.node.v1.ProbedHold
-	113, // 66: mortise.node.v1.ProbeResult.listed:type_name -> mortise.lock.v1.HoldRef
-	37,  // 67: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	39,  // 68: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	115, // 69: mortise.node.v1.Renew.known:type_name -> mortise.lock.v1.KnownEpoch
-	116, // 70: mortise.node.v1.Renewed.acks:type_name -> mortise.lock.v1.RenewAck
-	7,   // 71: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	41,  // 72: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
-	117, // 73: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
-	118, // 74: mortise.node.v1.Push.lost:type_name -> mortise.lock.v1.LostEvent
-	119, // 75: mortise.node.v1.Push.registration_ended:type_name -> mortise.lock.v1.RegistrationEndedEvent
-	43,  // 76: mortise.node.v1.Push.moved:type_name -> mortise.node.v1.Moved
-	120, // 77: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
-	46,  // 78: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	48,  // 79: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
-	44,  // 80: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	47,  // 81: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
-	44,  // 82: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	50,  // 83: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	44,  // 84: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	48,  // 85: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	54,  // 86: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	52,  // 87: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
-	94,  // 88: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
-	52,  // 89: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
-	52,  // 90: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
-	52,  // 91: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
-	57,  // 92: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	121, // 93: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	112, // 94: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
-	122, // 95: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	123, // 96: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
-	124, // 97: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	75,  // 98: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	125, // 99: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	112, // 100: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	112, // 101: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	87,  // 102: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	88,  // 103: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	86,  // 104: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	89,  // 105: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	2,   // 106: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
-	87,  // 107: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	90,  // 108: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	126, // 109: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
-	121, // 110: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	121, // 111: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	52,  // 112: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
-	4,   // 113: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	45,  // 114: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	1,   // 115: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
-	51,  // 116: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	56,  // 117: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	59,  // 118: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	61,  // 119: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	62,  // 120: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	65,  // 121: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	67,  // 122: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
-	69,  // 123: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
-	71,  // 124: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
-	73,  // 125: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	76,  // 126: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	78,  // 127: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	80,  // 128: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	82,  // 129: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	84,  // 130: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
-	91,  // 131: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	6,   // 132: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	49,  // 133: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	3,   // 134: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
-	55,  // 135: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	58,  // 136: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	60,  // 137: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	64,  // 138: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	63,  // 139: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	66,  // 140: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	68,  // 141: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
-	70,  // 142: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
-	72,  // 143: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
-	74,  // 144: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	77,  // 145: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	79,  // 146: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	81,  // 147: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	83,  // 148: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	85,  // 149: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
-	92,  // 150: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	132, // [132:151] is the sub-list for method output_type
-	113, // [113:132] is the sub-list for method input_type
-	113, // [113:113] is the sub-list for extension type_name
-	113, // [113:113] is the sub-list for extension extendee
-	0,   // [0:113] is the sub-list for field type_name
+	96,  // 0: mortise.node.v1.ReportGatewayRequest.status:type_name -> mortise.placement.v1.GatewayStatus
+	3,   // 1: mortise.node.v1.ReportGatewayRequest.fast_names:type_name -> mortise.node.v1.FastNames
+	97,  // 2: mortise.node.v1.FastNames.names:type_name -> mortise.placement.v1.NameLoad
+	10,  // 3: mortise.node.v1.ExchangeRequest.requests:type_name -> mortise.node.v1.Request
+	39,  // 4: mortise.node.v1.ExchangeRequest.renew:type_name -> mortise.node.v1.RenewBatch
+	98,  // 5: mortise.node.v1.ExchangeRequest.version:type_name -> mortise.placement.v1.GatewayVersion
+	6,   // 6: mortise.node.v1.ExchangeRequest.callers:type_name -> mortise.node.v1.CallerSample
+	24,  // 7: mortise.node.v1.ExchangeResponse.responses:type_name -> mortise.node.v1.Response
+	42,  // 8: mortise.node.v1.ExchangeResponse.renewed:type_name -> mortise.node.v1.Renewed
+	44,  // 9: mortise.node.v1.ExchangeResponse.hints:type_name -> mortise.node.v1.LossHint
+	8,   // 10: mortise.node.v1.ExchangeResponse.leaders:type_name -> mortise.node.v1.LeaderHint
+	99,  // 11: mortise.node.v1.Request.over_quota:type_name -> mortise.lock.v1.Failure
+	13,  // 12: mortise.node.v1.Request.acquire:type_name -> mortise.node.v1.Acquire
+	14,  // 13: mortise.node.v1.Request.cancel:type_name -> mortise.node.v1.Cancel
+	15,  // 14: mortise.node.v1.Request.release:type_name -> mortise.node.v1.Release
+	16,  // 15: mortise.node.v1.Request.close:type_name -> mortise.node.v1.CloseRegistration
+	17,  // 16: mortise.node.v1.Request.force_release:type_name -> mortise.node.v1.ForceRelease
+	19,  // 17: mortise.node.v1.Request.describe:type_name -> mortise.node.v1.Describe
+	20,  // 18: mortise.node.v1.Request.list:type_name -> mortise.node.v1.List
+	21,  // 19: mortise.node.v1.Request.locate:type_name -> mortise.node.v1.Locate
+	22,  // 20: mortise.node.v1.Request.check_token:type_name -> mortise.node.v1.CheckToken
+	23,  // 21: mortise.node.v1.Request.list_registrations:type_name -> mortise.node.v1.ListRegistrations
+	33,  // 22: mortise.node.v1.Request.probe:type_name -> mortise.node.v1.Probe
+	11,  // 23: mortise.node.v1.Request.fast:type_name -> mortise.node.v1.Fast
+	18,  // 24: mortise.node.v1.Request.set_limit:type_name -> mortise.node.v1.SetLimit
+	100, // 25: mortise.node.v1.Fast.verb:type_name -> mortise.lock.v1.FastVerb
+	12,  // 26: mortise.node.v1.Acquire.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 27: mortise.node.v1.Acquire.id:type_name -> mortise.node.v1.AcquireId
+	101, // 28: mortise.node.v1.Acquire.mode:type_name -> mortise.lock.v1.Mode
+	12,  // 29: mortise.node.v1.Cancel.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 30: mortise.node.v1.Cancel.id:type_name -> mortise.node.v1.AcquireId
+	12,  // 31: mortise.node.v1.Release.header:type_name -> mortise.node.v1.SessionHeader
+	9,   // 32: mortise.node.v1.Release.id:type_name -> mortise.node.v1.AcquireId
+	12,  // 33: mortise.node.v1.CloseRegistration.header:type_name -> mortise.node.v1.SessionHeader
+	102, // 34: mortise.node.v1.CloseRegistration.reason:type_name -> mortise.lock.v1.LostReason
+	99,  // 35: mortise.node.v1.Response.failure:type_name -> mortise.lock.v1.Failure
+	8,   // 36: mortise.node.v1.Response.leader:type_name -> mortise.node.v1.LeaderHint
+	27,  // 37: mortise.node.v1.Response.acquire:type_name -> mortise.node.v1.AcquireResult
+	25,  // 38: mortise.node.v1.Response.done:type_name -> mortise.node.v1.Done
+	103, // 39: mortise.node.v1.Response.describe:type_name -> mortise.lock.v1.DescribeResponse
+	31,  // 40: mortise.node.v1.Response.list:type_name -> mortise.node.v1.ListResult
+	32,  // 41: mortise.node.v1.Response.locate:type_name -> mortise.node.v1.LocateResult
+	104, // 42: mortise.node.v1.Response.check_token:type_name -> mortise.lock.v1.CheckTokenResponse
+	105, // 43: mortise.node.v1.Response.force_release:type_name -> mortise.lock.v1.ForceReleaseResponse
+	37,  // 44: mortise.node.v1.Response.list_registrations:type_name -> mortise.node.v1.ListRegistrationsResult
+	26,  // 45: mortise.node.v1.Response.close:type_name -> mortise.node.v1.CloseResult
+	35,  // 46: mortise.node.v1.Response.probe:type_name -> mortise.node.v1.ProbeResult
+	106, // 47: mortise.node.v1.Response.fast:type_name -> mortise.lock.v1.FastResult
+	107, // 48: mortise.node.v1.Response.set_limit:type_name -> mortise.lock.v1.SetLimitResponse
+	108, // 49: mortise.node.v1.CloseResult.lost:type_name -> mortise.lock.v1.LostHold
+	28,  // 50: mortise.node.v1.AcquireResult.granted:type_name -> mortise.node.v1.Granted
+	29,  // 51: mortise.node.v1.AcquireResult.waiting:type_name -> mortise.node.v1.Waiting
+	30,  // 52: mortise.node.v1.AcquireResult.ended:type_name -> mortise.node.v1.Ended
+	109, // 53: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
+	0,   // 54: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
+	109, // 55: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
+	99,  // 56: mortise.node.v1.Ended.failure:type_name -> mortise.lock.v1.Failure
+	103, // 57: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	110, // 58: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	36,  // 59: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	8,   // 60: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	1,   // 61: mortise.node.v1.Probe.renewal:type_name -> mortise.node.v1.ProbeRenewal
+	111, // 62: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
+	112, // 63: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
+	102, // 64: mortise.node.v1.ProbedHold.reason:type_name -> mortise.lock.v1.LostReason
+	34,  // 65: mortise.node.v1.ProbeResult.named:type_name -> mortise.node.v1.ProbedHold
+	111, // 66: mortise.node.v1.ProbeResult.listed:type_name -> mortise.lock.v1.HoldRef
+	38,  // 67: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	40,  // 68: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	41,  // 69: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
+	8,   // 70: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	43,  // 71: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
+	113, // 72: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
+	114, // 73: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	47,  // 74: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	49,  // 75: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	45,  // 76: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	48,  // 77: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
+	45,  // 78: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	51,  // 79: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	45,  // 80: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	49,  // 81: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	55,  // 82: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	53,  // 83: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
+	95,  // 84: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
+	53,  // 85: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
+	53,  // 86: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
+	53,  // 87: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
+	58,  // 88: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	115, // 89: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	110, // 90: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
+	116, // 91: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	117, // 92: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
+	118, // 93: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	76,  // 94: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	119, // 95: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	110, // 96: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	110, // 97: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	88,  // 98: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	89,  // 99: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	87,  // 100: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	90,  // 101: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	3,   // 102: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
+	88,  // 103: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	91,  // 104: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	120, // 105: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
+	115, // 106: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	115, // 107: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	53,  // 108: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
+	5,   // 109: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	46,  // 110: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	2,   // 111: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
+	52,  // 112: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	57,  // 113: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	60,  // 114: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	62,  // 115: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	63,  // 116: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	66,  // 117: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	68,  // 118: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
+	70,  // 119: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
+	72,  // 120: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
+	74,  // 121: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	77,  // 122: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	79,  // 123: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	81,  // 124: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	83,  // 125: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	85,  // 126: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
+	92,  // 127: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	7,   // 128: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	50,  // 129: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	4,   // 130: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
+	56,  // 131: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	59,  // 132: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	61,  // 133: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	65,  // 134: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	64,  // 135: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	67,  // 136: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	69,  // 137: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
+	71,  // 138: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
+	73,  // 139: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
+	75,  // 140: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	78,  // 141: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	80,  // 142: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	82,  // 143: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	84,  // 144: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	86,  // 145: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
+	93,  // 146: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	128, // [128:147] is the sub-list for method output_type
+	109, // [109:128] is the sub-list for method input_type
+	109, // [109:109] is the sub-list for extension type_name
+	109, // [109:109] is the sub-list for extension extendee
+	0,   // [0:109] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
@@ -8095,7 +7943,6 @@ func file_mortise_node_v1_node_proto_init() {
 		return
 	}
 	file_mortise_node_v1_node_proto_msgTypes[8].OneofWrappers = []any{
-		(*Request_Register)(nil),
 		(*Request_Acquire)(nil),
 		(*Request_Cancel)(nil),
 		(*Request_Release)(nil),
@@ -8103,7 +7950,6 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Request_ForceRelease)(nil),
 		(*Request_Describe)(nil),
 		(*Request_List)(nil),
-		(*Request_Inventory)(nil),
 		(*Request_Locate)(nil),
 		(*Request_CheckToken)(nil),
 		(*Request_ListRegistrations)(nil),
@@ -8111,13 +7957,11 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Request_Fast)(nil),
 		(*Request_SetLimit)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[24].OneofWrappers = []any{
-		(*Response_Register)(nil),
+	file_mortise_node_v1_node_proto_msgTypes[22].OneofWrappers = []any{
 		(*Response_Acquire)(nil),
 		(*Response_Done)(nil),
 		(*Response_Describe)(nil),
 		(*Response_List)(nil),
-		(*Response_Inventory)(nil),
 		(*Response_Locate)(nil),
 		(*Response_CheckToken)(nil),
 		(*Response_ForceRelease)(nil),
@@ -8127,15 +7971,10 @@ func file_mortise_node_v1_node_proto_init() {
 		(*Response_Fast)(nil),
 		(*Response_SetLimit)(nil),
 	}
-	file_mortise_node_v1_node_proto_msgTypes[28].OneofWrappers = []any{
+	file_mortise_node_v1_node_proto_msgTypes[25].OneofWrappers = []any{
 		(*AcquireResult_Granted)(nil),
 		(*AcquireResult_Waiting)(nil),
 		(*AcquireResult_Ended)(nil),
-	}
-	file_mortise_node_v1_node_proto_msgTypes[41].OneofWrappers = []any{
-		(*Push_Lost)(nil),
-		(*Push_RegistrationEnded)(nil),
-		(*Push_Moved)(nil),
 	}
 	file_mortise_node_v1_node_proto_msgTypes[49].OneofWrappers = []any{}
 	file_mortise_node_v1_node_proto_msgTypes[62].OneofWrappers = []any{}
@@ -8144,7 +7983,7 @@ func file_mortise_node_v1_node_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_node_v1_node_proto_rawDesc), len(file_mortise_node_v1_node_proto_rawDesc)),
-			NumEnums:      1,
+			NumEnums:      2,
 			NumMessages:   94,
 			NumExtensions: 0,
 			NumServices:   2,

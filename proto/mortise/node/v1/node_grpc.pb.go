@@ -33,8 +33,8 @@ const (
 // NodeService is served by nodes to gateways.
 type NodeServiceClient interface {
 	// Exchange is the single stream between a gateway and a node. It multiplexes the commands and reads of all
-	// sessions and shards. Responses arrive in any order and carry the request's id; only an Acquire or an
-	// Inventory can have more than one. If the stream breaks, pending requests are ambiguous and the gateway
+	// sessions and shards. Responses arrive in any order and carry the request's id; only an Acquire can have
+	// more than one. If the stream breaks, pending requests are ambiguous and the gateway
 	// resends them. All are idempotent except a ForceRelease without a fencing token.
 	Exchange(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ExchangeRequest, ExchangeResponse], error)
 	// SyncUsage adds a gateway's report to the node's usage ledger, and returns the totals of all gateways.
@@ -92,8 +92,8 @@ func (c *nodeServiceClient) ReportGateway(ctx context.Context, in *ReportGateway
 // NodeService is served by nodes to gateways.
 type NodeServiceServer interface {
 	// Exchange is the single stream between a gateway and a node. It multiplexes the commands and reads of all
-	// sessions and shards. Responses arrive in any order and carry the request's id; only an Acquire or an
-	// Inventory can have more than one. If the stream breaks, pending requests are ambiguous and the gateway
+	// sessions and shards. Responses arrive in any order and carry the request's id; only an Acquire can have
+	// more than one. If the stream breaks, pending requests are ambiguous and the gateway
 	// resends them. All are idempotent except a ForceRelease without a fencing token.
 	Exchange(grpc.BidiStreamingServer[ExchangeRequest, ExchangeResponse]) error
 	// SyncUsage adds a gateway's report to the node's usage ledger, and returns the totals of all gateways.

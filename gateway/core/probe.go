@@ -10,7 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// prober renews a unary session with probes, on behalf of one call (T7). Its owner must stop it within renewalTimeout.
+// prober renews a session with probes, on behalf of one call (T7). Its owner must stop it within renewalTimeout.
 type prober struct {
 	*env
 	account string

@@ -17,7 +17,7 @@ import (
 // maxNamedHolds bounds the holds that one KeepAlive names or lists.
 const maxNamedHolds = 32_768
 
-// renewalTimeout is how long a gateway works on a unary renewal. It bounds how long retries can extend the lease of a
+// renewalTimeout is how long a gateway works on a renewal. It bounds how long retries can extend the lease of a
 // dead client (G6).
 func renewalTimeout(ttl time.Duration) time.Duration {
 	return min(max(ttl/3, time.Second), callTimeout-time.Second)
@@ -31,9 +31,8 @@ func stragglerTimeout(ttl time.Duration) time.Duration { return max(ttl/20, 250*
 // keepAlive is a KeepAlive call in progress. It responds when all shards have, and otherwise with a partial result.
 type keepAlive struct {
 	*call
-	unary   *unaryTable
-	session Identity
-	resp    *lockv1.KeepAliveResponse
+	sessions *sessionTable
+	resp     *lockv1.KeepAliveResponse
 	// stragglerTimer runs from lastResult, the time of the latest result from any shard.
 	stragglerTimer timer.Timer
 	lastResult     Time
@@ -41,7 +40,7 @@ type keepAlive struct {
 	tags          []listedTag // sorted
 	pendingTags   int
 	checksumBelow uint64
-	batches       []uint64 // keys of unaryTable.batches
+	batches       []uint64 // keys of sessionTable.batches
 
 	probes *prober
 	named  []*namedHold
@@ -61,30 +60,33 @@ type holdID struct {
 	token uint64
 }
 
-func (t *unaryTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.Failure {
-	session, badSession := t.verifyUnary(r.SessionId)
+func (t *sessionTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.Failure {
 	tags, badTags := parseListedTags(r.Tags)
 	badBound := checkWatermark("checksum_below", r.ChecksumBelow)
-	if f := cmp.Or(badSession, badTags, badBound, checkHolds(r.Holds)); f != nil {
+	if f := cmp.Or(cl.badSession, badTags, badBound, checkHolds(r.Holds)); f != nil {
 		return f
 	}
 	if !t.routes.HasMap() {
 		return route.NoMap()
 	}
-	k := &keepAlive{call: cl, unary: t, session: session, probes: newProber(cl, session.Session),
+	session, token := cl.session, r.SessionId
+	if cl.stream != nil {
+		token = cl.stream.token
+	} else {
+		t.unary.add(t.now())
+	}
+	k := &keepAlive{call: cl, sessions: t, probes: newProber(cl, session.Session),
 		tags: tags, pendingTags: len(tags), checksumBelow: r.ChecksumBelow,
 		resp: &lockv1.KeepAliveResponse{
-			LeaseForMs: millis(max(session.TTL-cl.waited, 0)), SessionId: t.cfg.Tokens.Replace(r.SessionId),
+			LeaseForMs: millis(max(session.TTL-cl.waited, 0)), SessionId: t.cfg.Tokens.Replace(token),
 		}}
 	k.probes.onResponse, k.stragglerTimer.Fire = k.onResult, k.onStragglerTimeout
 	cl.timer.Fire, cl.cleanup = k.finish, k.stop
 	t.timers.Set(&cl.timer, min(cl.deadline, t.now()+renewalTimeout(session.TTL)))
-	t.sessions.add(t.now())
 	t.keepAlives[cl.id] = k
-	t.renewals.keepAlives++
 	t.routes.AddLoad(cl.account, 1)
 
-	if len(r.Tags)+len(r.Holds) == 0 {
+	if len(r.Tags)+len(r.Holds) == 0 && cl.stream == nil {
 		k.startSearch()
 	}
 	k.nameHolds(r.Holds)
@@ -236,7 +238,7 @@ func (k *keepAlive) addSearchResults() {
 
 // stop releases the resources of a completed call.
 func (k *keepAlive) stop() {
-	t := k.unary
+	t := k.sessions
 	k.timers.Stop(&k.stragglerTimer)
 	k.search.Stop()
 	k.probes.stop()
@@ -247,6 +249,5 @@ func (k *keepAlive) stop() {
 		delete(t.batches, number)
 	}
 	delete(t.keepAlives, k.id)
-	t.renewals.keepAlives--
 	t.routes.AddLoad(k.account, -1)
 }

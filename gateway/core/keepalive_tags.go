@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -15,6 +16,9 @@ import (
 
 // maxOrphans is the number of orphans from which a response takes those of no further shard.
 const maxOrphans = 4096
+
+// resendDelay lets one pass over the KeepAlives serve many changes of routes, as after the failure of a node.
+const resendDelay = 25 * time.Millisecond
 
 // listedTag is one tag of a KeepAlive.
 type listedTag struct {
@@ -36,7 +40,7 @@ type tagBatch struct {
 	call   *keepAlive
 	node   *route.Node
 	sentAt Time
-	tags   []*listedTag // parallel to Renew.known
+	tags   []*listedTag // parallel to Renew.tags
 }
 
 // parseListedTags returns the tags of a request in a deterministic order (G9).
@@ -62,14 +66,14 @@ func parseListedTags(checksums map[string]uint64) ([]listedTag, *lockv1.Failure)
 }
 
 // observeRoutes schedules resendTags if the map, a leader or a connection may have changed.
-func (t *unaryTable) observeRoutes() {
+func (t *sessionTable) observeRoutes() {
 	if t.routeVersion != t.routes.Version && len(t.keepAlives) > 0 {
-		t.timers.Within(&t.resendTimer, renewBatchInterval)
+		t.timers.Within(&t.resendTimer, resendDelay)
 	}
 	t.routeVersion = t.routes.Version
 }
 
-func (t *unaryTable) resendTags() {
+func (t *sessionTable) resendTags() {
 	for _, id := range slices.Sorted(maps.Keys(t.keepAlives)) {
 		t.keepAlives[id].forwardTags()
 	}
@@ -125,25 +129,25 @@ func (k *keepAlive) route(t *listedTag) *route.Node {
 }
 
 func (k *keepAlive) send(b *tagBatch) {
-	table := k.unary
+	table := k.sessions
 	table.lastBatch++
 	table.batches[table.lastBatch] = b
 	k.batches = append(k.batches, table.lastBatch)
 	msg := &nodev1.Renew{SessionId: k.session.Session[:], Number: table.lastBatch, Account: k.account,
 		AgeMs: millis(k.now() - k.arrived + k.waited), ChecksumBelow: k.checksumBelow,
-		Known: make([]*lockv1.KnownEpoch, len(b.tags))}
-	entries := make([]lockv1.KnownEpoch, len(b.tags))
+		Tags: make([]*nodev1.ListedTag, len(b.tags))}
+	entries := make([]nodev1.ListedTag, len(b.tags))
 	for i, t := range b.tags {
 		e := &entries[i]
 		e.Shard, e.Registration, e.Epoch, e.Checksum = uint32(t.shard), t.registration, t.epoch, t.checksum
-		msg.Known[i] = e
+		msg.Tags[i] = e
 	}
 	frame := b.node.Frame()
 	frame.Renew = append(frame.Renew, msg)
 }
 
 // acknowledged handles a node's results for some tags of a batch.
-func (t *unaryTable) acknowledged(n *route.Node, r *nodev1.Renewed) {
+func (t *sessionTable) acknowledged(n *route.Node, r *nodev1.Renewed) {
 	b := t.batches[r.Number]
 	if b == nil || b.node != n {
 		return
@@ -164,7 +168,7 @@ func (t *unaryTable) acknowledged(n *route.Node, r *nodev1.Renewed) {
 		}
 	}
 	if k.pendingTags < before {
-		n.ObserveRenewal(t.now()-b.sentAt, t.renewals.loaded())
+		n.ObserveRenewal(t.now()-b.sentAt, t.loaded())
 		k.onResult()
 	}
 }

@@ -13,52 +13,51 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// acquireCall is a unary Acquire call in progress.
+// acquireCall is an Acquire call in progress.
 type acquireCall struct {
 	*call
-	unary       *unaryTable
-	generatedID bool // the caller supplied no ID, so only this gateway can cancel the acquire (G8)
-	op          *unaryOp
-	cancel      *unaryOp // sent at the soft deadline; the call's response waits for it
+	sessions *sessionTable
+	op       *op
+	cancel   *op // sent at the soft deadline; the call's response waits for it
 
 	queued      bool             // a shard has reported the acquire as waiting
 	holders     []*lockv1.Holder // from the latest such report
+	position    uint64           // likewise
 	tag         tag              // from the latest report of the wait or the hold
 	pollEnd     Time
 	pollTimer   timer.Timer // responds to a poll that is still queued
 	repeatTimer timer.Timer // see repeat
 
-	grant        *lockv1.GrantedEvent
+	grant        *nodev1.Granted
 	leaseEnd     Time    // of the grant
 	confirmation *prober // see confirmLease
 	confirmTimer timer.Timer
 }
 
-// acquireKey identifies a unary acquire across the caller's retries.
+// acquireKey identifies an acquire across the caller's retries.
 type acquireKey struct {
 	session shard.SessionID
 	id      acquireID
 }
 
-func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID bool) *lockv1.Failure {
-	session, badSession := t.verifyUnary(r.SessionId)
-	params, badParams := checkAcquire(r, r.Permits, r.Limit)
+func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failure {
+	params, badParams := checkAcquire(r)
 	id, badID := checkAcquireID(r.Seq, r.FirstIncompleteSeq, r.RequestId)
-	if f := cmp.Or(badSession, badParams, badID); f != nil {
+	if f := cmp.Or(cl.badSession, badParams, badID); f != nil {
 		return f
 	}
 	if r.TtlMs != nil {
 		return invalid("ttl_ms", "is for the fast tier only; a strict lock uses its session's TTL")
 	}
-	if params.poll = r.Poll; params.poll && generatedID {
+	if params.poll && cl.generatedID {
 		return invalid("request_id", "is required with poll, unless seq is set")
 	}
-	if generatedID { // a caller's ID may belong to an acquire that was already proposed, which must not be shed
-		if f := t.shed(cl.account, r.Name); f != nil {
+	if cl.generatedID || r.FirstAttempt { // a repeated acquire may already hold or wait
+		if f := t.admitAcquire(cl, r.Name); f != nil {
 			return f
 		}
 	}
-	key := acquireKey{session.Session, id}
+	key := acquireKey{cl.session.Session, id}
 	// A retry replaces the earlier call, because the shard reports a grant only to the latest request.
 	earlier := t.acquires[key]
 	if earlier != nil {
@@ -74,8 +73,8 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 		earlier.fail(fail(codes.Aborted, reason.CallSuperseded, field, "",
 			"a newer call with the same "+field+" replaced this one and will receive the result"))
 	}
-	o := t.newOp(opAcquire, cl.account, r.Name, session, id)
-	a := &acquireCall{call: cl, unary: t, generatedID: generatedID, op: o,
+	o := t.newOp(opAcquire, cl.account, r.Name, cl.session, id)
+	a := &acquireCall{call: cl, sessions: t, op: o,
 		pollEnd: min(cl.arrived+fromMillis(params.waitMS), cl.softDeadline)}
 	o.params, o.firstIncompleteSeq, o.call, o.acquire = params, r.FirstIncompleteSeq, cl, a
 	o.Msg.OverQuota, o.Ambiguous = cl.overQuota, earlier != nil
@@ -86,9 +85,26 @@ func (t *unaryTable) acquire(cl *call, r *lockv1.AcquireRequest, generatedID boo
 	return nil
 }
 
+// admitAcquire returns the rejection of an acquire that is new work, or nil.
+func (t *sessionTable) admitAcquire(cl *call, name string) *lockv1.Failure {
+	if cl.overQuota != nil {
+		return cl.overQuota
+	}
+	if st := cl.stream; st != nil && st.newcomer {
+		if f := t.admitter.admitFirstAcquire(); f != nil {
+			return f
+		}
+		st.newcomer = false
+	}
+	if t.loaded() {
+		return t.routes.Shed(cl.account, name)
+	}
+	return nil
+}
+
 // shutdown cancels the acquires with gateway-generated request IDs while the node streams are still open. Their callers
 // could not cancel them later.
-func (t *unaryTable) shutdown() {
+func (t *sessionTable) shutdown() {
 	byID := func(a, b *acquireCall) int { return cmp.Compare(a.id, b.id) }
 	for _, a := range slices.SortedFunc(maps.Values(t.acquires), byID) {
 		if a.generatedID {
@@ -107,7 +123,7 @@ func (a *acquireCall) stop() {
 	if a.cancel != nil {
 		a.cancel.drop()
 	}
-	delete(a.unary.acquires, acquireKey{a.op.session.Session, a.op.id})
+	delete(a.sessions.acquires, acquireKey{a.op.session.Session, a.op.id})
 }
 
 func (a *acquireCall) onResult(result *nodev1.AcquireResult) {
@@ -124,17 +140,17 @@ func (a *acquireCall) onResult(result *nodev1.AcquireResult) {
 }
 
 // onEnded handles a final result other than a grant.
-func (a *acquireCall) onEnded(e *lockv1.EndedEvent) {
+func (a *acquireCall) onEnded(e *nodev1.Ended) {
 	switch e.Reason {
-	case lockv1.EndReason_END_REASON_BUSY, lockv1.EndReason_END_REASON_WAIT_TIMEOUT:
+	case nodev1.EndReason_END_REASON_BUSY, nodev1.EndReason_END_REASON_WAIT_TIMEOUT:
 		a.respond(&lockv1.AcquireResponse{Holders: e.Holders, Fenced: true}, nil)
-	case lockv1.EndReason_END_REASON_CANCELLED:
+	case nodev1.EndReason_END_REASON_CANCELLED:
 		a.fail(fail(codes.Aborted, reason.Cancelled, "", "",
 			"this acquire was cancelled; retry with a new seq or request_id"))
-	case lockv1.EndReason_END_REASON_HOLD_ENDED:
+	case nodev1.EndReason_END_REASON_HOLD_ENDED:
 		a.fail(fail(codes.FailedPrecondition, reason.HoldEnded, "", "",
 			"this acquire was granted, but the hold has since ended; retry with a new seq or request_id"))
-	case lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
+	case nodev1.EndReason_END_REASON_REGISTRATION_ENDED:
 		a.op.submit() // the shard then decides whether the session may register again
 	default:
 		a.fail(cmp.Or(e.Failure, fail(codes.Internal, reason.Internal, "", "",
@@ -142,13 +158,24 @@ func (a *acquireCall) onEnded(e *lockv1.EndedEvent) {
 	}
 }
 
-func (a *acquireCall) onQueued(e *lockv1.WaitingEvent) {
-	a.queued, a.holders, a.tag = true, e.Holders, tag{shard.ID(e.Shard), e.Registration, e.Epoch}
+func (a *acquireCall) onQueued(e *nodev1.Waiting) {
+	previous := a.tag
+	a.queued, a.holders, a.position = true, e.Holders, e.Position
+	a.tag = tag{shard.ID(e.Shard), e.Registration, e.Epoch}
 	a.repeatTimer.Fire = a.repeat
 	a.timers.After(&a.repeatTimer, a.op.session.TTL/3)
 	if a.op.params.poll {
 		a.pollTimer.Fire = a.endPoll
 		a.timers.Set(&a.pollTimer, a.pollEnd)
+		if a.stream != nil && a.tag != previous && a.now() < a.pollEnd {
+			a.stream.reply(a.replyID, a.queuedResponse(), nil, true)
+		}
+	}
+}
+
+func (a *acquireCall) queuedResponse() *lockv1.AcquireResponse {
+	return &lockv1.AcquireResponse{
+		Queued: true, Tag: a.tag.String(), Holders: a.holders, Position: a.position, Fenced: true,
 	}
 }
 
@@ -173,11 +200,11 @@ func (a *acquireCall) repeat() {
 // being resent, because that attempt may collect a grant, which the call must then return.
 func (a *acquireCall) endPoll() {
 	if a.op.Waiting && a.op.InFlight() {
-		a.respond(&lockv1.AcquireResponse{Queued: true, Tag: a.tag.String(), Holders: a.holders, Fenced: true}, nil)
+		a.respond(a.queuedResponse(), nil)
 	}
 }
 
-func (a *acquireCall) onGranted(grant *lockv1.GrantedEvent) {
+func (a *acquireCall) onGranted(grant *nodev1.Granted) {
 	o := a.op
 	if o.params.poll && o.id.seq == 0 && o.Waiting {
 		o.Ambiguous = true // a grant to a queued poll is provisional until a repeated request collects it
@@ -207,7 +234,7 @@ func (a *acquireCall) confirmLease() {
 		switch {
 		case len(p.awaited()) > 0:
 		case hold.result.GetState() == lockv1.HoldState_HOLD_STATE_LOST:
-			a.onEnded(&lockv1.EndedEvent{Reason: lockv1.EndReason_END_REASON_HOLD_ENDED})
+			a.onEnded(&nodev1.Ended{Reason: nodev1.EndReason_END_REASON_HOLD_ENDED})
 		case hold.result.GetState() == lockv1.HoldState_HOLD_STATE_HELD:
 			a.tag, a.leaseEnd = hold.tag, max(a.leaseEnd, hold.leaseEnd)
 			a.respondWithGrant()
@@ -264,8 +291,8 @@ func (a *acquireCall) mayHaveReachedShard() bool {
 }
 
 // replaceWithCancel drops the acquire operation and returns an unsubmitted cancel with the same route.
-func (a *acquireCall) replaceWithCancel() *unaryOp {
-	o := a.unary.newOp(opCancel, a.account, a.op.Name, a.op.session, a.op.id)
+func (a *acquireCall) replaceWithCancel() *op {
+	o := a.sessions.newOp(opCancel, a.account, a.op.Name, a.op.session, a.op.id)
 	o.Redirect, o.call, o.acquire = a.op.Redirect, a.call, a
 	a.op.drop()
 	return o

@@ -1,0 +1,282 @@
+package core
+
+import (
+	"container/list"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+)
+
+const (
+	// maxInFlight is the limit of a window. It bounds the time for which a renewal queues behind calls on its stream.
+	maxInFlight = 1024
+	// maxCleanups is the limit for the releases of lost holds. All holds of all clients may be lost at once, and
+	// releasing them at full speed would keep the cluster overloaded.
+	maxCleanups = 16
+)
+
+// callTable has what the session's calls share.
+type callTable struct {
+	s *Session
+	// blocking is for the acquires whose callers wait, and is the only window that adapts to overload. prompt is for the
+	// other calls that have a caller, and repeats for the later attempts of both. cleanup is for the rest.
+	blocking, prompt, repeats, cleanup window
+	// slowest is the longest recent time that a call's successful attempt took, as observed at slowestAt.
+	slowest   time.Duration
+	slowestAt Time
+}
+
+// An operation is the purpose of a call.
+type operation interface {
+	// encode returns the request of the next attempt.
+	encode(*call) *lockv1.Call
+	// onResult receives a successful reply of any attempt. It finishes or continues the call.
+	onResult(*call, *attempt, *lockv1.Reply)
+	// onFailure reports whether the call continues. Otherwise the call finishes.
+	onFailure(*call, failure) (retry bool)
+}
+
+type callState uint8
+
+const (
+	callPaused callState = iota // it queues when its timer fires
+	callQueued
+	callInFlight // it is late when its timer fires
+	callFinished
+)
+
+// A call repeats a request until it has a definite reply (H11, H12).
+type call struct {
+	table *callTable
+	op    operation
+	state callState
+	timer timer
+
+	// window is where the call starts, and next is where it queues next. The call that opens the session has none.
+	window, next *window
+	element      *list.Element // in next.queue
+	slot         *window       // in which it has a slot, or nil
+
+	latest *attempt // nil if the next attempt goes to the preferred gateway
+	// startedAt is when the latest attempt started, plus the time for which the gateway is known to hold it.
+	startedAt Time
+	repeats   int // attempts since the latest reply
+	failures  int
+	// unresolved counts the attempts that were sent and may have taken effect.
+	unresolved int
+	// giveUpAt, if not 0, is the time from which the call makes no further attempt. Its operation then gets errGaveUp.
+	giveUpAt Time
+}
+
+var errGaveUp = failure{Failure: &lockv1.Failure{Message: "the call was given up"}}
+
+func (t *callTable) init(s *Session) {
+	t.s = s
+	t.blocking, t.prompt, t.repeats = newWindow(maxInFlight), newWindow(maxInFlight), newWindow(maxInFlight)
+	t.cleanup = newWindow(maxCleanups)
+}
+
+func (t *callTable) newCall(op operation, w *window) *call {
+	c := &call{table: t, op: op, window: w, next: w}
+	c.timer.owner = c
+	return c
+}
+
+// drain starts the queued calls for which there is room.
+func (t *callTable) drain() {
+	for _, w := range [...]*window{&t.repeats, &t.prompt, &t.cleanup, &t.blocking} {
+		for t.s.isOpen() && w.hasRoom() && w.queue.Len() > 0 {
+			c := w.queue.Front().Value.(*call)
+			c.dequeue()
+			c.attempt()
+		}
+	}
+}
+
+// observe records the time that a successful attempt took.
+func (t *callTable) observe(latency time.Duration) {
+	if latency >= t.slowest || t.s.now-t.slowestAt > t.s.cfg.renewInterval() {
+		t.slowest, t.slowestAt = latency, t.s.now
+	}
+}
+
+// start queues the call, or makes an attempt if its window has room.
+func (c *call) start() {
+	c.leaveSlot()
+	c.table.s.timers.set(&c.timer, 0)
+	if w := c.next; w != nil && (!c.table.s.isOpen() || !w.hasRoom() || w.queue.Len() > 0) {
+		c.state, c.element = callQueued, w.queue.PushBack(c)
+		return
+	}
+	c.attempt()
+}
+
+// startAfter is like start after a delay.
+func (c *call) startAfter(d time.Duration) {
+	c.state = callPaused
+	c.table.s.timers.set(&c.timer, max(c.table.s.now+d, 1))
+}
+
+// restart makes a new first attempt in the given window. Earlier attempts can still give the result.
+func (c *call) restart(w *window) {
+	c.dequeue()
+	c.window, c.next, c.latest, c.repeats = w, w, nil, 0
+	c.start()
+}
+
+// hold records that the gateway has accepted an attempt, and keeps it for the given time.
+func (c *call) hold(at *attempt, d time.Duration) {
+	c.dequeue()
+	c.leaveSlot()
+	c.state, c.latest, c.repeats, c.startedAt = callInFlight, at, 0, at.sentAt+d
+	c.table.s.timers.set(&c.timer, c.lateAt())
+}
+
+// finish ends the call. If it is waiting out a rejection for overload, it keeps its slot for that time.
+func (c *call) finish() {
+	if c.state == callFinished {
+		return
+	}
+	if c.state != callPaused || c.slot == nil {
+		c.leaveSlot()
+		c.table.s.timers.set(&c.timer, 0)
+	}
+	c.dequeue()
+	c.state = callFinished
+}
+
+func (c *call) dequeue() {
+	if c.element != nil {
+		c.next.queue.Remove(c.element)
+		c.element = nil
+	}
+}
+
+func (c *call) leaveSlot() {
+	if c.slot != nil {
+		c.slot.inUse--
+		c.slot = nil
+	}
+}
+
+func (c *call) attempt() {
+	s := c.table.s
+	if c.giveUpAt != 0 && s.now >= c.giveUpAt {
+		c.finish()
+		c.op.onFailure(c, errGaveUp)
+		return
+	}
+	g := s.gateways.preferred
+	repeat := c.latest != nil
+	if repeat {
+		g = s.gateways.after(c.latest.stream.gateway)
+		c.repeats++
+	}
+	if c.next != nil {
+		c.slot = c.next
+		c.slot.inUse++
+	}
+	c.state, c.startedAt, c.latest = callInFlight, s.now, nil
+	s.timers.set(&c.timer, c.lateAt())
+	c.latest = g.send(c)
+	c.latest.repeat = repeat
+}
+
+// lateAt returns the time at which the latest attempt is late. A repeat would not help if all calls are slow.
+func (c *call) lateAt() Time {
+	t, s := c.table, c.table.s
+	limit := maxLatenessFactor * s.cfg.callLateness()
+	lateness := doubled(s.cfg.callLateness(), c.repeats/len(s.gateways.all), limit)
+	if s.now-t.slowestAt <= s.cfg.renewInterval() {
+		lateness = max(lateness, min(2*t.slowest, limit))
+	}
+	return c.startedAt + lateness
+}
+
+func (c *call) onTimer() {
+	s := c.table.s
+	switch {
+	case c.state == callFinished:
+		c.leaveSlot()
+	case c.state == callPaused:
+		c.start()
+	case s.now < c.lateAt():
+		s.timers.set(&c.timer, c.lateAt())
+	default:
+		c.useRepeatsWindow()
+		c.start()
+	}
+}
+
+func (c *call) useRepeatsWindow() {
+	if c.window != nil && c.window != &c.table.cleanup {
+		c.next = &c.table.repeats
+	}
+}
+
+func (c *call) encode(*attempt) *lockv1.Call {
+	if c.state == callFinished {
+		return nil
+	}
+	request := c.op.encode(c)
+	c.unresolved++
+	return request
+}
+
+func (c *call) onReply(at *attempt, r *lockv1.Reply) (useful bool) {
+	if c.state == callFinished {
+		return true
+	}
+	s := c.table.s
+	if !at.held {
+		c.table.observe(s.now - at.sentAt)
+		if at.repeat {
+			s.gateways.preferred = at.stream.gateway
+		}
+	}
+	if c.window == &c.table.blocking {
+		c.window.grow()
+	}
+	c.failures = 0
+	c.op.onResult(c, at, r)
+	return true
+}
+
+func (c *call) onFailure(at *attempt, f failure) {
+	if at.sent && !f.inconclusive() {
+		c.unresolved--
+	}
+	// An earlier attempt may have failed only because a later one has superseded it.
+	superseded := f.transient() && (c.state != callInFlight || at != c.latest && f.hint() == 0)
+	if c.state == callFinished || superseded {
+		return
+	}
+	c.dequeue()
+	c.pause(at, f)
+	if !c.op.onFailure(c, f) {
+		c.finish()
+	}
+}
+
+// pause prepares the attempt that follows a failure.
+func (c *call) pause(at *attempt, f failure) {
+	s := c.table.s
+	delay, hint := s.cfg.backoff(c.failures/len(s.gateways.all)), f.hint()
+	c.failures++
+	if f.broken && s.isOpen() {
+		hint = 0 // it applies to that gateway only
+	}
+	if f.congested() && c.slot == &c.table.blocking {
+		// The call keeps its slot meanwhile. Rejections also cost the servers time, so their delays grow.
+		c.slot.shrink(f, at.sentAt, s.now)
+		hint = max(hint, doubled(hint, c.slot.setbacks-1, s.cfg.renewInterval()))
+	} else {
+		c.leaveSlot()
+	}
+	if f.inconclusive() {
+		c.useRepeatsWindow()
+	} else { // another gateway would reject it too
+		c.next, c.latest, c.repeats = c.window, nil, 0
+	}
+	c.startAfter(max(delay, hint+s.cfg.jitter(hint/2)))
+}

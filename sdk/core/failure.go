@@ -1,0 +1,62 @@
+package core
+
+import (
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+)
+
+// failure is the outcome of an attempt that has no result.
+type failure struct {
+	*lockv1.Failure
+	// broken is set if the failure is that of the attempt's stream.
+	broken bool
+}
+
+// StreamEnded is the failure of a fast call that no gateway has answered.
+var StreamEnded = &lockv1.Failure{Code: int32(codes.Unavailable), Message: "the stream to the gateway ended"}
+
+func (f failure) code() codes.Code { return codes.Code(f.GetCode()) }
+
+func (f failure) reason() string { return reason.Of(f.Failure) }
+
+// hint returns the delay that the server requires before a retry, or 0.
+func (f failure) hint() time.Duration {
+	return fromMillis(f.GetDetail().GetRetryAfterMs(), maxRetryHint)
+}
+
+// transient reports whether the same request may succeed later or at another gateway (H11).
+func (f failure) transient() bool {
+	switch f.code() {
+	case codes.ResourceExhausted:
+		return f.broken || f.hint() > 0
+	case codes.Aborted:
+		return f.broken || f.reason() != reason.Cancelled
+	}
+	return f.inconclusive()
+}
+
+// inconclusive reports whether the attempt may have taken effect.
+func (f failure) inconclusive() bool {
+	switch f.code() {
+	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Aborted, codes.Internal, codes.Unknown:
+		return true
+	}
+	return f.broken
+}
+
+// congested reports whether a gateway has rejected the call for overload or for one of its own limits. Other
+// rejections, such as by a quota or a shard's limit, may concern only some names.
+func (f failure) congested() bool {
+	if f.inconclusive() {
+		return false
+	}
+	return f.reason() == reason.Overloaded || f.reason() == reason.LimitReached && f.Detail.Shard == 0
+}
+
+// overQuota reports whether a quota, or the client's share of a server's memory, has rejected the call.
+func (f failure) overQuota() bool {
+	return !f.inconclusive() && (f.reason() == reason.QuotaExceeded || f.reason() == reason.MemoryLow)
+}

@@ -1,0 +1,81 @@
+package core
+
+import lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+
+// FastRequest holds the parameters of a fast call.
+type FastRequest struct {
+	// Owner is returned in the call's Result.
+	Owner any
+	Op    *lockv1.FastOp
+	// Blocking marks an acquire whose caller retries it after a rejection for overload.
+	Blocking bool
+}
+
+// A FastCall is an operation of the fast tier. It is repeated if it is late, but a failure is left to the caller.
+type FastCall struct {
+	s    *Session
+	req  FastRequest
+	call *call
+}
+
+// Fast starts a fast call. It reports one ResultFast, unless the session ends first.
+func (s *Session) Fast(now Time, req FastRequest, out *Output) *FastCall {
+	s.begin(now, out)
+	w := &s.calls.prompt
+	if req.Blocking {
+		w = &s.calls.blocking
+	}
+	o := &FastCall{s: s, req: req}
+	o.call = s.calls.newCall(fastOp{o}, w)
+	if !s.closed {
+		o.call.start()
+	}
+	s.finish()
+	return o
+}
+
+// AbandonFast starts no further attempt of a fast call. If one is in flight, the Result follows when that has a reply
+// or is late, so that the caller can release a late grant. It returns the overload that delays blocking calls, or nil.
+func (s *Session) AbandonFast(now Time, o *FastCall, out *Output) *lockv1.Failure {
+	if c := o.call; s.begin(now, out) && c.state != callFinished {
+		c.giveUpAt = max(now, 1)
+		if c.unresolved == 0 {
+			c.finish()
+			fastOp{o}.onFailure(c, errGaveUp)
+		}
+	}
+	s.finish()
+	return s.calls.blocking.rejection.Failure
+}
+
+type fastOp struct{ *FastCall }
+
+func (o fastOp) encode(*call) *lockv1.Call {
+	m := new(struct { // one allocation
+		call lockv1.Call
+		kind lockv1.Call_Fast
+	})
+	m.call.Request, m.kind.Fast = &m.kind, o.req.Op
+	return &m.call
+}
+
+func (o fastOp) onResult(c *call, _ *attempt, r *lockv1.Reply) {
+	c.finish()
+	o.report(Result{Fast: r.GetFast(), Ambiguous: c.unresolved > 1})
+}
+
+func (o fastOp) onFailure(c *call, f failure) (retry bool) {
+	if f.broken || f == errGaveUp {
+		f.Failure = StreamEnded
+	}
+	if g := &o.s.gateways; f.inconclusive() && c.latest != nil && c.latest.stream.gateway == g.preferred {
+		g.preferred = g.after(g.preferred) // the caller's retry goes to the next gateway (H11)
+	}
+	o.report(Result{Failure: f.Failure, Ambiguous: c.unresolved > 0})
+	return false
+}
+
+func (o fastOp) report(r Result) {
+	r.Owner, r.Kind = o.req.Owner, ResultFast
+	o.s.out.Results = append(o.s.out.Results, r)
+}

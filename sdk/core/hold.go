@@ -1,0 +1,236 @@
+package core
+
+import (
+	"math"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+)
+
+// This file has the life of an Acquire after its grant.
+
+// Release releases a hold; ResultReleased reports completion. For a hold already reported as lost it only
+// skips the rest of the lock-delay.
+func (s *Session) Release(now Time, a *Acquire, out *Output) {
+	s.begin(now, out)
+	switch a.phase {
+	case phaseHeld:
+		a.end(phaseReleasing, &s.calls.prompt)
+	case phaseDelayed:
+		a.end(phaseEnding, &s.calls.prompt)
+	}
+	s.finish()
+}
+
+// MarkLost marks a hold as lost. The caller uses it when it sees the hold's deadline pass before the next Tick.
+func (s *Session) MarkLost(now Time, a *Acquire, loss LostReason, out *Output) {
+	if s.begin(now, out) && a.phase == phaseHeld {
+		a.loseLocally(loss)
+	}
+	s.finish()
+}
+
+func (a *Acquire) onGranted(r *lockv1.AcquireResponse, sentAt Time) {
+	s := a.s
+	a.stopCall()
+	a.join(s.leases.received(r.Tag))
+	a.phase, a.token, a.ownEnd = phaseGranted, r.Token, sentAt+fromMillis(r.LeaseForMs, maxLease)
+	s.renewer.renewBy(a.deadline() - s.cfg.renewalReserve())
+	if !a.deliverIfFresh() {
+		a.lease.hasUndelivered = true
+	}
+}
+
+// deliverIfFresh delivers a grant unless the application would lose it almost at once (H7).
+func (a *Acquire) deliverIfFresh() bool {
+	s := a.s
+	if a.leaseEnd()-s.now < s.cfg.deliveryReserve() || a.deadline() <= s.now {
+		return false
+	}
+	a.phase = phaseHeld
+	if a.req.MaxHold > 0 {
+		a.maxHoldAt = s.now + min(a.req.MaxHold, math.MaxInt64-s.now)
+	}
+	a.report(Result{
+		Kind: ResultGranted, Seq: a.seq, Token: a.token, Lease: a.lease, Deadline: a.deadline(), MaxHoldAt: a.maxHoldAt,
+	})
+	a.checkLease()
+	return true
+}
+
+// leaseEnd returns the earliest time at which the server may expire the hold, assuming no clock drift.
+func (a *Acquire) leaseEnd() Time { return max(a.ownEnd, a.lease.end) }
+
+// deadline returns the time until which the application may rely on the lease.
+func (a *Acquire) deadline() Time { return a.leaseEnd() - a.s.cfg.margin() }
+
+// move gives a hold or wait another Lease, and a lease of its own that lasts at least until end.
+func (a *Acquire) move(to *Lease, end Time) {
+	a.ownEnd = max(a.leaseEnd(), end)
+	a.join(to)
+	switch a.phase {
+	case phaseHeld:
+		a.report(Result{Kind: ResultMoved, Lease: to, Deadline: a.deadline()})
+		a.checkLease()
+	case phaseGranted:
+		if !a.deliverIfFresh() {
+			to.hasUndelivered = true
+		}
+	}
+}
+
+// checkLease reports a hold as lost or suspect if that is due (H3), and sets its timer for the next such time. While
+// renewals are on time, the timer of its Lease serves all holds.
+func (a *Acquire) checkLease() {
+	s := a.s
+	if a.maxHoldAt != 0 && s.now >= a.maxHoldAt {
+		a.loseLocally(LostMaxHold)
+		return
+	}
+	next := a.deadline()
+	if s.now >= next {
+		a.loseLocally(LostDeadline)
+		return
+	}
+	if warnAt := a.leaseEnd() - s.cfg.warningReserve(); a.req.Warn && s.now < warnAt {
+		next = min(next, warnAt)
+	} else if a.req.Warn && a.warnedFor != a.leaseEnd() {
+		a.warnedFor = a.leaseEnd()
+		a.report(Result{Kind: ResultSuspect, Deadline: earlier(next, a.maxHoldAt)})
+	}
+	if shared := a.lease.timer.due; shared != 0 && shared <= next {
+		next = 0
+	}
+	s.timers.set(&a.timer, earlier(next, a.maxHoldAt))
+}
+
+func (a *Acquire) onTimer() {
+	if a.phase == phaseHeld {
+		a.checkLease()
+	} else {
+		a.cleanUp()
+	}
+}
+
+// loseLocally reports a loss that the local clock has detected. The server may still have the hold (K3).
+func (a *Acquire) loseLocally(loss LostReason) {
+	s := a.s
+	a.report(Result{Kind: ResultLost, Token: a.token, Loss: Loss{Reason: loss}})
+	switch {
+	case a.req.LockDelay > 0:
+		a.phase = phaseDelayed
+		a.join(&s.leases.untagged)
+		s.timers.set(&a.timer, s.now+a.req.LockDelay)
+	case loss == LostMaxHold:
+		a.end(phaseEnding, &s.calls.prompt)
+	default:
+		a.cleanUp()
+	}
+}
+
+// loseAtServer handles a shard's report that the hold has ended.
+func (a *Acquire) loseAtServer(loss Loss) {
+	a.report(Result{Kind: ResultLost, Token: a.token, Loss: loss})
+	a.forget()
+}
+
+// cleanUp releases a lost hold in the background. One with a minimum hold is never left to be found as an orphan,
+// whose cancel would end that too.
+func (a *Acquire) cleanUp() {
+	s := a.s
+	if s.acquires.lost == nil {
+		s.acquires.lost = map[string]*Acquire{}
+	}
+	s.acquires.lost[a.req.Name] = a
+	a.end(phaseEnding, &s.calls.cleanup)
+	if a.req.MinHold == 0 {
+		a.call.giveUpAt = s.now + s.cfg.cleanupPeriod()
+	}
+}
+
+// expedite releases a lost hold now, so that a new acquire of its lock follows the release. a may be nil.
+func (a *Acquire) expedite() {
+	if a != nil && a.call.state == callQueued && a.call.window == &a.s.calls.cleanup {
+		a.call.giveUpAt = 0
+		a.call.restart(&a.s.calls.prompt)
+	}
+}
+
+// end stops renewing the acquire, and releases it or, if it has no token, cancels it (H9, H10).
+func (a *Acquire) end(p phase, w *window) {
+	s := a.s
+	a.stopCall()
+	a.join(&s.leases.untagged)
+	s.acquires.complete(a.seq)
+	s.timers.set(&a.timer, 0)
+	if p == phaseEnding {
+		a.req.Owner = nil
+	}
+	a.phase, a.call = p, s.calls.newCall(endOp{a}, w)
+	a.call.start()
+}
+
+// forget drops an acquire of which no shard has a hold or wait.
+func (a *Acquire) forget() {
+	s := a.s
+	a.stopCall()
+	a.join(nil)
+	s.acquires.complete(a.seq)
+	s.timers.set(&a.timer, 0)
+	if a.phase == phaseEnding && s.acquires.lost[a.req.Name] == a {
+		delete(s.acquires.lost, a.req.Name)
+	}
+	a.phase = phaseEnded
+}
+
+// onSessionEnd reports the acquire's final Result. A pending release counts as successful.
+func (a *Acquire) onSessionEnd(loss Loss, f *lockv1.Failure) {
+	switch a.phase {
+	case phasePending, phaseGranted:
+		a.report(Result{Kind: ResultFailed, Failure: f})
+	case phaseHeld:
+		a.report(Result{Kind: ResultLost, Token: a.token, Loss: loss})
+	case phaseReleasing:
+		a.report(Result{Kind: ResultReleased, Token: a.token})
+	}
+	a.forget()
+}
+
+// endOp releases or cancels an acquire.
+type endOp struct{ *Acquire }
+
+func (a endOp) encode(*call) *lockv1.Call {
+	watermark := a.s.acquires.firstIncomplete()
+	if a.token == 0 {
+		cancel := &lockv1.CancelRequest{Name: a.req.Name, Seq: a.seq, FirstIncompleteSeq: watermark}
+		return &lockv1.Call{Request: &lockv1.Call_Cancel{Cancel: cancel}}
+	}
+	m := new(struct { // one allocation
+		call lockv1.Call
+		kind lockv1.Call_Release
+		msg  lockv1.ReleaseRequest
+	})
+	m.call.Request, m.kind.Release = &m.kind, &m.msg
+	m.msg.Name, m.msg.Token, m.msg.Seq, m.msg.FirstIncompleteSeq = a.req.Name, a.token, a.seq, watermark
+	return &m.call
+}
+
+func (a endOp) onResult(*call, *attempt, *lockv1.Reply) { a.complete(nil) }
+
+func (a endOp) onFailure(c *call, f failure) (retry bool) {
+	switch {
+	case f.transient():
+		return true
+	case c.unresolved > 0: // another attempt may have released the hold
+		a.complete(nil)
+	default:
+		a.complete(f.Failure)
+	}
+	return false
+}
+
+func (a endOp) complete(f *lockv1.Failure) {
+	if a.phase == phaseReleasing {
+		a.report(Result{Kind: ResultReleased, Token: a.token, Failure: f})
+	}
+	a.forget()
+}

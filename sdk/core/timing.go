@@ -1,0 +1,152 @@
+package core
+
+import (
+	"time"
+
+	"github.com/mortise-lock/mortise/proto/indexheap"
+)
+
+const (
+	// minSchedulingMargin is the minimum allowance for scheduling delay in a hold's deadline.
+	minSchedulingMargin = 20 * time.Millisecond
+	// maxRenewInterval caps the renewal interval of long TTLs, so that a stream is never idle for maxSilence.
+	maxRenewInterval = 10 * time.Second
+	// minRepeatInterval exceeds the time for which a leader collects renewals for one round.
+	minRepeatInterval = 250 * time.Millisecond
+	// maxCallLateness is the time after which a call is late, unless the TTL is short or all calls are slow. It exceeds
+	// a commit in another region.
+	maxCallLateness = time.Second
+	// maxLatenessFactor bounds the growth of that time, so that a call still finds a gateway that has recovered.
+	maxLatenessFactor = 4
+	// maxSilence is the time without a frame after which a stream is closed, whether it is unused or dead. It exceeds
+	// a handshake with an overloaded gateway, and is below the gateway's own idle timeout.
+	maxSilence = 20 * time.Second
+	// minPatience and maxPatience bound the time for which a stream may be useless before a new connection replaces it.
+	// The former exceeds a handshake between regions.
+	minPatience, maxPatience = time.Second, 30 * time.Second
+	// minDialBackoff and maxDialBackoff bound the pause between a gateway's failure and the next dial.
+	minDialBackoff, maxDialBackoff = 25 * time.Millisecond, time.Second
+	// minReturnDelay is the time after a failover from which a session tries its earlier gateways again. returnJitter
+	// spreads the returns of sessions that failed over together.
+	minReturnDelay, returnJitter = 30 * time.Second, 150 * time.Second
+	// maxRetryHint bounds the retry delay that a server can demand.
+	maxRetryHint = time.Minute
+	// maxLease bounds the lease and the TTL that a server can grant.
+	maxLease = time.Hour
+	// maxDoublings keeps exponential delays from overflowing.
+	maxDoublings = 16
+)
+
+// Margin returns the allowance for clock drift and scheduling delay that is subtracted from every lease (H2).
+func Margin(ttl time.Duration, driftPPM int) time.Duration {
+	return ttl*time.Duration(driftPPM)/1_000_000 + max(minSchedulingMargin, ttl/200)
+}
+
+func (c *Config) margin() time.Duration { return Margin(c.TTL, c.DriftPPM) }
+
+// renewInterval leaves a renewal almost two thirds of the TTL to succeed (H5). It is also the length of a poll (H8).
+func (c *Config) renewInterval() time.Duration { return min(c.TTL/3, maxRenewInterval) }
+
+// repeatInterval is the time after which a renewal is late. repeatSteps of them fit into a lease with time to spare.
+func (c *Config) repeatInterval() time.Duration { return max(c.renewInterval()/3, minRepeatInterval) }
+
+// callLateness is the time after which the first attempt of a call is late (H12).
+func (c *Config) callLateness() time.Duration { return min(c.repeatInterval(), maxCallLateness) }
+
+// patience is the time for which a stream may be useless. It lets a new connection still save a lease.
+func (c *Config) patience() time.Duration { return max(c.renewInterval(), minPatience) }
+
+// renewalReserve is the least lease with which a hold's renewal starts. A grant that has less is renewed early (H5).
+func (c *Config) renewalReserve() time.Duration { return c.TTL * 6 / 10 }
+
+// warningReserve is the remaining lease at which a hold's renewal counts as overdue (H5).
+func (c *Config) warningReserve() time.Duration { return c.TTL / 2 }
+
+// deliveryReserve is the least lease with which a grant is delivered (H7).
+func (c *Config) deliveryReserve() time.Duration { return c.TTL / 3 }
+
+// cleanupPeriod is the time for which a lost hold is worth releasing. Afterwards it has expired, or is reported as an
+// orphan.
+func (c *Config) cleanupPeriod() time.Duration { return 2 * c.TTL }
+
+// backoff returns the delay after the given number of earlier failures.
+func (c *Config) backoff(failures int) time.Duration {
+	return c.spread(doubled(c.RetryBase, failures, c.RetryMax))
+}
+
+// spread returns a random duration from d/2 to d.
+func (c *Config) spread(d time.Duration) time.Duration { return d/2 + c.jitter(d/2) }
+
+// jitter returns a random duration from 1 ns to d.
+func (c *Config) jitter(d time.Duration) time.Duration {
+	if d <= 0 {
+		return 1
+	}
+	return 1 + time.Duration(c.Rand()%uint64(d))
+}
+
+// doubled returns d doubled n times, but at most limit.
+func doubled(d time.Duration, n int, limit time.Duration) time.Duration {
+	for range min(n, maxDoublings) {
+		if d >= limit {
+			break
+		}
+		d *= 2
+	}
+	return min(d, limit)
+}
+
+// fromMillis converts a server's duration.
+func fromMillis(ms uint64, limit time.Duration) time.Duration {
+	return time.Duration(min(ms, uint64(limit.Milliseconds()))) * time.Millisecond
+}
+
+// toMillis rounds up.
+func toMillis(d time.Duration) uint64 { return uint64((d + time.Millisecond - 1) / time.Millisecond) }
+
+// earlier returns the earlier of two times, where 0 means never.
+func earlier(a, b Time) Time {
+	if a == 0 || b != 0 && b < a {
+		return b
+	}
+	return a
+}
+
+// A timer calls its owner at a set time.
+type timer struct {
+	owner interface{ onTimer() }
+	due   Time // 0 if it is stopped
+	indexheap.Slot
+}
+
+func (t *timer) Before(u *timer) bool { return t.due < u.due }
+
+// timerQueue has the running timers.
+type timerQueue struct{ heap indexheap.Heap[*timer] }
+
+// set starts or moves a timer. A time of 0 stops it.
+func (q *timerQueue) set(t *timer, due Time) {
+	t.due = due
+	if due == 0 {
+		q.heap.Remove(t)
+	} else {
+		q.heap.Set(t)
+	}
+}
+
+// next returns the earliest due time, or 0.
+func (q *timerQueue) next() Time {
+	if len(q.heap) == 0 {
+		return 0
+	}
+	return q.heap[0].due
+}
+
+// fire calls the owners of the expired timers.
+func (q *timerQueue) fire(now Time) {
+	for len(q.heap) > 0 && q.heap[0].due <= now {
+		t := q.heap[0]
+		q.set(t, 0)
+		t.owner.onTimer()
+	}
+}
