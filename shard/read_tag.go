@@ -2,7 +2,7 @@ package shard
 
 import "slices"
 
-// This file has the queries that renew unary sessions (docs/internals/unary-sessions.md).
+// This file has the queries that renew unary sessions (docs/internals/sessions.md).
 
 // AffectedSince returns the sorted seqs of the holds and waits that may have left a live registration after an epoch.
 // It returns false if any of them may have: the epoch is ahead or too old, an affected acquire has no seq, or there are

@@ -229,7 +229,7 @@ func (g *testGateway) register(shard uint32, session byte) uint64 {
 	return r.GetRegister().Registration
 }
 
-func (g *testGateway) acquire(m *placementv1.Map, session byte, name string) *lockv1.GrantedEvent {
+func (g *testGateway) acquire(m *placementv1.Map, session byte, name string) *nodev1.Granted {
 	g.c.t.Helper()
 	shard := shardOf(g.c.t, m, name)
 	reg := g.register(shard, session)

@@ -37,19 +37,19 @@ func holders(hs []shard.HolderView) []*lockv1.Holder {
 	return out
 }
 
-func endReason(x shard.Reason) lockv1.EndReason {
+func endReason(x shard.Reason) nodev1.EndReason {
 	switch x {
 	case shard.ReasonBusy:
-		return lockv1.EndReason_END_REASON_BUSY
+		return nodev1.EndReason_END_REASON_BUSY
 	case shard.ReasonWaitTimeout:
-		return lockv1.EndReason_END_REASON_WAIT_TIMEOUT
+		return nodev1.EndReason_END_REASON_WAIT_TIMEOUT
 	case shard.ReasonCancelled:
-		return lockv1.EndReason_END_REASON_CANCELLED
+		return nodev1.EndReason_END_REASON_CANCELLED
 	case shard.ReasonRegistrationEnded:
-		return lockv1.EndReason_END_REASON_REGISTRATION_ENDED
+		return nodev1.EndReason_END_REASON_REGISTRATION_ENDED
 	}
 	// All other reasons apply to an acquire that had been granted.
-	return lockv1.EndReason_END_REASON_HOLD_ENDED
+	return nodev1.EndReason_END_REASON_HOLD_ENDED
 }
 
 func lostReason(x shard.Reason) lockv1.LostReason {

@@ -79,7 +79,7 @@ func (s *fastServer) serve(req *nodev1.Request, resp *nodev1.Response) {
 	if s.failUnlessServed(op.Name, resp) {
 		return
 	}
-	now, ttl, result := s.now, time.Duration(op.TtlMs)*time.Millisecond, &lockv1.FastEvent{}
+	now, ttl, result := s.now, time.Duration(op.TtlMs)*time.Millisecond, &lockv1.FastResult{}
 	switch op.Verb {
 	case fast.Acquire:
 		if resp.Failure = s.quotas.checkFast(op.Name, ttl); resp.Failure != nil {

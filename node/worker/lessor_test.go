@@ -122,7 +122,7 @@ func TestUnknownRenewalListIsIgnored(t *testing.T) {
 	e.cfg.setDefaults()
 	table := newRenewalTable(e)
 	session := make([]byte, len(shard.SessionID{}))
-	table.cache(table.begin(1, &nodev1.Renew{SessionId: session, ListId: 1, Known: []*lockv1.KnownEpoch{{}}}))
+	table.cache(table.begin(1, &nodev1.Renew{SessionId: session, ListId: 1, Known: []*nodev1.ListedTag{{}}}))
 	for id, want := range map[uint64]bool{1: true, 2: false} {
 		if got := table.begin(1, &nodev1.Renew{SessionId: session, ListId: id}) != nil; got != want {
 			t.Errorf("list %d: accepted %v, want %v", id, got, want)

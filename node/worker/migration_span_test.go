@@ -402,7 +402,7 @@ func TestExpiryBesideIncomingHolds(t *testing.T) {
 	n := h.leader(2)
 	n.in.Renewals = append(n.in.Renewals, Renewals{Stream: there.stream, Batch: &nodev1.RenewBatch{
 		Renewals: []*nodev1.Renew{{SessionId: there.session[:], Number: 1, StreamGen: there.streamGen,
-			Known: []*lockv1.KnownEpoch{{Shard: 2, Registration: there.reg, Epoch: there.epoch, Checksum: there.seq}}}},
+			Known: []*nodev1.ListedTag{{Shard: 2, Registration: there.reg, Epoch: there.epoch, Checksum: there.seq}}}},
 	}})
 	h.until(3*second, "the expiry", func() bool { return ended != nil })
 	if ack == nil || ack.ChecksumDiff != 0 || !slices.Equal(ended.MovedToShards, []uint32{2}) {

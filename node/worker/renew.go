@@ -39,7 +39,7 @@ func (w *Worker) renew(b *Renewals) {
 // notifyIfEnded repeats the RegistrationEnded push for a registration that the client still renews; the first
 // may have been lost with a stream or a leader. It needs no ReadIndex, because an ended registration never
 // becomes live again.
-func (ls *lessor) notifyIfEnded(x *renewal, k *lockv1.KnownEpoch) {
+func (ls *lessor) notifyIfEnded(x *renewal, k *nodev1.ListedTag) {
 	m, reg := ls.m, shard.Registration(k.Registration)
 	if !m.HasEnded(reg) {
 		return

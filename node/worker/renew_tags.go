@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// This file builds the results for the tags of a KeepAlive. See docs/internals/unary-sessions.md.
+// This file builds the results for the tags of a KeepAlive. See docs/internals/sessions.md.
 
 const (
 	// maxAffected bounds the seqs in the result for a changed tag. It exceeds the locks of a migration's span.

@@ -22,8 +22,8 @@ func (o *tagOutcome) known() bool { return o.renewed || o.result != nil }
 func (o *tagOutcome) gone() bool { return !o.renewed && o.result != nil && o.result.Epoch == 0 }
 
 // tagOf returns a renewal of a grant's tag.
-func tagOf(g *lockv1.GrantedEvent) *nodev1.Renew {
-	return &nodev1.Renew{Known: []*lockv1.KnownEpoch{{Shard: 1, Registration: g.Registration, Epoch: g.Epoch}}}
+func tagOf(g *nodev1.Granted) *nodev1.Renew {
+	return &nodev1.Renew{Known: []*nodev1.ListedTag{{Shard: 1, Registration: g.Registration, Epoch: g.Epoch}}}
 }
 
 // withSum adds the checksum of the seqs below a bound to a renewal of one tag.
@@ -135,7 +135,7 @@ func TestChangedTagBeyondShareAffectsAll(t *testing.T) {
 	leader := s.waitLeader(1)
 	flood := new(nodev1.Renew)
 	for range leader.w.cfg.Limits.AckDetailBytes / (visitBytes * maxAffected) {
-		flood.Known = append(flood.Known, &lockv1.KnownEpoch{Shard: 1, Registration: g.Registration})
+		flood.Known = append(flood.Known, &nodev1.ListedTag{Shard: 1, Registration: g.Registration})
 	}
 	u.sendTag(leader, flood)
 	if o := u.renewTag(tagOf(g)); !o.gone() {
@@ -276,7 +276,7 @@ func TestTagGetsNoResultDuringExpiry(t *testing.T) {
 }
 
 // newOrphanSim returns a session with holds whose seqs are 1 to holds, and one of their grants.
-func newOrphanSim(t *testing.T, holds int) (*unaryClient, *lockv1.GrantedEvent) {
+func newOrphanSim(t *testing.T, holds int) (*unaryClient, *nodev1.Granted) {
 	s := newSim(t, 87, 3, 1)
 	u := s.unary("u", 600_000)
 	g := u.mustAcquire("1")

@@ -24,7 +24,7 @@ func TestOneAccountCannotFillRenewalLists(t *testing.T) {
 	table.listBytes.Capacity = 16 << 10
 	hostile, victim, acks := s.client(1, 600_000), s.client(1, 600_000), s.watch()
 	for gen := range uint64(200) {
-		hostile.sendRenew(n, &nodev1.Renew{StreamGen: gen, ListId: 1, Known: []*lockv1.KnownEpoch{{Shard: 1}}})
+		hostile.sendRenew(n, &nodev1.Renew{StreamGen: gen, ListId: 1, Known: []*nodev1.ListedTag{{Shard: 1}}})
 	}
 	list := victim.renew(n)
 	victim.sendRenew(n, &nodev1.Renew{StreamGen: victim.streamGen, Number: list + 1, ListId: list})

@@ -22,7 +22,7 @@ type renewal struct {
 	stream  StreamID
 	session shard.SessionID
 	req     *nodev1.Renew
-	known   []*lockv1.KnownEpoch // req.Known, or the cached list that req refers to
+	known   []*nodev1.ListedTag // req.Known, or the cached list that req refers to
 	pending int                  // shards that wait for a ReadIndex round
 	reply   *nodev1.Renewed      // not sent yet
 	partial bool                 // in renewalTable.partial

@@ -125,7 +125,7 @@ func (rs *responder) trackAcquire(o *op, res *shard.Result, proposedAt Time) *no
 			}
 			rs.waiters[key] = append(withoutStream(earlier, o.stream), w)
 		}
-		return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Waiting{Waiting: &lockv1.WaitingEvent{
+		return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Waiting{Waiting: &nodev1.Waiting{
 			Seq: o.acq.Seq, Position: uint64(max(res.Position, 0)), Shard: uint32(rs.shard),
 			Registration: uint64(o.reg), Epoch: res.Epoch, Holders: holders(res.Holders)}}}
 	}
@@ -152,14 +152,14 @@ func (rs *responder) granted(
 	if proposedAt != 0 {
 		left = rs.leases.remaining(reg, proposedAt)
 	}
-	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Granted{Granted: &lockv1.GrantedEvent{
+	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Granted{Granted: &nodev1.Granted{
 		Seq: acq.Seq, Token: uint64(token), LeaseMs: uint64(left / ms), Shard: uint32(rs.shard),
 		Registration: uint64(reg), Epoch: epoch}}}
 }
 
 func acquireEnded(acq shard.AcquireID, reason shard.Reason, hs []shard.HolderView) *nodev1.AcquireResult {
 	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Ended{
-		Ended: &lockv1.EndedEvent{Seq: acq.Seq, Reason: endReason(reason), Holders: holders(hs)}}}
+		Ended: &nodev1.Ended{Seq: acq.Seq, Reason: endReason(reason), Holders: holders(hs)}}}
 }
 
 // notify delivers a state machine event to the affected waiter or registration.

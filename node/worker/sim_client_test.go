@@ -122,7 +122,7 @@ func (c *client) renew(nodes ...*simNode) uint64 {
 				Batch: &nodev1.RenewBatch{Renewals: []*nodev1.Renew{{
 					SessionId: c.session[:], Number: c.number, ListId: c.number, StreamGen: c.streamGen,
 					Account: fmt.Sprint(c.stream),
-					Known:   []*lockv1.KnownEpoch{{Shard: uint32(c.shard), Registration: c.reg, Epoch: c.epoch}}}}}})
+					Known:   []*nodev1.ListedTag{{Shard: uint32(c.shard), Registration: c.reg, Epoch: c.epoch}}}}}})
 		}
 	}
 	return c.number

@@ -58,7 +58,7 @@ func (u *unaryClient) do(q *nodev1.Request) *nodev1.Response {
 	return u.s.do(1, u.stream, &nodev1.Request{Op: q.Op, Account: u.name})
 }
 
-func (u *unaryClient) mustAcquire(name string) *lockv1.GrantedEvent {
+func (u *unaryClient) mustAcquire(name string) *nodev1.Granted {
 	u.s.t.Helper()
 	r := u.do(u.next(name))
 	if r.GetAcquire().GetGranted() == nil {
@@ -67,7 +67,7 @@ func (u *unaryClient) mustAcquire(name string) *lockv1.GrantedEvent {
 	return r.GetAcquire().GetGranted()
 }
 
-func (u *unaryClient) mustWait(q *nodev1.Request) *lockv1.WaitingEvent {
+func (u *unaryClient) mustWait(q *nodev1.Request) *nodev1.Waiting {
 	u.s.t.Helper()
 	r := u.do(q)
 	if r.GetAcquire().GetWaiting() == nil {

@@ -99,7 +99,7 @@ func (s *probeSession) acquireAll() error {
 		case a.held && token != 0:
 			return fmt.Errorf("%s was granted again under token %d", a.name, token)
 		case a.held:
-			if r := resp.GetAcquire().GetEnded().GetReason(); r != lockv1.EndReason_END_REASON_BUSY {
+			if r := resp.GetAcquire().GetEnded().GetReason(); r != nodev1.EndReason_END_REASON_BUSY {
 				return fmt.Errorf("%s is held, but an acquire got %v", a.name, resp)
 			}
 			s.v.rejected++

@@ -134,7 +134,7 @@ func floodRenewals(resource string) func(*isolationCluster, *testing.T) {
 			g := s.do(acquireOp(1, name)).GetGranted()
 			must(c.hostile.Release(t.Context(), &lockv1.ReleaseRequest{Name: name, Token: g.GetToken()}))(t)
 			stream, number := c.watchHostileStream(t, s, new(rejections)), uint64(0)
-			known := []*lockv1.KnownEpoch{{Shard: g.Shard, Registration: g.Registration, Epoch: g.Epoch}}
+			known := []*nodev1.ListedTag{{Shard: g.Shard, Registration: g.Registration, Epoch: g.Epoch}}
 			renewals = append(renewals, func() {
 				stream.send(1, func() *lockv1.SessionOp {
 					number++

@@ -150,7 +150,7 @@ func (w *world) checkEvent(st *stream, event *lockv1.SessionEvent) {
 		w.granted(a, e.Granted.Token, a.sentAt+millis(e.Granted.LeaseMs))
 	case *lockv1.SessionEvent_Ended:
 		a := w.acquireEnded(st, e.Ended.Seq, event)
-		if e.Ended.Reason == lockv1.EndReason_END_REASON_BUSY ||
+		if e.Ended.Reason == nodev1.EndReason_END_REASON_BUSY ||
 			codes.Code(e.Ended.Failure.GetCode()) == codes.ResourceExhausted {
 			w.void(a)
 		}
@@ -171,7 +171,7 @@ func (w *world) checkEvent(st *stream, event *lockv1.SessionEvent) {
 }
 
 func (s *session) learn(shard uint32, registration, epoch uint64) {
-	s.known[shard-1] = &lockv1.KnownEpoch{Shard: shard, Registration: registration, Epoch: epoch}
+	s.known[shard-1] = &nodev1.ListedTag{Shard: shard, Registration: registration, Epoch: epoch}
 }
 
 func (w *world) acquireEnded(st *stream, seq uint64, e *lockv1.SessionEvent) *acquire {

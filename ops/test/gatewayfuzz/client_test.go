@@ -48,7 +48,7 @@ type session struct {
 	token     string // empty until it is open
 	streamGen uint64
 	renewals  uint64
-	known     [2]*lockv1.KnownEpoch // by shard
+	known     [2]*nodev1.ListedTag // by shard
 	acquires  []*acquire
 	ended     bool // a close or revocation was sent
 }

@@ -1,4 +1,4 @@
-/* A unary session that renews by tag, and a rival. Comments cite docs/internals/unary-sessions.md and
+/* A unary session that renews by tag, and a rival. Comments cite docs/internals/sessions.md and
    docs/reference/client-protocol.md. */
 
 /* A recovery jumps to this epoch. The shard does not know what the skipped ones affected. */

@@ -75,8 +75,8 @@ func (s *Session) trackEvent(e *lockv1.SessionEvent) {
 			seq = e.Released.Seq
 		}
 	case *lockv1.SessionEvent_Ended:
-		if r := e.Ended.Reason; (r == lockv1.EndReason_END_REASON_BUSY ||
-			r == lockv1.EndReason_END_REASON_WAIT_TIMEOUT) && !s.resent[e.Ended.Seq] {
+		if r := e.Ended.Reason; (r == nodev1.EndReason_END_REASON_BUSY ||
+			r == nodev1.EndReason_END_REASON_WAIT_TIMEOUT) && !s.resent[e.Ended.Seq] {
 			seq = e.Ended.Seq
 		}
 	case *lockv1.SessionEvent_Waiting:
@@ -109,7 +109,7 @@ func (s *Session) markRequeued() {
 // trackGrant exempts the session's waits from the FIFO check if an acquire waited in one registration and was
 // granted in another after the first registration's lease ran out. In that case the SDK may have resubmitted
 // the acquire with the same seq, at the end of the queue.
-func (s *Session) trackGrant(e *lockv1.GrantedEvent) {
+func (s *Session) trackGrant(e *nodev1.Granted) {
 	was, waited := s.waits[e.Seq]
 	delete(s.waits, e.Seq)
 	if !waited || was == (core.Registration{Shard: e.Shard, Number: e.Registration}) {

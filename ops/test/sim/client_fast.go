@@ -104,7 +104,7 @@ func (h *fastHold) send(verb fast.Verb, done func(ok bool)) {
 	}
 }
 
-func (s *Session) handleFastEvent(e *lockv1.FastEvent) {
+func (s *Session) handleFastEvent(e *lockv1.FastResult) {
 	done := s.fastCalls[e.Id]
 	delete(s.fastCalls, e.Id)
 	if done == nil {

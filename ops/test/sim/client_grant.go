@@ -126,9 +126,9 @@ func (s *Session) handleResult(r *core.Result) {
 	case core.ResultFailed:
 		o := history.Rejected
 		switch {
-		case r.Reason == lockv1.EndReason_END_REASON_BUSY || r.Reason == lockv1.EndReason_END_REASON_WAIT_TIMEOUT:
+		case r.Reason == nodev1.EndReason_END_REASON_BUSY || r.Reason == nodev1.EndReason_END_REASON_WAIT_TIMEOUT:
 			o = history.Busy
-		case r.Reason == lockv1.EndReason_END_REASON_REGISTRATION_ENDED:
+		case r.Reason == nodev1.EndReason_END_REASON_REGISTRATION_ENDED:
 			o = history.Lost
 		}
 		s.w.stats.Failed[o]++
