@@ -17,18 +17,18 @@ type fastLock struct {
 }
 
 // fastOp applies an operation with the semantics of fast.Backend.
-func (m *Model) fastOp(s *Session, op *lockv1.FastOp, now Time) *lockv1.FastResult {
+func (m *Model) fastOp(s *session, op *lockv1.FastOp) *lockv1.FastResult {
 	l, held := m.fastLocks[op.Name]
-	if held && l.deadline < now {
+	if held && l.deadline < m.now {
 		delete(m.fastLocks, op.Name)
 		held = false
 	}
 	own := held && l.token == op.Token
-	e := &lockv1.FastResult{Id: op.Id}
+	e := &lockv1.FastResult{}
 	switch {
 	case op.Verb == fast.Acquire && (own || !held), op.Verb == fast.Extend && own:
-		ttl := cmp.Or(time.Duration(op.TtlMs)*time.Millisecond, fast.DefaultTTL)
-		m.fastLocks[op.Name] = fastLock{token: op.Token, client: s.Client, ttl: ttl, deadline: now + ttl}
+		ttl := cmp.Or(fromMillis(op.TtlMs), fast.DefaultTTL)
+		m.fastLocks[op.Name] = fastLock{token: op.Token, client: s.client, ttl: ttl, deadline: m.now + ttl}
 		e.Ok = true
 	case op.Verb == fast.Release && own:
 		delete(m.fastLocks, op.Name)

@@ -2,7 +2,6 @@ package memservice
 
 import (
 	"context"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,29 +16,17 @@ type Service struct {
 	// ClusterID is reported in response headers. Set it before the first request.
 	ClusterID string
 
-	mu     sync.Mutex
-	model  *Model
-	start  time.Time
-	nextID uint64
-	out    map[uint64]chan *lockv1.SessionEvent
-	stop   chan struct{}
+	mu    sync.Mutex
+	model *Model
+	start time.Time
+	stop  chan struct{}
 	// changed is closed when the model may have changed. It is nil if no Describe is blocked.
 	changed chan struct{}
 }
 
 // NewService returns a service that checks for expiries every 10 ms until Stop is called.
 func NewService(shards uint32) *Service {
-	s := &Service{start: time.Now(), out: map[uint64]chan *lockv1.SessionEvent{}, stop: make(chan struct{})}
-	s.model = New(shards, func(stream uint64, events ...*lockv1.SessionEvent) {
-		if c := s.out[stream]; c != nil {
-			for _, e := range events {
-				select {
-				case c <- e:
-				default: // the client is not reading; drop the event
-				}
-			}
-		}
-	})
+	s := &Service{model: New(shards), start: time.Now(), stop: make(chan struct{})}
 	go func() {
 		t := time.NewTicker(10 * time.Millisecond)
 		defer t.Stop()
@@ -83,8 +70,6 @@ func (s *Service) Stop() { close(s.stop) }
 type Gateway struct {
 	lockv1.UnimplementedLockServiceServer
 	Service *Service
-	// Unready is reported in the header of new session streams.
-	Unready atomic.Bool
 	// Blackhole silently drops all stream frames in both directions.
 	Blackhole atomic.Bool
 
@@ -100,68 +85,63 @@ func (g *Gateway) Streams() (open, total int) {
 func (g *Gateway) Register(s *grpc.Server) { lockv1.RegisterLockServiceServer(s, g) }
 
 func (g *Gateway) header() metadata.MD {
-	return metadata.Pairs(lockv1.ClusterIDHeader, g.Service.ClusterID,
-		lockv1.ReadyHeader, strconv.FormatBool(!g.Unready.Load()))
+	return metadata.Pairs(lockv1.ClusterIDHeader, g.Service.ClusterID)
 }
 
 // Session serves a stream.
-func (g *Gateway) Session(rpc grpc.BidiStreamingServer[lockv1.SessionRequest, lockv1.SessionResponse]) error {
-	s := g.Service
+func (g *Gateway) Session(rpc lockv1.LockService_SessionServer) error {
 	g.totalStreams.Add(1)
 	g.openStreams.Add(1)
 	defer g.openStreams.Add(-1)
-	out := make(chan *lockv1.SessionEvent, 100_000)
-	s.mu.Lock()
-	s.nextID++
-	id := s.nextID
-	s.out[id] = out
-	s.mu.Unlock()
-	defer func() {
-		s.mu.Lock()
-		delete(s.out, id)
-		s.model.Hangup(id)
-		s.mu.Unlock()
-	}()
 	if !g.Blackhole.Load() {
 		if err := rpc.SendHeader(g.header()); err != nil {
 			return err
 		}
 	}
-	ended := make(chan error, 1)
-	go func() {
-		for {
-			f, err := rpc.Recv()
-			if err != nil {
-				ended <- err
-				return
-			}
-			if !g.Blackhole.Load() {
-				s.With(func(m *Model, now Time) { m.Frame(id, f, now) })
-			}
+	pending, wake := &lockv1.SessionResponse{}, make(chan struct{}, 1) // Service.mu guards pending
+	st := NewStream(func(f *lockv1.SessionResponse) {
+		if g.Blackhole.Load() {
+			return
 		}
-	}()
+		pending.Replies, pending.Renew = append(pending.Replies, f.Replies...), pending.Renew || f.Renew
+		select {
+		case wake <- struct{}{}:
+		default:
+		}
+	})
+	defer g.Service.With(func(*Model, Time) { st.Close() })
+	ended := make(chan error, 1)
+	go func() { ended <- g.receive(rpc, st) }()
 	for {
 		select {
-		case e := <-out:
-			f := &lockv1.SessionResponse{
-				ServerTimeMs: uint64(time.Since(s.start) / time.Millisecond), Events: []*lockv1.SessionEvent{e},
+		case err := <-ended:
+			return err
+		case <-wake:
+		}
+		frame := &lockv1.SessionResponse{}
+		g.Service.With(func(*Model, Time) { frame, pending = pending, frame })
+		if err := rpc.Send(frame); err != nil {
+			return err
+		}
+	}
+}
+
+// receive passes a stream's calls to the model until the stream ends.
+func (g *Gateway) receive(rpc lockv1.LockService_SessionServer, st *Stream) error {
+	for {
+		frame, err := rpc.Recv()
+		if err != nil {
+			return err
+		}
+		if g.Blackhole.Load() {
+			continue
+		}
+		for _, c := range frame.Calls {
+			var f *lockv1.Failure
+			g.Service.With(func(m *Model, now Time) { f = m.Call(st, c, now) })
+			if f != nil {
+				return f.Err()
 			}
-			for len(out) > 0 && len(f.Events) < 1000 {
-				f.Events = append(f.Events, <-out)
-			}
-			if g.Blackhole.Load() {
-				continue
-			}
-			if err := rpc.Send(f); err != nil {
-				return err
-			}
-			if e.GetClosed() != nil || e.GetFailed() != nil {
-				return nil
-			}
-		case <-ended: //nolint:errcheck // the stream ends either way
-			return nil
-		case <-rpc.Context().Done():
-			return rpc.Context().Err()
 		}
 	}
 }
@@ -189,8 +169,9 @@ func (g *Gateway) List(_ context.Context, r *lockv1.ListRequest) (l *lockv1.List
 }
 
 // CheckToken implements lockv1.LockServiceServer.
-func (g *Gateway) CheckToken(_ context.Context, r *lockv1.CheckTokenRequest) (c *lockv1.CheckTokenResponse, _ error) {
-	g.Service.With(func(m *Model, _ Time) { c = &lockv1.CheckTokenResponse{Current: m.Current(r.Name, r.Token)} })
+func (g *Gateway) CheckToken(_ context.Context, r *lockv1.CheckTokenRequest) (*lockv1.CheckTokenResponse, error) {
+	c := &lockv1.CheckTokenResponse{}
+	g.Service.With(func(m *Model, _ Time) { _, c.Current = m.Lease(r.Name, r.Token) })
 	return c, nil
 }
 
