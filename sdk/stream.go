@@ -29,7 +29,8 @@ type stream struct {
 	wake   chan bool // capacity 1; true if more calls are likely to follow
 	conn   atomic.Pointer[conn]
 
-	pending []*lockv1.Call // guarded by Session.mu
+	// Guarded by Session.mu. The urgent calls are the renewals and those that select the session.
+	urgent, pending []*lockv1.Call
 }
 
 // dial starts a stream in the background. It requires Session.mu.
@@ -46,12 +47,17 @@ func (s *Session) dial(d core.Dial) {
 
 // push queues a call for sending. It requires Session.mu.
 func (st *stream) push(call *lockv1.Call) {
-	st.pending = append(st.pending, call)
-	if len(st.pending) > 1 {
+	urgent := call.GetKeepAlive() != nil || call.GetAttach() != nil || call.GetOpen() != nil
+	if urgent {
+		st.urgent = append(st.urgent, call)
+	} else {
+		st.pending = append(st.pending, call)
+	}
+	if len(st.urgent)+len(st.pending) > 1 {
 		return
 	}
 	select {
-	case st.wake <- call.GetKeepAlive() == nil:
+	case st.wake <- !urgent:
 	default:
 	}
 }
@@ -104,7 +110,6 @@ func (st *stream) receive(d core.Dial, avoid *conn) (err error) {
 
 // send writes pending calls in as few frames as possible until the stream ends.
 func (st *stream) send(rpc lockv1.LockService_SessionClient) {
-	var calls []*lockv1.Call
 	for {
 		select {
 		case more := <-st.wake:
@@ -114,28 +119,33 @@ func (st *stream) send(rpc lockv1.LockService_SessionClient) {
 		case <-st.ctx.Done():
 			return
 		}
-		st.s.mu.Lock()
-		calls, st.pending = st.pending, calls[:0]
-		st.s.mu.Unlock()
-		for rest := calls; len(rest) > 0; {
-			n := frameLength(rest)
-			if rpc.Send(&lockv1.SessionRequest{Calls: rest[:n]}) != nil {
+		for more := true; more; {
+			var calls []*lockv1.Call
+			calls, more = st.nextFrame()
+			if len(calls) > 0 && rpc.Send(&lockv1.SessionRequest{Calls: calls}) != nil {
 				return // Recv returns the error
 			}
-			rest = rest[n:]
 		}
-		clear(calls)
 	}
 }
 
-// frameLength returns how many of the calls go into the next frame. A call with a list can need a frame to itself.
-func frameLength(calls []*lockv1.Call) int {
-	calls = calls[:min(len(calls), maxFrameCalls)]
-	hasList := func(c *lockv1.Call) bool { return c.GetKeepAlive() != nil || c.GetClose() != nil }
-	if i := slices.IndexFunc(calls, hasList); i >= 0 {
-		return max(i, 1)
+// nextFrame takes the calls for one frame, and reports whether others remain. Renewals overtake the calls that wait for
+// a slow link. A call with a list can need a frame to itself.
+func (st *stream) nextFrame() (calls []*lockv1.Call, more bool) {
+	st.s.mu.Lock()
+	defer st.s.mu.Unlock()
+	queue, n := &st.urgent, 1
+	if len(st.urgent) == 0 {
+		queue, n = &st.pending, min(len(st.pending), maxFrameCalls)
+		if i := slices.IndexFunc(st.pending[:n], func(c *lockv1.Call) bool { return c.GetClose() != nil }); i >= 0 {
+			n = max(i, 1)
+		}
 	}
-	return len(calls)
+	calls, *queue = (*queue)[:n], (*queue)[n:]
+	if len(*queue) == 0 {
+		*queue = nil
+	}
+	return calls, len(st.urgent)+len(st.pending) > 0
 }
 
 // failureOf converts a gRPC error to a Failure. It returns nil for nil and for io.EOF, the clean end of a

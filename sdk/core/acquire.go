@@ -75,6 +75,7 @@ func (s *Session) Acquire(now Time, req Request, out *Output) *Acquire {
 	if s.closing {
 		a.onSessionEnd(Loss{}, s.failure)
 	} else {
+		s.acquires.lost[req.Name].expedite()
 		c := a.newCall()
 		c.start()
 		if rejection := c.window.rejection.Failure; rejection != nil && c.state == callQueued {
@@ -180,7 +181,6 @@ func (a acquireOp) encode(c *call) *lockv1.Call {
 	s, req := a.s, &a.req
 	if a.seq == 0 { // only now, so that a call in a window's queue does not hold back the watermark
 		a.seq = s.acquires.number(req.Name)
-		s.acquires.lost[req.Name].expedite()
 	}
 	m := new(struct { // one allocation
 		call   lockv1.Call

@@ -186,7 +186,10 @@ func (c *call) attempt() {
 func (c *call) lateAt() Time {
 	t, s := c.table, c.table.s
 	limit := maxLatenessFactor * s.cfg.callLateness()
-	lateness := doubled(s.cfg.callLateness(), c.repeats/len(s.gateways.all), limit)
+	// A round of many gateways takes long enough as it is.
+	n := len(s.gateways.all)
+	roundLimit := max(limit*minGateways/time.Duration(n), s.cfg.callLateness())
+	lateness := doubled(s.cfg.callLateness(), c.repeats/n, roundLimit)
 	if s.now-t.slowestAt <= s.cfg.renewInterval() {
 		lateness = max(lateness, min(2*t.slowest, limit))
 	}
@@ -243,7 +246,7 @@ func (c *call) onReply(at *attempt, r *lockv1.Reply) (useful bool) {
 }
 
 func (c *call) onFailure(at *attempt, f failure) {
-	if at.sent && !f.inconclusive() {
+	if at.sent && !at.held && !f.inconclusive() {
 		c.unresolved--
 	}
 	// An earlier attempt may have failed only because a later one has superseded it.
@@ -266,14 +269,14 @@ func (c *call) pause(at *attempt, f failure) {
 	if f.broken && s.isOpen() {
 		hint = 0 // it applies to that gateway only
 	}
-	if f.congested() && c.slot == &c.table.blocking {
+	if w := c.window; f.congested() && w == &c.table.blocking {
 		// The call keeps its slot meanwhile. Rejections also cost the servers time, so their delays grow.
-		c.slot.shrink(f, at.sentAt, s.now)
-		hint = max(hint, doubled(hint, c.slot.setbacks-1, s.cfg.renewInterval()))
+		w.shrink(f, at.sentAt, s.now)
+		hint = max(hint, doubled(hint, w.setbacks-1, s.cfg.renewInterval()))
 	} else {
 		c.leaveSlot()
 	}
-	if f.inconclusive() {
+	if f.inconclusive() && !f.congested() {
 		c.useRepeatsWindow()
 	} else { // another gateway would reject it too
 		c.next, c.latest, c.repeats = c.window, nil, 0

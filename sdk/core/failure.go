@@ -50,7 +50,7 @@ func (f failure) inconclusive() bool {
 // congested reports whether a gateway has rejected the call for overload or for one of its own limits. Other
 // rejections, such as by a quota or a shard's limit, may concern only some names.
 func (f failure) congested() bool {
-	if f.inconclusive() {
+	if f.broken {
 		return false
 	}
 	return f.reason() == reason.Overloaded || f.reason() == reason.LimitReached && f.Detail.Shard == 0

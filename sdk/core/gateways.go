@@ -43,7 +43,7 @@ type gateway struct {
 	// These are reset by a useful reply.
 	failures       int  // of its streams
 	dialAt         Time // the earliest time of the next dial
-	replacements   int  // of streams that did respond
+	replacements   int
 	rejectsSession bool
 }
 
@@ -59,7 +59,8 @@ type stream struct {
 	dialed, connected bool
 	hasSession        bool // its first call has been sent
 	responded         bool
-	// uselessSince is the time of the first attempt after the latest useful reply, or 0. Connecting restarts it.
+	// uselessSince is the time of the dial until that succeeds, and then of the first request after the latest useful
+	// reply, or 0.
 	uselessSince Time
 
 	unsent []*attempt          // until it is connected
@@ -160,16 +161,12 @@ func (g *gateway) responsive() bool { return g.current != nil && g.current.respo
 
 // send starts an attempt.
 func (g *gateway) send(from sender) *attempt {
-	s := g.table.s
 	if g.current == nil {
 		g.openStream(0)
 	} else if g.current.exhaustedPatience() {
 		g.replaceStream()
 	}
 	st := g.current
-	if st.uselessSince == 0 {
-		st.uselessSince = max(s.now, 1)
-	}
 	at := &attempt{sender: from, stream: st}
 	if st.connected {
 		st.write(at)
@@ -196,9 +193,7 @@ func (g *gateway) openStream(replaces StreamID) {
 // only be slow.
 func (g *gateway) replaceStream() {
 	kept, dropped := g.current, g.previous
-	if kept.responded {
-		g.replacements++
-	}
+	g.replacements++
 	g.openStream(kept.id)
 	if dropped != nil && !dropped.responded && !kept.responded {
 		kept, dropped = dropped, kept
@@ -209,20 +204,19 @@ func (g *gateway) replaceStream() {
 	}
 }
 
-// exhaustedPatience reports whether the stream has been useless for long enough to try a new connection. If the
-// gateway does respond, the cause is probably a shard, and each replacement doubles that time.
+// exhaustedPatience reports whether the stream has been useless for long enough to try a new connection.
 func (st *stream) exhaustedPatience() bool {
-	s := st.gateway.table.s
-	patience := s.cfg.patience()
+	s, limit := st.gateway.table.s, maxSilentPatience
 	if st.responded {
-		patience = doubled(patience, st.gateway.replacements, maxPatience)
+		limit = maxPatience
 	}
-	return st.dialed && st.uselessSince != 0 && s.now-st.uselessSince > patience
+	patience := doubled(s.cfg.patience(), st.gateway.replacements, limit)
+	return st.uselessSince != 0 && s.now-st.uselessSince > patience
 }
 
 func (st *stream) dial() {
 	g, s := st.gateway, st.gateway.table.s
-	st.dialed, st.lastReceived = true, s.now
+	st.dialed, st.lastReceived, st.uselessSince = true, s.now, max(s.now, 1)
 	s.timers.set(&st.timer, s.now+maxSilence)
 	s.out.Dial = append(s.out.Dial, Dial{
 		Stream: st.id, Gateway: g.index, Endpoint: (s.cfg.First + g.index) % s.cfg.Endpoints, Replaces: st.replaces,
@@ -243,7 +237,7 @@ func (st *stream) onTimer() {
 
 func (st *stream) onConnected() {
 	unsent := st.unsent
-	st.connected, st.unsent, st.uselessSince = true, nil, max(st.gateway.table.s.now, 1)
+	st.connected, st.unsent, st.uselessSince = true, nil, 0
 	for _, at := range unsent {
 		st.write(at)
 	}
@@ -266,6 +260,7 @@ func (st *stream) write(at *attempt) {
 	t.lastCall++
 	call.Id = t.lastCall
 	at.sent, at.sentAt = true, s.now
+	st.uselessSince = earlier(st.uselessSince, s.now)
 	st.hasSession, st.sent[call.Id] = true, at
 	s.out.Sends = append(s.out.Sends, Send{st.id, call})
 }

@@ -24,7 +24,7 @@ type renewer struct {
 	roundAt, nextRoundAt Time
 	answered             bool // the round has had a result
 	confirmedAt          Time // see Session.Renewed
-	// checksumBelow is the watermark at the start of the previous round, and nextChecksumBelow that of this one.
+	// checksumBelow is the next seq at the start of the previous round, and nextChecksumBelow that of this one.
 	checksumBelow, nextChecksumBelow uint64
 
 	repeatAt Time // 0 if nothing is missing
@@ -104,7 +104,7 @@ func (r *renewer) tick() {
 func (r *renewer) beginRound() {
 	s := r.s
 	r.roundAt, r.answered = s.now, false
-	r.checksumBelow, r.nextChecksumBelow = r.nextChecksumBelow, s.acquires.firstIncomplete()
+	r.checksumBelow, r.nextChecksumBelow = r.nextChecksumBelow, s.acquires.lastSeq+1
 	r.scheduleRound()
 	s.leases.beginRound()
 	r.ask(s.gateways.preferred, s.now)

@@ -21,9 +21,12 @@ const (
 	// maxSilence is the time without a frame after which a stream is closed, whether it is unused or dead. It exceeds
 	// a handshake with an overloaded gateway, and is below the gateway's own idle timeout.
 	maxSilence = 20 * time.Second
-	// minPatience and maxPatience bound the time for which a stream may be useless before a new connection replaces it.
-	// The former exceeds a handshake between regions.
-	minPatience, maxPatience = time.Second, 30 * time.Second
+	// minPatience is the least time for which a stream may be useless before a new connection replaces it. It exceeds a
+	// handshake between regions.
+	minPatience = time.Second
+	// That time doubles with each replacement, up to maxSilentPatience, within which a call should find a gateway that
+	// has recovered. If the gateway does respond, the cause is probably a shard, and maxPatience applies.
+	maxSilentPatience, maxPatience = 10 * time.Second, time.Minute
 	// minDialBackoff and maxDialBackoff bound the pause between a gateway's failure and the next dial.
 	minDialBackoff, maxDialBackoff = 25 * time.Millisecond, time.Second
 	// minReturnDelay is the time after a failover from which a session tries its earlier gateways again. returnJitter
