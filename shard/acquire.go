@@ -74,7 +74,7 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		m.reportGranted(h, res)
 		return
 	}
-	if c.Wait == 0 && !c.Poll {
+	if !c.MayWait() {
 		m.reject(slot, c, hash, ReasonBusy, StatusOK, limitNone, res)
 		return
 	}
@@ -94,7 +94,7 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		m.settle(lock)
 	}
 	res.State = AcquireWaiting
-	res.Position = m.position(h)
+	res.Position = m.queues.position(m.acqs.At(h))
 	res.Holders = m.holdersOf(m.locks.At(lock))
 }
 
@@ -190,7 +190,7 @@ func (m *Machine) reportDuplicate(h uint32, name string, hash uint64, res *Resul
 		m.reportGranted(h, res)
 	case acqWaiting:
 		res.State = AcquireWaiting
-		res.Position = m.position(h)
+		res.Position = m.queues.position(a)
 		res.Holders = m.holdersOf(m.locks.At(a.lock))
 	case acqCached:
 		m.reportEnded(name, hash, a.reason(), a.status(), a.limit(), res)
@@ -208,22 +208,4 @@ func (m *Machine) matchesName(a *acqRec, name string, hash uint64) bool {
 		return uint64(a.aux) == hash
 	}
 	return string(m.nameOf(m.locks.At(a.lock))) == name
-}
-
-// maxExactPosition bounds the number of waits that Machine.position traverses.
-const maxExactPosition = 100
-
-// position returns the number of waits ahead of wait h. Above maxExactPosition it is an upper bound, which
-// may include waits that have left the queue.
-func (m *Machine) position(h uint32) int {
-	a := m.acqs.At(h)
-	n := 0
-	for at := a.lprev; at != none; at = m.acqs.At(at).lprev {
-		if n++; n > maxExactPosition {
-			x := m.exts.At(m.locks.At(a.lock).ext)
-			first := m.waits.At(uint32(m.acqs.At(x.firstWaiter).aux)).place
-			return int(min(uint64(x.waiters-1), m.waits.At(uint32(a.aux)).place-first))
-		}
-	}
-	return n
 }

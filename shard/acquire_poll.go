@@ -1,6 +1,6 @@
 package shard
 
-// A polled acquire stays queued between the calls of its unary client, and may be granted between them.
+// A polled acquire stays queued between the calls of its client, and may be granted between them.
 //
 // With a seq it has no timeout, and a poll changes nothing: the client cancels the acquires that it abandons, and finds
 // any others as orphans.
@@ -17,14 +17,14 @@ func (m *Machine) waitDeadline(c *Command) int64 {
 	return m.time + c.Wait
 }
 
-// RepeatedWait returns the result of a unary acquire without applying it, if the acquire is queued already and applying
+// RepeatedWait returns the result of an acquire without applying it, if the acquire is queued already and applying
 // it would only advance the watermark. That excludes a poll with a request ID.
 func (m *Machine) RepeatedWait(c *Command) (res Result, ok bool) {
-	if c.Kind != KindAcquire || c.StreamGen != 0 || c.Poll && c.Acquire.Seq == 0 {
+	if c.Kind != KindAcquire || !c.MayWait() || c.Poll && c.Acquire.Seq == 0 {
 		return res, false
 	}
 	slot, live := m.regByNumber[c.Registration]
-	if !live {
+	if !live || m.regs.At(slot).numWaits == 0 {
 		return res, false
 	}
 	hash := HashName(c.Name)

@@ -17,7 +17,7 @@ import (
 // Integers are varints, zigzag-encoded if signed. Strings are length-prefixed. An AcquireID is a tag byte (0
 // none, 1 seq, 2 request ID) and its value. An unknown version or kind is an error, because a replica that
 // skipped a command would diverge.
-const batchVersion = 5
+const batchVersion = 6
 
 // maxTime bounds leader time to about 146 years, so that adding a timeout cannot overflow.
 const maxTime = 1 << 62
@@ -89,10 +89,6 @@ func (c *coder) fail(msg string) {
 
 func (c *coder) command(x *Command) {
 	switch x.Kind {
-	case KindRegister:
-		c.session(x)
-		c.uvarint(&x.StreamGen)
-		c.uvarint(&x.FirstIncompleteSeq)
 	case KindAcquire:
 		c.sessionHeader(x)
 		c.id(&x.Acquire)
@@ -217,18 +213,13 @@ func (c *coder) count(n int) int {
 	return int(v)
 }
 
-func (c *coder) session(x *Command) {
-	c.raw16((*[16]byte)(&x.Session))
-	c.text(&x.Client)
-	c.varint(&x.TTL)
-}
-
 func (c *coder) sessionHeader(x *Command) {
 	c.uvarint((*uint64)(&x.Registration))
-	c.uvarint(&x.StreamGen)
 	c.uvarint(&x.FirstIncompleteSeq)
 	if x.Registration == 0 {
-		c.session(x)
+		c.raw16((*[16]byte)(&x.Session))
+		c.text(&x.Client)
+		c.varint(&x.TTL)
 	}
 }
 

@@ -5,9 +5,6 @@ type Command struct {
 	Kind Kind
 	// Registration is 0 if Session identifies the sender instead, or if the command has no session.
 	Registration Registration
-	// StreamGen is the generation of the stream that sent the command. It is 0 for unary calls and for
-	// commands that the leader originates.
-	StreamGen uint64
 	// FirstIncompleteSeq is the session's deduplication watermark. Cached results below it may be dropped.
 	FirstIncompleteSeq uint64
 	Acquire            AcquireID
@@ -29,7 +26,7 @@ type Command struct {
 	// Owner, if not 0, restricts a KindRelease by token to the holds of that owner's sessions.
 	Owner Owner
 
-	// Parameters of KindRegister, and of an acquire, cancel, release or close without a Registration.
+	// Parameters of an acquire, cancel, release or close without a Registration.
 	Session SessionID
 	Client  string
 	TTL     int64 // ns
@@ -52,6 +49,9 @@ type Command struct {
 	Migration *Migration
 }
 
+// MayWait reports whether an acquire queues if its lock is unavailable.
+func (c *Command) MayWait() bool { return c.Wait > 0 || c.Poll }
+
 // LeaseRemainder is the time left on a registration's lease at a leadership transfer.
 type LeaseRemainder struct {
 	Registration Registration
@@ -71,9 +71,8 @@ type Batch struct {
 // Result is the result of one command.
 type Result struct {
 	Status Status
-	// Registration, StreamGen and Epoch are the registration's values after the command.
+	// Registration and Epoch are the registration's values after the command.
 	Registration Registration
-	StreamGen    uint64
 	Epoch        uint64
 	// State is the acquire's current state, Token its fencing token if granted, and Position the number of
 	// waits ahead of it if queued.
@@ -109,10 +108,6 @@ type Result struct {
 	Lost   []LostHold
 	// Shard is the migration's destination, for StatusMoved, and for StatusFrozen at the source.
 	Shard ID
-	// MigrationTargets lists, for KindClose, the shards to which the registration's holds or waits are migrating or
-	// have recently migrated. The close must not be acknowledged until the session is closed there too, or
-	// the span has been unfrozen.
-	MigrationTargets []ID
 	// Migration is set for migration commands and KindAssign.
 	Migration *MigrationResult
 }
@@ -126,7 +121,7 @@ const (
 	EventGranted EventKind = 1
 	// EventWaitEnded: a wait ended without a grant.
 	EventWaitEnded EventKind = 2
-	// EventLost: a hold ended without its holder's release or cancel.
+	// EventLost: a hold ended in a way that raises its registration's epoch (invariant 15).
 	EventLost EventKind = 3
 	// EventRegistered: a registration was created. If Shard is set, an import from that shard created it, and
 	// its lease starts with a later EventImported.
@@ -142,7 +137,7 @@ const (
 	EventImported EventKind = 8
 )
 
-// Event reports a side effect of a command to the leader, which notifies the affected session.
+// Event reports a side effect of a command to the leader.
 type Event struct {
 	Kind            EventKind
 	Session         SessionID
@@ -152,10 +147,9 @@ type Event struct {
 	Name            string
 	Token           Token
 	Reason          Reason
-	Actor, Comment  string // audit fields of a forced release or a revocation
 	TTL             int64  // ns; set for EventRegistered
 	MinHold         int64  // ns; set for EventGranted
-	Client          string // set for EventRegistrationEnded, EventGranted and the events that raise the epoch
+	Client          string // set for EventGranted
 	Holders         []HolderView
 	LeaseCheckpoint []LeaseRemainder
 	Selector        *Selector // read-only
@@ -163,6 +157,9 @@ type Event struct {
 	// LeaseRemaining is the remaining lease of the imported holds and waits in ns, for EventImported. It may extend the
 	// registration's deadline but never shortens it.
 	LeaseRemaining int64
+	// LosesHolds is set if the event ends holds whose client may still use them: it has not cancelled them or closed
+	// the session, and they do not continue in another shard.
+	LosesHolds bool
 }
 
 // ApplyResult is the output of one log entry: a result per command, in order, and the events. It may be reused
@@ -215,37 +212,6 @@ type LockView struct {
 // MaxQueueShown is the maximum length of LockView.Queue.
 const MaxQueueShown = 100
 
-// EpochEvent is a change to a registration's holds or waits that its client did not request. ChangeLost uses
-// the fields from Name to Comment; the other changes use Selector and Shard.
-type EpochEvent struct {
-	Epoch          uint64
-	Name           string
-	Token          Token
-	Acquire        AcquireID
-	Reason         Reason
-	Actor, Comment string // audit fields of a forced release
-
-	Change   Change
-	Selector *Selector
-	Shard    ID
-}
-
-// InventoryHold is one hold of a registration.
-type InventoryHold struct {
-	Acquire AcquireID
-	Name    string
-	Token   Token
-	// Incoming is set if the hold was imported and its span is not active yet. The source may still list it.
-	Incoming bool
-}
-
-// InventoryWait is one wait of a registration.
-type InventoryWait struct {
-	Acquire  AcquireID
-	Name     string
-	Incoming bool // as in InventoryHold
-}
-
 // RegistrationView describes a live registration.
 type RegistrationView struct {
 	Session      SessionID
@@ -253,7 +219,6 @@ type RegistrationView struct {
 	TTL          int64
 	Registration Registration
 	Epoch        uint64
-	StreamGen    uint64
 	Holds        int
 	Waits        int
 	// Incoming is the number of those holds and waits that were imported in a span that is not active yet.

@@ -7,7 +7,7 @@
 //	machine.go, command.go, types.go  Apply, with its inputs and outputs
 //	acquire*.go, release.go           lock commands
 //	mode.go                           lock modes and their compatibility
-//	lock_table.go                     holders and wait queues
+//	lock_table.go, queue_index.go     holders and wait queues
 //	delay.go                          lock-delays and minimum holds
 //	set_limit.go                      changing the limit of a counted lock
 //	dedup.go                          cached results
@@ -26,8 +26,8 @@
 // wait or a cached result. A retry returns the acquire's current state; a rejection is final for its ID. A
 // free lock has no record. The Kind constants describe the commands.
 //
-// A command with a higher stream generation than its registration raises it. One with a lower, non-zero
-// generation is rejected. A unary command has generation 0, and may name its session instead of a registration.
+// A client's command names its session, and an acquire, cancel or close registers that if necessary. To shorten the
+// entry, the leader may name the session's live registration instead.
 //
 // To bound the cost of an entry, some records are deleted logically and freed later. This garbage consists of
 // the uncontended holds and cached results of ended registrations, expired cached results and tombstones, and
@@ -93,15 +93,13 @@
 //
 // Callers have these obligations:
 //
-//   - Retry StatusFrozen after a backoff, and StatusMoved at Result.Shard, with the same AcquireID and the
-//     session's registration on that shard.
-//   - Close a session on all of Result.MigrationTargets before acknowledging the close. Imported holds and
+//   - Retry StatusFrozen after a backoff, and StatusMoved at Result.Shard, with the same AcquireID.
+//   - Close a session on all shards of MovedTo and FrozenTo before acknowledging the close. Imported holds and
 //     waits of a closed or revoked session end at the activation. Their locks stay unavailable for
 //     the lease that remained at the source and, after a revocation, the lock-delay.
 //   - On EventImported, extend the lease to at least Event.LeaseRemaining from now. A registration created by
 //     the import gets only that time, until a new leader grants it a full TTL.
-//   - On EventMoved, resend waits and renewals to Event.Shard. MovedTo reports the same shards for
-//     Retention.Redirects.
+//   - On EventMoved, resend waits to Event.Shard.
 //   - Call Locate with every read, and delay the read while the name is frozen. Validate listings with
 //     Listable.
 //
@@ -110,7 +108,8 @@
 //
 // # Cost
 //
-// Acquire, release and cancel take constant time, except for the O(log n) heap of wait timeouts. Ending a
+// Acquire, release and cancel take constant time, except for the O(log n) heap of wait timeouts and search for a queue
+// position. A wait that leaves the middle of its queue also copies 8 bytes per waiter on its shorter side. Ending a
 // registration is linear in its waits, contended holds and frozen acquires, plus at most MaxLostListed lost
 // holds. A freeze or an import scans all lock records, at about 10 ms per million. Import and purge also take about
 // 1 µs per hold.

@@ -38,6 +38,7 @@ type checker struct {
 	byName        int
 	tokens        int
 	exts          int
+	queues        int
 	delays        int
 	idle          int
 	retained      map[uint32]uint32 // retained holds and waits, by registration slot
@@ -212,6 +213,9 @@ func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 		if a.token <= order || a.token >= m.nextArrival || m.waits.At(uint32(a.aux)).acq != i {
 			k.fail(4, "%q: the queue is out of order", name)
 		}
+		if q := m.queues[h]; len(q) != int(x.waiters) || int(waiters) < len(q) && q[waiters] != a.token {
+			k.fail(4, "%q: a wait is not indexed at its position", name)
+		}
 		if modesConflict(l.mode, a.mode) || a.mode == Counted && a.permits > x.limit {
 			k.fail(2, "%q: a wait conflicts with the lock's mode or limit", name)
 		}
@@ -224,6 +228,7 @@ func (k *checker) lock(h uint32, l *lockRec, name string, frozen bool) {
 		k.fail(8, "%q: %d waiters", name, waiters)
 	}
 	if waiters > 0 {
+		k.queues++
 		if a := m.acqs.At(x.firstWaiter); m.grantable(l, x, a.mode, a.permits) {
 			k.fail(4, "%q: the first waiter is grantable", name)
 		}
@@ -303,6 +308,7 @@ func (k *checker) totals() {
 		{"names", k.byName, m.byName.Len()},
 		{"lock records", k.byName, m.locks.Len()},
 		{"lock extensions", k.exts, m.exts.Len()},
+		{"queues", k.queues, len(m.queues)},
 		{"tokens", k.tokens, m.byToken.Len()},
 		{"wait records", int(k.waits) + k.retainedWaits, m.waits.Len()},
 		{"wait timers", int(k.waits) + k.retainedWaits - k.frozenWaits, len(m.waitTimers.heap)},

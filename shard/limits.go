@@ -27,8 +27,8 @@ type Limits struct {
 	// ResultsPerRegistration bounds a registration's cached results with a seq and, separately, those with a request
 	// ID. The oldest are evicted.
 	ResultsPerRegistration uint32
-	// EventsPerRegistration bounds a registration's epoch events. The oldest are evicted.
-	EventsPerRegistration uint32
+	// LossesPerRegistration bounds the lost holds whose cause a live registration records. The oldest are evicted.
+	LossesPerRegistration uint32
 	// Tombstones bounds the tombstones of ended registrations. The oldest of the owner that has most are evicted.
 	Tombstones uint32
 	// Holds and Waits bound the whole shard ("holds", "waits"). A wait also counts against Holds, since it
@@ -67,7 +67,7 @@ func DefaultLimits() Limits {
 		HoldsPerRegistration:     1_000_000,
 		ContendedPerRegistration: 8_192,
 		ResultsPerRegistration:   65_536,
-		EventsPerRegistration:    128,
+		LossesPerRegistration:    128,
 		Tombstones:               65_536,
 		Holds:                    10_000_000,
 		Waits:                    1_000_000,
@@ -90,7 +90,7 @@ func DefaultLimits() Limits {
 func (l *Limits) fields() []*uint32 {
 	return []*uint32{
 		&l.Registrations, &l.WaitersPerName, &l.WaitsPerRegistration, &l.HoldsPerRegistration,
-		&l.ContendedPerRegistration, &l.ResultsPerRegistration, &l.EventsPerRegistration,
+		&l.ContendedPerRegistration, &l.ResultsPerRegistration, &l.LossesPerRegistration,
 		&l.Tombstones,
 		&l.Holds, &l.Waits, &l.Migrations, &l.SpansPerMigration, &l.FrozenSpans, &l.StagedBytes, &l.Selectors,
 		&l.MovedSpans, &l.ValueBytes, &l.ValueBytesPerRegistration, &l.ChunkBytes,

@@ -60,6 +60,7 @@ func (m *Machine) removeLock(h uint32) {
 
 func (m *Machine) dropExt(x uint32) {
 	m.countMinHold(m.exts.At(x), -1)
+	delete(m.queues, m.exts.At(x).lock) // a purge frees a lock together with its queue
 	m.delayTimers.drop(x)
 	m.gcDelayTimers.drop(x)
 	m.exts.Remove(&m.cow, x)
@@ -135,8 +136,7 @@ func (m *Machine) removeHolder(h uint32) {
 func (m *Machine) enqueue(lock, h uint32, permits uint32, deadline int64) {
 	x := m.ensureExt(lock)
 	w := m.waits.Add(&m.cow)
-	*m.waits.Mut(&m.cow, w) = waitRec{deadline: deadline, place: x.enqueued, acq: h}
-	x.enqueued++
+	*m.waits.Mut(&m.cow, w) = waitRec{deadline: deadline, acq: h}
 	a := m.acqs.Mut(&m.cow, h)
 	a.setState(acqWaiting)
 	a.token = m.nextArrival
@@ -153,6 +153,7 @@ func (m *Machine) enqueue(lock, h uint32, permits uint32, deadline int64) {
 func (m *Machine) appendWaiter(x *lockExt, h uint32) {
 	lockChain.push(&m.acqs, &m.cow, &x.firstWaiter, &x.lastWaiter, h)
 	x.waiters++
+	m.queues.push(m.acqs.At(h))
 }
 
 // dequeue unlinks a wait from its lock but not from its registration. The caller must settle the lock.
@@ -162,9 +163,7 @@ func (m *Machine) dequeue(h uint32) {
 	x := m.exts.Mut(&m.cow, m.locks.At(a.lock).ext)
 	lockChain.remove(&m.acqs, &m.cow, &x.firstWaiter, &x.lastWaiter, h)
 	x.waiters--
-	if x.waiters == 0 {
-		x.enqueued = 0
-	}
+	m.queues.remove(a)
 	m.waitTimers.drop(w)
 	m.waits.Remove(&m.cow, w)
 }

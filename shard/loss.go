@@ -1,5 +1,7 @@
 package shard
 
+import "strings"
+
 // Loss describes the holds that a session lost by one expiry, forced release or revocation. It is for reports only:
 // Unlisted depends on the prefixes that the replica tracks.
 type Loss struct {
@@ -18,6 +20,27 @@ type Loss struct {
 type PrefixHolds struct {
 	Prefix string
 	Holds  int
+}
+
+// loseHold records that the current command ends hold h of a live registration, and is not the holder's own release or
+// cancel (invariant 15).
+func (m *Machine) loseHold(h uint32, reason Reason) {
+	a := m.acqs.At(h)
+	hold := LostHold{Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token), Acquire: m.acquireID(a)}
+	actor, comment := strings.Clone(m.cmd.Actor), strings.Clone(m.cmd.Comment)
+	r := m.regs.Mut(&m.cow, a.reg)
+	r.losses = append(r.losses, lossRec{hold.Name, hold.Token, reason, actor, comment})
+	if n := len(r.losses) - int(m.limits.LossesPerRegistration); n > 0 {
+		m.discards[DiscardEvictedLoss]++
+		r.losses = r.losses[n:]
+	}
+	if reason == ReasonForced {
+		m.reportLoss(a.reg, Loss{Reason: reason, Actor: actor, Comment: comment, Holds: 1, Listed: []LostHold{hold}})
+	}
+	m.raiseEpoch(a.reg, []uint64{a.checksum()}, Event{
+		Kind: EventLost, Acquire: hold.Acquire, Name: hold.Name, Token: hold.Token, Reason: reason,
+		LosesHolds: reason != ReasonCancelled,
+	})
 }
 
 // reportLoss adds a loss of a live registration to the output.

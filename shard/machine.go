@@ -25,6 +25,7 @@ type Machine struct {
 	tombstoneOf  map[SessionID]uint32
 	tombstonesBy tombstoneIndex
 	usage        usageIndex
+	queues       queueIndex
 
 	waitTimers    timerHeap // waits, by deadline
 	delayTimers   timerHeap // lock-delays with waiters, ended by KindEndLockDelay
@@ -81,6 +82,7 @@ func newMachine() *Machine {
 		regByNumber:  make(map[Registration]uint32),
 		tombstoneOf:  make(map[SessionID]uint32),
 		usage:        usageIndex{accounts: make(map[Account]*accountUsage)},
+		queues:       make(queueIndex),
 	}
 	m.names = new(slab.Strings)
 	m.byName, m.byID, m.byToken = slab.NewIndex(), slab.NewIndex(), slab.NewIndex()
@@ -167,8 +169,6 @@ func (m *Machine) applyCommand(c *Command, res *Result) {
 		return
 	}
 	switch c.Kind {
-	case KindRegister:
-		m.register(c, res)
 	case KindAcquire:
 		m.acquire(c, res)
 	case KindWaitTimeout:

@@ -69,17 +69,6 @@ type MigrationResult struct {
 	Chunks      uint32
 }
 
-// Change is the kind of an EpochEvent.
-type Change uint8
-
-// Except for ChangeLost, a change applies to all of a registration's holds and waits in a selector.
-const (
-	ChangeLost     Change = 0 // a hold ended
-	ChangeMoved    Change = 1 // migrated to another shard
-	ChangeImported Change = 2 // migrated from another shard
-	numChanges     Change = 3
-)
-
 // migrationRec records a migration's progress on this shard until it completes.
 type migrationRec struct {
 	id         uint64
@@ -109,7 +98,7 @@ type frozenSpan struct {
 type spanMember struct {
 	reg   Registration
 	token uint64 // for a wait, its arrival number
-	seq   uint64 // 0 for a unary acquire
+	seq   uint64 // 0 for a request ID
 	acq   uint32
 	waits bool
 }
@@ -305,7 +294,7 @@ func (m *Machine) dropMigrationsBelow(below uint64) {
 			continue
 		}
 		if !f.incoming {
-			m.notifyMembers(&f, ChangeImported, nil) // a full TTL, because the destination may have renewed the holds
+			m.notifyMembers(&f, EventImported, nil) // a full TTL, because the destination may have renewed the holds
 		}
 		m.unfreeze(&Migration{ID: f.migration, Span: f.span, Peer: f.peer})
 	}

@@ -107,7 +107,7 @@ func (x *Export) step() {
 			return
 		}
 		r := *s.regs.At(x.regs[x.next])
-		r.events = nil // local to the source shard
+		r.losses = nil // local to the source shard
 		if r.state == regLive {
 			c.kind(recRegistration)
 			c.registration(&r)

@@ -193,7 +193,7 @@ func (in *merger) registrations() {
 			}
 		}
 		d := in.regs.Mut(&in.cow, slot)
-		d.streamGen, d.highestSeq = max(d.streamGen, r.streamGen), max(d.highestSeq, r.highestSeq)
+		d.highestSeq = max(d.highestSeq, r.highestSeq)
 		in.raiseFirstIncompleteSeq(slot, r.firstIncompleteSeq)
 	}
 	for s := uint32(1); s < t.regs.End(); s++ {
@@ -238,7 +238,7 @@ func (in *merger) lock(l *lockRec) {
 	if !ok {
 		return
 	}
-	x := lockRecord{string(t.nameOf(l)), v.mode, v.limit, v.limitSet, v.delay, v.enqueued}
+	x := lockRecord{string(t.nameOf(l)), v.mode, v.limit, v.limitSet, v.delay}
 	if x.delay.until != 0 {
 		x.delay.until = max(in.translateTime(x.delay.until), 1)
 	}
@@ -257,8 +257,7 @@ func (in *merger) lock(l *lockRec) {
 				r.pollDeadline = max(in.translateTime(r.pollDeadline), 1)
 			}
 			if list.kind == recWait {
-				w := t.waits.At(uint32(a.aux))
-				r.aux, r.deadline, r.place = 0, in.translateTime(w.deadline), w.place
+				r.aux, r.deadline = 0, in.translateTime(t.waits.At(uint32(a.aux)).deadline)
 			}
 			at := in.slots[a.reg]
 			if !at.fresh {

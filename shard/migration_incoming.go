@@ -44,19 +44,6 @@ func (s *state) numIncoming(r Registration) (n int) {
 	return n
 }
 
-// IncomingChecksum returns the part of a registration's checksum that is due to its incoming holds and waits.
-func (m *Machine) IncomingChecksum(r Registration) (sum uint64) {
-	for _, x := range m.incoming(r) {
-		sum += x.seq
-	}
-	return sum
-}
-
-// isIncoming reports whether a name is in an incoming span.
-func (m *Machine) isIncoming(name string) bool {
-	return slices.ContainsFunc(m.frozen, func(f frozenSpan) bool { return f.incoming && f.sel.Contains(name) })
-}
-
 // expireRegistration ends a registration whose lease has expired, and returns the number of holds that ended. Its
 // incoming holds and waits pass to a new registration of the session, so that a stalled migration neither ends them nor
 // keeps the session's other locks held.
@@ -84,8 +71,7 @@ func (m *Machine) expireRegistration(slot uint32) int {
 	}
 	ended := m.endRegistration(slot, ReasonExpired)
 	slot = m.addRegistration(regRec{
-		session: old.session, client: old.client, ttl: old.ttl, streamGen: old.streamGen,
-		firstIncompleteSeq: old.firstIncompleteSeq,
+		session: old.session, client: old.client, ttl: old.ttl, firstIncompleteSeq: old.firstIncompleteSeq,
 	})
 	m.emitRegistered(slot, source)
 	for _, x := range spared {

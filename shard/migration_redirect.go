@@ -109,37 +109,8 @@ func (s *state) movedRecently(v *movedSpan) bool {
 	return v.at > s.time-int64(s.limits.Retention.Redirects)
 }
 
-// redirectUnregistered fills res for a command whose registration is not live. If its acquires were frozen or
-// migrated, they may survive at the destination, so the result is StatusMoved instead of
-// StatusNoRegistration.
-func (m *Machine) redirectUnregistered(c *Command, res *Result) {
-	res.Status = StatusNoRegistration
-	if c.Name != "" {
-		f := m.frozenSpanOf(c.Name, HashName(c.Name))
-		if f != nil && !f.incoming && len(f.membersOf(c.Registration)) > 0 {
-			res.Status, res.Shard = StatusMoved, f.peer
-			return
-		}
-	}
-	for i := len(m.moved) - 1; i >= 0 && m.movedRecently(&m.moved[i]); i-- {
-		v := &m.moved[i]
-		if _, ok := slices.BinarySearch(v.regs, c.Registration); !ok {
-			continue
-		}
-		if c.Name == "" || v.sel.Contains(c.Name) && !m.Owns(c.Name) {
-			res.Status, res.Shard = StatusMoved, v.to
-			return
-		}
-	}
-	// Even if none of this registration's acquires migrated, the session may hold the lock through its
-	// registration on the new owner. Only the owner can decide a release or cancel.
-	if c.Kind == KindRelease || c.Kind == KindCancel {
-		m.serves(c.Name, HashName(c.Name), res)
-	}
-}
-
 // MovedTo returns the sorted, distinct shards to which r's holds or waits migrated within Retention.Redirects.
-// Renewals and closes must reach these shards too.
+// A close must reach these shards too.
 func (m *Machine) MovedTo(r Registration) []ID {
 	var out []ID
 	for i := len(m.moved) - 1; i >= 0 && m.movedRecently(&m.moved[i]); i-- {
@@ -147,13 +118,6 @@ func (m *Machine) MovedTo(r Registration) []ID {
 			out = append(out, m.moved[i].to)
 		}
 	}
-	slices.Sort(out)
-	return slices.Compact(out)
-}
-
-// MigrationTargets is like MovedTo, but includes FrozenTo.
-func (m *Machine) MigrationTargets(r Registration) []ID {
-	out := append(m.MovedTo(r), m.FrozenTo(r)...)
 	slices.Sort(out)
 	return slices.Compact(out)
 }

@@ -143,10 +143,11 @@ func (m *Machine) resumeTimers(f *frozenSpan) {
 	}
 }
 
-// notifyMembers records an epoch event for each live registration with a hold or wait in the span.
-func (m *Machine) notifyMembers(f *frozenSpan, change Change, leases spanLeases) {
+// notifyMembers raises the epoch of each live registration with a hold or wait in the span. kind is EventMoved or
+// EventImported.
+func (m *Machine) notifyMembers(f *frozenSpan, kind EventKind, leases spanLeases) {
 	var last Registration
-	sel := f.sel
+	sel, discarded := f.sel, kind == EventMoved && m.cmd.Kind == KindAssign
 	for _, x := range f.members {
 		if x.reg == last {
 			continue
@@ -154,8 +155,10 @@ func (m *Machine) notifyMembers(f *frozenSpan, change Change, leases spanLeases)
 		last = x.reg
 		if slot, ok := m.regByNumber[x.reg]; ok {
 			m.regs.Mut(&m.cow, slot).lastUsed = m.time // the session must learn of the change before an idle timeout
-			m.addEpochEvent(slot, f.seqs(x.reg), EpochEvent{Change: change, Selector: &sel, Shard: f.peer},
-				leases.remaining(m.regs.At(slot)))
+			m.raiseEpoch(slot, f.seqs(x.reg), Event{
+				Kind: kind, Selector: &sel, Shard: f.peer, LeaseRemaining: leases.remaining(m.regs.At(slot)),
+				LosesHolds: discarded && !x.waits, // holds precede waits
+			})
 		}
 	}
 }
@@ -224,7 +227,7 @@ func (m *Machine) unfreeze(h *Migration) {
 	m.resumeTimers(&f)
 	if f.incoming {
 		m.setSpanState(h, SpanActive)
-		m.notifyMembers(&f, ChangeImported, leases)
+		m.notifyMembers(&f, EventImported, leases)
 	} else {
 		m.setSpanState(h, SpanUnfrozen)
 	}
@@ -257,7 +260,7 @@ func (m *Machine) disownSpan(f *frozenSpan) {
 		m.moved = m.moved[1:]
 		m.movedTrimmed = max(m.movedTrimmed-1, 0)
 	}
-	m.notifyMembers(f, ChangeMoved, nil)
+	m.notifyMembers(f, EventMoved, nil)
 }
 
 // removeAll frees the locks, holds and waits collected in f.

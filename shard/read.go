@@ -1,10 +1,5 @@
 package shard
 
-import (
-	"cmp"
-	"slices"
-)
-
 // Stats describes the size of a shard's state.
 type Stats struct {
 	Holds         uint64
@@ -88,48 +83,6 @@ func (m *Machine) describe(name string, l *lockRec, limit detail) LockView {
 	return out
 }
 
-// Inventory returns a registration's holds in token order and its waits in arrival order. ok is false if it
-// is not live.
-func (m *Machine) Inventory(r Registration) (epoch uint64, holds []InventoryHold, waits []InventoryWait, ok bool) {
-	slot, ok := m.regByNumber[r]
-	if !ok {
-		return 0, nil, nil, false
-	}
-	g := m.regs.At(slot)
-	m.EachHold(r, func(h InventoryHold) bool {
-		holds = append(holds, h)
-		return true
-	})
-	slices.SortFunc(holds, func(a, b InventoryHold) int {
-		return cmp.Or(cmp.Compare(a.Token, b.Token), cmp.Compare(a.Name, b.Name))
-	})
-	for _, h := range m.sortedAcquires(g.waits) {
-		a := m.acqs.At(h)
-		name := string(m.nameOf(m.locks.At(a.lock)))
-		waits = append(waits, InventoryWait{m.acquireID(a), name, m.isIncoming(name)})
-	}
-	return g.epoch, holds, waits, true
-}
-
-// Events returns a live registration's epoch events after sinceEpoch, oldest first; 0 requests all. The
-// dropped result is true if some of those events have been evicted.
-func (m *Machine) Events(r Registration, sinceEpoch uint64) (epoch uint64, events []EpochEvent, dropped bool, ok bool) {
-	slot, ok := m.regByNumber[r]
-	if !ok {
-		return 0, nil, false, false
-	}
-	g := m.regs.At(slot)
-	sinceEpoch = max(sinceEpoch, m.firstEpoch)
-	if sinceEpoch >= g.epoch {
-		return g.epoch, nil, false, true
-	}
-	n := g.epoch - sinceEpoch
-	if n > uint64(len(g.events)) {
-		n, dropped = uint64(len(g.events)), true
-	}
-	return g.epoch, slices.Clone(g.events[uint64(len(g.events))-n:]), dropped, true
-}
-
 // Lookup finds the live registration of a session.
 func (m *Machine) Lookup(s SessionID) (RegistrationView, bool) {
 	slot, ok := m.regBySession[s]
@@ -158,12 +111,6 @@ func (m *Machine) RecordsToEnd(r Registration) int {
 	return int(g.numContended + g.numWaits + min(g.numHolds, MaxLostListed))
 }
 
-// HasEnded reports whether registration number r has been issued and is no longer live.
-func (m *Machine) HasEnded(r Registration) bool {
-	_, live := m.regByNumber[r]
-	return !live && r > 0 && uint64(r) < m.nextReg
-}
-
 // HasAcquire reports whether r has a hold, wait or cached result with the given ID and lock name.
 func (m *Machine) HasAcquire(r Registration, id AcquireID, name string) bool {
 	slot, ok := m.regByNumber[r]
@@ -189,7 +136,7 @@ func (m *Machine) registrationView(slot uint32) RegistrationView {
 	r := m.regs.At(slot)
 	return RegistrationView{
 		Session: r.session, Client: r.client, TTL: r.ttl, Registration: r.number, Epoch: r.epoch,
-		StreamGen: r.streamGen, Holds: int(r.numHolds), Waits: int(r.numWaits), Checksum: r.checksum,
+		Holds: int(r.numHolds), Waits: int(r.numWaits), Checksum: r.checksum,
 		Incoming: m.numIncoming(r.number),
 	}
 }
@@ -220,8 +167,8 @@ func (m *Machine) Queue(name string) (waiters int, taken bool) {
 
 // Stats returns the size of the state without scanning it.
 func (m *Machine) Stats() Stats {
-	b := m.locks.Bytes(20) + m.exts.Bytes(72) + m.acqs.Bytes(64) + m.waits.Bytes(24) + m.requests.Bytes(32) +
-		m.regs.Bytes(208) + m.tombstones.Bytes(96) + m.names.Bytes() + m.options.Bytes(24) + m.valueBytes +
+	b := m.locks.Bytes(20) + m.exts.Bytes(64) + m.acqs.Bytes(64) + m.waits.Bytes(24) + m.requests.Bytes(32) +
+		m.regs.Bytes(200) + m.tombstones.Bytes(88) + m.names.Bytes() + m.options.Bytes(24) + m.valueBytes +
 		int(m.numTombstones)*128 + int(m.numRegs)*64 +
 		m.byName.Bytes() + m.byID.Bytes() + m.byToken.Bytes() +
 		m.waitTimers.bytes() + m.delayTimers.bytes() + m.gcDelayTimers.bytes() + m.idleTimers.bytes()
@@ -243,7 +190,7 @@ func (m *Machine) Trim(budget int) {
 }
 
 // EachHold calls yield for the holds of a live registration, in no particular order, until it returns false.
-func (m *Machine) EachHold(r Registration, yield func(InventoryHold) bool) {
+func (m *Machine) EachHold(r Registration, yield func(name string, t Token) bool) {
 	slot, live := m.regByNumber[r]
 	if !live {
 		return
@@ -251,8 +198,7 @@ func (m *Machine) EachHold(r Registration, yield func(InventoryHold) bool) {
 	for _, l := range []list{m.regs.At(slot).uncontended, m.regs.At(slot).contended} {
 		for h := l.head; h != none; h = m.acqs.At(h).next {
 			a := m.acqs.At(h)
-			name := string(m.nameOf(m.locks.At(a.lock)))
-			if !yield(InventoryHold{m.acquireID(a), name, Token(a.token), m.isIncoming(name)}) {
+			if !yield(string(m.nameOf(m.locks.At(a.lock))), Token(a.token)) {
 				return
 			}
 		}

@@ -2,18 +2,22 @@ package shard
 
 import "slices"
 
-// This file has the queries that renew unary sessions (docs/internals/sessions.md).
+// This file has the queries that renew sessions (docs/internals/sessions.md).
 
 // AffectedSince returns the sorted seqs of the holds and waits that may have left a live registration after an epoch.
 // It returns false if any of them may have: the epoch is ahead or too old, an affected acquire has no seq, or there are
 // more than limit.
 func (m *Machine) AffectedSince(r Registration, epoch uint64, limit int) (seqs []uint64, ok bool) {
-	if v, live := m.Get(r); !live || epoch > v.Epoch {
+	v, live := m.Get(r)
+	if !live || epoch == 0 || epoch > v.Epoch {
 		return nil, false
 	}
-	seqs, ok = m.affectedSince(r, epoch, limit)
-	if !ok || slices.Contains(seqs, 0) {
-		return nil, false
+	for e := v.Epoch; e > epoch; e-- {
+		affected, cached := m.changes.get(changeKey{r, e})
+		if !cached || len(seqs)+len(affected) > limit || slices.Contains(affected, 0) {
+			return nil, false
+		}
+		seqs = append(seqs, affected...)
 	}
 	slices.Sort(seqs)
 	return slices.Compact(seqs), true
@@ -43,13 +47,12 @@ func (m *Machine) eachSeqBelow(r Registration, bound uint64, f func(*acqRec)) {
 }
 
 // CauseOfLoss explains why a session no longer has a hold. The reason is ReasonNone if the shard does not know. Without
-// an epoch event for the hold, it assumes that the hold ended with the session's last ended registration.
+// a record of the loss, it assumes that the hold ended with the session's last ended registration.
 func (m *Machine) CauseOfLoss(s SessionID, name string, token Token) (reason Reason, actor, comment string) {
 	if slot, live := m.regBySession[s]; live {
-		events := m.regs.At(slot).events
-		for i := range events {
-			if e := &events[i]; e.Token == token && e.Name == name {
-				return e.Reason, e.Actor, e.Comment
+		for _, l := range m.regs.At(slot).losses {
+			if l.token == token && l.name == name {
+				return l.reason, l.actor, l.comment
 			}
 		}
 	}

@@ -31,8 +31,8 @@ func jump(counter, minCounter uint64) uint64 {
 // Recover prepares a surviving replica to restart its shard after permanent quorum loss. It is not a log
 // command and must be called after [Machine.SkipLostNumbers] and before the replica starts.
 //
-// Epochs and generations jump by 2^32, and epochs to at least minCounter. Epoch events are discarded, which forces
-// sessions to resync.
+// Epochs and generations jump by 2^32, and epochs to at least minCounter. Every tag is then reported as changed, with
+// all of its acquires affected.
 //
 // The replica may also have missed migrations. Those with IDs below completedBelow are ended. The shard then gains the
 // names that owners gives to it, and redirects those that it gives to others. Other names keep their local ownership.
@@ -60,7 +60,6 @@ func (m *Machine) Recover(minCounter, completedBelow uint64, owners []Ownership)
 	m.generation += RecoveryJump
 	m.restoredGen = m.generation
 	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
-		r := m.regs.Mut(&m.cow, slot)
-		r.epoch, r.events = m.firstEpoch+1, nil
+		m.regs.Mut(&m.cow, slot).epoch = m.firstEpoch + 1
 	}
 }

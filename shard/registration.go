@@ -5,72 +5,53 @@ import (
 	"strings"
 )
 
-// useRegistration returns the slot of a command's registration, after updating its stream generation, last
-// use and seqs. If the command names its session, it first registers that and sets c.Registration. If the registration
-// is not live or the stream is superseded, it fills res and returns false.
+// useRegistration returns the slot of a command's registration, after updating its last use and seqs. If the command
+// names its session, it first registers that and sets c.Registration. If there is no live registration, it fills res
+// and returns false.
 func (m *Machine) useRegistration(c *Command, res *Result) (slot uint32, ok bool) {
 	if c.NamesSession() {
 		if c.Kind != KindClose && !m.serves(c.Name, HashName(c.Name), res) {
 			return none, false
 		}
-		if m.register(c, res); res.Status != StatusOK {
+		if slot, ok = m.register(c, res); !ok {
 			return none, false
 		}
-		c.Registration = res.Registration
-	}
-	slot, ok = m.regByNumber[c.Registration]
-	if !ok || m.regs.At(slot).dormant {
-		m.redirectUnregistered(c, res)
+	} else if slot, ok = m.regByNumber[c.Registration]; !ok || m.regs.At(slot).dormant {
+		res.Status = StatusNoRegistration
 		return none, false
 	}
-	r := m.regs.At(slot)
-	if c.StreamGen > 0 && c.StreamGen < r.streamGen {
-		res.Status = StatusOldStreamGen
-		m.reportRegistration(slot, res)
-		return none, false
-	}
-	r = m.regs.Mut(&m.cow, slot)
-	r.streamGen, r.highestSeq = max(r.streamGen, c.StreamGen), max(r.highestSeq, c.Acquire.Seq)
-	r.lastUsed = m.time
+	r := m.regs.Mut(&m.cow, slot)
+	c.Registration = r.number
+	r.highestSeq, r.lastUsed = max(r.highestSeq, c.Acquire.Seq), m.time
 	m.raiseFirstIncompleteSeq(slot, c.FirstIncompleteSeq)
 	return slot, true
 }
 
-// reportRegistration copies a registration's number, epoch and stream generation to res.
+// reportRegistration copies a registration's number and epoch to res.
 func (m *Machine) reportRegistration(slot uint32, res *Result) {
 	r := m.regs.At(slot)
-	res.Registration, res.Epoch, res.StreamGen = r.number, r.epoch, r.streamGen
+	res.Registration, res.Epoch = r.number, r.epoch
 }
 
-func (m *Machine) register(c *Command, res *Result) {
-	if c.TTL > m.limits.Retention.maxTTL() {
+// register finds or creates the registration of a command's session. If it does neither, it fills res.
+func (m *Machine) register(c *Command, res *Result) (slot uint32, ok bool) {
+	slot, found := m.regBySession[c.Session]
+	switch {
+	case c.TTL > m.limits.Retention.maxTTL():
 		res.Status = StatusInvalid
-		return
+		return none, false
+	case found && !m.regs.At(slot).dormant:
+	case !m.mayRegister(c, res):
+		return none, false
+	case found:
+		m.activateDormant(slot, 0)
+	case m.exceedsLimit(int(m.numRegs)+1, limitRegistrations, res):
+		return none, false
+	default:
+		slot = m.addRegistration(regRec{session: c.Session, client: c.Client, ttl: c.TTL})
+		m.emitRegistered(slot, 0)
 	}
-	if slot, ok := m.regBySession[c.Session]; ok {
-		if m.regs.At(slot).dormant {
-			if !m.mayRegister(c, res) {
-				return
-			}
-			m.activateDormant(slot, 0)
-		}
-		as := Command{
-			Registration: m.regs.At(slot).number, StreamGen: c.StreamGen, FirstIncompleteSeq: c.FirstIncompleteSeq,
-		}
-		if _, ok := m.useRegistration(&as, res); ok {
-			m.reportRegistration(slot, res)
-		}
-		return
-	}
-	if !m.mayRegister(c, res) || m.exceedsLimit(int(m.numRegs)+1, limitRegistrations, res) {
-		return
-	}
-	slot := m.addRegistration(regRec{
-		session: c.Session, client: c.Client, ttl: c.TTL, streamGen: c.StreamGen,
-		firstIncompleteSeq: c.FirstIncompleteSeq,
-	})
-	m.reportRegistration(slot, res)
-	m.emitRegistered(slot, 0)
+	return slot, true
 }
 
 // addRegistration adds r as a live registration with the next number, and returns its slot.
@@ -115,30 +96,14 @@ func (m *Machine) linkRegistration(slot uint32) {
 	m.idleTimers.set(slot, r.lastUsed+m.idleTimeout())
 }
 
-// addEpochEvent advances a registration's epoch, and records and emits the event e. seqs identifies the
-// affected acquires. leaseRemaining is used only for ChangeImported.
-func (m *Machine) addEpochEvent(slot uint32, seqs []uint64, e EpochEvent, leaseRemaining int64) {
+// raiseEpoch advances a registration's epoch because of event e, which it completes and emits. seqs identifies the
+// affected acquires.
+func (m *Machine) raiseEpoch(slot uint32, seqs []uint64, e Event) {
 	r := m.regs.Mut(&m.cow, slot)
 	r.epoch++
-	e.Epoch = r.epoch
 	m.changes.add(changeKey{r.number, r.epoch}, seqs)
-	r.events = append(r.events, e)
-	if n := len(r.events) - int(m.limits.EventsPerRegistration); n > 0 {
-		m.discards[DiscardEvictedEvent]++
-		r.events = r.events[n:]
-	}
-	if e.Change == ChangeLost && e.Reason == ReasonForced {
-		m.reportLoss(slot, Loss{
-			Reason: e.Reason, Actor: e.Actor, Comment: e.Comment, Holds: 1,
-			Listed: []LostHold{{Name: e.Name, Token: e.Token, Acquire: e.Acquire}},
-		})
-	}
-	m.emit(Event{
-		Kind:    [numChanges]EventKind{EventLost, EventMoved, EventImported}[e.Change],
-		Session: r.session, Registration: r.number, Epoch: r.epoch,
-		Acquire: e.Acquire, Name: e.Name, Token: e.Token, Reason: e.Reason, Actor: e.Actor, Comment: e.Comment,
-		Selector: e.Selector, Shard: e.Shard, LeaseRemaining: leaseRemaining, Client: r.client,
-	})
+	e.Session, e.Registration, e.Epoch = r.session, r.number, r.epoch
+	m.emit(e)
 }
 
 func (m *Machine) expire(c *Command, res *Result) {
@@ -162,7 +127,6 @@ func (m *Machine) close(c *Command, res *Result) {
 		reason = ReasonClosed
 	}
 	res.Client, res.Waits = m.regs.At(slot).client, int(m.regs.At(slot).numWaits)
-	res.MigrationTargets = m.MigrationTargets(c.Registration)
 	res.Actor, res.Comment = strings.Clone(c.Actor), strings.Clone(c.Comment)
 	res.Lost = m.lostHolds(m.regs.At(slot), reason)
 	res.NumEnded = m.endRegistration(slot, reason)
@@ -192,18 +156,19 @@ func (m *Machine) isIdle(r *regRec, now int64) bool {
 func (m *Machine) endRegistration(slot uint32, reason Reason) int {
 	r := m.regs.Mut(&m.cow, slot)
 	ended := int(r.numHolds)
+	lost := isInvoluntary(reason) && ended > 0
 	m.emit(Event{
 		Kind: EventRegistrationEnded, Session: r.session, Registration: r.number, Epoch: r.epoch, Reason: reason,
-		Actor: m.cmd.Actor, Comment: m.cmd.Comment, Client: r.client,
+		LosesHolds: lost,
 	})
-	if isInvoluntary(reason) && ended > 0 {
+	if lost {
 		m.reportLoss(slot, Loss{
 			Reason: reason, Actor: m.cmd.Actor, Comment: m.cmd.Comment, Holds: ended, Listed: m.lostHolds(r, reason),
 		})
 	}
 	m.putTombstone(r, reason)
 	r.state, r.endedAt, r.reason = regEnded, m.time, reason
-	r.events = nil
+	r.losses = nil
 	m.numHolds -= uint64(r.numHolds)
 	m.numWaits -= uint64(r.numWaits)
 	m.valueBytes -= r.valueBytes

@@ -14,10 +14,8 @@ type tombstone struct {
 	number  Registration
 	at      int64 // leader time of the end
 	reason  Reason
-	// streamGen is the registration's last stream generation.
-	streamGen uint64
 	// firstIncompleteSeq is the least watermark of the session's next registration. It replaces the cached results of
-	// the ended one. It is 0 for a stream session, which repeats a wait under its old seq.
+	// the ended one.
 	firstIncompleteSeq uint64
 	actor, comment     string // audit fields of a revocation
 	next               uint32 // neighbours in state.tombstoneList
@@ -37,7 +35,6 @@ type EndedView struct {
 	Registration   Registration
 	At             LeaderTime
 	Reason         Reason
-	StreamGen      uint64 // last stream generation
 	Actor, Comment string
 }
 
@@ -48,7 +45,7 @@ func (m *Machine) Ended(s SessionID) (EndedView, bool) {
 		return EndedView{}, false
 	}
 	e := m.tombstones.At(h)
-	return EndedView{Session: s, Registration: e.number, At: LeaderTime(e.at), Reason: e.reason, StreamGen: e.streamGen,
+	return EndedView{Session: s, Registration: e.number, At: LeaderTime(e.at), Reason: e.reason,
 		Actor: e.actor, Comment: e.comment}, true
 }
 
@@ -68,19 +65,15 @@ func (m *Machine) findTombstone(s SessionID) uint32 {
 
 // mayRegister checks a new registration against the session's tombstone, and fills res if it is rejected.
 //
-// A close or revocation is final. An expiry is final for unary commands without a seq, because the cached results that
-// deduplicate them are gone. A superseded stream may not register, because a partitioned gateway can still deliver its
-// old requests.
+// A close or revocation is final. An expiry is final for commands without a seq, because the cached results that
+// deduplicate them are gone.
 func (m *Machine) mayRegister(c *Command, res *Result) bool {
 	e, ended := m.Ended(c.Session)
 	switch {
 	case !ended:
 		return true
 	case e.Reason == ReasonClosed || e.Reason == ReasonRevoked:
-	case c.StreamGen != 0 && c.StreamGen < e.StreamGen:
-		res.Status, res.StreamGen = StatusOldStreamGen, e.StreamGen
-		return false
-	case e.Reason == ReasonIdle, c.StreamGen != 0, c.Acquire.Seq != 0, c.Kind == KindClose:
+	case e.Reason == ReasonIdle, c.Acquire.Seq != 0, c.Kind == KindClose:
 		return true
 	}
 	reportSessionEnded(&e, res)
@@ -118,10 +111,10 @@ func isInvoluntary(reason Reason) bool { return reason == ReasonExpired || reaso
 
 // putTombstone replaces the tombstone of r's session, then evicts others while the limit is exceeded.
 func (m *Machine) putTombstone(r *regRec, reason Reason) {
-	e := tombstone{session: r.session, number: r.number, at: m.time, reason: reason, streamGen: r.streamGen,
-		actor: strings.Clone(m.cmd.Actor), comment: strings.Clone(m.cmd.Comment)}
-	if r.streamGen == 0 {
-		e.firstIncompleteSeq = max(r.firstIncompleteSeq, r.highestSeq+1)
+	e := tombstone{
+		session: r.session, number: r.number, at: m.time, reason: reason,
+		firstIncompleteSeq: max(r.firstIncompleteSeq, r.highestSeq+1),
+		actor:              strings.Clone(m.cmd.Actor), comment: strings.Clone(m.cmd.Comment),
 	}
 	if h := m.tombstoneOf[e.session]; h != none {
 		m.dropTombstone(h)

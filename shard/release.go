@@ -1,7 +1,5 @@
 package shard
 
-import "strings"
-
 func (m *Machine) release(c *Command, res *Result) {
 	hash := HashName(c.Name)
 	slot := none
@@ -99,11 +97,7 @@ func (m *Machine) releaseByID(slot uint32, c *Command, hash uint64, res *Result)
 			res.Status = StatusTokenNotCurrent
 			return
 		}
-		if m.fromHolder(a) {
-			m.endHold(h, hash, ReasonReleased)
-		} else {
-			m.endHold(h, hash, ReasonReleasedByToken)
-		}
+		m.endHold(h, hash, ReasonReleased)
 	case acqWaiting:
 		res.Status = StatusTokenNotCurrent
 	case acqCached:
@@ -148,23 +142,19 @@ func (m *Machine) endHold(h uint32, hash uint64, reason Reason) {
 }
 
 // fromHolder reports whether the current command is the holder's own release or cancel of an acquire: it has the
-// acquire's registration and ID, and the current stream generation. Only then does the client know that the hold ends.
+// acquire's registration and ID. Only then does the client know that the hold ends.
 // A cancel under a request ID does not count, because it may be a gateway's, of a hold that a search has listed.
 func (m *Machine) fromHolder(a *acqRec) bool {
 	c, r := m.cmd, m.regs.At(a.reg)
 	return (c.Kind == KindRelease || c.Kind == KindCancel && c.Acquire.Seq != 0) && c.Registration == r.number &&
-		c.Acquire == m.acquireID(a) && c.StreamGen == r.streamGen
+		c.Acquire == m.acquireID(a)
 }
 
 // retireHold is endHold without granting the lock to waiters.
 func (m *Machine) retireHold(h uint32, hash uint64, reason Reason) {
 	a := m.acqs.At(h)
-	slot := a.reg
 	if !m.fromHolder(a) { // invariant 15
-		m.addEpochEvent(slot, []uint64{a.checksum()}, EpochEvent{
-			Name: string(m.nameOf(m.locks.At(a.lock))), Token: Token(a.token), Acquire: m.acquireID(a), Reason: reason,
-			Actor: strings.Clone(m.cmd.Actor), Comment: strings.Clone(m.cmd.Comment),
-		}, 0)
+		m.loseHold(h, reason)
 	}
 	m.removeHolder(h)
 	m.extendDelay(a.lock, m.delayAfter(h, m.time, reason))

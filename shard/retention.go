@@ -48,7 +48,7 @@ const (
 	DiscardExpiredTombstone
 	DiscardEvictedRedirect
 	DiscardEvictedTombstone
-	DiscardEvictedEvent
+	DiscardEvictedLoss
 	DiscardEvictedResult
 	NumDiscards
 )

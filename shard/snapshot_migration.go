@@ -198,7 +198,7 @@ func (l *loader) retainedRegistration(r *regRec) error {
 	if _, twice := l.retained[r.number]; twice || m.regByNumber[r.number] != none ||
 		r.number < 1 || uint64(r.number) >= m.nextReg ||
 		validateText("client", r.client, MaxClient) != nil || r.endedAt < -maxTime || r.endedAt > m.time ||
-		r.reason == ReasonNone || r.reason > ReasonIdle || len(r.events) > 0 || r.dormant ||
+		r.reason == ReasonNone || r.reason > ReasonIdle || len(r.losses) > 0 || r.dormant ||
 		r.ttl < 0 || r.ttl > MaxTTL {
 		return errors.New("invalid retained registration")
 	}

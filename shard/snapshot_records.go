@@ -71,34 +71,18 @@ func (c *coder) registration(r *regRec) {
 	c.text(&r.client)
 	c.varint(&r.ttl)
 	c.uvarint(&r.epoch)
-	c.uvarint(&r.streamGen)
 	c.uvarint(&r.firstIncompleteSeq)
 	c.varint(&r.lastUsed)
 	c.flag(&r.dormant)
 	c.uvarint(&r.highestSeq)
-	for i := range listLen(c, &r.events) {
-		e := &r.events[i]
-		c.uvarint(&e.Epoch)
-		c.text(&e.Name)
-		c.uvarint((*uint64)(&e.Token))
-		c.id(&e.Acquire)
-		c.uint8((*uint8)(&e.Reason))
-		c.text(&e.Actor)
-		c.text(&e.Comment)
-		c.change(e)
+	for i := range listLen(c, &r.losses) {
+		l := &r.losses[i]
+		c.text(&l.name)
+		c.uvarint((*uint64)(&l.token))
+		c.uint8((*uint8)(&l.reason))
+		c.text(&l.actor)
+		c.text(&l.comment)
 	}
-}
-
-func (c *coder) change(e *EpochEvent) {
-	c.uint8((*uint8)(&e.Change))
-	if e.Change == ChangeLost {
-		return
-	}
-	if c.reading {
-		e.Selector = new(Selector)
-	}
-	c.selector(e.Selector)
-	c.uvarint32((*uint32)(&e.Shard))
 }
 
 type lockRecord struct {
@@ -107,7 +91,6 @@ type lockRecord struct {
 	limit    uint32
 	limitSet bool
 	delay    delay
-	enqueued uint64
 }
 
 func (c *coder) lock(x *lockRecord) {
@@ -118,7 +101,6 @@ func (c *coder) lock(x *lockRecord) {
 	c.varint(&x.delay.until)
 	c.uvarint((*uint64)(&x.delay.token))
 	c.varint(&x.delay.minHold)
-	c.uvarint(&x.enqueued)
 }
 
 // acquireRecord is the snapshot form of a hold, wait or cached result. Its fields mirror acqRec, waitRec and
@@ -133,7 +115,6 @@ type acquireRecord struct {
 	delay       uint32
 	mode        Mode
 	deadline    int64
-	place       uint64
 	fingerprint uint32
 
 	pollDeadline int64
@@ -164,7 +145,6 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 	case recWait:
 		c.uvarint32(&x.delay)
 		c.varint(&x.deadline)
-		c.uvarint(&x.place)
 	case recResult:
 		c.varint(&x.aux)
 	}
@@ -194,7 +174,7 @@ func (s *state) writeLock(c *coder, h uint32, n *endRecord, flush func()) bool {
 		return false
 	}
 	c.kind(recLock)
-	c.lock(&lockRecord{string(s.nameOf(l)), v.mode, v.limit, v.limitSet, v.delay, v.enqueued})
+	c.lock(&lockRecord{string(s.nameOf(l)), v.mode, v.limit, v.limitSet, v.delay})
 	n.locks++
 	flush()
 	for h := v.holder; h != none; {
@@ -213,8 +193,7 @@ func (s *state) writeLock(c *coder, h uint32, n *endRecord, flush func()) bool {
 		a := s.acqs.At(h)
 		c.kind(recWait)
 		r := s.acquireRecord(h)
-		w := s.waits.At(uint32(a.aux))
-		r.aux, r.deadline, r.place = 0, w.deadline, w.place
+		r.aux, r.deadline = 0, s.waits.At(uint32(a.aux)).deadline
 		c.acquireRecord(recWait, &r)
 		n.waits++
 		flush()
@@ -306,7 +285,6 @@ func (c *coder) tombstone(e *tombstone) {
 	c.raw16((*[16]byte)(&e.session))
 	c.varint(&e.at)
 	c.uint8((*uint8)(&e.reason))
-	c.uvarint(&e.streamGen)
 	c.uvarint(&e.firstIncompleteSeq)
 	c.text(&e.actor)
 	c.text(&e.comment)

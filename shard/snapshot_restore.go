@@ -43,7 +43,6 @@ type loader struct {
 	current     uint32 // lock whose holds and waits are being read
 	lastToken   uint64 // token of the current lock's last hold
 	lastArrival uint64
-	lastPlace   uint64
 	done        bool
 	// span is set when loading an imported span rather than a whole shard.
 	span     bool
@@ -193,22 +192,12 @@ func (l *loader) registration(x *regRec) error {
 		x.lastUsed < 0 || x.lastUsed > m.time || x.epoch < m.firstEpoch {
 		return errors.New("registration field out of range")
 	}
-	if uint64(len(x.events)) > min(uint64(m.limits.EventsPerRegistration), x.epoch-m.firstEpoch) {
-		return errors.New("a registration has too many epoch events")
+	if len(x.losses) > int(m.limits.LossesPerRegistration) {
+		return errors.New("a registration has too many losses")
 	}
-	for i := range x.events {
-		e := &x.events[i]
-		if e.Epoch != x.epoch-uint64(len(x.events)-1-i) {
-			return errors.New("epoch events are not consecutive")
-		}
-		if e.Change >= numChanges {
-			return errors.New("unknown epoch event kind")
-		}
-		e.Name, e.Actor, e.Comment = strings.Clone(e.Name), strings.Clone(e.Actor), strings.Clone(e.Comment)
-		if e.Selector != nil {
-			s := e.Selector.clone()
-			e.Selector = &s
-		}
+	for i := range x.losses {
+		e := &x.losses[i]
+		e.name, e.actor, e.comment = strings.Clone(e.name), strings.Clone(e.actor), strings.Clone(e.comment)
 	}
 	x.client = strings.Clone(x.client)
 	x.state = regLive
@@ -239,12 +228,12 @@ func (l *loader) lock(x *lockRecord) error {
 	}
 	h := m.addLock(x.name, hash)
 	m.locks.Mut(&m.cow, h).mode = x.mode
-	if x.mode != Exclusive || x.delay.until != 0 || x.enqueued != 0 {
+	if x.mode != Exclusive || x.delay.until != 0 {
 		e := m.ensureExt(h)
-		e.limit, e.limitSet, e.enqueued = x.limit, x.limitSet, x.enqueued
+		e.limit, e.limitSet = x.limit, x.limitSet
 		m.setDelay(e, x.delay)
 	}
-	l.current, l.lastToken, l.lastArrival, l.lastPlace = h, 0, 0, 0
+	l.current, l.lastToken, l.lastArrival = h, 0, 0
 	l.n.locks++
 	return nil
 }
@@ -359,16 +348,12 @@ func (l *loader) hold(h uint32, x *acquireRecord) error {
 
 func (l *loader) wait(h uint32, x *acquireRecord) error {
 	m := l.m
+	e := m.ensureExt(l.current)
 	lk := m.locks.At(l.current)
-	if lk.ext == none {
-		return errors.New("a wait in a lock without a queue")
-	}
-	e := m.exts.Mut(&m.cow, lk.ext)
-	if x.token <= l.lastArrival || x.token >= m.nextArrival || x.place >= e.enqueued ||
-		e.waiters > 0 && x.place <= l.lastPlace {
+	if x.token <= l.lastArrival || x.token >= m.nextArrival {
 		return errors.New("waits out of order")
 	}
-	l.lastArrival, l.lastPlace = x.token, x.place
+	l.lastArrival = x.token
 	if x.deadline <= x.at || x.deadline > x.at+MaxWait && x.deadline != never {
 		return errors.New("wait deadline out of range")
 	}
@@ -376,7 +361,7 @@ func (l *loader) wait(h uint32, x *acquireRecord) error {
 		return errors.New("wait conflicts with its lock's mode or limit")
 	}
 	w := m.waits.Add(&m.cow)
-	*m.waits.Mut(&m.cow, w) = waitRec{deadline: x.deadline, place: x.place, acq: h}
+	*m.waits.Mut(&m.cow, w) = waitRec{deadline: x.deadline, acq: h}
 	a := m.acqs.Mut(&m.cow, h)
 	a.aux = int64(w)
 	a.setState(acqWaiting)
@@ -426,9 +411,6 @@ func (l *loader) finishLock(lock uint32) error {
 		return nil
 	}
 	e := m.exts.At(lk.ext)
-	if e.waiters == 0 && e.enqueued != 0 {
-		return errors.New("empty queue has a non-zero counter")
-	}
 	if e.waiters > m.limits.WaitersPerName {
 		return errors.New("queue exceeds the limit")
 	}

@@ -26,7 +26,6 @@ type lockExt struct {
 	lastWaiter  uint32
 	waiters     uint32
 	lock        uint32
-	enqueued    uint64 // waits enqueued since the queue was last empty
 	delay       delay
 	limitSet    bool // KindSetLimit set the limit, which overrides that of acquires
 }
@@ -93,8 +92,7 @@ func (a *acqRec) limit() limitCode { return limitCode(a.permits >> 16) }
 
 // waitRec holds the fields that only a wait needs.
 type waitRec struct {
-	deadline int64  // leader time of the timeout, or never
-	place    uint64 // value of lockExt.enqueued when the wait was queued
+	deadline int64 // leader time of the timeout, or never
 	acq      uint32
 }
 
@@ -134,20 +132,19 @@ type regRec struct {
 	client             string
 	ttl                int64
 	epoch              uint64
-	streamGen          uint64
 	firstIncompleteSeq uint64
 	highestSeq         uint64 // of any command, also in the sources of migrations
 	checksum           uint64 // see RegistrationView.Checksum; derived, not in snapshots
 	valueBytes         int    // of the linked holds and waits; derived, not in snapshots
 	lastUsed           int64
 	endedAt            int64
-	events             []EpochEvent // oldest first; append-only, because snapshots share the array
-	uncontended        list         // exclusive holds without waiters, unordered
-	contended          list         // all other holds, unordered
-	waits              list         // in no particular order
-	results            [2]list      // cached results, oldest first
-	numResults         [2]uint32    // lengths of the results lists
-	next, prev         uint32       // registrations in order of number
+	losses             []lossRec // oldest first; append-only, because snapshots share the array
+	uncontended        list      // exclusive holds without waiters, unordered
+	contended          list      // all other holds, unordered
+	waits              list      // in no particular order
+	results            [2]list   // cached results, oldest first
+	numResults         [2]uint32 // lengths of the results lists
+	next, prev         uint32    // registrations in order of number
 	numHolds           uint32
 	numContended       uint32
 	numWaits           uint32
@@ -155,6 +152,14 @@ type regRec struct {
 	state              regState
 	reason             Reason // why it ended
 	dormant            bool   // created by an import of cached results only; unknown to its session
+}
+
+// lossRec records why a hold left a live registration, for CauseOfLoss.
+type lossRec struct {
+	name           string
+	token          Token
+	reason         Reason
+	actor, comment string // audit fields of a forced release
 }
 
 // state is the replicated state. A Snapshot is a shallow copy, so the lists of selectors, migrations and
@@ -235,7 +240,6 @@ type lockState struct {
 	used     uint32
 	limitSet bool
 	delay    delay
-	enqueued uint64
 }
 
 // logicalLock returns a lock's state as if its garbage had been freed. ok is false if the lock is free.
@@ -250,10 +254,9 @@ func (s *state) logicalLock(l *lockRec) (v lockState, ok bool) {
 	x := s.exts.At(l.ext)
 	v = lockState{
 		holder: l.holder, holders: x.holders, waiter: x.firstWaiter, waiters: x.waiters,
-		mode: l.mode, limit: x.limit, used: x.used, limitSet: x.limitSet, delay: x.delay, enqueued: x.enqueued,
+		mode: l.mode, limit: x.limit, used: x.used, limitSet: x.limitSet, delay: x.delay,
 	}
 	if x.waiters == 0 {
-		v.enqueued = 0
 		if x.delay.until <= s.time {
 			v.delay = delay{}
 		}

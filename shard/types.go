@@ -16,8 +16,7 @@ type Registration uint64
 // from the highest value in the log.
 type LeaderTime int64
 
-// AcquireID identifies an acquire within its registration. Exactly one field is set. Stream sessions always use
-// Seq.
+// AcquireID identifies an acquire within its registration. Exactly one field is set.
 type AcquireID struct {
 	Seq       uint64
 	RequestID [16]byte
@@ -29,8 +28,6 @@ type Kind uint8
 
 // Command kinds.
 const (
-	// KindRegister finds or creates a session's registration.
-	KindRegister Kind = 1
 	// KindAcquire grants, enqueues or rejects an acquire.
 	KindAcquire Kind = 3
 	// KindWaitTimeout ends a wait whose deadline has passed, or a grant that its polling client did not
@@ -42,8 +39,8 @@ const (
 	KindRelease Kind = 6
 	// KindExpire ends a registration whose lease has expired. Lock-delays apply.
 	KindExpire Kind = 7
-	// KindClose closes or revokes a registration. Lock-delays apply only to a revocation. Without a registration
-	// number, it first finds or creates the session's registration, as KindRegister does.
+	// KindClose closes or revokes a registration. Lock-delays apply only to a revocation. A session without a
+	// registration still gets a tombstone.
 	KindClose Kind = 8
 	// KindDropIdle ends an empty registration that has been unused for Retention.Idle.
 	KindDropIdle Kind = 9
@@ -77,7 +74,7 @@ const (
 	ReasonExpired           Reason = 1 // no renewal reached the leader in time
 	ReasonForced            Reason = 2 // an admin released the hold
 	ReasonRevoked           Reason = 3 // an admin ended the session
-	ReasonReleasedByToken   Reason = 4 // released without the acquire's ID, or from outside the holder's stream
+	ReasonReleasedByToken   Reason = 4 // released without the acquire's ID
 	ReasonClosed            Reason = 5 // session closed
 	ReasonBusy              Reason = 6 // the lock was unavailable and the acquire did not wait
 	ReasonWaitTimeout       Reason = 7 // the wait timed out
@@ -94,10 +91,8 @@ type Status uint8
 const (
 	// StatusOK: the command was applied. For an acquire, see Result.State.
 	StatusOK Status = 0
-	// StatusNoRegistration: the registration is not live.
+	// StatusNoRegistration: the registration is not live. The caller should repeat the command with its session.
 	StatusNoRegistration Status = 1
-	// StatusOldStreamGen: the command came from a superseded stream.
-	StatusOldStreamGen Status = 2
 	// StatusStaleSeq: the acquire's seq is below the registration's deduplication watermark, and it has no hold, wait
 	// or cached result.
 	StatusStaleSeq Status = 3
@@ -127,7 +122,7 @@ const (
 	// StatusFrozen: the name is migrating to Result.Shard; retry after a backoff. For KindFreeze, the
 	// selector overlaps a frozen span.
 	StatusFrozen Status = 14
-	// StatusMoved: the name, or the registration's acquires, migrated to Result.Shard.
+	// StatusMoved: the name has migrated to Result.Shard.
 	StatusMoved Status = 15
 	// StatusWrongGeneration: a migration command did not carry the shard's current generation.
 	StatusWrongGeneration Status = 16

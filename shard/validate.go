@@ -9,22 +9,21 @@ import (
 // StatusInvalid. A leader calls Validate first, to keep the command out of the log.
 func (c *Command) Validate() error {
 	switch c.Kind {
-	case KindRegister:
-		return c.validateSession()
 	case KindAcquire:
 		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire), c.validateSender(),
-			require(!c.Poll || c.StreamGen == 0, "poll", "is for unary calls only"),
 			require(validModeArgs(c), "mode", "must be exclusive, shared, or counted with 1 to limit permits"),
 			inRange("wait_ms", c.Wait, 0, MaxWait), inRange("lock_delay_ms", c.LockDelay, 0, MaxLockDelay),
 			acquireOptions{c.Value, c.MinHold}.validate(c.Mode))
 	case KindCancel:
 		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire), c.validateSender())
 	case KindRelease:
-		if c.Acquire == (AcquireID{}) {
+		switch {
+		case c.Acquire != AcquireID{}:
+			return cmp.Or(ValidateName(c.Name), validateID(c.Acquire), c.validateSender())
+		case c.NamesSession():
 			return cmp.Or(ValidateName(c.Name), c.validateSender())
 		}
-		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire), c.validateSender(),
-			require(c.Registration != 0 || c.NamesSession(), "registration", "must not be 0"))
+		return ValidateName(c.Name)
 	case KindClose:
 		return cmp.Or(c.validateAudit(), c.validateSender())
 	case KindForceRelease:
@@ -39,14 +38,10 @@ func (c *Command) Validate() error {
 func (c *Command) NamesSession() bool { return c.Registration == 0 && c.Session != SessionID{} }
 
 func (c *Command) validateSender() error {
-	if !c.NamesSession() {
+	if c.Registration != 0 {
 		return nil
 	}
-	return c.validateSession()
-}
-
-func (c *Command) validateSession() error {
-	return cmp.Or(require(c.Session != SessionID{}, "session_id", "must not be all zero"), ValidateClient(c.Client),
+	return cmp.Or(require(c.Session != SessionID{}, "session_id", "must be set and not all zero"), ValidateClient(c.Client),
 		inRange("ttl_ms", c.TTL, MinTTL, MaxTTL))
 }
 

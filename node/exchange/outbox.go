@@ -18,7 +18,7 @@ const (
 	// A gateway is disconnected if its unsent replies exceed either of these limits.
 	maxOutboxReplies = 1 << 18
 	maxOutboxBytes   = 512 << 20
-	// maxBulkBytes bounds the inventories and the large results of other reads. Those of an account that has used its
+	// maxBulkBytes bounds the large results of reads and renewals. Those of an account that has used its
 	// share are replaced with a retryable error, so that they cannot get a gateway disconnected.
 	maxBulkBytes = 80 << 20
 	// maxSmallBytes is the size above which the result of a read counts as large. With the values of 1,000 holders, the
@@ -41,10 +41,8 @@ type Outbox struct {
 
 	// bulk divides maxBulkBytes among accounts. Results that a lease depends on are charged to accounts of their own.
 	bulk share.Pool[string]
-	// deferred holds the large results, which other replies overtake. Inventories and acks stay in order with those,
-	// because they describe the outcome of earlier replies.
-	deferred    share.Queue[bulkReply]
-	inventories []bulkReply // without Reply, which is in queued
+	// deferred holds the large results, which other replies overtake.
+	deferred share.Queue[bulkReply]
 }
 
 // bulkReply is a reply that is charged to Outbox.bulk.
@@ -90,17 +88,12 @@ func (o *Outbox) Put(replies []worker.Reply) error {
 		}
 		size, bulk := replySize(&r)
 		if bulk {
-			switch b := (bulkReply{account: bulkAccount(&r), size: size}); {
-			case !o.bulk.Take(b.account, int64(size)):
-				shrink(&r)
-				size, _ = replySize(&r)
-			case r.Response.GetInventory() != nil, r.Renewed != nil:
-				o.inventories = append(o.inventories, b)
-			default:
-				b.Reply = r
-				o.deferred.Push(b.account, b)
+			if account := bulkAccount(&r); o.bulk.Take(account, int64(size)) {
+				o.deferred.Push(account, bulkReply{r, account, size})
 				continue
 			}
+			shrink(&r)
+			size, _ = replySize(&r)
 		}
 		o.bytes += size
 		o.queued.replies = append(o.queued.replies, r)
@@ -113,13 +106,10 @@ func (o *Outbox) Put(replies []worker.Reply) error {
 	return nil
 }
 
-// shrink replaces a large result with a retryable error, and the details of acks with a request to read the inventory.
+// shrink replaces a large result with a retryable error, and drops the details of a renewal's tags.
 func shrink(r *worker.Reply) {
 	if r.Response != nil {
 		r.Response = &nodev1.Response{Id: r.Response.Id, Failure: bulkRejected(r.Response)}
-	}
-	for _, ack := range r.Renewed.GetAcks() {
-		ack.EventsDropped, ack.Events, ack.Inventory = ack.EventsDropped || len(ack.Events) > 0, nil, nil
 	}
 	for _, tag := range r.Renewed.GetTags() {
 		if len(tag.Affected) > 0 {
@@ -147,15 +137,12 @@ func (o *Outbox) Sample() share.Sample {
 // was queued.
 func (o *Outbox) Take(force bool) Batch {
 	b := o.queued
-	for _, r := range o.inventories {
-		o.bulk.Charge(r.account, -int64(r.size))
-	}
 	o.deferred.Serve(0, deferredBytesPerBatch, func(r *bulkReply) (int, bool) {
 		o.bulk.Charge(r.account, -int64(r.size))
 		b.replies = append(b.replies, r.Reply)
 		return r.size, true
 	})
-	b.More, o.inventories = o.deferred.Len() > 0, nil
+	b.More = o.deferred.Len() > 0
 	b.force, o.queued, o.bytes = force, Batch{}, 0
 	return b
 }
@@ -187,13 +174,10 @@ func (o *Outbox) mergeLocate(r *nodev1.Response) *nodev1.Response {
 	return l.merged
 }
 
-// replySize estimates a reply's size in bytes. bulk reports whether it is an inventory, a large result of another
-// read, or a renewal's acks with large details.
+// replySize estimates a reply's size in bytes. bulk reports whether it is a large result of a read or renewal.
 func replySize(r *worker.Reply) (size int, bulk bool) {
 	const overhead = 128
 	switch r.Response.GetResult().(type) {
-	case *nodev1.Response_Inventory:
-		return overhead + proto.Size(r.Response), true
 	case *nodev1.Response_Describe, *nodev1.Response_List, *nodev1.Response_ListRegistrations, *nodev1.Response_Probe:
 		size = overhead + proto.Size(r.Response)
 		return size, size > maxSmallBytes
@@ -202,11 +186,6 @@ func replySize(r *worker.Reply) (size int, bulk bool) {
 	}
 	if a := r.Response.GetAcquire(); a != nil && a.GetGranted() == nil || r.Response.GetFailure() != nil {
 		return overhead + proto.Size(r.Response), false // it may list holders and a value
-	}
-	for _, ack := range r.Renewed.GetAcks() {
-		if ack.Inventory != nil || len(ack.Events) > 0 {
-			size += proto.Size(ack)
-		}
 	}
 	for _, tag := range r.Renewed.GetTags() {
 		size += proto.Size(tag)
@@ -217,7 +196,7 @@ func replySize(r *worker.Reply) (size int, bulk bool) {
 // leaseSuffix cannot be part of an account's name.
 const leaseSuffix = "\x00"
 
-func concernsLease(r *nodev1.Response) bool { return r.GetInventory() != nil || r.GetProbe() != nil }
+func concernsLease(r *nodev1.Response) bool { return r.GetProbe() != nil }
 
 func bulkAccount(r *worker.Reply) string {
 	if r.Renewed != nil || concernsLease(r.Response) {
@@ -270,8 +249,8 @@ func (b *Batch) NextFrame() *nodev1.ExchangeResponse {
 			f.Responses = append(f.Responses, r.Response)
 		case r.Renewed != nil:
 			f.Renewed = append(f.Renewed, r.Renewed)
-		case r.Push != nil:
-			f.Pushes = append(f.Pushes, r.Push)
+		case r.Hint != nil:
+			f.Hints = append(f.Hints, r.Hint)
 		}
 	}
 	*b = Batch{More: b.More, replies: b.replies[k:]}

@@ -29,7 +29,7 @@ import (
 )
 
 const (
-	// leaseFileInterval is how often the file is brought up to date, and how long a Register waits for that. The file
+	// leaseFileInterval is how often the file is brought up to date, and how long an acquire waits for that. The file
 	// covers three more intervals.
 	leaseFileInterval = time.Second
 	// maxLeaseFileLag bounds the allowance for slow updates, since a paused process would inflate it.
@@ -55,8 +55,9 @@ type leaseRecord struct {
 // leaseFile keeps what a new cluster must know of this one in a file that outlives the data directory. Nothing else
 // distinguishes a reinstallation, whose clients may still hold locks, from a first installation.
 //
-// A request that may register waits until the file covers its TTL, and each update covers the registrations in the
-// node's replicas. Other requests do not wait. docs/operate/recovery.md lists what the file can lack.
+// An acquire may register its session, so it waits until the file covers its TTL. Each update covers the
+// registrations in the node's replicas. Other requests do not wait. docs/operate/recovery.md lists what the file can
+// lack.
 //
 // Lock order: mu, demandMu.
 type leaseFile struct {
@@ -83,10 +84,10 @@ type leaseFile struct {
 
 // leaseDemand is what requests have asked of the next update.
 type leaseDemand struct {
-	// used is set by a Register, an acquire or a fast operation. ttl is the longest TTL of a Register.
+	// used is set by an acquire or a fast operation. ttl is the longest TTL of an acquire's session.
 	used bool
 	ttl  time.Duration
-	// wait exists if a Register is waiting. It ends with the update or after leaseFileInterval, so a stalled update
+	// wait exists if an acquire is waiting. It ends with the update or after leaseFileInterval, so a stalled update
 	// delays only the first requests.
 	wait    context.Context
 	endWait context.CancelFunc
@@ -127,7 +128,7 @@ func (f *leaseFile) admit(stream worker.StreamID, requests []*nodev1.Request) ([
 }
 
 // observe notes the requests of a frame, and starts an update if the file does not cover them. It divides them into
-// those that are ready, and the registrations that must be delayed until done is closed.
+// those that are ready, and the acquires that must be delayed until done is closed.
 func (f *leaseFile) observe(requests []*nodev1.Request) (ready, delayed []*nodev1.Request, done <-chan struct{}) {
 	if f.proc.cfg.LeaseFile == "" || f.restored.Load() {
 		return requests, nil, nil
@@ -137,7 +138,7 @@ func (f *leaseFile) observe(requests []*nodev1.Request) (ready, delayed []*nodev
 	for _, q := range requests {
 		ttl = max(ttl, registrationTTL(q))
 		tail = max(tail, q.GetAcquire().GetLockDelayMs(), q.GetFast().GetTtlMs())
-		used = used || q.GetRegister() != nil || q.GetAcquire() != nil || q.GetFast() != nil
+		used = used || q.GetAcquire() != nil || q.GetFast() != nil
 	}
 	if !used {
 		return requests, nil, nil
@@ -171,11 +172,8 @@ func (f *leaseFile) observe(requests []*nodev1.Request) (ready, delayed []*nodev
 	return ready, delayed, d.wait.Done()
 }
 
-// registrationTTL returns the TTL in milliseconds of the registration that a request may create for a grant, or 0. The
-// acquire of a unary session registers by itself.
-func registrationTTL(q *nodev1.Request) uint64 {
-	return max(q.GetRegister().GetTtlMs(), q.GetAcquire().GetHeader().GetTtlMs())
-}
+// registrationTTL returns the TTL in milliseconds of the registration that a request may create for a grant, or 0.
+func registrationTTL(q *nodev1.Request) uint64 { return q.GetAcquire().GetHeader().GetTtlMs() }
 
 // wholeSeconds rounds a TTL or lock-delay up, so that a client cannot cause many updates by raising it gradually.
 func wholeSeconds(ms uint64) time.Duration {

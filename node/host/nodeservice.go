@@ -263,7 +263,7 @@ func (ns *nodeService) route(ctx context.Context, s *stream, f *nodev1.ExchangeR
 	}
 	ready, delayed, done := ns.leases.observe(requests)
 	if len(delayed) > 0 {
-		// Other requests may overtake a Register: the gateway sends nothing that depends on one before its response.
+		// Other requests may overtake these acquires, because the calls of a session have no order.
 		ns.proc.work.Go(func() {
 			if <-done; ctx.Err() == nil {
 				s.post(delayed, loops)

@@ -38,38 +38,17 @@ type arrival struct {
 	charge charge
 }
 
-// orderKey identifies the commands that must stay in FIFO order.
-type orderKey struct {
-	shard        uint32
-	registration uint64
-	name         string
-}
-
-// keyOf returns the zero key for the command of a unary session, whose calls have no order.
-func keyOf(q *nodev1.Request, h *nodev1.SessionHeader, name string) orderKey {
-	if len(h.GetSessionId()) > 0 {
-		return orderKey{}
-	}
-	return orderKey{q.Shard, h.GetRegistration(), name}
-}
-
-// classify returns the request's priority, and a zero key if it needs no ordering.
-func classify(q *nodev1.Request) (priority, orderKey) {
-	switch op := q.GetOp().(type) {
-	case *nodev1.Request_Acquire:
-		return priorityNew, keyOf(q, op.Acquire.GetHeader(), op.Acquire.GetName())
-	case *nodev1.Request_Release:
-		return priorityLease, keyOf(q, op.Release.GetHeader(), op.Release.GetName())
-	case *nodev1.Request_Cancel:
-		return priorityLease, keyOf(q, op.Cancel.GetHeader(), op.Cancel.GetName())
-	case *nodev1.Request_Describe, *nodev1.Request_CheckToken:
-		return priorityNew, orderKey{}
+// classify returns a request's priority. Requests may overtake each other, because the calls of a session have no order.
+func classify(q *nodev1.Request) priority {
+	switch q.GetOp().(type) {
+	case *nodev1.Request_Acquire, *nodev1.Request_Describe, *nodev1.Request_CheckToken:
+		return priorityNew
 	case *nodev1.Request_List, *nodev1.Request_ListRegistrations:
-		return priorityListing, orderKey{}
+		return priorityListing
 	case *nodev1.Request_Fast:
-		return priorityFast, orderKey{}
+		return priorityFast
 	}
-	return priorityLease, orderKey{}
+	return priorityLease
 }
 
 // admission queues the requests that exceed a step's budget. Within a priority, accounts take turns.
@@ -77,20 +56,11 @@ type admission struct {
 	*env
 	queues       [priorities]share.Queue[arrival]
 	strict, fast queueBudget
-	// keys records the queue of each key's commands. A command joins earlier ones
-	// with its key regardless of its own priority, which keeps them in order.
-	keys map[orderKey]keyQueue
 }
 
 func newAdmission(e *env) admission {
 	bytes := e.cfg.Limits.QueuedBytes
 	return admission{env: e, strict: newQueueBudget(bytes), fast: newQueueBudget(bytes / 4)}
-}
-
-type keyQueue struct {
-	priority priority
-	account  string
-	count    int
 }
 
 func (a *admission) len() (n int) {
@@ -108,21 +78,7 @@ func (a *admission) weight(q *nodev1.Request) int {
 	return 1
 }
 
-func (a *admission) push(q arrival) {
-	p, key := classify(q.Req)
-	account := q.Req.Account
-	if key != (orderKey{}) {
-		if a.keys == nil {
-			a.keys = map[orderKey]keyQueue{}
-		}
-		k, queued := a.keys[key]
-		if queued {
-			p, account = k.priority, k.account
-		}
-		a.keys[key] = keyQueue{p, account, k.count + 1}
-	}
-	a.queues[p].Push(account, q)
-}
+func (a *admission) push(q arrival) { a.queues[classify(q.Req)].Push(q.Req.Account, q) }
 
 // pop dequeues requests up to the limit, highest priority first, and calls the given function on each.
 func (a *admission) pop(limit int, serve func(*arrival)) {
@@ -133,21 +89,11 @@ func (a *admission) pop(limit int, serve func(*arrival)) {
 			n -= min(a.queues[lower].Len(), max(limit/minShare, 1))
 		}
 		a.queues[p].Serve(0, max(n, 1), func(q *arrival) (int, bool) {
-			_, key := classify(q.Req)
-			if k := a.keys[key]; k.count > 1 {
-				k.count--
-				a.keys[key] = k
-			} else {
-				delete(a.keys, key)
-			}
 			q.charge.release()
 			serve(q)
 			left -= a.weight(q.Req)
 			return a.weight(q.Req), true
 		})
-	}
-	if a.len() == 0 {
-		a.keys = nil // release the memory of a burst
 	}
 }
 

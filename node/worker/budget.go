@@ -72,7 +72,6 @@ func (w *Worker) SampleResources() (samples []share.Sample) {
 	add("queued_requests", &a.strict.general, &a.strict.lease, &a.fast.general, &a.fast.lease)
 	add("blocked_describes", &w.watchBudget)
 	add("renewals", &w.renewals.work)
-	add("renewal_lists", &w.renewals.listBytes)
 	add("ack_details", &w.renewals.detailBytes)
 	add("fast_lock_bytes", &w.fastBudget.Bytes)
 	for _, r := range w.replicas {

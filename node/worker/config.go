@@ -64,13 +64,11 @@ type Limits struct {
 	ReadBytes int
 	// WatchBytes bounds the Describes, over all shards, that wait for a change. Default: 16 MiB.
 	WatchBytes int
-	// TickRenewals bounds the renewals of one tick, each of which counts once and again for each shard that it lists.
+	// TickRenewals bounds the renewals of one tick, each of which counts once and again for each tag that it lists.
 	// Default: 262,144.
 	TickRenewals int
-	// RenewalListBytes bounds the cached renewal lists. Default: 128 MiB.
-	RenewalListBytes int
-	// AckDetailBytes bounds the events and inventories in the acks of one tick. A client can request the same ones with
-	// every renewal. Default: 4 MiB.
+	// AckDetailBytes bounds the affected seqs and the orphans in the acks of one tick. A client can request the same
+	// ones with every renewal. Default: 4 MiB.
 	AckDetailBytes int
 	// MinHolds bounds a shard's minimum holds that have not elapsed. Default: 1,000,000.
 	MinHolds int
@@ -91,10 +89,8 @@ type Limits struct {
 	Wakes int
 	// SpanNames is about the largest number of locks that a migration freezes at once. Default: 5,000.
 	SpanNames int
-	// InventoryBytes is the approximate size of one message of an inventory. Default: 256 KiB.
-	InventoryBytes int
-	// AckInventory bounds the holds and waits in the inventory of a renewal ack. Default: 64.
-	AckInventory int
+	// ListedHoldBytes is about the largest size of the holds that a probe lists. Default: 256 KiB.
+	ListedHoldBytes int
 	// FastBytes bounds the memory of the fast locks of all shards. Default: 256 MiB, or about a million locks.
 	FastBytes int
 }
@@ -130,7 +126,6 @@ func (c *Config) setDefaults() {
 	orDefault(&c.Limits.ReadBytes, 16<<20)
 	orDefault(&c.Limits.WatchBytes, 16<<20)
 	orDefault(&c.Limits.TickRenewals, 1<<18)
-	orDefault(&c.Limits.RenewalListBytes, 128<<20)
 	orDefault(&c.Limits.AckDetailBytes, 4<<20)
 	orDefault(&c.Limits.MinHolds, 1_000_000)
 	orDefault(&c.Limits.BatchCommands, 4096)
@@ -141,8 +136,7 @@ func (c *Config) setDefaults() {
 	orDefault(&c.Limits.Campaigns, 64)
 	orDefault(&c.Limits.Wakes, 128)
 	orDefault(&c.Limits.SpanNames, 5000)
-	orDefault(&c.Limits.InventoryBytes, 256<<10)
-	orDefault(&c.Limits.AckInventory, 64)
+	orDefault(&c.Limits.ListedHoldBytes, 256<<10)
 	orDefault(&c.Limits.FastBytes, 256<<20)
 	orDefault(&c.Snapshots.Entries, 100_000)
 	orDefault(&c.Snapshots.Bytes, 8<<20)

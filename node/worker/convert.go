@@ -2,6 +2,7 @@ package worker
 
 import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -64,8 +65,6 @@ func lostReason(x shard.Reason) lockv1.LostReason {
 		return lockv1.LostReason_LOST_REASON_RELEASED_BY_TOKEN
 	case shard.ReasonClosed:
 		return lockv1.LostReason_LOST_REASON_CLOSED
-	case shard.ReasonIdle:
-		return lockv1.LostReason_LOST_REASON_IDLE
 	}
 	return lockv1.LostReason_LOST_REASON_UNSPECIFIED
 }

@@ -16,7 +16,7 @@
 //	    transfer         planned leadership transfers
 //	    leader           created on election, dropped on step-down
 //	      proposer         command queues and entries in flight
-//	      responder        waiters and push streams
+//	      responder        waiters and loss hints
 //	      lessor           renewals, expiries, lease checkpoints
 //	      reader, lister   linearizable reads
 //	      migrationSource  outbound migrations
@@ -106,15 +106,16 @@
 //	    purged only after the destination has imported it, and activated only after that.
 //	W17 A migration is reported as completed only after its last span is active, and an
 //	    entry has applied that makes any later Freeze of that migration fail.
-//	W18 After a Purge or an Activate affects a registration, its renewal acks extend no
-//	    hold's lease until the client resyncs. The inventory lists the destinations.
+//	W18 A tag is reported as renewed only at its registration's current epoch, which a
+//	    Purge and an Activate raise.
 //	W19 A recovered replica is created in the step that destroys the survivor, which has
 //	    exchanged no messages since its state was read.
 //	W20 Every registration with a hold or a wait that is not incoming expires at its
 //	    deadline. An acquire raises a deadline only if it is the first of those, or waits
-//	    in a unary registration without holds, and only if no LeaseCheckpoint in flight
+//	    in a registration without holds, and only if no LeaseCheckpoint in flight
 //	    records that deadline.
-//	W21 Commands of one stream session and name are proposed in order of arrival.
+//	W21 A loss hint goes to the stream that last served the registration. Only live
+//	    registrations and open streams are recorded for that, and no lease depends on it.
 //	W22 A fast operation proposes nothing, and reads only the ownership of its name from
 //	    the state machine. No strict request reads the table of fast locks.
 //	W23 A round of beats counts as a ReadIndex round once a majority of the voters has

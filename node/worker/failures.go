@@ -1,6 +1,7 @@
 package worker
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -158,9 +159,6 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 	case shard.StatusNoRegistration:
 		f = fail(codes.FailedPrecondition, reason.NoRegistration, "registration %d of shard %d is not live",
 			o.reg, r.shard)
-	case shard.StatusOldStreamGen:
-		f = fail(codes.Aborted, reason.OldStreamGen, "the session was resumed by a newer stream")
-		f.Detail.Field = "stream_gen"
 	case shard.StatusStaleSeq:
 		f = fail(codes.FailedPrecondition, reason.StaleRequest,
 			"the acquire with this seq has ended, or was declared finished; retry with a new seq")
@@ -180,7 +178,7 @@ func (r *shardEnv) failure(o *op, res *shard.Result) *lockv1.Failure {
 		f = fail(codes.Unavailable, reason.Frozen, "shard %d is migrating the requested names; retry shortly", r.shard)
 		f.Detail.RetryAfterMs = 10
 	case shard.StatusMoved:
-		f = fail(codes.FailedPrecondition, reason.Moved, "the requested state has migrated from shard %d to shard %d",
+		f = fail(codes.FailedPrecondition, reason.Moved, "the lock has migrated from shard %d to shard %d",
 			r.shard, res.Shard)
 	case shard.StatusTokenNotCurrent:
 		f = fail(codes.FailedPrecondition, reason.TokenNotCurrent, "the token does not belong to a current hold")
@@ -232,16 +230,16 @@ func (r *shardEnv) limitReached(name string, value uint64) *lockv1.Failure {
 
 // sessionEnded returns the failure for a session that has ended in the shard.
 func sessionEnded(res *shard.Result) *lockv1.Failure {
-	cause := "it expired because it was not renewed in time"
+	cause, actor := "it expired because it was not renewed in time", ""
 	switch res.Reason {
-	case shard.ReasonNone:
-		cause = "it expired, or was closed or revoked"
 	case shard.ReasonClosed:
 		cause = "it was closed"
 	case shard.ReasonRevoked:
-		cause = fmt.Sprintf("it was revoked by %s: %s", res.Actor, res.Comment)
+		actor = cmp.Or(res.Actor, "an admin") // clients recognize a revocation by its actor
+		cause = fmt.Sprintf("it was revoked by %s: %s", actor, res.Comment)
 	}
 	f := fail(codes.FailedPrecondition, reason.SessionEnded, "the session has ended: %s; open a new session", cause)
 	f.Detail.Field, f.Detail.Rule = "session_id", "must be live"
+	f.Detail.Actor, f.Detail.Comment = actor, res.Comment
 	return f
 }

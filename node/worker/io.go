@@ -195,8 +195,8 @@ type Reply struct {
 	// Exactly one of these is set.
 	Response *nodev1.Response
 	Renewed  *nodev1.Renewed
-	Push     *nodev1.Push
-	// Account is that of the request, if Response is the result of a read or Renewed has events or an inventory.
+	Hint     *nodev1.LossHint
+	// Account is that of the request, for a renewal or the result of a read.
 	Account string
 }
 

@@ -13,9 +13,10 @@ const maxIdleRegistrations = 150_000
 // lessor renews and expires the leases of a lock shard during one term.
 type lessor struct {
 	*termEnv
-	proposer *proposer
-	reads    *reader
-	renewals *renewalTable
+	proposer  *proposer
+	reads     *reader
+	responder *responder
+	renewals  *renewalTable
 
 	table *lease.Table // nil until the leader is ready
 	// barrier is a log index, or 0. It is set when a lease checkpoint records the deadlines. Renewals are
@@ -106,8 +107,8 @@ func (ls *lessor) activate(reg shard.Registration, proposed Time) {
 	ls.table.Activate(reg, int64(proposed), ls.barrier != 0)
 }
 
-// renewWaits renews a unary registration for an acquire that waits in it, unless it has a hold: the caller of a waiting
-// call may have stalled (T9).
+// renewWaits renews a registration for an acquire that waits in it, unless it has a hold: the caller of a waiting call
+// may have stalled (T9).
 func (ls *lessor) renewWaits(reg shard.Registration) {
 	if v, ok := ls.m.Get(reg); ok && v.Holds == 0 && !ls.blocked() {
 		ls.table.Renew(reg, int64(ls.now))
@@ -141,11 +142,8 @@ func (ls *lessor) expire() {
 			ls.table.Forget(reg)
 		case !v.NeedsLease() && v.Incoming > 0:
 			ls.table.Suspend(reg) // until the span is activated (W15)
-		case !v.NeedsLease() && ls.table.Len() < maxIdleRegistrations && (v.StreamGen == 0 || len(m.MovedTo(reg)) == 0):
-			// A registration without holds or waits goes idle instead of expiring, unless the locks of its stream
-			// migrated recently. In that case it expires, so that a client that missed the migration learns that its
-			// waits may have lost their queue positions.
-			ls.table.Suspend(reg)
+		case !v.NeedsLease() && ls.table.Len() < maxIdleRegistrations:
+			ls.table.Suspend(reg) // it protects no lock, and goes idle (T8)
 		default:
 			size += p.enqueueInternal(shard.Command{
 				Kind: shard.KindExpire, Registration: reg, Epoch: v.Epoch, Term: ls.group.Term,

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// admitProbe handles a Probe, which reads a unary session's state in one shard. It renews the lease, if requested, and
+// admitProbe handles a Probe, which reads a session's state in one shard. It renews the lease, if requested, and
 // queues the probe for the next ReadIndex round.
 func (r *replica) admitProbe(s StreamID, req *nodev1.Request) {
 	q := req.GetProbe()
@@ -36,12 +36,9 @@ func (ls *lessor) startProbe(it *readItem) {
 	it.renewed = live && (q.Renewal == nodev1.ProbeRenewal_PROBE_RENEWAL_ALWAYS ||
 		q.Renewal == nodev1.ProbeRenewal_PROBE_RENEWAL_UNLESS_HOLDING && v.Holds <= len(q.Holds))
 	if it.renewed {
-		ls.table.Renew(v.Registration, int64(ls.now)-renewalAge(q.AgeMs, v.TTL))
+		ls.renew(&v, it.stream, q.AgeMs)
 	}
 }
-
-// renewalAge returns the time, in nanoseconds, by which a unary renewal is backdated.
-func renewalAge(ageMS uint64, ttl int64) int64 { return min(nanos(ageMS), ttl) }
 
 // retryProbe makes the gateway resend one probe shortly, without backing off the whole shard.
 func retryProbe() *lockv1.Failure {
@@ -68,7 +65,7 @@ func (ls *lessor) serveProbe(it *readItem, resp *nodev1.Response) {
 		res.Named = append(res.Named, probeHold(ls.m, session, v.Registration, h))
 	}
 	if q.ListHolds {
-		res.Listed, res.Truncated = listHolds(ls.m, v.Registration, ls.cfg.Limits.InventoryBytes)
+		res.Listed, res.Truncated = listHolds(ls.m, v.Registration, ls.cfg.Limits.ListedHoldBytes)
 	}
 	ls.workLeft -= len(res.Named) + len(res.Listed)
 	e, _ := ls.m.Ended(session)
@@ -94,14 +91,17 @@ func probeHold(m *shard.Machine, s shard.SessionID, reg shard.Registration, h *l
 	return &nodev1.ProbedHold{State: lockv1.HoldState_HOLD_STATE_UNKNOWN}
 }
 
+// listedOverhead is the encoded size of a listed hold without its name, in bytes.
+const listedOverhead = 24
+
 // listHolds returns up to about maxBytes of a registration's holds, without the uncollected grants.
 func listHolds(m *shard.Machine, reg shard.Registration, maxBytes int) (holds []*lockv1.HoldRef, truncated bool) {
 	size := 0
-	m.EachHold(reg, func(h shard.InventoryHold) bool {
+	m.EachHold(reg, func(name string, token shard.Token) bool {
 		truncated = size > maxBytes
-		if !truncated && m.Holds(reg, h.Name, h.Token) {
-			holds = append(holds, &lockv1.HoldRef{Name: h.Name, Token: uint64(h.Token)})
-			size += len(h.Name) + listedOverhead
+		if !truncated && m.Holds(reg, name, token) {
+			holds = append(holds, &lockv1.HoldRef{Name: name, Token: uint64(token)})
+			size += len(name) + listedOverhead
 		}
 		return !truncated
 	})

@@ -20,12 +20,15 @@ const (
 	maxEnqueueDelay = 5 * time.Millisecond
 	// maxDelayedCommands is the largest batch that is delayed. A larger one justifies its own entry.
 	maxDelayedCommands = 64
-	// minQueueingWait is the wait timeout from which an acquire counts as queueing rather than polling.
+	// minQueueingWait is the wait timeout from which an acquire counts as queueing rather than as a try-lock.
 	minQueueingWait = int64(time.Second)
 	// endedRecordBytes is the size that a command counts for each record that it visits to end a registration. That
 	// bounds the time to apply an entry, and an account's share of it.
 	endedRecordBytes = 32
 )
+
+// queueing reports whether an acquire is prepared to wait for its turn. A poll is, however short its call.
+func queueing(c *shard.Command) bool { return c.Poll || c.Wait >= minQueueingWait }
 
 // proposer batches a leader's commands into entries and tracks them until they apply.
 type proposer struct {
@@ -238,7 +241,7 @@ func (p *proposer) delayEnqueues() bool {
 	}
 	for i := range p.queue {
 		c := &p.queue[i].cmd
-		if c.Kind != shard.KindAcquire || c.Wait < minQueueingWait {
+		if c.Kind != shard.KindAcquire || !queueing(c) {
 			return false
 		}
 		// The commands in flight could free the lock only if they outnumber its waiters.

@@ -50,9 +50,6 @@ func (w *Worker) setQuotas(t *quota.Table) {
 // checkQuotas returns the rejection of a client command that exceeds a quota or a share, or nil. req.OverQuota is
 // the gateway's verdict on the quotas of the client and the prefixes.
 func (l *leader) checkQuotas(c *shard.Command, req *nodev1.Request) *lockv1.Failure {
-	if c.Kind == shard.KindRegister {
-		return l.shares.checkRegistration(c, req.Account)
-	}
 	f := req.OverQuota
 	if f == nil && c.NamesSession() && (c.Kind == shard.KindAcquire || c.Kind == shard.KindCancel) {
 		f = l.shares.checkRegistration(c, req.Account)
@@ -120,12 +117,12 @@ func (q *nameQuotas) check(r *shardEnv, c *shard.Command) *lockv1.Failure {
 		switch u := r.m.NameUsage(c.Name); {
 		case limits.Holds > 0 && u.Holds+u.Waits >= int(limits.Holds):
 			return quota.Exceeded(s, limits, quota.Holds, 0)
-		case limits.Waiters > 0 && c.Wait > 0 && u.Waits >= int(limits.Waiters):
+		case limits.Waiters > 0 && c.MayWait() && u.Waits >= int(limits.Waiters):
 			return quota.Exceeded(s, limits, quota.Waiters, 0)
 		}
 	}
 	pace := limits.Pace()
-	if c.Wait >= minQueueingWait {
+	if queueing(c) {
 		pace.Burst++ // try-lock loops cannot use this slot, so they cannot starve queueing acquires
 	}
 	if retryAfter := q.rates.Take(q.now, c.Name, pace); retryAfter > 0 {

@@ -35,7 +35,7 @@ type readItem struct {
 	call   *Call // a SetMembers or DriveMigration
 
 	stream  StreamID           // source of req
-	entry   int                // index in renew.known
+	entry   int                // index in renew.req.Tags
 	reg     shard.Registration // live when the renewal or probe arrived
 	charge  charge
 	woken   bool // a Describe that has been blocked
@@ -76,7 +76,7 @@ func (rd *reader) advance() {
 	}
 }
 
-// joinRound gives a leader its part in a round. Renewals and batchable inventories share one confirmation per round:
+// joinRound gives a leader its part in a round. Renewals share one confirmation per round:
 // the beats, or a ReadIndex round that replaces the plain heartbeat.
 func (rd *reader) joinRound(round uint64, leaderIdle func() bool, send func(NodeID, Beat)) {
 	q := &rd.group.Quiescence
@@ -109,8 +109,6 @@ func (r *replica) admitRead(it readItem) {
 		r.rejectRead(&it, ErrNotLeader)
 	case !r.leader.reads.reserve(&it):
 		r.rejectRead(&it, ErrOverloaded)
-	case it.req.GetInventory().GetBatchable():
-		r.leader.reads.add(it)
 	default:
 		r.leader.reads.enqueue(it)
 	}
@@ -205,8 +203,6 @@ func (l *leader) serveRead(it *readItem) {
 		l.fast.serve(it.req, resp)
 	case *nodev1.Request_Probe:
 		l.leases.serveProbe(it, resp)
-	case *nodev1.Request_Inventory:
-		l.inventory(it.stream, op.Inventory, resp)
 	case *nodev1.Request_ListRegistrations:
 		l.workLeft -= l.m.TotalUsage().Registrations
 		res := listRegistrations(l.m.Registrations, op.ListRegistrations)

@@ -35,8 +35,7 @@ type scheduledRead struct {
 }
 
 func (s *readScheduler) push(l *leader, it *readItem) {
-	p, _ := classify(it.req)
-	s.queues[p].Push(it.req.Account, scheduledRead{readItem: *it, leader: l, since: s.now})
+	s.queues[classify(it.req)].Push(it.req.Account, scheduledRead{readItem: *it, leader: l, since: s.now})
 }
 
 // scheduleRead passes a confirmed read to the worker's readScheduler.
@@ -111,7 +110,4 @@ func (s *readScheduler) failAll(l *leader) {
 
 // concernsLease reports whether a request renews or frees a lock, or a lease depends on it. That includes nil, which
 // stands for the reads of the placement driver.
-func concernsLease(q *nodev1.Request) bool {
-	p, _ := classify(q)
-	return p == priorityLease
-}
+func concernsLease(q *nodev1.Request) bool { return classify(q) == priorityLease }

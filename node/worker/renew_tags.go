@@ -36,7 +36,7 @@ func (x *renewal) addTagResult(r *nodev1.TagResult) {
 
 // acknowledgeTag reports a tag whose registration v has been renewed (T5).
 func (ls *lessor) acknowledgeTag(x *renewal, entry int, v *shard.RegistrationView) {
-	tag := x.known[entry]
+	tag := x.req.Tags[entry]
 	if tag.Epoch != v.Epoch {
 		ls.reportChange(x, entry, v)
 		return
@@ -65,11 +65,11 @@ func (ls *lessor) reportChange(x *renewal, entry int, v *shard.RegistrationView)
 	if !budget.Take(x.req.Account, 1) {
 		return
 	}
-	affected, ok := ls.m.AffectedSince(v.Registration, x.known[entry].Epoch, maxAffected)
+	affected, ok := ls.m.AffectedSince(v.Registration, x.req.Tags[entry].Epoch, maxAffected)
 	visited := maxAffected // at most, if the search failed
 	if ok {
 		result.Epoch, result.Affected = v.Epoch, affected
-		visited = max(len(affected), int(v.Epoch-x.known[entry].Epoch))
+		visited = max(len(affected), int(v.Epoch-x.req.Tags[entry].Epoch))
 	}
 	budget.Charge(x.req.Account, int64(visitBytes*visited))
 }

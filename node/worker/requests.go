@@ -65,7 +65,7 @@ func (w *Worker) request(q *arrival) {
 
 // submit queues a client command for its proposal, or rejects it. admissionDelay is as in proposer.admit.
 func (l *leader) submit(s StreamID, req *nodev1.Request, c *shard.Command, admissionDelay Time) {
-	if f := l.checkShortage(req, c); f != nil {
+	if f := l.checkShortage(c); f != nil {
 		l.reject(s, req.Id, f, nil)
 		return
 	}
@@ -93,19 +93,6 @@ func (l *leader) serveRepeatedWait(it *readItem) {
 	}
 }
 
-// command is like the function command. It also replaces a unary session by its live registration, if it has one, which
-// shortens the entry. Should that registration end first, the gateway repeats the request.
-func (r *shardEnv) command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
-	f := command(req, c)
-	if f != nil || !c.NamesSession() || c.Kind == shard.KindRegister || c.Kind == shard.KindClose {
-		return f
-	}
-	if v, ok := r.m.Lookup(c.Session); ok {
-		c.Registration, c.Session, c.Client, c.TTL = v.Registration, shard.SessionID{}, "", 0
-	}
-	return nil
-}
-
 // sender describes the registration of a command, or the one that the command would create.
 func (r *shardEnv) sender(c *shard.Command) shard.RegistrationView {
 	if c.NamesSession() {
@@ -126,8 +113,7 @@ func (r *shardEnv) usageOf(c *shard.Command) (string, shard.Usage) {
 
 func isRead(req *nodev1.Request) bool {
 	switch req.Op.(type) {
-	case *nodev1.Request_Describe, *nodev1.Request_List, *nodev1.Request_Inventory, *nodev1.Request_CheckToken,
-		*nodev1.Request_ListRegistrations:
+	case *nodev1.Request_Describe, *nodev1.Request_List, *nodev1.Request_CheckToken, *nodev1.Request_ListRegistrations:
 		return true
 	}
 	return false
@@ -135,12 +121,9 @@ func isRead(req *nodev1.Request) bool {
 
 // command turns a request into a valid state machine command, or rejects it. Gateways validate requests first, and
 // explain their rejections in more detail.
-func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
+func (r *shardEnv) command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 	var f *lockv1.Failure
 	switch op := req.Op.(type) {
-	case *nodev1.Request_Register:
-		c.Kind = shard.KindRegister
-		f = copyRegister(op.Register, c)
 	case *nodev1.Request_Acquire:
 		q := op.Acquire
 		c.Kind, c.Name, c.Poll, c.Value = shard.KindAcquire, q.Name, q.Poll, q.Value
@@ -149,24 +132,21 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 		if c.Mode == shard.Counted {
 			c.Permits, c.Limit = q.Permits, q.Limit
 		}
-		f = copyAcquireID(q.Header, q.Id, c)
+		f = cmp.Or(r.copySender(q.Header, c), copyAcquireID(q.Id, c))
 	case *nodev1.Request_Cancel:
 		c.Kind, c.Name = shard.KindCancel, op.Cancel.Name
-		f = copyAcquireID(op.Cancel.Header, op.Cancel.Id, c)
+		f = cmp.Or(r.copySender(op.Cancel.Header, c), copyAcquireID(op.Cancel.Id, c))
 	case *nodev1.Request_Release:
 		q := op.Release
 		c.Kind, c.Name, c.Token, c.Owner = shard.KindRelease, q.Name, shard.Token(q.Token), shard.Owner(q.Owner)
-		f = copyAcquireID(q.Header, q.Id, c)
+		f = cmp.Or(r.copySender(q.Header, c), copyAcquireID(q.Id, c))
 	case *nodev1.Request_Close:
 		q := op.Close
 		c.Kind, c.Reason = shard.KindClose, shard.ReasonClosed
-		c.Registration, c.StreamGen = shard.Registration(q.Registration), q.StreamGen
 		if q.Reason == lockv1.LostReason_LOST_REASON_REVOKED {
 			c.Reason, c.Actor, c.Comment = shard.ReasonRevoked, q.Actor, q.Comment
 		}
-		if c.Registration == 0 && q.Register != nil {
-			f = copyRegister(q.Register, c)
-		}
+		f = r.copySender(q.Header, c)
 	case *nodev1.Request_ForceRelease:
 		q := op.ForceRelease
 		c.Kind, c.Name, c.Token = shard.KindForceRelease, q.Name, shard.Token(q.Token)
@@ -179,30 +159,32 @@ func command(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
 	return cmp.Or(f, ruleFailure(c.Validate()))
 }
 
-func copyAcquireID(h *nodev1.SessionHeader, id *nodev1.AcquireId, c *shard.Command) *lockv1.Failure {
-	c.Registration = shard.Registration(h.GetRegistration())
-	c.StreamGen, c.FirstIncompleteSeq, c.Acquire.Seq = h.GetStreamGen(), h.GetFirstIncompleteSeq(), id.GetSeq()
+// copySender identifies the session of a command, if h has one. It uses the session's live registration, which shortens
+// the entry; should that end first, the gateway repeats the request. A close must instead end whichever is live then.
+func (r *shardEnv) copySender(h *nodev1.SessionHeader, c *shard.Command) *lockv1.Failure {
+	switch len(h.GetSessionId()) {
+	case 0:
+		return nil
+	case len(c.Session):
+	default:
+		return invalid("session_id", "must be 16 bytes")
+	}
+	session := shard.SessionID(h.SessionId)
+	c.FirstIncompleteSeq = h.FirstIncompleteSeq
+	if v, ok := r.m.Lookup(session); ok && c.Kind != shard.KindClose {
+		c.Registration = v.Registration
+	} else {
+		c.Session, c.Client, c.TTL = session, h.Client, nanos(h.TtlMs)
+	}
+	return nil
+}
+
+func copyAcquireID(id *nodev1.AcquireId, c *shard.Command) *lockv1.Failure {
 	if n := len(id.GetRequestId()); n != 0 && n != len(c.Acquire.RequestID) {
 		return invalid("request_id", "must be 16 bytes")
 	}
+	c.Acquire.Seq = id.GetSeq()
 	copy(c.Acquire.RequestID[:], id.GetRequestId())
-	if c.Registration != 0 || len(h.GetSessionId()) == 0 {
-		return nil
-	}
-	c.Client, c.TTL = h.Client, nanos(h.TtlMs)
-	return copySession(h.SessionId, c)
-}
-
-func copyRegister(q *nodev1.Register, c *shard.Command) *lockv1.Failure {
-	c.Client, c.TTL, c.StreamGen = q.Client, nanos(q.TtlMs), q.StreamGen
-	return copySession(q.SessionId, c)
-}
-
-func copySession(id []byte, c *shard.Command) *lockv1.Failure {
-	if len(id) != len(c.Session) {
-		return invalid("session_id", "must be 16 bytes")
-	}
-	c.Session = shard.SessionID(id)
 	return nil
 }
 

@@ -23,7 +23,7 @@ type responder struct {
 	// waiters holds the requests that receive the final result of each queued acquire, at most one per stream. The
 	// order of arrival does not tell which stream the client still uses: a request can arrive after its retry.
 	waiters map[waitKey][]waiter
-	// streams holds the stream that last used each registration, which receives its pushes.
+	// streams holds the stream that last served each live registration, which receives its loss hints.
 	streams map[shard.Registration]StreamID
 	// redirected is the selector of the last Purge whose waiters were redirected.
 	redirected *shard.Selector
@@ -52,21 +52,14 @@ type EndedWait struct {
 
 // complete sends the result of a client command that was proposed at the given time.
 func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
-	if o.kind == shard.KindAcquire && res.Status == shard.StatusNoRegistration {
-		rs.sendAcquire(o.stream, o.id, acquireEnded(o.acq, shard.ReasonRegistrationEnded, nil))
-		return
-	}
 	if res.Status != shard.StatusOK {
 		rs.rejectResult(o, res)
 		return
 	}
 	resp := &nodev1.Response{Id: o.id}
 	switch o.kind {
-	case shard.KindRegister:
-		rs.bindStream(res.Registration, o.stream)
-		resp.Result = &nodev1.Response_Register{Register: &nodev1.RegisterResult{
-			Registration: uint64(res.Registration), Epoch: res.Epoch, StreamGen: res.StreamGen}}
 	case shard.KindCancel, shard.KindRelease:
+		rs.bindStream(res.Registration, o.stream)
 		resp.Result = &nodev1.Response_Done{Done: &nodev1.Done{}}
 	case shard.KindClose:
 		resp.Result = &nodev1.Response_Close{Close: &nodev1.CloseResult{
@@ -74,7 +67,6 @@ func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 			Client:        res.Client,
 			WaitsEnded:    uint64(res.Waits),
 			Lost:          lostHolds(res.Lost, shard.ReasonRevoked, res.Actor, res.Comment),
-			MovedToShards: shardIDs(res.MigrationTargets),
 		}}
 	case shard.KindForceRelease:
 		resp.Result = &nodev1.Response_ForceRelease{ForceRelease: &lockv1.ForceReleaseResponse{
@@ -84,9 +76,6 @@ func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 			PreviousLimit: res.Limit, PermitsHeld: res.Permits}}
 	case shard.KindAcquire:
 		o.reg = res.Registration // the command may have created it
-		if res.StreamGen != 0 {
-			rs.bindStream(o.reg, o.stream)
-		}
 		if res.State == shard.AcquireWaiting {
 			rs.stats.recordQueued()
 			rs.counters.Waits++
@@ -103,9 +92,9 @@ func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 	rs.respond(o.stream, resp)
 }
 
-// bindStream directs the registration's future pushes to s, unless s is closed.
+// bindStream directs the loss hints of a live registration to s, unless reg is 0 or s is closed.
 func (rs *responder) bindStream(reg shard.Registration, s StreamID) {
-	if !rs.closed.set[s] {
+	if reg != 0 && rs.streams[reg] != s && !rs.closed.set[s] {
 		rs.streams[reg] = s
 	}
 }
@@ -113,11 +102,10 @@ func (rs *responder) bindStream(reg shard.Registration, s StreamID) {
 // trackAcquire records whether the acquire is waiting, and returns the acquire's current state. A retry replaces an
 // earlier request of the same stream.
 func (rs *responder) trackAcquire(o *op, res *shard.Result, proposedAt Time) *nodev1.AcquireResult {
+	rs.bindStream(o.reg, o.stream)
 	key := waitKey{o.reg, o.acq}
 	if res.State == shard.AcquireWaiting {
-		if res.StreamGen == 0 {
-			rs.leases.renewWaits(o.reg)
-		}
+		rs.leases.renewWaits(o.reg)
 		if !rs.closed.set[o.stream] {
 			w, earlier := waiter{o.stream, o.id, o.name, rs.now, rs.now}, rs.waiters[key]
 			if len(earlier) > 0 {
@@ -126,14 +114,14 @@ func (rs *responder) trackAcquire(o *op, res *shard.Result, proposedAt Time) *no
 			rs.waiters[key] = append(withoutStream(earlier, o.stream), w)
 		}
 		return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Waiting{Waiting: &nodev1.Waiting{
-			Seq: o.acq.Seq, Position: uint64(max(res.Position, 0)), Shard: uint32(rs.shard),
+			Position: uint64(res.Position), Shard: uint32(rs.shard),
 			Registration: uint64(o.reg), Epoch: res.Epoch, Holders: holders(res.Holders)}}}
 	}
 	delete(rs.waiters, key)
 	if res.State == shard.AcquireGranted {
-		return rs.granted(o.reg, o.acq, res.Token, res.Epoch, proposedAt)
+		return rs.granted(o.reg, res.Token, res.Epoch, proposedAt)
 	}
-	return acquireEnded(o.acq, res.Reason, res.Holders)
+	return acquireEnded(res.Reason, res.Holders)
 }
 
 func (rs *responder) sendAcquire(s StreamID, id uint64, res *nodev1.AcquireResult) {
@@ -141,29 +129,32 @@ func (rs *responder) sendAcquire(s StreamID, id uint64, res *nodev1.AcquireResul
 }
 
 // granted builds a grant with the lease time that remained when its entry was proposed. proposedAt is 0 for another
-// leader's entry; the grant then carries no lease, and the client needs a renewal ack.
+// leader's entry; the grant then carries no lease, and the gateway confirms it with a probe.
 //
 // Any successor honours this lease: it grants either a full TTL from a later time, or the time in a lease
 // checkpoint, after which no deadline moves (W6). If an expiry is in flight, the lease is 0.
 func (rs *responder) granted(
-	reg shard.Registration, acq shard.AcquireID, token shard.Token, epoch uint64, proposedAt Time,
+	reg shard.Registration, token shard.Token, epoch uint64, proposedAt Time,
 ) *nodev1.AcquireResult {
 	var left int64
 	if proposedAt != 0 {
 		left = rs.leases.remaining(reg, proposedAt)
 	}
 	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Granted{Granted: &nodev1.Granted{
-		Seq: acq.Seq, Token: uint64(token), LeaseMs: uint64(left / ms), Shard: uint32(rs.shard),
+		Token: uint64(token), LeaseMs: uint64(left / ms), Shard: uint32(rs.shard),
 		Registration: uint64(reg), Epoch: epoch}}}
 }
 
-func acquireEnded(acq shard.AcquireID, reason shard.Reason, hs []shard.HolderView) *nodev1.AcquireResult {
+func acquireEnded(reason shard.Reason, hs []shard.HolderView) *nodev1.AcquireResult {
 	return &nodev1.AcquireResult{State: &nodev1.AcquireResult_Ended{
-		Ended: &nodev1.Ended{Seq: acq.Seq, Reason: endReason(reason), Holders: holders(hs)}}}
+		Ended: &nodev1.Ended{Reason: endReason(reason), Holders: holders(hs)}}}
 }
 
 // notify delivers a state machine event to the affected waiter or registration.
 func (rs *responder) notify(ev *shard.Event, proposedAt Time) {
+	if ev.LosesHolds {
+		rs.hintLoss(ev)
+	}
 	switch ev.Kind {
 	case shard.EventGranted:
 		if ev.MinHold > 0 {
@@ -175,43 +166,23 @@ func (rs *responder) notify(ev *shard.Event, proposedAt Time) {
 			if from != 0 {
 				from = max(from, w.added)
 			}
-			rs.sendAcquire(w.stream, w.id, rs.granted(ev.Registration, ev.Acquire, ev.Token, ev.Epoch, from))
+			rs.sendAcquire(w.stream, w.id, rs.granted(ev.Registration, ev.Token, ev.Epoch, from))
 		}
 	case shard.EventWaitEnded:
 		for _, w := range rs.takeWaitersOf(ev) {
-			if place, to := rs.m.Locate(ev.Name); place != shard.LocationLocal &&
-				ev.Reason == shard.ReasonRegistrationEnded {
-				// The migration's destination may already have imported the wait, which then continues there.
-				rs.redirect(w, to)
-			} else {
-				rs.sendAcquire(w.stream, w.id, acquireEnded(ev.Acquire, ev.Reason, ev.Holders))
-			}
+			rs.sendAcquire(w.stream, w.id, acquireEnded(ev.Reason, ev.Holders))
 		}
-	case shard.EventLost:
-		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_Lost{Lost: &lockv1.LostEvent{
-			Shard: uint32(rs.shard), Registration: uint64(ev.Registration), Epoch: ev.Epoch,
-			Hold: &lockv1.LostHold{Name: ev.Name, Token: uint64(ev.Token), Seq: ev.Acquire.Seq,
-				Reason: lostReason(ev.Reason), Actor: ev.Actor, Comment: ev.Comment}}}})
 	case shard.EventRegistrationEnded:
-		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_RegistrationEnded{
-			RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: uint32(rs.shard),
-				Registration: uint64(ev.Registration), Reason: lostReason(ev.Reason),
-				Actor: ev.Actor, Comment: ev.Comment, MovedToShards: rs.successors(ev.Session, ev.Registration)}}})
 		delete(rs.streams, ev.Registration)
 	case shard.EventMoved:
 		if rs.redirected != ev.Selector { // all events of a Purge share one selector
 			rs.redirected = ev.Selector
+			moved := shard.Result{Status: shard.StatusMoved, Shard: ev.Shard}
 			for _, w := range rs.takeWaiters(ev.Selector.Contains) {
-				rs.redirect(w, ev.Shard)
+				rs.rejectResult(&op{stream: w.stream, id: w.id}, &moved)
 			}
 		}
-		rs.push(ev, &nodev1.Push{Event: &nodev1.Push_Moved{Moved: &nodev1.Moved{
-			Shard: uint32(rs.shard), Registration: uint64(ev.Registration), ToShard: uint32(ev.Shard)}}})
 	}
-}
-
-func (rs *responder) redirect(w waiter, to shard.ID) {
-	rs.rejectResult(&op{stream: w.stream, id: w.id}, &shard.Result{Status: shard.StatusMoved, Shard: to})
 }
 
 func withoutStream(ws []waiter, s StreamID) []waiter {
@@ -249,11 +220,11 @@ func (rs *responder) takeWaiters(match func(name string) bool) (ws []waiter) {
 	return ws
 }
 
-// push sends p to the stream that is bound to the event's registration, if any.
-func (rs *responder) push(ev *shard.Event, p *nodev1.Push) {
+// hintLoss sends a LossHint to the stream that is bound to the event's registration, if any.
+func (rs *responder) hintLoss(ev *shard.Event) {
 	if s := rs.streams[ev.Registration]; s != 0 {
-		p.SessionId = bytes.Clone(ev.Session[:])
-		rs.out.Replies = append(rs.out.Replies, Reply{Stream: s, Push: p})
+		hint := &nodev1.LossHint{SessionId: bytes.Clone(ev.Session[:])}
+		rs.out.Replies = append(rs.out.Replies, Reply{Stream: s, Hint: hint})
 	}
 }
 

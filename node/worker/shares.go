@@ -82,7 +82,7 @@ func (s *stateShares) checkAcquire(c *shard.Command, caller string) *lockv1.Fail
 	case c.MinHold > 0 && !s.admitsMinHold(account, pending+own.Waits): // any wait may start one
 		s.minHolds.Deny(account)
 		return s.exceeded("min_holds", int(s.minHolds.Capacity))
-	case c.Wait == 0 && !c.Poll || 2*(total.Waits+pending) < int(min(limits.Waits, limits.WaitersPerName)):
+	case !c.MayWait() || 2*(total.Waits+pending) < int(min(limits.Waits, limits.WaitersPerName)):
 		return nil
 	}
 	// The state has no count per lock and account, so all of the account's waits are assumed to be for this lock.

@@ -7,7 +7,6 @@ import (
 
 	"github.com/mortise-lock/mortise/placement/load"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
@@ -87,16 +86,15 @@ func (w *Worker) Trim() {
 }
 
 // checkShortage returns the rejection of a client command for lack of disk space or memory, or nil. It rejects only the
-// commands that add state: new acquires, the registrations of sessions without state, and the cancels of unknown
-// acquires, whose results are cached. Existing holds and waits continue and can be ended.
-func (l *leader) checkShortage(req *nodev1.Request, c *shard.Command) *lockv1.Failure {
+// commands that add state: new acquires, and the cancels of unknown acquires, whose results are cached. Existing holds
+// and waits continue and can be ended.
+func (l *leader) checkShortage(c *shard.Command) *lockv1.Failure {
 	in := l.in
 	switch {
 	case !in.LowOnSpace && len(in.LowOnMemory) == 0:
 		return nil
 	case c.Kind == shard.KindAcquire && !l.mayConcernHold(c),
 		c.Kind == shard.KindCancel && !l.m.HasAcquire(c.Registration, c.Acquire, c.Name) && !l.mayConcernHold(c):
-	case c.Kind == shard.KindRegister && !req.GetRegister().HasState:
 	default:
 		return nil
 	}
