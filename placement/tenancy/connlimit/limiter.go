@@ -41,11 +41,6 @@ type Config struct {
 	// FreeMemory, if set, returns the bytes that the process can still use, which may be negative. An account, or all
 	// unidentified connections together, can then grow only within its share of them. It must not block.
 	FreeMemory func() int64
-	// Backlogged, if set, reports whether the server is rejecting new clients. If the process is also short of CPU, the
-	// listener then accepts connections only with a fraction of it. It must not block.
-	Backlogged func() bool
-	// Throttled, if set, reports whether the process has just used up its CPU quota. It must not block.
-	Throttled func() bool
 	// Logger and Registry are optional.
 	Logger   *slog.Logger
 	Registry prometheus.Registerer
@@ -269,20 +264,18 @@ func addressOf(c net.Conn) string {
 	return addr.String()
 }
 
-// Listen opens the TCP listener at address (host:port). Errors are those of net.Listen. Only one goroutine
-// may call Accept.
+// Listen opens the TCP listener at address (host:port). Errors are those of net.Listen.
 func (l *Limiter) Listen(address string) (net.Listener, error) {
 	lis, err := net.Listen("tcp", address)
 	if err != nil {
 		return nil, err
 	}
-	return &listener{lis, l, newPacer(l.cfg.Backlogged, l.cfg.Throttled)}, nil
+	return &listener{lis, l}, nil
 }
 
 type listener struct {
 	net.Listener
 	limiter *Limiter
-	pacer   pacer
 }
 
 func (l *listener) Accept() (net.Conn, error) {
@@ -290,13 +283,6 @@ func (l *listener) Accept() (net.Conn, error) {
 		c, err := l.Listener.Accept()
 		if err != nil {
 			return nil, err
-		}
-		if l.pacer.backlogged != nil {
-			if l.pacer.active() && closedByPeer(c) { // otherwise abandoned connections would take all turns
-				_ = c.Close()
-				continue
-			}
-			l.pacer.wait()
 		}
 		if c = l.limiter.Admit(c); c != nil {
 			return c, nil

@@ -20,22 +20,9 @@ func limitAckTime(c net.Conn, d time.Duration) {
 
 // setOption ignores errors: the connection has been closed, or works without the option.
 func setOption(c net.Conn, option, value int) {
-	control(c, func(fd int) { _ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, option, value) })
-}
-
-// closedByPeer reports whether the peer has ended its side of the connection, even if its data is still unread.
-func closedByPeer(c net.Conn) (closed bool) {
-	control(c, func(fd int) {
-		n, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}, 0)
-		closed = n > 0
-	})
-	return closed
-}
-
-func control(c net.Conn, f func(fd int)) {
 	if tcp, ok := c.(*net.TCPConn); ok {
 		if raw, err := tcp.SyscallConn(); err == nil {
-			_ = raw.Control(func(fd uintptr) { f(int(fd)) })
+			_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, option, value) })
 		}
 	}
 }

@@ -12,5 +12,3 @@ import (
 func limitUnsent(net.Conn) {}
 
 func limitAckTime(net.Conn, time.Duration) {}
-
-func closedByPeer(net.Conn) bool { return false }
