@@ -51,7 +51,7 @@ func (p *Pool) Links() (links []*placementv1.Link) {
 	defer p.mu.Unlock()
 	for id, e := range p.byID {
 		l := &placementv1.Link{
-			Node: id, Failure: e.link.failure, Error: e.link.err, Relay: p.table.Path(id).Via,
+			Node: id, Failure: e.link.failure, Error: e.link.err, Relay: p.table.Via(id),
 			SilentMs: uint64(time.Since(e.link.answered).Milliseconds()),
 		}
 		if len(e.link.rtts) > 0 {
@@ -68,7 +68,7 @@ func (p *Pool) Silent(address string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	e := p.byAddress[address]
-	return e != nil && p.table.Path(e.ID).Silent
+	return e != nil && p.table.Silent(e.ID)
 }
 
 // examine records why a direct path is silent. It uses a new connection, because gRPC reports the cause only as text,

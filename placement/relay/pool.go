@@ -22,8 +22,6 @@ type Config struct {
 	rpc.NodeOptions
 	// Logger is optional.
 	Logger *slog.Logger
-	// OnChange, if set, is called with each change of a node's path, in order. It must not call the Pool.
-	OnChange func(node uint64, path paths.Path)
 }
 
 // Node is a node of the cluster and the address (host:port) of its internal listener.
@@ -144,7 +142,7 @@ func (p *Pool) probe(ctx context.Context, cc *grpc.ClientConn, method string, pr
 	p.table.Answered(probe)
 	if e := p.byID[probe.Node]; e != nil && probe.Via == 0 {
 		e.link.onAnswer(rtt)
-	} else if e != nil && p.table.Path(e.ID).Via == 0 {
+	} else if e != nil && p.table.Via(e.ID) == 0 {
 		// The node may just have restarted. The relay must not win only because it reconnected sooner.
 		if direct := p.conns[connKey{address: e.Address}]; direct != nil {
 			direct.ResetConnectBackoff()
@@ -153,20 +151,16 @@ func (p *Pool) probe(ctx context.Context, cc *grpc.ClientConn, method string, pr
 }
 
 // pathChanged requires mu.
-func (p *Pool) pathChanged(node uint64, from, to paths.Path) {
-	if e := p.byID[node]; from.Via != to.Via {
-		p.changes.Add(1)
-		e.endPath()
-		e.path, e.endPath = context.WithCancel(context.Background())
-		if to.Via == 0 {
-			p.cfg.Logger.Info("calling a node directly again", "node_id", node, "address", e.Address)
-		} else {
-			p.cfg.Logger.Warn("the link to a node is down or slow; relaying through another node",
-				"node_id", node, "address", e.Address, "relay_node_id", to.Via)
-		}
-	}
-	if p.cfg.OnChange != nil {
-		p.cfg.OnChange(node, to)
+func (p *Pool) pathChanged(node, via uint64) {
+	e := p.byID[node]
+	p.changes.Add(1)
+	e.endPath()
+	e.path, e.endPath = context.WithCancel(context.Background())
+	if via == 0 {
+		p.cfg.Logger.Info("calling a node directly again", "node_id", node, "address", e.Address)
+	} else {
+		p.cfg.Logger.Warn("the link to a node is down or slow; relaying through another node",
+			"node_id", node, "address", e.Address, "relay_node_id", via)
 	}
 }
 
@@ -217,7 +211,7 @@ func (p *Pool) Stats() Stats {
 	defer p.mu.Unlock()
 	s := Stats{Changes: p.changes.Load(), Forwarded: p.forwarded.Load()}
 	for id := range p.byID {
-		if p.table.Path(id).Via != 0 {
+		if p.table.Via(id) != 0 {
 			s.Relayed++
 		}
 	}
@@ -236,7 +230,7 @@ func (p *Pool) Relayed(address string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	e := p.byAddress[address]
-	return e != nil && p.table.Path(e.ID).Via != 0
+	return e != nil && p.table.Via(e.ID) != 0
 }
 
 // PathContext returns a context that ends when the path to address is replaced.
@@ -263,7 +257,7 @@ func (c conn) resolve(method string, stream bool) (*grpc.ClientConn, string, con
 	defer c.p.mu.Unlock()
 	address, path := c.address, context.Background()
 	if e := c.p.byAddress[address]; e != nil {
-		address, method = c.p.route(e, c.p.table.Path(e.ID).Via, method)
+		address, method = c.p.route(e, c.p.table.Via(e.ID), method)
 		path = e.path
 	}
 	cc, err := c.p.dial(connKey{address, stream})

@@ -35,27 +35,19 @@ type Node struct {
 	Region string
 }
 
-// Path describes how a node is reached.
-type Path struct {
-	// Via is the relay's node ID, or 0 for the direct path.
-	Via uint64
-	// Silent is set if the node has answered on no path for ProbeTimeout.
-	Silent bool
-}
-
 // Probe is a request that Node must answer. It is sent through the relay Via, or directly if that is 0.
 type Probe struct{ Node, Via, round uint64 }
 
 // Table holds the paths from one process to all nodes. It is not safe for concurrent use.
 type Table struct {
-	onChange func(node uint64, from, to Path)
+	onChange func(node, via uint64)
 	round    uint64
 	targets  []*target // sorted by ID
 }
 
 type target struct {
 	Node
-	Path
+	via uint64 // see Table.Via
 	// The newest rounds that were answered on the path in use, on the direct path, and on any path.
 	current, direct, heard uint64
 	// challenger is the path that overtook the one in use during round challengedAt, unless that is 0.
@@ -67,7 +59,7 @@ type target struct {
 }
 
 // New returns an empty table. Its methods call onChange whenever a node's path changes; onChange must not call them.
-func New(onChange func(node uint64, from, to Path)) *Table { return &Table{onChange: onChange} }
+func New(onChange func(node, via uint64)) *Table { return &Table{onChange: onChange} }
 
 // SetNodes replaces the set of nodes, which must not include the caller's own. New nodes start on the direct path.
 func (t *Table) SetNodes(nodes []Node) {
@@ -80,7 +72,7 @@ func (t *Table) SetNodes(nodes []Node) {
 	slices.SortFunc(targets, func(a, b *target) int { return cmp.Compare(a.ID, b.ID) })
 	t.targets = targets
 	for _, n := range targets {
-		if n.Via != 0 && t.find(n.Via) == nil {
+		if n.via != 0 && t.find(n.via) == nil {
 			t.switchTo(n, 0, n.direct)
 		}
 	}
@@ -94,12 +86,18 @@ func (t *Table) find(id uint64) *target {
 	return t.targets[i]
 }
 
-// Path returns the path to a node. An unknown node is reached directly.
-func (t *Table) Path(id uint64) Path {
+// Via returns the ID of a node's relay, or 0 for the direct path. An unknown node is reached directly.
+func (t *Table) Via(id uint64) uint64 {
 	if n := t.find(id); n != nil {
-		return n.Path
+		return n.via
 	}
-	return Path{}
+	return 0
+}
+
+// Silent reports whether a node has answered on no path for ProbeTimeout.
+func (t *Table) Silent(id uint64) bool {
+	n := t.find(id)
+	return n != nil && !t.recent(n.heard)
 }
 
 // Delays lists the nodes whose RTT has exceeded ProbeInterval for several rounds, which includes those that do not
@@ -132,12 +130,11 @@ func (t *Table) Tick() []Probe {
 		if n.missedDirect++; n.direct+1 >= t.round {
 			n.missedDirect = 0
 		}
-		if n.steady++; n.Via == 0 || n.direct < n.current || !t.recent(n.direct) {
+		if n.steady++; n.via == 0 || n.direct < n.current || !t.recent(n.direct) {
 			n.steady = 0
 		} else if n.steady >= returnRounds {
 			t.switchTo(n, 0, n.direct)
 		}
-		t.setPath(n, Path{Via: n.Via, Silent: !t.recent(n.heard)})
 		probes = append(probes, Probe{n.ID, 0, t.round})
 		for _, via := range t.relaysToProbe(n) {
 			probes = append(probes, Probe{n.ID, via, t.round})
@@ -155,7 +152,7 @@ func (t *Table) relaysToProbe(n *target) (relays []uint64) {
 			relays = append(relays, via)
 		}
 	}
-	add(n.Via)
+	add(n.via)
 	if n.current+1 >= t.round {
 		n.nextRelay = 0
 		return relays
@@ -189,7 +186,7 @@ func (t *Table) Answered(p Probe) {
 		n.direct = max(n.direct, p.round)
 	}
 	switch {
-	case p.Via == n.Via:
+	case p.Via == n.via:
 		if n.current = max(n.current, p.round); n.current >= n.challengedAt {
 			n.challengedAt = 0
 		}
@@ -200,17 +197,9 @@ func (t *Table) Answered(p Probe) {
 	case p.round > n.challengedAt:
 		t.switchTo(n, p.Via, p.round)
 	}
-	t.setPath(n, Path{Via: n.Via, Silent: !t.recent(n.heard)})
 }
 
 func (t *Table) switchTo(n *target, via, answered uint64) {
-	n.current, n.challengedAt, n.steady = answered, 0, 0
-	t.setPath(n, Path{Via: via, Silent: !t.recent(n.heard)})
-}
-
-func (t *Table) setPath(n *target, to Path) {
-	if from := n.Path; from != to {
-		n.Path = to
-		t.onChange(n.ID, from, to)
-	}
+	n.via, n.current, n.challengedAt, n.steady = via, answered, 0, 0
+	t.onChange(n.ID, via)
 }

@@ -12,13 +12,13 @@ const lost = -1
 type network struct {
 	*Table
 	due     map[uint64][]Probe // by round
-	changes []Path
+	changes []uint64
 	probes  int // of node 1 in the last round
 }
 
 func newNetwork(nodes int) *network {
 	n := &network{due: map[uint64][]Probe{}}
-	n.Table = New(func(_ uint64, _, to Path) { n.changes = append(n.changes, to) })
+	n.Table = New(func(_, via uint64) { n.changes = append(n.changes, via) })
 	var all []Node
 	for id := range uint64(nodes) {
 		all = append(all, Node{ID: id + 1, Region: []string{"eu", "us", "ap"}[id%3]})
@@ -48,7 +48,7 @@ func (n *network) run(rounds int, delays map[uint64]int, others int) {
 	}
 }
 
-func (n *network) expect(t *testing.T, when string, want ...Path) {
+func (n *network) expect(t *testing.T, when string, want ...uint64) {
 	t.Helper()
 	if !slices.Equal(n.changes, want) {
 		t.Fatalf("%s: the path changed to %v, want %v", when, n.changes, want)
@@ -61,14 +61,14 @@ func TestBypassAndReturn(t *testing.T) {
 		n := newNetwork(2)
 		n.run(5, nil, 0)
 		n.run(3, fault, 0)
-		n.expect(t, "during the fault", Path{Via: 2})
+		n.expect(t, "during the fault", 2)
 		for range 5 {
 			n.run(returnRounds-1, nil, 0)
 			n.run(2, fault, 0)
 		}
 		n.expect(t, "while the link is intermittent")
 		n.run(returnRounds+1, nil, 0)
-		n.expect(t, "after the fault", Path{})
+		n.expect(t, "after the fault", 0)
 	}
 }
 
@@ -86,19 +86,21 @@ func TestSlowNodeKeepsItsPath(t *testing.T) {
 func TestDeadNodeCostsFewProbes(t *testing.T) {
 	n := newNetwork(100)
 	n.run(20, nil, lost)
-	n.expect(t, "while the node is down", Path{Silent: true})
-	if n.probes != 1+relaysPerRound {
-		t.Errorf("%d probes per round", n.probes)
+	if !n.Silent(1) || n.probes != 1+relaysPerRound {
+		t.Errorf("while the node is down: silent is %t, with %d probes per round", n.Silent(1), n.probes)
 	}
 	n.run(5, nil, 0)
-	n.expect(t, "after its restart", Path{})
+	n.expect(t, "after its restart")
+	if n.Silent(1) {
+		t.Error("the node is silent after its restart")
+	}
 }
 
 func TestFindsTheOnlyRelay(t *testing.T) {
 	for via := uint64(2); via <= 13; via++ {
 		n := newNetwork(13)
 		n.run(2+12/relaysPerRound, map[uint64]int{via: 0}, lost)
-		if got := n.Path(1); got != (Path{Via: via}) {
+		if got := n.Path(1); got != (via) {
 			t.Errorf("the path is %v, want one through %d", got, via)
 		}
 	}
@@ -107,7 +109,7 @@ func TestFindsTheOnlyRelay(t *testing.T) {
 func TestPrefersRelayInTargetRegion(t *testing.T) {
 	n := newNetwork(30)
 	n.run(3, map[uint64]int{0: lost}, 0)
-	if via := n.Path(1).Via; via%3 != 1 {
+	if via := n.Via(1); via%3 != 1 {
 		t.Errorf("the relay is node %d", via)
 	}
 }
@@ -121,5 +123,5 @@ func TestRelayLeavesTheMap(t *testing.T) {
 			n.Answered(p)
 		}
 	}
-	n.expect(t, "after the removal", Path{Via: 2}, Path{})
+	n.expect(t, "after the removal", 2, 0)
 }
