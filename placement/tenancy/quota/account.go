@@ -27,11 +27,11 @@ type account struct {
 	weight float64
 	// offered and admitted count the operations since the last report.
 	offered, admitted uint64
-	// upkeep limits cancels, releases and excess renewals, so that they never use up the rate of acquires.
+	// upkeep limits the requests of that kind, so that they never use up the rate of acquires.
 	upkeep Bucket
 
-	streams, otherStreams int64
-	sessions              meterSessions
+	sessions meterSessions
+	reserved int64 // sessions that are being opened
 	// counted is the shards' total at the last sync. reported is this gateway's change until the report of a sync that
 	// has not succeeded yet, and recent is the change since then.
 	counted, reported, recent Counts
@@ -51,7 +51,7 @@ func (a *account) estimate() Counts {
 	return c
 }
 
-func (a *account) sessionCount() int64 { return a.sessions.count() + a.streams + a.otherStreams }
+func (a *account) sessionCount() int64 { return a.sessions.count() + a.reserved }
 
 // reached returns the counted resource of which r cannot get one more, or "".
 func (a *account) reached(r *Request) Resource {
@@ -87,13 +87,13 @@ func (a *account) check(now time.Duration, r *Request) *lockv1.Failure {
 }
 
 func (a *account) admit(now time.Duration, r *Request) {
+	a.recent = a.recent.plus(r.Adds)
 	if r.Kind == Upkeep {
 		a.charge(now, &a.upkeep)
 		return
 	}
 	a.charge(now, &a.bucket)
 	a.admitted++
-	a.recent = a.recent.plus(r.Adds)
 }
 
 // needsSync reports whether the ledgers or the shards have state that concerns the account, or should get some.
@@ -103,12 +103,12 @@ func (a *account) needsSync(now time.Duration) bool {
 		a.limits.Sessions > 0 && (a.sessionCount() > 0 || len(a.sessions.seen.byDigest) > 0)
 }
 
-// report returns the activity since the previous call, with at most maxSessions unary sessions.
+// report returns the activity since the previous call, with at most maxSessions sessions.
 func (a *account) report(now time.Duration, maxSessions int) *nodev1.AccountReport {
 	r := &nodev1.AccountReport{
 		Subject: a.subject.Encode(), Rate: a.limits.Rate, Offered: a.offered, Admitted: a.admitted,
-		Streams: uint64(a.streams), WantCounts: a.limits.countsLocks(),
-		WantSessions: a.limits.Sessions > 0, Sessions: a.sessions.report(now, maxSessions),
+		WantCounts: a.limits.countsLocks(), WantSessions: a.limits.Sessions > 0,
+		Sessions: a.sessions.report(now, maxSessions),
 		Exhausted: a.bucket.wait(now, a.limits.Pace()) > 0 ||
 			a.reached(&Request{Kind: Open, Adds: Counts{Holds: 1, Waiters: 1}}) != "",
 	}
@@ -125,9 +125,9 @@ func (a *account) sync(reportedAt time.Duration, report *nodev1.AccountReport, t
 		a.bucket.emptyAt = reportedAt + time.Duration(t.BacklogUs)*time.Microsecond +
 			time.Duration(float64(a.limits.Pace().Cost)*a.weight*float64(a.admitted))
 	}
-	a.otherStreams, a.counted, a.reported = int64(t.OtherStreams), countsOf(t), Counts{}
-	if t.UnarySessions != nil {
-		a.sessions.sync(reportedAt, report.Sessions, t.GetUnarySessions())
+	a.counted, a.reported = countsOf(t), Counts{}
+	if t.Sessions != nil {
+		a.sessions.sync(reportedAt, report.Sessions, t.GetSessions())
 	}
 }
 
@@ -147,17 +147,16 @@ func combine(responses []*nodev1.SyncUsageResponse, i int) *nodev1.AccountTotal 
 		sum.BacklogUs = max(sum.BacklogUs, t.BacklogUs)
 		sum.OtherGateways = max(sum.OtherGateways, t.OtherGateways)
 		sum.OtherOffered = max(sum.OtherOffered, t.OtherOffered)
-		sum.OtherStreams = max(sum.OtherStreams, t.OtherStreams)
 		sum.Holds += t.Holds
 		sum.Waits += t.Waits
-		if t.UnarySessions != nil {
-			sessions = append(sessions, t.GetUnarySessions())
+		if t.Sessions != nil {
+			sessions = append(sessions, t.GetSessions())
 		}
 	}
 	if len(sessions) > 0 {
 		// A ledger counts too few sessions after a restart, and too many after it has missed a close.
 		slices.Sort(sessions)
-		sum.UnarySessions = &sessions[(len(sessions)-1)/2]
+		sum.Sessions = &sessions[(len(sessions)-1)/2]
 	}
 	return sum
 }

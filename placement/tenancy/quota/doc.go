@@ -8,6 +8,6 @@
 //   - Ledger, at a node, sums the reports of all gateways. Each Meter exchanges a report with the ledgers once per
 //     SyncInterval. Several nodes keep a ledger independently, so there is no leader and no persistent state.
 //
-// Shards count holds and waits, but do not know a unary session that has none. Meters therefore report the unary
-// sessions that make calls, and a ledger counts their union.
+// Shards count holds and waits, but do not know a session that has none. Meters therefore report the sessions that make
+// calls, and a ledger counts their union.
 package quota

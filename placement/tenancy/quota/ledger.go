@@ -39,8 +39,8 @@ type ledgerAccount struct {
 
 // share is the latest report of one gateway on one subject.
 type share struct {
-	gateway, offered, streams uint64
-	at                        time.Duration
+	gateway, offered uint64
+	at               time.Duration
 }
 
 // NewLedger returns an empty ledger.
@@ -66,7 +66,7 @@ func (l *Ledger) Sync(now time.Duration, q *nodev1.SyncUsageRequest) *nodev1.Syn
 		}
 		r.Accounts[i] = l.accounts[s].total(now, q.Gateway)
 		if report.WantSessions {
-			r.Accounts[i].UnarySessions = new(l.accounts[s].unarySessions())
+			r.Accounts[i].Sessions = new(l.accounts[s].sessionCount())
 		}
 	}
 	for _, s := range slices.SortedFunc(maps.Keys(l.exhausted), compareSubjects) {
@@ -97,13 +97,13 @@ func compareSubjects(a, b Subject) int {
 
 func (l *Ledger) record(now time.Duration, s Subject, q *nodev1.SyncUsageRequest, report *nodev1.AccountReport) {
 	gateway, since := q.Gateway, now-time.Duration(q.IntervalUs)*time.Microsecond
-	latest := share{gateway, report.Offered, report.Streams, now}
+	latest := share{gateway, report.Offered, now}
 	if _, known := l.exhausted[s]; report.Exhausted && (known || len(l.exhausted) < maxExhausted) {
 		l.exhausted[s] = latest
 	}
 	a := l.accounts[s]
 	if a == nil {
-		if report.Offered+report.Streams == 0 && len(report.Sessions) == 0 || len(l.accounts) >= maxLedgerAccounts {
+		if report.Offered == 0 && len(report.Sessions) == 0 || len(l.accounts) >= maxLedgerAccounts {
 			return
 		}
 		a = new(ledgerAccount)
@@ -120,8 +120,8 @@ func (l *Ledger) record(now time.Duration, s Subject, q *nodev1.SyncUsageRequest
 	}
 }
 
-// unarySessions returns the number of unary sessions that count. a may be nil.
-func (a *ledgerAccount) unarySessions() uint64 {
+// sessionCount returns the number of sessions that count. a may be nil.
+func (a *ledgerAccount) sessionCount() uint64 {
 	if a == nil {
 		return 0
 	}
@@ -139,7 +139,6 @@ func (a *ledgerAccount) total(now time.Duration, gateway uint64) *nodev1.Account
 		if s.gateway != gateway {
 			t.OtherGateways += min(s.offered, 1)
 			t.OtherOffered += s.offered
-			t.OtherStreams += s.streams
 		}
 	}
 	return t

@@ -28,8 +28,8 @@ const (
 	Read
 	// Open opens a session.
 	Open
-	// Upkeep is a cancel, a release, or a renewal beyond the protocol's rate. The caller must not let the rejection
-	// of upkeep cost a client its lock, or keep it from freeing one.
+	// Upkeep is a cancel, a release, a repeated poll, or a renewal beyond the protocol's rate. The caller must not let
+	// the rejection of upkeep cost a client its lock or queue position, or keep it from freeing one.
 	Upkeep
 )
 
@@ -53,8 +53,7 @@ type Meter struct {
 	id       uint64
 	table    *Table
 	accounts map[Subject]*account
-	streams  map[string]int64 // open streams by client, with or without a quota
-	sessions int              // unary sessions in all accounts
+	sessions int // sessions in all accounts
 	clients  trafficCounter
 	prefixes trafficCounter
 	matched  []*account // scratch
@@ -64,7 +63,7 @@ type Meter struct {
 
 // NewMeter returns a meter without quotas. id must be non-zero and unique among the gateways.
 func NewMeter(id uint64) *Meter {
-	return &Meter{id: id, table: NewTable(nil), accounts: map[Subject]*account{}, streams: map[string]int64{}}
+	return &Meter{id: id, table: NewTable(nil), accounts: map[Subject]*account{}}
 }
 
 // Table returns the quotas in effect.
@@ -88,9 +87,6 @@ func (m *Meter) SetTable(t *Table) {
 		a.limits, a.used = l, true
 		return l == Limits{}
 	})
-	for client := range m.streams {
-		m.account(Subject{Client, client})
-	}
 	for _, r := range t.prefixes {
 		m.account(Subject{Prefix, r.prefix})
 	}
@@ -106,9 +102,6 @@ func (m *Meter) account(s Subject) *account {
 		return nil
 	}
 	a := &account{subject: s, limits: l, weight: 1, used: true}
-	if s.Scope == Client {
-		a.streams = m.streams[s.Name]
-	}
 	m.accounts[s] = a
 	return a
 }
@@ -174,26 +167,23 @@ func (m *Meter) Adjust(client, name string, change Counts) {
 	}
 }
 
-// AddStreams changes the number of a client's open session streams by n.
-func (m *Meter) AddStreams(client string, n int64) {
+// ReserveSessions changes the number of a client's sessions that are being opened, and have no ID yet, by n.
+func (m *Meter) ReserveSessions(client string, n int64) {
 	if a := m.account(Subject{Client, client}); a != nil {
-		a.used, a.streams = true, a.streams+n
-	}
-	if m.streams[client] += n; m.streams[client] == 0 {
-		delete(m.streams, client)
+		a.reserved = max(a.reserved+n, 0) // the account may be newer than a reservation
 	}
 }
 
-// SessionOpened counts a new unary session until its TTL has passed.
-func (m *Meter) SessionOpened(now time.Duration, s UnarySession) { m.observe(now, s, sessionOpened) }
+// SessionOpened counts a new session until its TTL has passed.
+func (m *Meter) SessionOpened(now time.Duration, s Session) { m.observe(now, s, sessionOpened) }
 
-// SessionUsed counts a unary session for another TTL, even if that exceeds the limit.
-func (m *Meter) SessionUsed(now time.Duration, s UnarySession) { m.observe(now, s, sessionUsed) }
+// SessionUsed counts a session for another TTL, even if that exceeds the limit.
+func (m *Meter) SessionUsed(now time.Duration, s Session) { m.observe(now, s, sessionUsed) }
 
-// SessionClosed stops counting a unary session.
-func (m *Meter) SessionClosed(now time.Duration, s UnarySession) { m.observe(now, s, sessionClosed) }
+// SessionClosed stops counting a session.
+func (m *Meter) SessionClosed(now time.Duration, s Session) { m.observe(now, s, sessionClosed) }
 
-func (m *Meter) observe(now time.Duration, s UnarySession, event sessionEvent) {
+func (m *Meter) observe(now time.Duration, s Session, event sessionEvent) {
 	if a := m.account(Subject{Client, s.Client}); a != nil && a.limits.Sessions > 0 {
 		a.sessions.observe(now, s, event, &m.sessions)
 	}

@@ -17,7 +17,7 @@ type cluster struct {
 	ledger     *Ledger
 	ledgerDown bool
 	holds      map[string]uint64 // the shards' counts, by subject
-	// sessionReports counts the unary sessions in the reports that the ledger has received.
+	// sessionReports counts the sessions in the reports that the ledger has received.
 	sessionReports int
 }
 

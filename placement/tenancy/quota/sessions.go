@@ -23,8 +23,8 @@ const (
 	maxReportSessions = 1 << 15
 )
 
-// UnarySession describes a unary session to a Meter.
-type UnarySession struct {
+// Session describes a session to a Meter.
+type Session struct {
 	Client string
 	// Digest is 64 random bits of the session's ID.
 	Digest uint64
@@ -63,7 +63,7 @@ func (m *sessionMap[V]) sweep(total *int, drop func(V) bool) {
 	}
 }
 
-// meterSessions is a gateway's view of the unary sessions of one client.
+// meterSessions is a gateway's view of the sessions of one client.
 type meterSessions struct {
 	seen sessionMap[seenSession]
 	// counted is the ledgers' count at the last sync, and change is the sum of seenSession.change.
@@ -72,7 +72,7 @@ type meterSessions struct {
 	sent []seenSession
 }
 
-// seenSession is a unary session that has made a call at this gateway.
+// seenSession is a session that has made a call at this gateway.
 type seenSession struct {
 	// expires is one TTL after the latest call. acknowledged is the last such time that a ledger has confirmed, or 0.
 	expires, acknowledged time.Duration
@@ -98,7 +98,7 @@ func (m *meterSessions) count() int64 { return max(m.counted+m.change, 0) }
 
 // observe records a call. total is the number of sessions in the meter. Only the ledgers can tell whether a session
 // that is new to this gateway is counted already, so its use or close changes the count at the next sync.
-func (m *meterSessions) observe(now time.Duration, u UnarySession, event sessionEvent, total *int) {
+func (m *meterSessions) observe(now time.Duration, u Session, event sessionEvent, total *int) {
 	old := m.seen.byDigest[u.Digest]
 	if old.closed {
 		return
@@ -173,7 +173,7 @@ func (m *meterSessions) sync(reportedAt time.Duration, reports []*nodev1.Session
 	m.counted, m.sent = int64(counted), nil
 }
 
-// ledgerSessions is the union of the gateways' reports on the unary sessions of one client. The values are the times
+// ledgerSessions is the union of the gateways' reports on the sessions of one client. The values are the times
 // at which the ledger forgets a session.
 type ledgerSessions struct{ live, closed sessionMap[time.Duration] }
 
@@ -204,7 +204,7 @@ func (l *ledgerSessions) sweep(now time.Duration, totals *sessionTotals) {
 
 func (l *ledgerSessions) isEmpty() bool { return len(l.live.byDigest)+len(l.closed.byDigest) == 0 }
 
-// WithoutSessions returns q for a node that does not receive all reports, and so cannot count unary sessions.
+// WithoutSessions returns q for a node that does not receive all reports, and so cannot count sessions.
 func WithoutSessions(q *nodev1.SyncUsageRequest) *nodev1.SyncUsageRequest {
 	stripped := proto.CloneOf(q)
 	for _, a := range stripped.Accounts {

@@ -11,12 +11,12 @@ import (
 
 const testTTL = time.Minute
 
-func testSession(digest uint64) UnarySession {
-	return UnarySession{Client: "c", Digest: digest, TTL: testTTL}
+func testSession(digest uint64) Session {
+	return Session{Client: "c", Digest: digest, TTL: testTTL}
 }
 
 // open reports whether the gateway admits the session, and opens it if so.
-func (c *cluster) open(gateway int, s UnarySession) bool {
+func (c *cluster) open(gateway int, s Session) bool {
 	if c.admit(gateway, Request{Kind: Open, Client: s.Client}) != "" {
 		return false
 	}
@@ -88,7 +88,7 @@ func TestSessionCountsOnceUntilItsTTLHasPassed(t *testing.T) {
 	c.run(testTTL-time.Second-time.Millisecond, nil)
 	c.expectSessions(t, "just within the TTL of the last call", 2)
 	if c.open(2, testSession(2)) {
-		t.Error("admitted a session beside a stream and a unary session")
+		t.Error("admitted a session beside a stream and a session")
 	}
 	c.run(time.Second, nil)
 	c.expectSessions(t, "after the TTL", 1)
@@ -104,7 +104,7 @@ func TestSessionCountsOnceUntilItsTTLHasPassed(t *testing.T) {
 }
 
 func TestShortTTLCountsWithoutGaps(t *testing.T) {
-	c, s := newCluster(t, 1, "CLIENT c sessions:1"), UnarySession{Client: "c", Digest: 1, TTL: time.Second}
+	c, s := newCluster(t, 1, "CLIENT c sessions:1"), Session{Client: "c", Digest: 1, TTL: time.Second}
 	c.open(0, s)
 	c.run(time.Minute, func() {
 		if c.now%(333*time.Millisecond) == 0 {
@@ -154,10 +154,10 @@ func TestSessionCountIsMedianOfLedgers(t *testing.T) {
 		var responses []*nodev1.SyncUsageResponse
 		for _, n := range tc.ledgers {
 			responses = append(responses,
-				&nodev1.SyncUsageResponse{Accounts: []*nodev1.AccountTotal{{UnarySessions: &n}}},
+				&nodev1.SyncUsageResponse{Accounts: []*nodev1.AccountTotal{{Sessions: &n}}},
 				&nodev1.SyncUsageResponse{Accounts: []*nodev1.AccountTotal{{}}}) // from a node that is no ledger
 		}
-		if got := combine(responses, 0).GetUnarySessions(); got != tc.want {
+		if got := combine(responses, 0).GetSessions(); got != tc.want {
 			t.Errorf("%v: got %d, want %d", tc.ledgers, got, tc.want)
 		}
 	}
@@ -179,7 +179,7 @@ func TestSessionsAreResentUntilLedgerResponds(t *testing.T) {
 func TestOnlyLimitedSessionsAreTracked(t *testing.T) {
 	c := newCluster(t, 1, "CLIENT c sessions:1", "CLIENT d rate:100")
 	c.open(0, testSession(1))
-	c.open(0, UnarySession{Client: "d", Digest: 2, TTL: testTTL})
+	c.open(0, Session{Client: "d", Digest: 2, TTL: testTTL})
 	if n := c.meters[0].sessions; n != 1 {
 		t.Errorf("%d sessions are tracked, want 1", n)
 	}
@@ -195,7 +195,7 @@ func TestSessionsAreBounded(t *testing.T) {
 		for _, name := range []string{"c", fmt.Sprint(round)} {
 			for range maxReportSessions {
 				digest++
-				m.SessionUsed(c.now, UnarySession{Client: name, Digest: digest, TTL: testTTL})
+				m.SessionUsed(c.now, Session{Client: name, Digest: digest, TTL: testTTL})
 			}
 		}
 		tracked := m.sessions

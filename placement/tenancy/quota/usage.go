@@ -71,7 +71,7 @@ func AddCounts(rows []*placementv1.Usage, responses []*nodev1.SyncUsageResponse)
 	for i, u := range rows {
 		t, l := combine(responses, i), limitsOf(u.Quota)
 		if l.Sessions > 0 {
-			u.Sessions = new(t.GetUnarySessions() + t.OtherStreams)
+			u.Sessions = new(t.GetSessions())
 		}
 		if l.Holds > 0 {
 			u.Holds = new(t.Holds + t.Waits)

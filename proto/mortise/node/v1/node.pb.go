@@ -3779,16 +3779,14 @@ type AccountReport struct {
 	// Operations that were offered to, and admitted by, the rate limit.
 	Offered  uint64 `protobuf:"varint,3,opt,name=offered,proto3" json:"offered,omitempty"`
 	Admitted uint64 `protobuf:"varint,4,opt,name=admitted,proto3" json:"admitted,omitempty"`
-	// Open session streams.
-	Streams uint64 `protobuf:"varint,5,opt,name=streams,proto3" json:"streams,omitempty"`
 	// The subject has reached a limit, so all gateways should track it.
-	Exhausted bool `protobuf:"varint,6,opt,name=exhausted,proto3" json:"exhausted,omitempty"`
+	Exhausted bool `protobuf:"varint,5,opt,name=exhausted,proto3" json:"exhausted,omitempty"`
 	// Return the subject's counts in the shards that the node leads.
-	WantCounts bool `protobuf:"varint,7,opt,name=want_counts,json=wantCounts,proto3" json:"want_counts,omitempty"`
-	// Return the number of the client's unary sessions.
-	WantSessions bool `protobuf:"varint,8,opt,name=want_sessions,json=wantSessions,proto3" json:"want_sessions,omitempty"`
-	// The unary sessions with calls that the gateway has not reported yet.
-	Sessions      []*SessionReport `protobuf:"bytes,9,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	WantCounts bool `protobuf:"varint,6,opt,name=want_counts,json=wantCounts,proto3" json:"want_counts,omitempty"`
+	// Return the number of the client's sessions.
+	WantSessions bool `protobuf:"varint,7,opt,name=want_sessions,json=wantSessions,proto3" json:"want_sessions,omitempty"`
+	// The sessions with calls that the gateway has not reported yet.
+	Sessions      []*SessionReport `protobuf:"bytes,8,rep,name=sessions,proto3" json:"sessions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3851,13 +3849,6 @@ func (x *AccountReport) GetAdmitted() uint64 {
 	return 0
 }
 
-func (x *AccountReport) GetStreams() uint64 {
-	if x != nil {
-		return x.Streams
-	}
-	return 0
-}
-
 func (x *AccountReport) GetExhausted() bool {
 	if x != nil {
 		return x.Exhausted
@@ -3886,7 +3877,7 @@ func (x *AccountReport) GetSessions() []*SessionReport {
 	return nil
 }
 
-// SessionReport is the latest call of a unary session at one gateway. Repeating it is safe.
+// SessionReport is the latest call of a session at one gateway. Repeating it is safe.
 type SessionReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 64 random bits of the session's ID.
@@ -4086,15 +4077,14 @@ type AccountTotal struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The time in which the cluster-wide bucket drains.
 	BacklogUs uint64 `protobuf:"varint,1,opt,name=backlog_us,json=backlogUs,proto3" json:"backlog_us,omitempty"`
-	// From the latest reports of the other gateways: the number with offered operations, and the sums.
+	// From the latest reports of the other gateways: the number with offered operations, and their sum.
 	OtherGateways uint64 `protobuf:"varint,2,opt,name=other_gateways,json=otherGateways,proto3" json:"other_gateways,omitempty"`
 	OtherOffered  uint64 `protobuf:"varint,3,opt,name=other_offered,json=otherOffered,proto3" json:"other_offered,omitempty"`
-	OtherStreams  uint64 `protobuf:"varint,4,opt,name=other_streams,json=otherStreams,proto3" json:"other_streams,omitempty"`
-	// Set with want_sessions: the distinct unary sessions that count, according to the reports of all gateways.
-	UnarySessions *uint64 `protobuf:"varint,5,opt,name=unary_sessions,json=unarySessions,proto3,oneof" json:"unary_sessions,omitempty"`
+	// Set with want_sessions: the distinct sessions that count, according to the reports of all gateways.
+	Sessions *uint64 `protobuf:"varint,4,opt,name=sessions,proto3,oneof" json:"sessions,omitempty"`
 	// With want_counts: the totals of the shards that the node leads.
-	Holds         uint64 `protobuf:"varint,6,opt,name=holds,proto3" json:"holds,omitempty"`
-	Waits         uint64 `protobuf:"varint,7,opt,name=waits,proto3" json:"waits,omitempty"`
+	Holds         uint64 `protobuf:"varint,5,opt,name=holds,proto3" json:"holds,omitempty"`
+	Waits         uint64 `protobuf:"varint,6,opt,name=waits,proto3" json:"waits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4150,16 +4140,9 @@ func (x *AccountTotal) GetOtherOffered() uint64 {
 	return 0
 }
 
-func (x *AccountTotal) GetOtherStreams() uint64 {
-	if x != nil {
-		return x.OtherStreams
-	}
-	return 0
-}
-
-func (x *AccountTotal) GetUnarySessions() uint64 {
-	if x != nil && x.UnarySessions != nil {
-		return *x.UnarySessions
+func (x *AccountTotal) GetSessions() uint64 {
+	if x != nil && x.Sessions != nil {
+		return *x.Sessions
 	}
 	return 0
 }
@@ -7331,18 +7314,17 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\atraffic\x18\x04 \x03(\v2\x18.mortise.node.v1.TrafficR\atraffic\x12!\n" +
 	"\fwant_traffic\x18\x05 \x01(\bR\vwantTraffic\x12\x1f\n" +
 	"\vinterval_us\x18\x06 \x01(\x04R\n" +
-	"intervalUs\"\xcc\x02\n" +
+	"intervalUs\"\xb2\x02\n" +
 	"\rAccountReport\x127\n" +
 	"\asubject\x18\x01 \x01(\v2\x1d.mortise.node.v1.QuotaSubjectR\asubject\x12\x12\n" +
 	"\x04rate\x18\x02 \x01(\rR\x04rate\x12\x18\n" +
 	"\aoffered\x18\x03 \x01(\x04R\aoffered\x12\x1a\n" +
-	"\badmitted\x18\x04 \x01(\x04R\badmitted\x12\x18\n" +
-	"\astreams\x18\x05 \x01(\x04R\astreams\x12\x1c\n" +
-	"\texhausted\x18\x06 \x01(\bR\texhausted\x12\x1f\n" +
-	"\vwant_counts\x18\a \x01(\bR\n" +
+	"\badmitted\x18\x04 \x01(\x04R\badmitted\x12\x1c\n" +
+	"\texhausted\x18\x05 \x01(\bR\texhausted\x12\x1f\n" +
+	"\vwant_counts\x18\x06 \x01(\bR\n" +
 	"wantCounts\x12#\n" +
-	"\rwant_sessions\x18\b \x01(\bR\fwantSessions\x12:\n" +
-	"\bsessions\x18\t \x03(\v2\x1e.mortise.node.v1.SessionReportR\bsessions\"b\n" +
+	"\rwant_sessions\x18\a \x01(\bR\fwantSessions\x12:\n" +
+	"\bsessions\x18\b \x03(\v2\x1e.mortise.node.v1.SessionReportR\bsessions\"b\n" +
 	"\rSessionReport\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\x06R\x06digest\x12!\n" +
 	"\fremaining_ms\x18\x02 \x01(\rR\vremainingMs\x12\x16\n" +
@@ -7355,17 +7337,16 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\baccounts\x18\x01 \x03(\v2\x1d.mortise.node.v1.AccountTotalR\baccounts\x12;\n" +
 	"\texhausted\x18\x02 \x03(\v2\x1d.mortise.node.v1.QuotaSubjectR\texhausted\x122\n" +
 	"\atraffic\x18\x03 \x03(\v2\x18.mortise.node.v1.TrafficR\atraffic\x12*\n" +
-	"\x11traffic_window_ms\x18\x04 \x01(\x04R\x0ftrafficWindowMs\"\x89\x02\n" +
+	"\x11traffic_window_ms\x18\x04 \x01(\x04R\x0ftrafficWindowMs\"\xd3\x01\n" +
 	"\fAccountTotal\x12\x1d\n" +
 	"\n" +
 	"backlog_us\x18\x01 \x01(\x04R\tbacklogUs\x12%\n" +
 	"\x0eother_gateways\x18\x02 \x01(\x04R\rotherGateways\x12#\n" +
-	"\rother_offered\x18\x03 \x01(\x04R\fotherOffered\x12#\n" +
-	"\rother_streams\x18\x04 \x01(\x04R\fotherStreams\x12*\n" +
-	"\x0eunary_sessions\x18\x05 \x01(\x04H\x00R\runarySessions\x88\x01\x01\x12\x14\n" +
-	"\x05holds\x18\x06 \x01(\x04R\x05holds\x12\x14\n" +
-	"\x05waits\x18\a \x01(\x04R\x05waitsB\x11\n" +
-	"\x0f_unary_sessions\"q\n" +
+	"\rother_offered\x18\x03 \x01(\x04R\fotherOffered\x12\x1f\n" +
+	"\bsessions\x18\x04 \x01(\x04H\x00R\bsessions\x88\x01\x01\x12\x14\n" +
+	"\x05holds\x18\x05 \x01(\x04R\x05holds\x12\x14\n" +
+	"\x05waits\x18\x06 \x01(\x04R\x05waitsB\v\n" +
+	"\t_sessions\"q\n" +
 	"\vRaftRequest\x120\n" +
 	"\x05hello\x18\x01 \x01(\v2\x1a.mortise.node.v1.RaftHelloR\x05hello\x12\x1a\n" +
 	"\bmessages\x18\x02 \x01(\fR\bmessages\x12\x14\n" +

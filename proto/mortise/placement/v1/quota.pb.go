@@ -136,8 +136,7 @@ type Quota struct {
 	Rate *uint32 `protobuf:"varint,3,opt,name=rate,proto3,oneof" json:"rate,omitempty"`
 	// The number of operations that are admitted at once after an idle period; 0 selects the rate.
 	Burst *uint32 `protobuf:"varint,4,opt,name=burst,proto3,oneof" json:"burst,omitempty"`
-	// Open session streams, and unary sessions that made a call within their TTL and were not closed. Only for
-	// clients.
+	// Sessions that made a call within their TTL and were not closed. Only for clients.
 	Sessions *uint32 `protobuf:"varint,5,opt,name=sessions,proto3,oneof" json:"sessions,omitempty"`
 	// Holds and waits together, since a wait becomes a hold without another request.
 	Holds *uint32 `protobuf:"varint,6,opt,name=holds,proto3,oneof" json:"holds,omitempty"`
