@@ -5,7 +5,6 @@ package reason
 import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // Reasons for invalid requests. Retrying the same request fails again.
@@ -16,10 +15,8 @@ const (
 	SessionInvalid = "SESSION_INVALID"
 	// WrongCluster means that lockv1.ClusterIDHeader names another cluster. The request had no effect.
 	WrongCluster = "WRONG_CLUSTER"
-	// RequestIDReused means that the request ID already identifies an acquire with different parameters.
+	// RequestIDReused means that the seq or request ID already identifies an acquire with different parameters.
 	RequestIDReused = "REQUEST_ID_REUSED"
-	// SeqReused means that the sequence number already identifies an acquire with different parameters.
-	SeqReused = "SEQ_REUSED"
 	// StrictOnly means that the request selects the fast tier for a name that matches a strict-only pattern.
 	StrictOnly = "STRICT_ONLY"
 	// Unimplemented means that the server does not support the operation.
@@ -44,11 +41,11 @@ const (
 	HoldEnded = "HOLD_ENDED"
 	// Cancelled means that the acquire or call was cancelled.
 	Cancelled = "CANCELLED"
-	// CallSuperseded means that a newer call with the same request ID took over the acquire.
+	// CallSuperseded means that a newer call with the same seq or request ID took over the acquire.
 	CallSuperseded = "CALL_SUPERSEDED"
 	// LeaseUnconfirmed means that the lock was granted, but its lease could not be confirmed in time.
 	LeaseUnconfirmed = "LEASE_UNCONFIRMED"
-	// StaleRequest means that the frame is older than 30 s or the seq is below first_incomplete_seq.
+	// StaleRequest means that the seq is below first_incomplete_seq, or the gateway's frame was older than 30 s.
 	StaleRequest = "STALE_REQUEST"
 )
 
@@ -58,9 +55,9 @@ const (
 	CredentialMissing = "CREDENTIAL_MISSING"
 	// CredentialInvalid means that the credential is malformed, or matches no identity of the policy.
 	CredentialInvalid = "CREDENTIAL_INVALID"
-	// CredentialExpired means that the token or certificate has expired. A session can resume with a new one.
+	// CredentialExpired means that the token or certificate has expired. A session can continue with a new one.
 	CredentialExpired = "CREDENTIAL_EXPIRED"
-	// CredentialRevoked means that the credential is on the policy's deny list. A session can resume with another one.
+	// CredentialRevoked means that the credential is on the policy's deny list. A session can continue with another.
 	CredentialRevoked = "CREDENTIAL_REVOKED"
 	// IssuerUnavailable means that the gateway could not fetch the keys to verify a JWT. It is transient.
 	IssuerUnavailable = "ISSUER_UNAVAILABLE"
@@ -76,12 +73,10 @@ const (
 const (
 	// Protocol means that the client violated the stream protocol.
 	Protocol = "PROTOCOL"
-	// FrameTooLarge means that a frame has too many operations.
+	// FrameTooLarge means that a frame has too many calls.
 	FrameTooLarge = "FRAME_TOO_LARGE"
 	// StreamIdleTimeout means that the client sent no frame for 30 s.
 	StreamIdleTimeout = "STREAM_IDLE_TIMEOUT"
-	// StreamGenSuperseded means that the session resumed on a newer stream.
-	StreamGenSuperseded = "STREAM_GEN_SUPERSEDED"
 )
 
 // Reasons for exhausted resources. ErrorDetail.retry_after_ms, if set, suggests a backoff.
@@ -112,8 +107,6 @@ const (
 	NoMap = "NO_MAP"
 	// NoLeader means that the gateway did not reach the shard's leader in time.
 	NoLeader = "NO_LEADER"
-	// NoQuorum means that the leader did not complete a ReadIndex round in time.
-	NoQuorum = "NO_QUORUM"
 	// Frozen means that the lock is in a span that is being migrated.
 	Frozen = "FROZEN"
 	// FastBackend means that the external store of a fast lock, such as a Redis primary, failed or did not respond.
@@ -138,22 +131,13 @@ const (
 	Moved = "MOVED"
 	// NoRegistration means that the shard has no such live registration.
 	NoRegistration = "NO_REGISTRATION"
-	// OldStreamGen means that the registration has a newer stream generation than the request.
-	OldStreamGen = "OLD_STREAM_GEN"
 )
 
 // Of returns the reason of f, or "" if f is nil or has none.
 func Of(f *lockv1.Failure) string { return f.GetDetail().GetReason() }
 
 // FromError returns the reason of a gRPC status error, or "" if err is nil or has none.
-func FromError(err error) string {
-	for _, d := range status.Convert(err).Details() {
-		if d, ok := d.(*lockv1.ErrorDetail); ok {
-			return d.Reason
-		}
-	}
-	return ""
-}
+func FromError(err error) string { return Of(lockv1.FailureOf(err)) }
 
 // Error returns a gRPC status error that carries a reason.
 func Error(code codes.Code, reason, message string) error {

@@ -18,3 +18,18 @@ func (f *Failure) Err() error {
 	}
 	return st.Err()
 }
+
+// FailureOf is the inverse of [Failure.Err]. An error without a gRPC status has the code UNKNOWN.
+func FailureOf(err error) *Failure {
+	if err == nil {
+		return nil
+	}
+	st := status.Convert(err)
+	f := &Failure{Code: int32(st.Code()), Message: st.Message()}
+	for _, d := range st.Details() {
+		if d, ok := d.(*ErrorDetail); ok {
+			f.Detail = d
+		}
+	}
+	return f
+}

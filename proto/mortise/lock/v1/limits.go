@@ -11,7 +11,7 @@ const (
 	MaxPermits     = 1 << 20
 	// MaxToken is the largest fencing token. JSON numbers and SQL BIGINT columns represent it exactly.
 	MaxToken = 1<<53 - 1
-	// MaxSeq is the largest seq of a unary acquire, which JSON numbers represent exactly.
+	// MaxSeq is the largest seq of an acquire, which JSON numbers represent exactly.
 	MaxSeq = 1<<53 - 1
 
 	MinTTL     = time.Second

@@ -2238,7 +2238,7 @@ type AcquireResponse struct {
 	Token   uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
 	// The lease, measured from the time the request was sent.
 	LeaseForMs uint64 `protobuf:"varint,3,opt,name=lease_for_ms,json=leaseForMs,proto3" json:"lease_for_ms,omitempty"`
-	// The end of the lease on the gateway's wall clock, for display only.
+	// The end of the lease on the gateway's wall clock, for display only. Unset on a stream.
 	LeaseUntilUnixMs int64 `protobuf:"varint,4,opt,name=lease_until_unix_ms,json=leaseUntilUnixMs,proto3" json:"lease_until_unix_ms,omitempty"`
 	// The current holders, if the lock was not granted.
 	Holders []*Holder `protobuf:"bytes,5,rep,name=holders,proto3" json:"holders,omitempty"`
