@@ -19,7 +19,7 @@ var errConnectionClosed = status.Error(codes.Canceled, "the connection is closed
 
 func admit(ctx context.Context, caller api.Caller, method api.Method) {
 	connlimit.Identify(ctx, caller.Identity)
-	if method.IsLockService() { // limits.calls and limits.streams count no others
+	if method.IsLockService() { // limits.calls and limits.sessions count no others
 		connlimit.Admitted(ctx)
 	}
 }

@@ -14,6 +14,6 @@
 // with the load, up to a bound.
 //
 // No goroutine blocks while holding a mutex, and every queue is bounded. A full inbox blocks its producers. A
-// full client outbox disconnects the client, whose session then resumes or expires. A full node outbox
+// full client outbox disconnects the client, which repeats its calls on another stream. A full node outbox
 // returns requests to the core for a retry.
 package gateway

@@ -13,12 +13,12 @@ func (g *Gateway) runFast(call core.FastCall) {
 	go func() {
 		ctx, cancel := context.WithTimeout(g.ctx, core.FastTimeout)
 		defer cancel()
-		e := &lockv1.FastResult{Id: call.ID, External: true}
+		reply := &core.FastReply{ID: call.ID}
 		if result, err := g.cfg.FastBackend.Do(ctx, call.Op); err != nil {
-			e.Failure = fast.BackendFailure(err)
+			reply.Failure = fast.BackendFailure(err)
 		} else {
-			e.Ok, e.Holder = result.OK, result.Holder
+			reply.Result = &lockv1.FastResult{Ok: result.OK, Holder: result.Holder}
 		}
-		g.loop.post(core.Input{Kind: core.FastDone, Fast: e})
+		g.loop.post(core.Input{Kind: core.FastDone, Fast: reply})
 	}()
 }

@@ -28,7 +28,6 @@ import (
 	"github.com/mortise-lock/mortise/placement/observe/monitor"
 	"github.com/mortise-lock/mortise/placement/relay"
 	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
-	"github.com/mortise-lock/mortise/placement/tenancy/cpuquota"
 	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -61,7 +60,7 @@ type Config struct {
 	HTTPListen string
 	// MaxConns and MaxHTTPConns bound the open connections of the two listeners; 0 means unlimited.
 	MaxConns, MaxHTTPConns int
-	// BufferBytes is connlimit.Config.BufferBytes for each of them. The unread events of all streams get twice as much.
+	// BufferBytes is connlimit.Config.BufferBytes for each of them. The unread replies of all streams get twice as much.
 	BufferBytes int64
 	// HTTPHosts are additional names accepted in the Host header; see httpjson.CheckHost.
 	HTTPHosts []string
@@ -121,7 +120,6 @@ type Gateway struct {
 	service api.Service // shared by the gRPC and HTTP servers
 	guard   *access.Guard
 	quotas  *quota.Enforcer
-	cpu     cpuquota.Watcher
 	lastID  atomic.Uint64 // allocates stream and call IDs
 	clients clientTable
 	calls   callTable
@@ -165,7 +163,6 @@ func New(cfg Config) (*Gateway, error) {
 		Random: secureRandom(),
 		Limits: cfg.Limits,
 		Region: cfg.Region,
-		Cores:  g.cpu.Cores,
 
 		ExternalFast: cfg.FastBackend != nil,
 	})
@@ -186,8 +183,7 @@ func New(cfg Config) (*Gateway, error) {
 	limiter := func(name string, maxConns int) *connlimit.Limiter {
 		return connlimit.New(connlimit.Config{
 			Name: name, MaxConns: maxConns, BufferBytes: cfg.BufferBytes, Logger: g.log, Registry: cfg.Registry,
-			FreeMemory: cfg.FreeMemory, Throttled: g.cpu.Throttled,
-			Backlogged: func() bool { return g.ctx.Err() == nil && g.state.Load().backlogged },
+			FreeMemory: cfg.FreeMemory,
 		})
 	}
 	grpcConns, httpConns := limiter("grpc", cfg.MaxConns), limiter("http", cfg.MaxHTTPConns)
@@ -319,7 +315,6 @@ func (g *Gateway) Serve(ctx context.Context) error {
 	g.work.Go(func() { g.conns.Run(g.ctx) })
 	g.work.Go(func() { g.cfg.Monitor.Watch(g.ctx, g.resources...) })
 	g.work.Go(g.reportStatus)
-	g.work.Go(func() { g.cpu.Run(g.ctx) })
 	g.work.Go(func() { g.clients.disconnectSlowReaders(g.ctx) })
 	if g.lis != nil {
 		go func() { errs <- g.server.Serve(g.lis) }()
@@ -354,8 +349,8 @@ func (g *Gateway) Serve(ctx context.Context) error {
 // Disconnected returns a channel that is closed once Serve has closed the listeners and client connections.
 func (g *Gateway) Disconnected() <-chan struct{} { return g.disconnected }
 
-// Shutdown sends GoAway to all session streams, waits until they have closed or ctx is done, and then stops
-// Serve.
+// Shutdown ends all session streams, waits until their replies have been written and the HTTP requests have finished or
+// ctx is done, and then stops Serve.
 func (g *Gateway) Shutdown(ctx context.Context) error {
 	g.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)
 	g.ready.Store(false)
@@ -387,7 +382,6 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 type loopState struct {
 	core.Stats
 	shards, led    int
-	backlogged     bool
 	routingVersion uint64
 	at             time.Time
 }
@@ -431,7 +425,6 @@ func (g *Gateway) publish() {
 	ok = ok && !g.hasWrongKey() && g.guard.HasSettings()
 	g.state.Store(&loopState{
 		Stats: g.core.Stats(), shards: shards, led: led, routingVersion: g.core.RoutingVersion(), at: time.Now(),
-		backlogged: g.core.Backlogged(),
 	})
 	if g.ctx.Err() == nil && g.ready.Swap(ok) != ok {
 		s := healthpb.HealthCheckResponse_NOT_SERVING

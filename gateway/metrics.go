@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"cmp"
 	"context"
 	"reflect"
 	"time"
@@ -13,7 +12,6 @@ import (
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/placement/observe/scrape"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/proto/reason"
 )
 
 // metrics are documented in docs/reference/metrics.md. No label identifies a lock, client or session.
@@ -22,7 +20,8 @@ type metrics struct {
 	seconds     *prometheus.HistogramVec
 	slowReaders prometheus.Counter
 	batch       prometheus.Histogram
-	ops, events oneofCounters
+	streamCalls oneofCounters
+	replies     oneofCounters
 	tiers       *tierMetrics
 	failures    failureStreaks
 }
@@ -55,13 +54,13 @@ func newMetrics(g *Gateway, reg *prometheus.Registry) *metrics {
 			Buckets: prometheus.ExponentialBuckets(1, 4, 8)}),
 		tiers: newTierMetrics(reg),
 	}
-	ops := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "mortise_gateway_stream_ops_total",
-		Help: "Operations received on session streams."}, []string{"op"})
-	events := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "mortise_gateway_stream_events_total",
-		Help: "Events sent on session streams."}, []string{"event"})
-	m.ops = countOneof(ops, new(lockv1.SessionOp), (*lockv1.SessionOp).GetOp)
-	m.events = countOneof(events, new(lockv1.SessionEvent), (*lockv1.SessionEvent).GetEvent)
-	reg.MustRegister(m.calls, m.seconds, m.slowReaders, m.batch, ops, events, scrape.Func(g.export))
+	calls := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "mortise_gateway_stream_calls_total",
+		Help: "Calls received on session streams."}, []string{"call"})
+	replies := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "mortise_gateway_stream_replies_total",
+		Help: "Replies sent on session streams."}, []string{"result"})
+	m.streamCalls = countOneof(calls, new(lockv1.Call), (*lockv1.Call).GetRequest)
+	m.replies = countOneof(replies, new(lockv1.Reply), (*lockv1.Reply).GetResult)
+	reg.MustRegister(m.calls, m.seconds, m.slowReaders, m.batch, calls, replies, scrape.Func(g.export))
 	return m
 }
 
@@ -95,22 +94,20 @@ func (s instrumented) Call(
 	if method.IsLockService() {
 		s.metrics.calls.WithLabelValues(method.Name(), status.Code(err).String()).Inc()
 		s.metrics.seconds.WithLabelValues(method.Name()).Observe(time.Since(start).Seconds())
-		if err != nil {
-			s.metrics.failures.add(time.Now(), status.Code(err), reason.FromError(err))
-		}
+		s.metrics.failures.addFailure(lockv1.FailureOf(err))
 	}
 	return resp, err
 }
 
-func (m *metrics) received(ops []*lockv1.SessionOp) {
-	for _, o := range ops {
-		m.ops[reflect.TypeOf(o.GetOp())].Inc()
+func (m *metrics) received(calls []*lockv1.Call) {
+	for _, c := range calls {
+		m.streamCalls[reflect.TypeOf(c.GetRequest())].Inc()
 	}
 }
 
-func (m *metrics) sent(events []*lockv1.SessionEvent) {
-	for _, e := range events {
-		m.events[reflect.TypeOf(e.GetEvent())].Inc()
-		m.failures.addFailure(cmp.Or(e.GetEnded().GetFailure(), e.GetFast().GetFailure()))
+func (m *metrics) sent(replies []*lockv1.Reply) {
+	for _, r := range replies {
+		m.replies[reflect.TypeOf(r.GetResult())].Inc()
+		m.failures.addFailure(r.GetFailure())
 	}
 }

@@ -81,12 +81,9 @@ func (nc *nodeConn) checkKey(check string) {
 
 func newPool(g *Gateway) *relay.Pool {
 	return relay.NewPool(relay.Config{
-		// The timeout is short because renewals wait on a broken connection until it is detected.
+		// The timeout is short because requests wait on a broken connection until it is detected.
 		NodeOptions: rpc.NodeOptions{TLS: g.cfg.NodeTLS, AckTimeout: 2 * time.Second, Dialer: g.cfg.Dial},
 		Logger:      g.log,
-		OnChange: func(node uint64, p paths.Path) {
-			g.loop.post(core.Input{Kind: core.NodePath, Node: node, Path: p})
-		},
 	})
 }
 

@@ -15,15 +15,15 @@ import (
 )
 
 const (
-	// maxStreamBacklog bounds the events queued for one client. A client that exceeds it is disconnected.
+	// maxStreamBacklog bounds the replies queued for one client. A client that exceeds it is disconnected.
 	maxStreamBacklog = 1 << 16
 	// freeStreamBytes is the backlog that is not charged, so that a client that keeps up is never disconnected.
 	freeStreamBytes = 32 << 10
 	// pauseStreamBytes is the backlog above which the gateway stops reading from the client, as backpressure.
 	pauseStreamBytes = 4 << 20
-	// maxFrameEvents and maxFrameBytes bound one frame to a client.
-	maxFrameEvents = 2048
-	maxFrameBytes  = 1 << 20
+	// maxFrameReplies and maxFrameBytes bound one frame to a client.
+	maxFrameReplies = 2048
+	maxFrameBytes   = 1 << 20
 	// maxFrameRequests bounds one frame to a node.
 	maxFrameRequests = 4096
 	// maxNodeQueueBytes bounds the requests queued for one node and, separately, the renewals.
@@ -32,24 +32,23 @@ const (
 	numberBytes = 32
 )
 
-// backlogPool divides the memory for unread events, in bytes, among the accounts of all streams.
+// backlogPool divides the memory for unread replies, in bytes, among the accounts of all streams.
 type backlogPool struct {
 	sync.Mutex // is taken after clientOutbox.mu
 	share.Pool[string]
 }
 
-// clientOutbox queues events from the loop for the writer of one session stream.
+// clientOutbox queues replies from the loop for the writer of one session stream.
 type clientOutbox struct {
 	mu       sync.Mutex
-	events   []*lockv1.SessionEvent
-	bytes    int // estimated size of events
+	replies  []*lockv1.Reply
+	bytes    int // estimated size of replies
 	pool     *backlogPool
 	account  string // from the latest frame
 	charged  int64  // to account
 	closed   bool
 	hasSpace sync.Cond // signalled when bytes decreases or the outbox is closed
-	time     uint64
-	pending  bool // a frame is due even without events
+	renew    bool      // as in SessionResponse
 	end      bool
 	failure  *lockv1.Failure
 	wake     chan struct{}
@@ -65,21 +64,13 @@ func newClientOutbox(pool *backlogPool) *clientOutbox {
 	return o
 }
 
-// eventSize estimates an event's size in bytes, on the wire and in memory.
-func eventSize(e *lockv1.SessionEvent) int {
-	const small = 128
-	switch v := e.Event.(type) {
-	case *lockv1.SessionEvent_Inventory, *lockv1.SessionEvent_Failed, *lockv1.SessionEvent_Ended,
-		*lockv1.SessionEvent_Waiting:
-		return small + proto.Size(e)
-	case *lockv1.SessionEvent_Renewed:
-		n := small
-		for _, c := range v.Renewed.Acks {
-			if n += 32; c.Inventory != nil || len(c.Events) > 0 { // otherwise without the cost of proto.Size
-				n += small*len(c.Events) + proto.Size(c)
-			}
-		}
-		return n
+// replySize estimates a reply's size in bytes, on the wire and in memory.
+func replySize(r *lockv1.Reply) int {
+	const small = 192
+	// proto.Size is too slow for the frequent replies, which have no part of variable size.
+	if r.GetFailure() != nil || r.GetKeepAlive() != nil || len(r.GetAcquire().GetHolders()) > 0 ||
+		r.GetFast().GetHolder() != nil {
+		return small + proto.Size(r)
 	}
 	return small
 }
@@ -127,32 +118,32 @@ func (o *clientOutbox) close() {
 
 // discard is close for a caller that holds o.mu.
 func (o *clientOutbox) discard() {
-	o.closed, o.events, o.bytes, o.pending, o.end = true, nil, 0, false, false
+	o.closed, o.replies, o.bytes, o.renew, o.end = true, nil, 0, false, false
 	o.settle(o.account)
 	o.hasSpace.Broadcast()
 }
 
-// put queues a frame without blocking. It takes ownership of s.Events.
+// put queues a frame without blocking. It takes ownership of s.Replies.
 func (o *clientOutbox) put(s *core.StreamSend) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.closed {
 		return
 	}
-	if o.events == nil {
-		o.events = s.Events
+	if o.replies == nil {
+		o.replies = s.Replies
 	} else {
-		o.events = append(o.events, s.Events...)
+		o.replies = append(o.replies, s.Replies...)
 	}
-	for _, e := range s.Events {
-		o.bytes += eventSize(e)
+	for _, r := range s.Replies {
+		o.bytes += replySize(r)
 	}
-	o.throttle.observe(s)
-	o.time, o.pending = s.Time, true
+	o.throttle.wasted.Add(int64(s.Wasted))
+	o.renew = o.renew || s.Renew
 	if s.End {
 		o.end, o.failure = true, s.Failure
 	}
-	if !o.settle(s.Account) || len(o.events) > maxStreamBacklog {
+	if !o.settle(s.Account) || len(o.replies) > maxStreamBacklog {
 		o.discard()
 		await.Notify(o.slow)
 	}
@@ -163,21 +154,21 @@ func (o *clientOutbox) put(s *core.StreamSend) {
 func (o *clientOutbox) take() (f *lockv1.SessionResponse, end bool, failure *lockv1.Failure) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.pending {
+	if len(o.replies) > 0 || o.renew {
 		n, size := 0, 0
-		for n < len(o.events) && n < maxFrameEvents && (n == 0 || size < maxFrameBytes) {
-			size += eventSize(o.events[n])
+		for n < len(o.replies) && n < maxFrameReplies && (n == 0 || size < maxFrameBytes) {
+			size += replySize(o.replies[n])
 			n++
 		}
-		f = &lockv1.SessionResponse{ServerTimeMs: o.time, Events: o.events[:n:n]}
-		o.events = o.events[n:]
+		f = &lockv1.SessionResponse{Replies: o.replies[:n:n], Renew: o.renew}
+		o.replies, o.renew = o.replies[n:], false
 		o.bytes -= size
 		o.settle(o.account)
 		o.hasSpace.Broadcast()
-		if len(o.events) > 0 {
+		if len(o.replies) > 0 {
 			return f, false, nil
 		}
-		o.events, o.pending = nil, false
+		o.replies = nil
 	}
 	return f, o.end, o.failure
 }

@@ -17,7 +17,7 @@ func (g *Gateway) sampleResources() (samples []share.Sample) {
 	samples = append(samples, g.loop.bytes.Sample("gateway_inbox", name))
 	g.loop.mu.Unlock()
 	g.clients.backlogs.Lock()
-	samples = append(samples, g.clients.backlogs.Sample("gateway_unread_events", name))
+	samples = append(samples, g.clients.backlogs.Sample("gateway_unread_replies", name))
 	g.clients.backlogs.Unlock()
 	g.nodeMu.Lock()
 	defer g.nodeMu.Unlock()

@@ -5,18 +5,15 @@ import (
 	"context"
 	"errors"
 	"io"
-	"strconv"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/gateway/core"
-	"github.com/mortise-lock/mortise/placement/tenancy/share"
 	"github.com/mortise-lock/mortise/proto/await"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -26,40 +23,25 @@ import (
 type clientTable struct {
 	mu sync.Mutex
 	m  map[core.StreamID]*clientOutbox
-	// byIdentity counts the streams in m. Without access control, their accounts are not known when they open.
-	byIdentity share.Pool[string]
 
 	backlogs backlogPool
 }
 
-func (t *clientTable) add(id core.StreamID, identity string) *clientOutbox {
+func (t *clientTable) add(id core.StreamID) *clientOutbox {
 	o := newClientOutbox(&t.backlogs)
 	t.mu.Lock()
 	if t.m == nil {
 		t.m = map[core.StreamID]*clientOutbox{}
 	}
 	t.m[id] = o
-	t.byIdentity.Charge(identity, 1)
 	t.mu.Unlock()
 	return o
 }
 
-func (t *clientTable) remove(id core.StreamID, identity string) {
+func (t *clientTable) remove(id core.StreamID) {
 	t.mu.Lock()
 	delete(t.m, id)
-	t.byIdentity.Charge(identity, -1)
 	t.mu.Unlock()
-}
-
-// hasRoom predicts whether the core will admit another stream of an identity, which is "" without access control.
-func (t *clientTable) hasRoom(identity string, limit int) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	var own int64
-	if identity != "" {
-		own = t.byIdentity.UsedBy(identity)
-	}
-	return share.Admits(own, 1, int64(limit-len(t.m)))
 }
 
 func (t *clientTable) count() int {
@@ -73,44 +55,36 @@ func (t *clientTable) deliver(g *Gateway, s *core.StreamSend) {
 	o := t.m[s.Stream]
 	t.mu.Unlock()
 	if o != nil {
-		g.metrics.sent(s.Events)
+		g.metrics.sent(s.Replies)
 		o.put(s)
 	}
 }
 
-// frameSizer estimates the memory of a stream's decoded frames and their work in the event loop, in bytes.
-type frameSizer struct {
-	listed int // the length of the latest renewal's list
-}
+// messageBytes is the charge for each call of a frame, and for each entry of a call's lists. An empty one takes two
+// bytes on the wire, but a whole struct in memory.
+const messageBytes = 64
 
-// size counts a message for each operation, because an empty one takes two bytes on the wire but a whole struct in
-// memory. It also counts one for each shard of an inventory or a renewal, even if the frame does not repeat the
-// list. Decoding has discarded unknown fields.
-func (s *frameSizer) size(f *lockv1.SessionRequest) int {
-	bytes, messages := 0, len(f.Ops)
-	for _, op := range f.Ops {
-		switch o := op.Op.(type) {
-		case *lockv1.SessionOp_Acquire:
-			bytes += numberBytes + len(o.Acquire.Name) + len(o.Acquire.Value)
-		case *lockv1.SessionOp_Release:
-			bytes += numberBytes + len(o.Release.Name)
-		case *lockv1.SessionOp_Fast:
-			bytes += numberBytes + len(o.Fast.Name)
+// frameSize estimates the memory of a decoded frame and its work in the event loop, in bytes. Decoding has discarded
+// unknown fields.
+func frameSize(f *lockv1.SessionRequest) int {
+	bytes := messageBytes * len(f.Calls)
+	for _, c := range f.Calls {
+		switch r := api.RequestOf(c).(type) { // proto.Size is too slow for the frequent calls
+		case *lockv1.AcquireRequest:
+			bytes += numberBytes + len(r.Name) + len(r.Value) + len(r.SessionId) + len(r.RequestId)
+		case *lockv1.ReleaseRequest:
+			bytes += numberBytes + len(r.Name) + len(r.SessionId) + len(r.RequestId)
+		case *lockv1.FastOp:
+			bytes += numberBytes + len(r.Name)
+		case *lockv1.KeepAliveRequest:
+			bytes += proto.Size(r) + messageBytes*(len(r.Tags)+len(r.Holds))
+		case *lockv1.CloseSessionRequest:
+			bytes += proto.Size(r) + messageBytes*(len(r.Tags)+len(r.Names))
 		default:
-			bytes += proto.Size(op)
-		}
-		if renew := op.GetRenew(); renew != nil {
-			if !renew.Unchanged {
-				s.listed = len(renew.Known)
-			}
-			messages += max(s.listed, len(renew.Known))
-		}
-		if inventory := op.GetInventory(); inventory != nil {
-			const allShards = 1024 // an estimate
-			messages += cmp.Or(len(inventory.Shards), allShards) + len(inventory.Since)
+			bytes += proto.Size(c)
 		}
 	}
-	return bytes + 64*messages
+	return bytes
 }
 
 // writeTimeout is how long a Send may block before the client is disconnected.
@@ -137,14 +111,9 @@ func (t *clientTable) disconnectSlowReaders(ctx context.Context) {
 // I/O, so it can always return, which makes gRPC unblock both goroutines.
 func (b backend) serveSession(caller api.Caller, stream lockv1.LockService_SessionServer) error {
 	g := b.g
-	ready := g.Ready() && g.clients.hasRoom(caller.Identity, g.cfg.Limits.Streams)
-	header := metadata.Pairs(lockv1.ReadyHeader, strconv.FormatBool(ready))
-	if err := stream.SendHeader(header); err != nil { // clients measure the RTT by this header
-		return err
-	}
 	id := core.StreamID(g.lastID.Add(1))
-	out := g.clients.add(id, caller.Identity)
-	defer g.clients.remove(id, caller.Identity)
+	out := g.clients.add(id)
+	defer g.clients.remove(id)
 	defer out.close()
 	name, from := caller.String(), new(sender)
 	post := func(in core.Input, size int) {
@@ -155,7 +124,6 @@ func (b backend) serveSession(caller api.Caller, stream lockv1.LockService_Sessi
 	defer post(core.Input{Kind: core.StreamClosed}, 0)
 	ended := make(chan error, 2)
 	go func() {
-		var sizer frameSizer
 		for {
 			f, err := stream.Recv()
 			if err != nil {
@@ -166,14 +134,14 @@ func (b backend) serveSession(caller api.Caller, stream lockv1.LockService_Sessi
 				ended <- err
 				return
 			}
-			g.metrics.received(f.Ops)
+			g.metrics.received(f.Calls)
 			out.waitForSpace()
 			out.throttle.wait(stream.Context())
 			in := core.Input{Kind: core.StreamFrame, Frame: f}
-			if len(f.Ops) <= core.MaxFrameOps { // the core rejects a larger frame as a whole
-				in.Rejections = api.Rejections(stream, f.Ops)
+			if len(f.Calls) <= core.MaxFrameCalls { // the core rejects a larger frame as a whole
+				in.Rejections = api.Rejections(stream, f.Calls)
 			}
-			post(in, sizer.size(f))
+			post(in, frameSize(f))
 		}
 	}()
 	go func() {
@@ -208,10 +176,10 @@ func (b backend) serveSession(caller api.Caller, stream lockv1.LockService_Sessi
 	case <-stream.Context().Done():
 		return status.FromContextError(stream.Context().Err()).Err()
 	case <-g.ctx.Done():
-		return status.Error(codes.Unavailable, "this gateway is stopping; resume the session at another one")
+		return errStopping
 	case <-out.slow:
 		g.metrics.slowReaders.Inc()
 		return status.Error(codes.ResourceExhausted,
-			"the client reads its stream too slowly; resume the session on a new one")
+			"the client reads its stream too slowly; attach the session to a new one")
 	}
 }

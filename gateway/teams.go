@@ -11,10 +11,8 @@ import (
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -25,52 +23,75 @@ type monitored struct {
 	tokens  core.TokenSigner
 }
 
+// monitoredCall is the part of a request on which the metrics of its outcome depend.
+type monitoredCall struct {
+	lock            string
+	tier            monitor.Tier
+	acquire, extend bool
+}
+
+func describeCall(req proto.Message) (c monitoredCall) {
+	switch q := req.(type) {
+	case *lockv1.AcquireRequest:
+		c.acquire = true
+		if q.Tier == lockv1.Tier_TIER_FAST {
+			c.tier = monitor.Fast
+		}
+	case *lockv1.ExtendRequest:
+		c.tier, c.extend = monitor.Fast, true
+	case *lockv1.FastOp:
+		c.tier, c.acquire, c.extend = monitor.Fast, q.Verb == fast.Acquire, q.Verb == fast.Extend
+	}
+	if q, ok := req.(interface{ GetName() string }); ok && len(q.GetName()) <= lockv1.MaxNameBytes {
+		c.lock = q.GetName()
+	}
+	return c
+}
+
+// record counts the final outcome of a call, which is f or else resp. client selects the team, and holder names the
+// caller in the log.
+func (s monitored) record(client, holder string, c monitoredCall, resp proto.Message, f *lockv1.Failure) {
+	r := monitor.Request{Client: client, Lock: c.lock, Tier: c.tier, Acquire: c.acquire}
+	acquired, _ := resp.(*lockv1.AcquireResponse)
+	fastResult, _ := resp.(*lockv1.FastResult)
+	switch why := reason.Of(f); {
+	case c.extend && (why == reason.TokenNotCurrent || fastResult != nil && !fastResult.Ok):
+		s.monitor.Dropped(r, holder)
+	case acquired.GetQueued() || why == reason.CallSuperseded: // a later call has the acquire's result
+	case f != nil:
+		s.monitor.Failed(r, codes.Code(f.Code), why)
+	case c.acquire && (acquired.GetGranted() || fastResult.GetOk()):
+		s.monitor.Completed(r, monitor.Granted)
+	case c.acquire:
+		s.monitor.Completed(r, monitor.Busy)
+	}
+}
+
 func (s monitored) Call(
 	ctx context.Context, caller api.Caller, method api.Method, req proto.Message,
 ) (api.Response, error) {
 	resp, err := s.next.Call(ctx, caller, method, req)
 	if err != nil {
 		s.callFailed(caller, method, req, err)
-	} else if r, ok := resp.Message.(*lockv1.AcquireResponse); ok && !r.Queued {
-		s.monitor.Completed(s.describe(caller, req), grantedOrBusy(r.Granted))
+	} else if _, ok := req.(*lockv1.AcquireRequest); ok {
+		s.record(s.clientOf(caller, req), "", describeCall(req), resp.Message, nil)
 	}
 	return resp, err
 }
 
-func grantedOrBusy(granted bool) monitor.Result {
-	if granted {
-		return monitor.Granted
-	}
-	return monitor.Busy
-}
-
-// callFailed also receives the calls that access control denies.
+// callFailed also receives the unary calls that access control denies.
 func (s monitored) callFailed(caller api.Caller, method api.Method, req proto.Message, err error) {
-	if !method.IsLockService() {
-		return
-	}
-	r, why := s.describe(caller, req), reason.FromError(err)
-	if _, ok := req.(*lockv1.ExtendRequest); ok && why == reason.TokenNotCurrent {
-		s.monitor.Dropped(r, caller.String())
-	} else {
-		s.monitor.Failed(r, status.Code(err), why)
+	if method.IsLockService() {
+		s.record(s.clientOf(caller, req), caller.String(), describeCall(req), nil, lockv1.FailureOf(err))
 	}
 }
 
-func (s monitored) describe(caller api.Caller, req proto.Message) monitor.Request {
-	r := monitor.Request{Client: caller.Identity}
-	if q, ok := req.(interface{ GetName() string }); ok {
-		r.Lock = q.GetName()
+// clientOf returns the client that selects the team of a unary call.
+func (s monitored) clientOf(caller api.Caller, req proto.Message) string {
+	if caller.Identity != "" || !s.monitor.NamesClients() {
+		return caller.Identity
 	}
-	if q, ok := req.(*lockv1.AcquireRequest); ok {
-		if r.Acquire = true; q.Tier == lockv1.Tier_TIER_FAST {
-			r.Tier = monitor.Fast
-		}
-	}
-	if r.Client == "" && s.monitor.NamesClients() {
-		r.Client = cmp.Or(s.clientName(req), caller.String())
-	}
-	return r
+	return cmp.Or(s.clientName(req), caller.String())
 }
 
 // clientName returns the client name in a request or in its session token, or "".
@@ -94,44 +115,26 @@ func (s monitored) Stream(caller api.Caller, method api.Method, stream grpc.Serv
 	if err != nil {
 		st.mu.Lock()
 		defer st.mu.Unlock()
-		s.monitor.Failed(st.request(), status.Code(err), reason.FromError(err))
+		st.record(monitoredCall{}, nil, lockv1.FailureOf(err))
 	}
 	return err
 }
 
-const (
-	// maxMonitoredOps bounds the incomplete operations that a stream tracks. Further ones are not counted.
-	maxMonitoredOps = 1 << 16
-	// maxIdleMapSize is the size beyond which a stream's table is freed once it is empty, since a map never shrinks.
-	maxIdleMapSize = 256
-)
-
-// monitoredStream matches the operations of a session stream with their results. An acquire that is incomplete when the
-// stream ends is counted by the stream that resends it.
+// monitoredStream matches the calls of a session stream with their replies. An acquire that is incomplete when the
+// stream ends is counted by the stream that repeats it.
 type monitoredStream struct {
 	grpc.ServerStream
 	service  monitored
 	identity string
 
 	mu      sync.Mutex
-	client  string
-	pending map[opKey]pendingOp
-	grown   bool // pending has exceeded maxIdleMapSize
+	started bool   // the first call has been received
+	client  string // the session's client name
+	pending api.Pending[monitoredCall]
 }
 
-type opKey struct {
-	id   uint64
-	tier monitor.Tier
-}
-
-// pendingOp is an acquire of either tier, or an extend.
-type pendingOp struct {
-	lock   string
-	extend bool
-}
-
-func (st *monitoredStream) request() monitor.Request {
-	return monitor.Request{Client: cmp.Or(st.identity, st.client)}
+func (st *monitoredStream) record(c monitoredCall, resp proto.Message, f *lockv1.Failure) {
+	st.service.record(cmp.Or(st.identity, st.client), st.client, c, resp, f)
 }
 
 func (st *monitoredStream) RecvMsg(m any) error {
@@ -141,96 +144,27 @@ func (st *monitoredStream) RecvMsg(m any) error {
 	frame, _ := m.(*lockv1.SessionRequest)
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	for _, op := range frame.GetOps() {
-		switch o := op.GetOp().(type) {
-		case *lockv1.SessionOp_Open:
-			st.client = cmp.Or(st.client, o.Open.GetClient())
-		case *lockv1.SessionOp_Resume:
-			if st.client == "" && op == frame.Ops[0] {
-				st.client = st.service.clientName(o.Resume)
-			}
-		case *lockv1.SessionOp_Acquire:
-			st.track(opKey{o.Acquire.GetSeq(), monitor.Strict}, pendingOp{lock: o.Acquire.GetName()})
-		case *lockv1.SessionOp_Fast:
-			if verb := o.Fast.GetVerb(); verb == fast.Acquire || verb == fast.Extend {
-				st.track(opKey{o.Fast.Id, monitor.Fast}, pendingOp{o.Fast.Name, verb == fast.Extend})
-			}
+	for _, call := range frame.GetCalls() {
+		req := api.RequestOf(call)
+		if !st.started {
+			st.started, st.client = true, st.service.clientName(req)
+		}
+		// Other calls count only if they are rejected, which does not justify the cost of keeping their locks' names.
+		if c := describeCall(req); c.acquire || c.extend {
+			st.pending.Add(call.Id, c)
 		}
 	}
 	return nil
 }
 
-// track keeps the first of several operations with one key, as the core does.
-func (st *monitoredStream) track(key opKey, op pendingOp) {
-	if st.pending == nil {
-		st.pending = map[opKey]pendingOp{}
-	}
-	if shard.ValidateName(op.lock) != nil {
-		op.lock = ""
-	}
-	if _, duplicate := st.pending[key]; !duplicate && len(st.pending) < maxMonitoredOps {
-		st.pending[key], st.grown = op, st.grown || len(st.pending) > maxIdleMapSize
-	}
-}
-
-// take removes an operation and describes it. For an unknown operation, it returns only the client.
-func (st *monitoredStream) take(key opKey) (r monitor.Request, extend bool) {
-	op, ok := st.pending[key]
-	if delete(st.pending, key); st.grown && len(st.pending) == 0 {
-		st.pending, st.grown = nil, false
-	}
-	r = st.request()
-	r.Lock, r.Tier, r.Acquire = op.lock, key.tier, ok && !op.extend
-	return r, op.extend
-}
-
 func (st *monitoredStream) SendMsg(m any) error {
 	frame, _ := m.(*lockv1.SessionResponse)
 	st.mu.Lock()
-	for _, e := range frame.GetEvents() {
-		st.observe(e)
+	for _, r := range frame.GetReplies() {
+		if !r.More {
+			st.record(st.pending.Take(r.Id), api.ResponseOf(r), r.GetFailure())
+		}
 	}
 	st.mu.Unlock()
 	return st.ServerStream.SendMsg(m)
-}
-
-var endResults = map[nodev1.EndReason]monitor.Result{
-	nodev1.EndReason_END_REASON_BUSY:               monitor.Busy,
-	nodev1.EndReason_END_REASON_WAIT_TIMEOUT:       monitor.Busy,
-	nodev1.EndReason_END_REASON_CANCELLED:          monitor.Cancelled,
-	nodev1.EndReason_END_REASON_HOLD_ENDED:         monitor.Failed,
-	nodev1.EndReason_END_REASON_REGISTRATION_ENDED: monitor.Failed,
-}
-
-func (st *monitoredStream) observe(event *lockv1.SessionEvent) {
-	var r monitor.Request
-	var result monitor.Result
-	var failure *lockv1.Failure
-	switch e := event.GetEvent().(type) {
-	case *lockv1.SessionEvent_Granted:
-		r, _ = st.take(opKey{e.Granted.Seq, monitor.Strict})
-		result = monitor.Granted
-	case *lockv1.SessionEvent_Ended:
-		r, _ = st.take(opKey{e.Ended.Seq, monitor.Strict})
-		result, failure = endResults[e.Ended.Reason], e.Ended.Failure
-	case *lockv1.SessionEvent_Cancelled:
-		if r, failure = st.request(), e.Cancelled.Failure; failure == nil {
-			r, _ = st.take(opKey{e.Cancelled.Seq, monitor.Strict})
-			result = monitor.Cancelled
-		}
-	case *lockv1.SessionEvent_Released:
-		r, failure = st.request(), e.Released.Failure
-	case *lockv1.SessionEvent_Fast:
-		var extend bool
-		r, extend = st.take(opKey{e.Fast.Id, monitor.Fast})
-		result, failure = grantedOrBusy(e.Fast.Ok), e.Fast.Failure
-		if extend && !e.Fast.Ok && failure == nil {
-			st.service.monitor.Dropped(r, st.client)
-		}
-	}
-	if failure != nil {
-		st.service.monitor.Failed(r, codes.Code(failure.Code), reason.Of(failure))
-	} else if r.Acquire {
-		st.service.monitor.Completed(r, result)
-	}
 }

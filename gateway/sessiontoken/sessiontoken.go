@@ -4,7 +4,6 @@
 // Format: "s_" + base64url(payload || MAC), without padding.
 //
 //	payload = version 1 (1 byte) | session id (16) | TTL in ms (uvarint) |
-//	          1 for a unary session, or 0 for a stream (1 byte) |
 //	          client name (uvarint length, bytes) |
 //	          cluster ID (uvarint length, bytes)
 //	MAC     = first 16 bytes of HMAC-SHA256(key, "mortise session" || payload)
@@ -36,11 +35,13 @@ const (
 	macSize = 16
 	// maxLen bounds the length of a token. It allows for a client name of 256 bytes.
 	maxLen = 1024
+	// minBytes is the size of a decoded token whose three uvarints are 0.
+	minBytes = 1 + 16 + 3 + macSize
 )
 
 // Errors returned by Verify and Public. Each message completes the sentence "session_id is ...".
 var (
-	ErrMalformed = errors.New("malformed: it must be the unmodified token returned by OpenSession or a session stream")
+	ErrMalformed = errors.New("malformed: it must be the unmodified token returned by OpenSession")
 	ErrForeign   = errors.New("corrupted, from another cluster, or signed with a cluster key that was removed")
 	ErrVersion   = errors.New("in a newer format than this gateway supports")
 )
@@ -84,11 +85,6 @@ func (c *Codec) Mint(id core.Identity) string {
 	b = append(b, version)
 	b = append(b, id.Session[:]...)
 	b = binary.AppendUvarint(b, uint64(id.TTL/time.Millisecond))
-	if id.Unary {
-		b = append(b, 1)
-	} else {
-		b = append(b, 0)
-	}
 	b = binary.AppendUvarint(b, uint64(len(id.Client)))
 	b = append(b, id.Client...)
 	b = binary.AppendUvarint(b, uint64(len(id.Cluster)))
@@ -130,7 +126,7 @@ func (c *Codec) Replace(verified string) string {
 func Public(s string) (shard.SessionID, error) {
 	var id shard.SessionID
 	b, err := base64.RawURLEncoding.Strict().DecodeString(strings.TrimPrefix(s, prefix))
-	if err != nil || len(s) > maxLen || !strings.HasPrefix(s, prefix) || len(b) < 1+16+4+macSize {
+	if err != nil || len(s) > maxLen || !strings.HasPrefix(s, prefix) || len(b) < minBytes {
 		return id, ErrMalformed
 	}
 	if b[0] != version {
@@ -147,7 +143,7 @@ func (c *Codec) Verify(s string) (core.Identity, error) {
 		return id, ErrMalformed
 	}
 	b, err := base64.RawURLEncoding.Strict().DecodeString(s[len(prefix):])
-	if err != nil || len(b) < 1+16+4+macSize || len(prefix)+base64.RawURLEncoding.EncodedLen(len(b)) != len(s) {
+	if err != nil || len(b) < minBytes || len(prefix)+base64.RawURLEncoding.EncodedLen(len(b)) != len(s) {
 		// The length check rejects line breaks, which the decoder skips.
 		return id, ErrMalformed
 	}
@@ -164,10 +160,10 @@ func (c *Codec) Verify(s string) (core.Identity, error) {
 	copy(id.Session[:], b[1:])
 	b = b[17:]
 	ttl, k := binary.Uvarint(b)
-	if k <= 0 || k == len(b) {
+	if k <= 0 {
 		return core.Identity{}, ErrMalformed
 	}
-	id.TTL, id.Unary, b = time.Duration(ttl)*time.Millisecond, b[k] == 1, b[k+1:]
+	id.TTL, b = time.Duration(ttl)*time.Millisecond, b[k:]
 	for _, field := range []*string{&id.Client, &id.Cluster} {
 		size, k := binary.Uvarint(b)
 		if k <= 0 || size > uint64(len(b)-k) {

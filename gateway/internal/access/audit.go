@@ -53,7 +53,7 @@ type auditor struct {
 func newAuditor(log *slog.Logger, registry prometheus.Registerer) *auditor {
 	a := &auditor{out: log.Handler(), seed: maphash.MakeSeed()}
 	a.denials = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "mortise_gateway_denials_total", Help: "Requests and stream operations that access control rejected.",
+		Name: "mortise_gateway_denials_total", Help: "Calls and streams that access control rejected.",
 	}, []string{"reason"})
 	a.denials.WithLabelValues(reason.AccessDenied) // exports the series before the first denial
 	registry.MustRegister(a.denials)

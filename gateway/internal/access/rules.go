@@ -64,7 +64,7 @@ func (r rule) with(handler func(call, context.Context) (api.Response, error)) ru
 
 // methodRules has a rule for every method of LockService and PlacementService.
 var methodRules = map[api.Method]rule{
-	lockv1.LockService_Session_FullMethodName:        anyIdentity, // see opRule
+	lockv1.LockService_Session_FullMethodName:        anyIdentity, // see streamRule
 	lockv1.LockService_OpenSession_FullMethodName:    openSession,
 	lockv1.LockService_KeepAlive_FullMethodName:      anyIdentity,
 	lockv1.LockService_CloseSession_FullMethodName:   anyIdentity,
@@ -122,25 +122,22 @@ var fastRules = map[fast.Verb]rule{
 	fast.Describe:                         readName,
 }
 
-// opRule returns the rule for an operation of a session stream, and the message to check.
-func opRule(op *lockv1.SessionOp) (rule, proto.Message) {
-	switch op := op.GetOp().(type) {
-	case *lockv1.SessionOp_Open:
-		return openSession, op.Open
-	case *lockv1.SessionOp_Resume:
-		return anyIdentity, op.Resume
-	case *lockv1.SessionOp_Acquire:
-		return acquireName, op.Acquire
-	case *lockv1.SessionOp_Cancel:
-		return releaseName, op.Cancel
-	case *lockv1.SessionOp_Release:
-		return releaseName, op.Release
-	case *lockv1.SessionOp_Fast:
-		return fastRules[op.Fast.GetVerb()], op.Fast
-	case *lockv1.SessionOp_Renew, *lockv1.SessionOp_Inventory, *lockv1.SessionOp_Close:
-		return anyIdentity, nil // they concern only the stream's session
+// streamRule returns the rule for a call on a session stream. Such a release concerns only the session's own holds, so
+// the verb force does not apply.
+func streamRule(req proto.Message) rule {
+	switch req := req.(type) {
+	case *lockv1.AcquireRequest:
+		return acquireName
+	case *lockv1.ReleaseRequest, *lockv1.CancelRequest:
+		return releaseName
+	case *lockv1.FastOp:
+		return fastRules[req.GetVerb()]
+	case *lockv1.OpenSessionRequest:
+		return openSession
+	case *lockv1.AttachRequest, *lockv1.KeepAliveRequest, *lockv1.CloseSessionRequest:
+		return anyIdentity
 	}
-	return rule{}, nil
+	return rule{}
 }
 
 // check returns nil if the identity may make the request, which is nil if it has no fields to check.

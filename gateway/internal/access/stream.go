@@ -23,9 +23,9 @@ func (g *Guard) Stream(caller api.Caller, method api.Method, stream grpc.ServerS
 		return err
 	}
 	p, inner := *s.principal.Load(), grpc.ServerStream(s)
-	// Without access control the operations need no filter, since the first policy ends the stream (A5).
+	// Without access control the calls need no filter, since the first policy ends the stream (A5).
 	if p.identity != unrestricted && method == lockv1.LockService_Session_FullMethodName {
-		inner = api.FilterOps(s, s.checkOp)
+		inner = api.FilterCalls(s, s.checkCall)
 	}
 	err := g.next.Stream(identified(caller, p), method, inner)
 	return cmp.Or(s.err(), err)
@@ -46,15 +46,14 @@ func (s *guardedStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(m)
 }
 
-// checkOp is the stream's api.OpFilter.
-func (s *guardedStream) checkOp(op *lockv1.SessionOp) *lockv1.Failure {
-	p := s.principal.Load()
-	r, req := opRule(op)
-	f := r.check(p.identity, req)
+// checkCall is the stream's api.CallFilter.
+func (s *guardedStream) checkCall(c *lockv1.Call) *lockv1.Failure {
+	p, req := s.principal.Load(), api.RequestOf(c)
+	f := streamRule(req).check(p.identity, req)
 	if f != nil {
 		action := s.method.Name()
 		if req != nil {
-			action += "." + strings.TrimSuffix(string(req.ProtoReflect().Descriptor().Name()), "Op")
+			action += "." + strings.TrimSuffix(string(req.ProtoReflect().Descriptor().Name()), "Request")
 		}
 		_ = s.guard.audit.denied(s.caller, *p, action, req, f.Err())
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // watch ends the context of a long request when the caller's credential stops being valid (A5). No goroutine waits
-// between two checks, since a gateway has up to 20,000 streams.
+// between two checks, since a gateway has many thousands of streams.
 type watch struct {
 	guard  *Guard
 	caller api.Caller

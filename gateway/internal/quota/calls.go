@@ -1,189 +1,132 @@
 package quota
 
 import (
-	"context"
+	"cmp"
 
-	"github.com/mortise-lock/mortise/gateway/api"
 	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
-type deferredKey struct{}
+// This file has the treatment of calls that all transports share.
 
-// Deferred returns the rejection of a call that is over quota but may concern an existing hold or wait, or nil. Only
-// the lock's leader can tell, so the backend must pass it on as core.Input.OverQuota.
-func Deferred(ctx context.Context) *lockv1.Failure {
-	f, _ := ctx.Value(deferredKey{}).(*lockv1.Failure)
-	return f
+// pendingCall is what the end of a call depends on. The zero value describes upkeep that changes no count.
+type pendingCall struct {
+	// reported is set if the call needs no entry in the traffic reports when it fails, usually because it has one.
+	reported bool
+	// name is set if a quota limits the holds or waiters of the call's lock or client.
+	name string
+	// adds are the resources that an acquire has taken.
+	adds             quota.Counts
+	releases, closes bool
 }
 
-// call is a unary call in progress.
-type call struct {
-	service
-	caller api.Caller
-	method api.Method
-	req    proto.Message
-}
-
-func (c call) forward(ctx context.Context, deferred *lockv1.Failure) (api.Response, error) {
-	if deferred != nil {
-		ctx = context.WithValue(ctx, deferredKey{}, deferred)
-	}
-	return c.next.Call(ctx, c.caller, c.method, c.req)
-}
-
-func (s service) Call(
-	ctx context.Context, caller api.Caller, method api.Method, req proto.Message,
-) (api.Response, error) {
-	resp, err := call{s, caller, method, req}.run(ctx)
-	if err != nil && reason.FromError(err) == reason.QuotaExceeded {
-		for _, d := range status.Convert(err).Details() {
-			if d, ok := d.(*lockv1.ErrorDetail); ok {
-				s.countRejection(d)
-			}
-		}
-	}
-	return resp, err
-}
-
-func (e *Enforcer) countRejection(d *lockv1.ErrorDetail) {
-	if d.GetReason() == reason.QuotaExceeded && d.LimitName != "" {
-		e.rejections.WithLabelValues(d.LimitName).Inc()
-	}
-}
-
-func (c call) run(ctx context.Context) (api.Response, error) {
-	var s session
-	if r, ok := c.req.(interface{ GetSessionId() string }); ok {
-		s = c.sessionOf(c.caller, r.GetSessionId())
-	}
-	if _, closes := c.req.(*lockv1.CloseSessionRequest); !closes {
-		c.observe(s, (*quota.Meter).SessionUsed)
-	}
-	var f *lockv1.Failure
-	switch r := c.req.(type) {
-	case *placementv1.GetUsageRequest:
-		usage, err := c.usage(ctx, r)
-		return api.Response{Message: usage}, err
-	case *lockv1.OpenSessionRequest:
-		return c.open(ctx, newSession(c.caller, r.Client, r.TtlMs))
-	case *lockv1.CloseSessionRequest:
-		return c.close(ctx, s)
-	case *lockv1.KeepAliveRequest:
-		f = c.admitRenewal(s)
+// begin charges a call of LockService, other than an open, and returns its rejection or nil. The caller must pass the
+// call's outcome to end in either case.
+func (e *Enforcer) begin(s session, req proto.Message) (pendingCall, *lockv1.Failure) {
+	switch r := req.(type) {
 	case *lockv1.AcquireRequest:
-		if r.Tier != lockv1.Tier_TIER_FAST {
-			return c.acquire(ctx, s, r)
+		if r.Tier == lockv1.Tier_TIER_FAST {
+			return e.beginFast(s.client, &lockv1.FastOp{Verb: fast.Acquire, Name: r.Name, TtlMs: r.GetTtlMs()})
 		}
-		f = c.admitFast(s.client,
-			&lockv1.FastOp{Verb: fast.Acquire, Name: r.Name, TtlMs: r.GetTtlMs()})
-	case *lockv1.ExtendRequest:
-		f = c.admitFast(c.caller.String(),
-			&lockv1.FastOp{Verb: fast.Extend, Name: r.Name, Token: r.Token, TtlMs: r.GetTtlMs()})
+		return e.beginAcquire(s, r)
 	case *lockv1.ReleaseRequest:
-		if r.Tier != lockv1.Tier_TIER_FAST {
-			return c.free(ctx, s, r.Name)
+		if r.Tier == lockv1.Tier_TIER_FAST {
+			return e.beginFast(s.client, &lockv1.FastOp{Verb: fast.Release})
 		}
+		upkeep := quota.Request{Kind: quota.Upkeep, Client: s.client, Name: lockName(r.Name)}
+		f, counted := e.admit(&upkeep)
+		if counted {
+			return pendingCall{name: upkeep.Name, releases: true}, f
+		}
+		return pendingCall{}, f
 	case *lockv1.CancelRequest:
-		return c.free(ctx, s, r.Name)
+		f, _ := e.admit(&quota.Request{Kind: quota.Upkeep, Client: s.client, Name: lockName(r.Name)})
+		return pendingCall{}, f
+	case *lockv1.FastOp:
+		return e.beginFast(s.client, r)
+	case *lockv1.ExtendRequest:
+		return e.beginFast(s.client,
+			&lockv1.FastOp{Verb: fast.Extend, Name: r.Name, Token: r.Token, TtlMs: r.GetTtlMs()})
+	case *lockv1.KeepAliveRequest:
+		key := allowance{kind: renewals, session: s.id}
+		if len(r.Holds) > 0 {
+			key.kind = namings
+		}
+		return e.beginRenewal(s.client, key, s.ttl)
+	case *lockv1.CloseSessionRequest:
+		p, f := e.beginRenewal(s.client, allowance{kind: closes, session: s.id}, s.ttl)
+		p.closes = true
+		return p, f
 	case *lockv1.ForceReleaseRequest, *lockv1.RevokeSessionRequest: // the remedies for a client that is over quota
 	case *lockv1.SetLimitRequest: // limited like all audited calls
 	case *lockv1.ListStrictOnlyRequest: // served from the gateway's map
 	default:
-		if c.method.IsLockService() {
-			read := quota.Request{Kind: quota.Read, Client: c.caller.String()}
-			if named, ok := r.(interface{ GetName() string }); ok {
-				read.Name = lockName(named.GetName())
-			}
-			f, _ = c.admit(&read)
+		read := quota.Request{Kind: quota.Read, Client: s.client}
+		if named, ok := r.(interface{ GetName() string }); ok {
+			read.Name = lockName(named.GetName())
 		}
+		f, _ := e.admit(&read)
+		return pendingCall{reported: true}, f
 	}
-	if f != nil {
-		return api.Response{}, f.Err()
-	}
-	resp, err := c.forward(ctx, nil)
-	switch c.req.(type) {
-	case *lockv1.KeepAliveRequest, *lockv1.ExtendRequest, *lockv1.ReleaseRequest:
-		if err != nil { // it passed on the assumption that its session or hold is live
-			c.countUpkeep(c.caller.String(), false)
-		}
-	}
-	return resp, err
+	return pendingCall{reported: true}, nil
 }
 
-func (c call) open(ctx context.Context, s session) (api.Response, error) {
-	if f := c.reserveSession(s); f != nil {
-		return api.Response{}, f.Err()
+func (e *Enforcer) beginAcquire(s session, a *lockv1.AcquireRequest) (pendingCall, *lockv1.Failure) {
+	r := quota.Request{Client: s.client, Name: lockName(a.Name), TTL: s.ttl, MinHold: millis(a.GetMinHoldMs()),
+		Adds: quota.Counts{Holds: 1, Waiters: int64(min(a.GetWaitMs(), 1))}}
+	// An acquire below its own watermark is the repeated poll of a wait, or else stale (T2). It starts nothing new.
+	if a.Seq != 0 && a.Seq < a.FirstIncompleteSeq {
+		r.Kind = quota.Upkeep
 	}
-	resp, err := c.forward(ctx, nil)
-	result, _ := resp.Message.(*lockv1.OpenSessionResponse)
-	c.endReservation(s.client, c.sessionOf(c.caller, result.GetSessionId()))
-	return resp, err
-}
-
-// reserveSession admits a new unary session. Until it has an ID, it counts as a stream, so that concurrent calls cannot
-// exceed the limit.
-func (e *Enforcer) reserveSession(s session) *lockv1.Failure {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	f, _ := e.meter.Admit(e.now(), &quota.Request{Kind: quota.Open, Client: s.client, TTL: s.ttl})
-	if f == nil {
-		e.meter.AddStreams(s.client, 1)
-	}
-	return f
-}
-
-// endReservation replaces a client's reservation with the session that was opened, if any.
-func (e *Enforcer) endReservation(client string, opened session) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.meter.AddStreams(client, -1)
-	if opened.unary {
-		e.meter.SessionOpened(e.now(), opened.metered())
-	}
-}
-
-// close treats repeated closes of a session like renewals, but with a separate allowance.
-func (c call) close(ctx context.Context, s session) (api.Response, error) {
-	s.key.close = true
-	if f := c.admitRenewal(s); f != nil {
-		return api.Response{}, f.Err()
-	}
-	resp, err := c.forward(ctx, nil)
-	if err == nil {
-		c.observe(s, (*quota.Meter).SessionClosed)
-	}
-	return resp, err
-}
-
-func (c call) acquire(ctx context.Context, s session, req *lockv1.AcquireRequest) (api.Response, error) {
-	r := acquireRequest(s, req)
-	f, counted := c.admit(&r)
-	if f != nil && req.RequestId == "" && req.Seq == 0 { // without an ID, it cannot be a retry
-		return api.Response{}, f.Err()
-	}
-	resp, err := c.forward(ctx, f)
+	p := pendingCall{reported: r.Kind != quota.Upkeep}
+	f, counted := e.admit(&r)
 	if counted && f == nil {
-		result, _ := resp.Message.(*lockv1.AcquireResponse)
-		c.adjust(r.Client, r.Name, acquireEnded(r.Adds, result.GetGranted()))
+		p.name, p.adds = r.Name, r.Adds
 	}
-	return resp, err
+	return p, f
 }
 
-// free handles a release or cancel.
-func (c call) free(ctx context.Context, s session, name string) (api.Response, error) {
-	r := quota.Request{Kind: quota.Upkeep, Client: s.client, Name: lockName(name)}
-	f, counted := c.admit(&r)
-	resp, err := c.forward(ctx, f)
-	if _, isRelease := c.req.(*lockv1.ReleaseRequest); err != nil {
-		c.countUpkeep(r.Client, reason.FromError(err) == reason.QuotaExceeded)
-	} else if counted && isRelease {
-		c.adjust(r.Client, r.Name, quota.Counts{Holds: -1})
+// beginFast applies the rates and the maximum TTL to an operation of the fast tier. Shards do not count fast holds, and
+// the gateway cannot tell whether one is live. Releases therefore always pass, and extends at the protocol's rate.
+func (e *Enforcer) beginFast(client string, op *lockv1.FastOp) (pendingCall, *lockv1.Failure) {
+	r := quota.Request{Client: client, Name: lockName(op.Name)}
+	ttl := max(cmp.Or(millis(op.TtlMs), fast.DefaultTTL), fast.MinTTL)
+	switch op.Verb {
+	case fast.Release:
+		return pendingCall{}, nil
+	case fast.Extend:
+		// The SDK extends a hold every third of its TTL or of the session's, whichever is shorter.
+		return e.beginRenewal(client, allowance{kind: extends, name: r.Name, token: op.Token}, min(ttl, lockv1.MinTTL))
+	case fast.Acquire:
+		r.TTL = ttl
+	default:
+		r.Kind = quota.Read
 	}
-	return resp, err
+	f, _ := e.admit(&r)
+	return pendingCall{reported: true}, f
+}
+
+// end records the final outcome of a call, which is f or else resp.
+func (e *Enforcer) end(s session, p pendingCall, resp proto.Message, f *lockv1.Failure) {
+	e.countRejection(f)
+	fastResult, isFast := resp.(*lockv1.FastResult)
+	if !p.reported && (f != nil || isFast && !fastResult.Ok) { // it passed on the assumption that its hold is live
+		e.countTraffic(s.client, reason.Of(f) == reason.QuotaExceeded)
+	}
+	switch {
+	case p.adds != quota.Counts{}:
+		// A poll returns its resources even if it is still queued, because the next one takes them again.
+		change := quota.Counts{Holds: -p.adds.Holds, Waiters: -p.adds.Waiters}
+		if result, _ := resp.(*lockv1.AcquireResponse); result.GetGranted() {
+			change.Holds = 0
+		}
+		e.adjust(s.client, p.name, change)
+	case p.releases && f == nil:
+		e.adjust(s.client, p.name, quota.Counts{Holds: -1})
+	case p.closes && f == nil:
+		e.observe(s, (*quota.Meter).SessionClosed)
+	}
 }
