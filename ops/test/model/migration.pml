@@ -10,8 +10,6 @@ byte spans;
 bit remainder;  /* the lease that the source hands over lasts until T + TTL */
 
 #define dst other(src)
-/* The shard that renews the hold of a healthy client. */
-#define concerned (step == PURGED -> dst : src)
 
 #ifdef RECOVERY
 /* The placement map. */
@@ -25,7 +23,7 @@ bit migrating, from;
 inline unfreeze(s) {
     shard[s].name = SERVED;
     if
-    :: shard[s].hold == ENDED || shard[s].hold == REVOKED -> endHold(s)
+    :: shard[s].hold == ENDED || shard[s].hold == REVOKED -> dropHold(s)
     :: else
     fi
 }
@@ -60,10 +58,7 @@ inline import(state) {
     :: shard[dst].hold == LIVE && !shard[dst].reg -> register(dst)
     :: shard[dst].hold == LIVE && shard[dst].reg -> shard[dst].idle = 0
     :: else
-    fi;
-#ifdef LEASE_AT_FREEZE
-    activate(dst, remainder)
-#endif
+    fi
 }
 
 inline finishSpan() {
@@ -78,12 +73,7 @@ end:
     :: d_step { step == IDLE && driven && spans < SPANS && shard[src].name == SERVED && shard[src].hold == LIVE ->
         spans++;
         step = EXPORTED;
-        shard[src].name = FROZEN;
-#ifdef LEASE_AT_FREEZE
-        remainder = shard[src].covered;
-        raiseEpoch(src)
-#endif
-        }
+        shard[src].name = FROZEN }
 
     /* Import. The export precedes or follows the end of the source's registration. */
     :: d_step { step == EXPORTED && up(dst) -> import(LIVE) }
@@ -95,17 +85,12 @@ end:
 
     /* RejectSpan and Unfreeze. */
     :: d_step { step == EXPORTED && up(dst) -> step = REJECTED }
-    :: d_step { step == REJECTED && up(src) ->
-#ifdef LEASE_AT_FREEZE
-        raiseEpoch(src);
-#endif
-        unfreeze(src);
-        finishSpan() }
+    :: d_step { step == REJECTED && up(src) -> unfreeze(src); finishSpan() }
 
     /* Purge. */
     :: d_step { step == IMPORTED && up(src) ->
         step = PURGED;
-#if !defined(LEASE_AT_FREEZE) && !defined(NO_REMAINDER)
+#ifndef NO_REMAINDER
         remainder = shard[src].covered;
 #endif
 #ifndef NO_PURGE_EPOCH
@@ -114,12 +99,8 @@ end:
         shard[src].name = ABSENT;
         dropHold(src) }
 
-#ifdef LEASE_AT_FREEZE
-    :: d_step { step == PURGED -> finishSpan(); src = dst }
-#else
     /* Activate. A new leader of the source has no remainder, and sends a full TTL. */
     :: d_step { step == PURGED && up(dst) -> activate(dst, remainder); finishSpan(); src = dst }
     :: d_step { step == PURGED && up(dst) -> activate(dst, sent); finishSpan(); src = dst }
-#endif
     od
 }

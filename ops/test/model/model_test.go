@@ -9,15 +9,15 @@ import (
 	"testing"
 )
 
-// The configurations with tags; README.md describes them. A mutant is one of them plus one switch, so TestProtocol
+// The configurations; README.md describes them. A mutant is one of them plus one switch, so TestProtocol
 // shows that this switch causes the violation.
 const (
-	tagsMigration  = "TAGS SPANS=1 "
-	tagsRegrant    = "TAGS SPANS=0 GRANTS=2 "
-	tagsCompact    = "TAGS COMPACT GRANTS=2 "
-	tagsRecovery   = "TAGS RECOVERY SPANS=0 GRANTS=2 "
-	tagsSeal       = "TAGS RECOVERY COMPACT SPANS=1 "
-	doubleRecovery = "TAGS RECOVERY COMPACT BY_NAME LOSSES=2 "
+	tagsMigration  = "SPANS=1 "
+	tagsRegrant    = "SPANS=0 GRANTS=2 "
+	tagsCompact    = "COMPACT GRANTS=2 "
+	tagsRecovery   = "RECOVERY SPANS=0 GRANTS=2 "
+	tagsSeal       = "RECOVERY COMPACT SPANS=1 "
+	doubleRecovery = "RECOVERY COMPACT BY_NAME LOSSES=2 "
 )
 
 var (
@@ -28,7 +28,6 @@ var (
 // TestProtocol searches the whole state space of each configuration.
 func TestProtocol(t *testing.T) {
 	for _, c := range []struct{ name, switches, optimize string }{
-		{"Stream", "STREAM", "-O1"},
 		{"TagsMigration", tagsMigration, "-O0"},
 		{"TagsRegrant", tagsRegrant, "-O0"},
 		{"TagsCompact", tagsCompact, "-O1"},
@@ -61,15 +60,11 @@ func TestProtocol(t *testing.T) {
 
 // TestRemovedFix checks that the protocol violates a property without each of its rules.
 func TestRemovedFix(t *testing.T) {
-	const stream = "STREAM SPANS=1 "
 	for _, c := range []struct{ name, switches, property string }{
-		{"FrozenSpanNotRenewed", stream + "LEASE_AT_FREEZE", "RENEWAL"},
-		{"IncomingHoldNotListed", stream + "OMIT_INCOMING", "RENEWAL"},
-		{"IncomingHoldExpires", stream + "NO_ADMIN EXPIRE_INCOMING", "EXCLUSION"},
-		{"IncomingSpanServed", stream + "SERVE_INCOMING", "EXCLUSION"},
-		{"NoRemainder", stream + "NO_ADMIN NO_REMAINDER", "EXCLUSION"},
-		{"PurgeKeepsEpoch", stream + "NO_ADMIN NO_PURGE_EPOCH", "EXCLUSION"},
-		{"RevokedHoldEndsAtOnce", stream + "NO_REVOKED_DELAY", "EXCLUSION"},
+		{"IncomingHoldExpires", tagsMigration + "NO_ADMIN EXPIRE_INCOMING", "EXCLUSION"},
+		{"IncomingSpanServed", tagsMigration + "SERVE_INCOMING", "EXCLUSION"},
+		{"NoRemainder", tagsMigration + "NO_ADMIN NO_REMAINDER", "EXCLUSION"},
+		{"RevokedHoldEndsAtOnce", tagsMigration + "NO_REVOKED_DELAY", "EXCLUSION"},
 
 		// The cases of T4.
 		{"ForcedReleaseKeepsTag", tagsRegrant + "NO_FORCE_EPOCH", "EXCLUSION"},

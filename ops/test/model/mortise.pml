@@ -4,20 +4,13 @@
 #define SPANS 2  /* the number of Freezes and promotions */
 #endif
 #ifndef GRANTS
-#define GRANTS 1  /* to a unary session */
+#define GRANTS 1  /* to the session */
 #endif
 #ifndef LOSSES
 #define LOSSES 1  /* the number of shards that lose their quorum */
 #endif
 
-#if defined(STREAM) == defined(TAGS)
-#error "define either STREAM or TAGS"
-#endif
-#if defined(STREAM) && (defined(RECOVERY) || defined(COMPACT))
-#error "RECOVERY and COMPACT need TAGS"
-#endif
-
-mtype = { EXCLUSION, TOKENS, RENEWAL, SINGLE_OWNER, MAP_OWNER };
+mtype = { EXCLUSION, TOKENS, SINGLE_OWNER, MAP_OWNER };
 
 #ifdef PROPERTY
 #define check(property, holds) assert(property != PROPERTY || (holds))
@@ -34,16 +27,10 @@ mtype = { EXCLUSION, TOKENS, RENEWAL, SINGLE_OWNER, MAP_OWNER };
 #define reachInSpan(what) skip
 #endif
 
-#ifdef TAGS
 #include "tag_state.pml"
-#endif
 #include "shard.pml"
 #include "migration.pml"
-#ifdef STREAM
-#include "stream.pml"
-#else
 #include "tags.pml"
-#endif
 #ifdef RECOVERY
 #include "recovery.pml"
 #endif
@@ -64,10 +51,8 @@ end:
 inline startShard(id) {
     run leader(id);
     run client(id);
-#ifdef TAGS
     run tagShard(id);
     run rival(id);
-#endif
 #ifdef RECOVERY
     run recovery(id);
 #endif

@@ -13,7 +13,6 @@ typedef Shard {
     byte reg;      /* the session's live registration, or 0 */
     byte epoch;
 
-    /* These stay zero with a stream session, which shortens its search. */
     byte counter;     /* the last token that the shard has issued */
     byte token;       /* of the session's hold */
     bit uncollected;  /* no poll has returned the hold yet */
@@ -68,9 +67,7 @@ inline raiseEpoch(s) {
 /* T4 */
 inline reportRemoval(s) {
     raiseEpoch(s);
-#ifdef TAGS
     shard[s].removedAt = shard[s].epoch
-#endif
 }
 
 inline register(s) {
@@ -108,19 +105,10 @@ inline dropHold(s) {
     shard[s].hold = NONE; shard[s].token = 0; shard[s].uncollected = 0
 }
 
-inline endHold(s) {
-    dropHold(s);
-#ifdef STREAM
-    /* The stream model has no rival process, so a free lock counts as taken. */
-    taken = 1;
-    checkExclusion()
-#endif
-}
-
 inline endRegistration(s) {
     unregister(s);
     if
-    :: shard[s].hold == LIVE && shard[s].name == SERVED -> endHold(s)
+    :: shard[s].hold == LIVE && shard[s].name == SERVED -> dropHold(s)
     :: frozenHold(s) -> shard[s].hold = ENDED
     :: else
     fi
@@ -136,11 +124,9 @@ end:
     :: d_step { canRenew(s) && !shard[s].covered && !frozenHold(s) -> endRegistration(s) }
     :: d_step { canRenew(s) && !shard[s].covered && frozenHold(s) -> shard[s].expiring = 1 }
     :: d_step { shard[s].expiring && !spared(s) -> endRegistration(s); reachInSpan("an expiry in a frozen span") }
-#ifndef LEASE_AT_FREEZE
     /* If the registration has other holds, they expire, and the incoming hold joins a new registration. */
     :: d_step { shard[s].expiring && spared(s) && mayRegister(s) ->
         unregister(s); register(s); reachInSpan("an expiry that spares an incoming hold") }
-#endif
 
     /* The Expire has no effect, or a new leader restores the deadline from a lease checkpoint. */
     :: d_step { shard[s].expiring -> shard[s].expiring = 0 }
@@ -155,7 +141,7 @@ end:
 #ifndef NO_FORCE_EPOCH
         reportRemoval(s);
 #endif
-        endHold(s);
+        dropHold(s);
         reach("a forced release") }
     /* A revocation need not reach the other shard. */
     :: d_step { mayCutShort(s) ->

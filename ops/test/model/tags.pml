@@ -1,4 +1,4 @@
-/* A unary session that renews by tag, and a rival. Comments cite docs/internals/sessions.md and
+/* A session that renews by tag, and a rival. Comments cite docs/internals/sessions.md and
    docs/reference/client-protocol.md. */
 
 /* A recovery jumps to this epoch. The shard does not know what the skipped ones affected. */
@@ -152,8 +152,8 @@ end:
 
     /* The client's own release, or its cancel of an orphan, raises no epoch. */
     :: d_step { up(s) && serves(s) && shard[s].hold == LIVE && shard[s].token == held && grants < GRANTS ->
-        abandon(); endHold(s); reach("a release") }
-    :: d_step { up(s) && serves(s) && shard[s].hold == LIVE && shard[s].token != held -> endHold(s) }
+        abandon(); dropHold(s); reach("a release") }
+    :: d_step { up(s) && serves(s) && shard[s].hold == LIVE && shard[s].token != held -> dropHold(s) }
 #endif
 
     :: d_step { finds(s) -> probe(prompt); receive(prompt) }
@@ -171,7 +171,7 @@ end:
     od
 }
 
-/* The steps of a shard that only unary sessions need. Some are omitted with RECOVERY, which shortens that search. */
+/* Further steps of a shard. Some are omitted with RECOVERY, which shortens that search. */
 proctype tagShard(bit s) provided (up(s) && !excused) {
 end:
     do
@@ -183,7 +183,7 @@ end:
 
     /* T9. This step omits the epoch event of T4, which shows that no lease depends on that event. */
     :: d_step { serves(s) && shard[s].hold == LIVE && shard[s].uncollected ->
-        endHold(s); reach("the timeout of an uncollected grant") }
+        dropHold(s); reach("the timeout of an uncollected grant") }
 #endif
 
 #if !defined(RECOVERY) || SPANS == 0
@@ -196,11 +196,11 @@ end:
 #ifndef NO_RELEASE_EPOCH
         reportRemoval(s);
 #endif
-        endHold(s) }
+        dropHold(s) }
 
 #ifdef GATEWAY_CANCELS
     /* A gateway whose caller has disconnected cancels under the caller's ID, although a retry was granted. */
-    :: d_step { serves(s) && shard[s].hold == LIVE -> endHold(s) }
+    :: d_step { serves(s) && shard[s].hold == LIVE -> dropHold(s) }
 #endif
 
 #if !defined(RECOVERY) && !defined(NO_ADMIN)
