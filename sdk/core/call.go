@@ -21,6 +21,8 @@ type callTable struct {
 	// blocking is for the acquires whose callers wait, and is the only window that adapts to overload. prompt is for the
 	// other calls that have a caller, and repeats for the later attempts of both. cleanup is for the rest.
 	blocking, prompt, repeats, cleanup window
+	// extends is for the renewals of fast locks, which must not wait for other calls (K7).
+	extends window
 	// slowest is the longest recent time that a call's successful attempt took, as observed at slowestAt.
 	slowest   time.Duration
 	slowestAt Time
@@ -73,7 +75,7 @@ var errGaveUp = failure{Failure: &lockv1.Failure{Message: "the call was given up
 func (t *callTable) init(s *Session) {
 	t.s = s
 	t.blocking, t.prompt, t.repeats = newWindow(maxInFlight), newWindow(maxInFlight), newWindow(maxInFlight)
-	t.cleanup = newWindow(maxCleanups)
+	t.cleanup, t.extends = newWindow(maxCleanups), newWindow(maxInFlight)
 }
 
 func (t *callTable) newCall(op operation, w *window) *call {
@@ -84,7 +86,7 @@ func (t *callTable) newCall(op operation, w *window) *call {
 
 // drain starts the queued calls for which there is room.
 func (t *callTable) drain() {
-	for _, w := range [...]*window{&t.repeats, &t.prompt, &t.cleanup, &t.blocking} {
+	for _, w := range [...]*window{&t.extends, &t.repeats, &t.prompt, &t.cleanup, &t.blocking} {
 		for t.s.isOpen() && w.hasRoom() && w.queue.Len() > 0 {
 			c := w.queue.Front().Value.(*call)
 			c.dequeue()
@@ -188,7 +190,7 @@ func (c *call) lateAt() Time {
 	limit := maxLatenessFactor * s.cfg.callLateness()
 	// A round of many gateways takes long enough as it is.
 	n := len(s.gateways.all)
-	roundLimit := max(limit*minGateways/time.Duration(n), s.cfg.callLateness())
+	roundLimit := min(max(limit*minGateways/time.Duration(n), s.cfg.callLateness()), limit)
 	lateness := doubled(s.cfg.callLateness(), c.repeats/n, roundLimit)
 	if s.now-t.slowestAt <= s.cfg.renewInterval() {
 		lateness = max(lateness, min(2*t.slowest, limit))
@@ -212,7 +214,7 @@ func (c *call) onTimer() {
 }
 
 func (c *call) useRepeatsWindow() {
-	if c.window != nil && c.window != &c.table.cleanup {
+	if c.window == &c.table.blocking || c.window == &c.table.prompt {
 		c.next = &c.table.repeats
 	}
 }

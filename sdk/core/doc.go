@@ -25,6 +25,6 @@
 //   - K4: An acquire that may hold or wait without the application's knowledge is cancelled until that is acknowledged.
 //   - K5: A seq is never reused.
 //   - K6: A hold's lease is extended only by a response about that hold, or by a renewal of its tag.
-//   - K7: No renewal waits for a call: renewals use no window, and a late one goes to other streams.
+//   - K7: No renewal waits for a call: renewals share no window with calls, and a late one goes to other streams.
 //   - K8: No output depends on map iteration order.
 package core

@@ -24,6 +24,8 @@ func (s *Session) Fast(now Time, req FastRequest, out *Output) *FastCall {
 	w := &s.calls.prompt
 	if req.Blocking {
 		w = &s.calls.blocking
+	} else if req.Op.Verb == lockv1.FastVerb_FAST_VERB_EXTEND {
+		w = &s.calls.extends
 	}
 	o := &FastCall{s: s, req: req}
 	o.call = s.calls.newCall(fastOp{o}, w)

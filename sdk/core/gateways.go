@@ -9,12 +9,17 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// minGateways is the least number of gateways that a session distinguishes. An endpoint may be a load balancer or a
-// name with several addresses, where another connection can reach another gateway.
+// minGateways is the number of gateways that a session distinguishes behind a single endpoint. That may be a load
+// balancer or a name with several addresses, where another connection can reach another gateway.
 const minGateways = 3
 
 // Gateways returns the number of gateways that a session with the given number of endpoints distinguishes.
-func Gateways(endpoints int) int { return max(endpoints, minGateways) }
+func Gateways(endpoints int) int {
+	if endpoints == 1 {
+		return minGateways
+	}
+	return endpoints
+}
 
 // gateways holds the session's streams. It dials a gateway when an attempt needs it, and diagnoses nothing: its users
 // choose another gateway when they are late.
@@ -159,11 +164,14 @@ func (g *gateway) available() bool { return g.dialAt <= g.table.s.now }
 
 func (g *gateway) responsive() bool { return g.current != nil && g.current.responded }
 
+// needsConnection reports whether the next attempt would replace the current stream.
+func (g *gateway) needsConnection() bool { return g.current != nil && g.current.exhaustedPatience() }
+
 // send starts an attempt.
 func (g *gateway) send(from sender) *attempt {
 	if g.current == nil {
 		g.openStream(0)
-	} else if g.current.exhaustedPatience() {
+	} else if g.needsConnection() {
 		g.replaceStream()
 	}
 	st := g.current

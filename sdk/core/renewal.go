@@ -8,8 +8,6 @@ import (
 )
 
 const (
-	// repeatSteps is the number of repeats within which a late renewal has gone to every gateway.
-	repeatSteps = 4
 	// maxTags is the gateway's limit for one request. Further tags follow with the first repeat.
 	maxTags = 16_384
 	// maxNamedHolds keeps a request with the longest names below the limit of a frame.
@@ -71,10 +69,9 @@ func (r *renewer) renewBy(at Time) {
 
 // onHint brings the next round forward, because a hold may have been lost.
 func (r *renewer) onHint() {
-	if r.hintedAt > r.s.now {
-		return
+	if r.hintedAt <= r.s.now {
+		r.hintedAt = max(r.s.now, r.hintedAt+r.s.cfg.repeatInterval())
 	}
-	r.hintedAt = max(r.s.now, r.hintedAt+r.s.cfg.repeatInterval())
 	r.nextRoundAt = min(r.nextRoundAt, r.hintedAt)
 }
 
@@ -112,7 +109,7 @@ func (r *renewer) beginRound() {
 }
 
 // repeat sends what is missing to the next of the other gateways. The preferred one gets it too, unless it is still
-// working on it.
+// working on it and does not need a new connection.
 func (r *renewer) repeat() {
 	s, t := r.s, &r.s.gateways
 	r.repeatAt = 0
@@ -121,12 +118,13 @@ func (r *renewer) repeat() {
 	}
 	r.repeatAt = s.now + s.cfg.repeatInterval()
 	cutoff := s.now
-	if r.awaited == nil || r.awaited.gateway != t.preferred {
+	if r.awaited == nil || r.awaited.gateway != t.preferred || t.preferred.needsConnection() {
 		r.ask(t.preferred, cutoff)
 	} else if lateAt := r.roundAt + s.cfg.repeatInterval(); s.now < lateAt { // only earlier rounds are late yet
 		r.repeatAt, cutoff = lateAt, r.roundAt-1
 	}
-	wanted := (len(t.all) - 1 + repeatSteps - 1) / repeatSteps
+	others, steps := len(t.all)-1, s.cfg.repeatSteps()
+	wanted := (others + steps - 1) / steps
 	for range t.all {
 		g := r.helper
 		if wanted == 0 {

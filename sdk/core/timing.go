@@ -13,6 +13,8 @@ const (
 	maxRenewInterval = 10 * time.Second
 	// minRepeatInterval exceeds the time for which a leader collects renewals for one round.
 	minRepeatInterval = 250 * time.Millisecond
+	// maxRepeatSteps is the number of repeats within which a late renewal has gone to every gateway (H5).
+	maxRepeatSteps = 4
 	// maxCallLateness is the time after which a call is late, unless the TTL is short or all calls are slow. It exceeds
 	// a commit in another region.
 	maxCallLateness = time.Second
@@ -50,8 +52,13 @@ func (c *Config) margin() time.Duration { return Margin(c.TTL, c.DriftPPM) }
 // renewInterval leaves a renewal almost two thirds of the TTL to succeed (H5). It is also the length of a poll (H8).
 func (c *Config) renewInterval() time.Duration { return min(c.TTL/3, maxRenewInterval) }
 
-// repeatInterval is the time after which a renewal is late. repeatSteps of them fit into a lease with time to spare.
+// repeatInterval is the time after which a renewal is late.
 func (c *Config) repeatInterval() time.Duration { return max(c.renewInterval()/3, minRepeatInterval) }
+
+// repeatSteps is maxRepeatSteps, or fewer if a short TTL cannot spare a ninth for each.
+func (c *Config) repeatSteps() int {
+	return min(max(int(maxRepeatSteps*c.TTL/9/c.repeatInterval()), 1), maxRepeatSteps)
+}
 
 // callLateness is the time after which the first attempt of a call is late (H12).
 func (c *Config) callLateness() time.Duration { return min(c.repeatInterval(), maxCallLateness) }
