@@ -62,11 +62,6 @@
 // [Client.NewSession]. A session survives an outage. Its grants are lost at their deadlines, and its blocked
 // acquires continue when the cluster is reachable again.
 //
-// While one acquire waits in a queue, the server caches the results of all later acquires of its session: up
-// to 65,536 per shard, for four minutes each. A long wait therefore limits its session to about 270 acquires
-// per second and shard, beyond which acquires are delayed or fail with [ErrQuota]. Busy clients should use a
-// separate session for long waits. Long holds have no such effect.
-//
 // # Metrics, traces and tests
 //
 // Config.Hook observes acquires and grants; see [Hook]. Package mortisetest provides an in-memory server on which a

@@ -72,16 +72,14 @@ func TestClientsSpreadAfterRollingRestart(t *testing.T) {
 	}
 }
 
-func TestNoRebalanceToUnreadyGateway(t *testing.T) {
+func TestNoReturnToSilentGateway(t *testing.T) {
 	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
 		grants := b.holders(10, Config{Endpoints: threeGateways})
-		b.start("g2:1")
-		b.gateways["g2:1"].Unready.Store(true)
 		b.start("g3:1")
 		b.gateways["g3:1"].Blackhole.Store(true)
 		<-time.After(4 * time.Minute)
 		if open, total := b.streams(oneGateway); open[0] != 10 || total != 10 {
-			t.Errorf("the ready gateway has %d of its %d streams left", open[0], total)
+			t.Errorf("the working gateway has %d of its %d streams left", open[0], total)
 		}
 		requireHeld(t, grants...)
 	})

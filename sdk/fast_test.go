@@ -187,19 +187,21 @@ type slowFastStream struct {
 }
 
 func (s slowFastStream) SendMsg(m any) error {
-	for _, op := range m.(*lockv1.SessionRequest).Ops {
-		s.sent[op.GetFast().GetVerb()].Add(1)
+	for _, c := range m.(*lockv1.SessionRequest).Calls {
+		s.sent[c.GetFast().GetVerb()].Add(1)
 	}
 	return s.ClientStream.SendMsg(m)
 }
 
 func (s slowFastStream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
-	for _, e := range m.(*lockv1.SessionResponse).Events {
-		if e := e.GetFast(); e != nil {
-			if time.Sleep(100 * time.Millisecond); s.failure != nil {
-				e.Ok, e.Failure = false, s.failure
-			}
+	for _, r := range m.(*lockv1.SessionResponse).Replies {
+		if r.GetFast() == nil {
+			continue
+		}
+		time.Sleep(100 * time.Millisecond)
+		if s.failure != nil {
+			r.Result = &lockv1.Reply_Failure{Failure: s.failure}
 		}
 	}
 	return err

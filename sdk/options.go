@@ -100,7 +100,7 @@ type Queued struct {
 	Holder Holder
 }
 
-// WithOnQueued calls fn when the acquire joins the lock's queue, and possibly again after a reconnect or
+// WithOnQueued calls fn when the acquire joins the lock's queue, and possibly again after an outage or a
 // migration. It does not track every change of position. fn runs on the acquiring goroutine, so the acquire
 // cannot return before fn does. A nil fn is ignored. [Fast] locks have no queue: fn is called once, with position 0,
 // when the acquire first finds the lock busy.

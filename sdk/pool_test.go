@@ -6,53 +6,44 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/mortise-lock/mortise/proto/await"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
 )
 
-// A handshake that completes after its dial timed out satisfies one request for a fresh connection, whether or not
-// another dial started in the meantime.
-func TestPoolReusesLateHandshake(t *testing.T) {
-	for _, redial := range []bool{false, true} {
-		withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
-			unblock := make(chan struct{})
-			dialer := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-				<-unblock
-				return b.dial(ctx, addr)
-			})
-			p := newPool(b.config(Config{Endpoints: oneGateway, DialOptions: []grpc.DialOption{dialer}}))
-			defer p.close()
-			getFresh := func() *conn {
-				c, err := p.get(0, true)
-				if err != nil {
-					t.Fatal(err)
-				}
-				p.put(c, nil)
-				return c
+// Sessions that avoid the same connection share its replacement, and it stays open for its remaining users.
+func TestPoolReplacesConnectionOnce(t *testing.T) {
+	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
+		p := newPool(b.config(Config{Endpoints: oneGateway}))
+		defer p.close()
+		get := func(gateway int, avoid *conn) *conn {
+			c, err := p.get(gateway, avoid)
+			if err != nil {
+				t.Fatal(err)
 			}
-			late := getFresh()
-			late.cc.Connect()
-			synctest.Wait()
-			if redial && getFresh() == late {
-				t.Error("got the connection that is still in its handshake, want a new one")
-			}
-			close(unblock)
-			synctest.Wait()
-			if getFresh() != late {
-				t.Errorf("redial=%v: got a new connection, want the one whose handshake completed late", redial)
-			}
-			if getFresh() == late {
-				t.Errorf("redial=%v: got a used connection, want a new one", redial)
-			}
-		})
-	}
+			return c
+		}
+		old := get(0, nil)
+		first, second, other := get(0, old), get(0, old), get(1, nil)
+		if first == old || second != first || other == first {
+			t.Errorf("got connections %p, %p and %p after %p", first, second, other, old)
+		}
+		if old.cc.GetState() == connectivity.Shutdown {
+			t.Error("the replaced connection was closed while in use")
+		}
+		for _, c := range []*conn{old, first, second, other} {
+			p.put(c, nil)
+		}
+		if old.cc.GetState() != connectivity.Shutdown || first.cc.GetState() == connectivity.Shutdown {
+			t.Errorf("the replaced connection is %v, and its replacement %v", old.cc.GetState(), first.cc.GetState())
+		}
+	})
 }
 
-// Gateways that are slow to complete handshakes get one from each client, and keep only the one that is used.
-func TestSlowGatewaysGetNoFurtherHandshakes(t *testing.T) {
+// Gateways that are slow to complete handshakes get few from each client, and keep only the one that is used.
+func TestSlowGatewaysGetFewHandshakes(t *testing.T) {
 	endpoints := []string{"g1:1", "g2:1", "g3:1"}
 	withCluster(t, endpoints, func(t *testing.T, b *testCluster) {
 		var dials, open atomic.Int32
@@ -68,9 +59,9 @@ func TestSlowGatewaysGetNoFurtherHandshakes(t *testing.T) {
 		c := b.open(Config{Endpoints: endpoints, DialOptions: []grpc.DialOption{dialer}})
 		g, err := c.Lock(t.Context(), "job")
 		must(t, g, err)
-		time.Sleep(5 * time.Second)
-		if dials.Load() != 3 || open.Load() != 1 {
-			t.Errorf("got %d dials and %d open connections, want 3 and 1", dials.Load(), open.Load())
+		time.Sleep(2 * time.Minute)
+		if dials.Load() > 9 || open.Load() != 1 {
+			t.Errorf("got %d dials and %d open connections, want at most 9 and 1", dials.Load(), open.Load())
 		}
 	})
 }

@@ -472,7 +472,7 @@ func TestManyWorkersOneSession(t *testing.T) {
 		}
 		wg.Wait()
 		b.svc.With(func(m *memservice.Model, _ memservice.Time) {
-			if len(m.Holds()) != 0 || m.Waits() != 0 {
+			if m.Len() != 0 {
 				t.Errorf("leaked holds or waits:\n%v", m)
 			}
 		})
@@ -500,7 +500,7 @@ func TestCancelLeavesNoOrphans(t *testing.T) {
 		wg.Wait()
 		time.Sleep(time.Second)
 		b.svc.With(func(m *memservice.Model, _ memservice.Time) {
-			if len(m.Holds()) != 0 || m.Waits() != 0 {
+			if m.Len() != 0 {
 				t.Errorf("leaked holds or waits:\n%v", m)
 			}
 		})

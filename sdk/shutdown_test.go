@@ -102,15 +102,18 @@ func TestPanicInOnQueuedCancelsTheAcquire(t *testing.T) {
 	})
 }
 
+// A transient failure is retried until the lease ends.
 func TestCloseReportsServerFailure(t *testing.T) {
-	withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
-		c := b.open(Config{Endpoints: oneGateway})
-		b.lock(c, "x")
-		b.svc.With(func(m *memservice.Model, _ memservice.Time) {
-			m.CloseFailure = &lockv1.Failure{Code: int32(codes.Unavailable), Message: "shard 2 has no leader"}
+	for code, want := range map[codes.Code]error{codes.Unavailable: errLeaseEnded, codes.InvalidArgument: ErrInvalid} {
+		withCluster(t, oneGateway, func(t *testing.T, b *testCluster) {
+			c := b.open(Config{Endpoints: oneGateway})
+			b.lock(c, "x")
+			b.svc.With(func(m *memservice.Model, _ memservice.Time) {
+				m.Reject = func(*lockv1.Call) *lockv1.Failure { return &lockv1.Failure{Code: int32(code)} }
+			})
+			if err := c.Close(t.Context()); !errors.Is(err, ErrUnknown) || !errors.Is(err, want) {
+				t.Errorf("got %v, want ErrUnknown with %v", err, want)
+			}
 		})
-		if err := c.Close(t.Context()); !errors.Is(err, ErrUnknown) || !errors.Is(err, ErrUnavailable) {
-			t.Errorf("got %v, want ErrUnknown with the server's failure", err)
-		}
-	})
+	}
 }
