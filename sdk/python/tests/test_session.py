@@ -1,5 +1,6 @@
 """The rules H5 to H12, with a simulated clock and gateway."""
 
+import itertools
 import json
 import random
 
@@ -157,21 +158,71 @@ def test_late_shard_is_retried_alone(w):
     kept, late = w.lock("a"), w.lock("b")
     w.late.add("b")
     w.run_until(12)
-    assert w.renewals() == [(3, "ab"), (4, "b"), (5, "b"), (6, "ab"), (7, "b"), (8, "b"), (9, "a"), (12, "a")]
+    assert [at for at, tags in w.renewals() if "a" in tags] == [3, 6, 9, 12]
+    assert [at for at, tags in w.renewals() if tags == "b"] == [4, 4, 5, 5, 6, 7, 7, 8, 8, 9]
     assert len({a.gateway for a in w.sent("KeepAlive") if "a" in a.fields["tags"]}) == 1
     assert (kept.reason, late.reason) == ("", "deadline")
 
 
-def test_retries_reach_every_gateway_and_prefer_the_one_that_works():
-    w = World(gateways=5)
-    hold = w.lock("a")
-    w.late.add("b")
-    w.lock("b")
-    working = w.engine.transport._gateways()[-1]
-    w.ignores = lambda attempt: attempt.gateway is not working
-    w.run_until(12)
-    assert not hold.reason
-    assert w.engine.transport.choose(None) is working
+@pytest.mark.parametrize("gateways", [2, 3, 5, 12, 30])
+def test_retries_reach_every_gateway_in_four_steps_and_prefer_the_one_that_works(gateways):
+    for position in range(1, gateways):
+        w = World(gateways)
+        hold = w.lock("a")
+        working = w.engine.transport._gateways()[position]
+        w.ignores = lambda attempt, working=working: attempt.gateway is not working
+        w.run_until(7)
+        assert hold.deadline > TTL
+        assert w.engine.transport.choose(None) is working
+
+
+def test_retry_goes_to_the_preferred_gateway_only_once_it_has_responded():
+    w = World(gateways=9)
+    w.lock("a")
+    w.late.add("a")
+    w.ignores = lambda _: True
+    w.run_until(4)
+    w.answer(w.sent("KeepAlive")[0])
+    w.run_until(5)
+    order = w.engine.transport._gateways()
+    steps = [(a.sent, order.index(a.gateway)) for a in w.sent("KeepAlive")]
+    assert steps == [(3, 0), (4, 1), (4, 2), (5, 3), (5, 4), (5, 0)]
+
+
+def test_only_gateway_is_retried_on_another_connection():
+    w = World(gateways=1)
+    w.lock("a")
+    w.ignores = lambda _: True
+    w.run_until(7)
+    assert [at for at, _ in w.renewals()] == [3, 4, 5, 6, 7]
+    assert w.attempts[0].gateway.failed_at == 6
+
+
+def test_gateway_that_renews_only_the_late_tags_is_not_preferred(w):
+    holds = [w.lock("a"), w.lock("b")]
+    preferred = w.engine.transport.choose(None)
+
+    def divide_shards(attempt):
+        w.late = {"b" if attempt.gateway is preferred else "a"}
+
+    w.ignores = divide_shards
+    w.run_until(4)
+    assert w.engine.transport.choose(None) is preferred
+    w.run_until(3 * TTL)
+    assert not any(hold.reason for hold in holds)
+
+
+def test_calls_that_change_the_preferred_gateway_hide_none_from_the_retries():
+    for moves in itertools.product(range(5), repeat=4):
+        w = World(gateways=5)
+        w.lock("a")
+        w.ignores = lambda _: True
+        order = w.engine.transport._gateways()
+        for step, move in enumerate(moves):
+            w.run_until(3.5 + step)
+            w.engine.transport.prefer(order[move])
+        w.run_until(7)
+        assert {a.gateway for a in w.sent("KeepAlive")} == set(order)
 
 
 def test_only_affected_holds_are_named(w):
@@ -181,7 +232,7 @@ def test_only_affected_holds_are_named(w):
     w.changes["a"] = ("n", [2, 3, 4, 5])
     w.states = {"a2": {"state": "held", "tag": "m"}, "a3": {"state": "lost", "reason": "forced"}}
     w.run_until(4)
-    assert w.renewals() == [(3, "a"), (3, ["a2", "a3", "a4"]), (4, ["a4"])]
+    assert w.renewals() == [(3, "a"), (3, ["a2", "a3", "a4"]), (4, ["a4"]), (4, ["a4"])]
     assert [hold.deadline > TTL for hold in holds] == [True, True, False, False]
     assert holds[2].reason == "forced"
     w.run_until(6)

@@ -14,7 +14,7 @@ from typing import Any
 from .._errors import DeniedError, LostError, MortiseError
 from .._options import LockOptions
 from .scheduler import Callback, Flag, Scheduler, Task
-from .transport import Attempt, Gateway, Json, Transport
+from .transport import Gateway, Json, Transport
 
 
 def lease_end(sent: float, lease_for_ms: int) -> float:
@@ -83,19 +83,21 @@ class Hold:
             self.lease.discard(self.request, self.token, self.options.get("lock_delay") or 0)
 
 
-@dataclass(frozen=True)
+@dataclass
 class Renewal:
     """A regular renewal or a retry. All its requests go to one gateway."""
 
     gateway: Gateway
-    retry: bool
+    sent: float
+    may_prefer: bool  # the latest regular renewal had no result yet
+    responded: bool = False
 
 
 class Lease(ABC):
     """A set of holds that are renewed together (H5).
 
-    A regular renewal makes everything pending. Retries repeat what is still pending, and do not postpone the next
-    regular renewal. Earlier requests stay in flight.
+    A regular renewal makes everything pending. Retries repeat what is still pending, and go round the gateways
+    whichever of them the calls prefer. They do not postpone the next regular renewal. Earlier requests stay in flight.
     """
 
     def __init__(self, scheduler: Scheduler, transport: Transport, leases: dict[Lease, None], ttl: float) -> None:
@@ -112,7 +114,9 @@ class Lease(ABC):
         self._next_check = math.inf  # no hold has an earlier deadline or warning
         self._regular = scheduler.now  # start of the latest regular renewal
         self._attempted = scheduler.now  # start of the latest renewal of either kind
-        self._latest: Attempt | None = None  # the next retry goes to the gateway after this one
+        self._answered = False  # the latest regular renewal or one of its retries has had a result
+        self._latest: dict[Gateway, Renewal] = {}  # since the latest regular renewal
+        self._cursor: Gateway | None = None  # the next retries go to the gateways after this one
         self._warned = False  # the log has reported the current outage
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
@@ -157,17 +161,10 @@ class Lease(ABC):
             if self._next_check <= now:
                 self._check_holds()
             retry = self._attempted + spacing if self._pending else math.inf
-            scheduled = self._regular + self._interval
-            regular = min(scheduled, max(self._deadline - 0.6 * self.ttl, self._regular + spacing))
-            if retry <= now < scheduled:  # early regular renewals must not displace the retries at other gateways
-                self._start_renewal(retry=True)
-            if regular <= now:
-                if not self._pending:  # otherwise the retries continue with the gateways that they have not tried
-                    self._latest = None
-                self._regular, self._deadline = now, math.inf
-                self._begin_regular()
-                self._start_renewal(retry=False)
-            if now < min(retry, regular):
+            regular = min(self._regular + self._interval, max(self._deadline - 0.6 * self.ttl, self._regular + spacing))
+            if min(retry, regular) <= now:
+                self._start_renewals(regular <= now)
+            else:
                 self._changed.is_set = False
                 await self.scheduler.wait(min(retry, regular, self._next_check), self._changed)
 
@@ -197,26 +194,40 @@ class Lease(ABC):
     def _is_pending(self, hold: Hold) -> bool:
         return hold in self._pending
 
-    def _start_renewal(self, retry: bool) -> None:
+    def _start_renewals(self, regular: bool) -> None:
+        """Retry what is pending, and then start a regular renewal if one is due."""
         self._attempted = self.scheduler.now
-        if self._pending and not self.stopped:
-            try:
-                gateway = self.transport.choose(self._latest if retry else None)
-            except MortiseError as e:
-                self._fail(e)
-            else:
-                self._renew(Renewal(gateway, retry))
+        preferred = self.transport.choose(None)  # the lease began with a response, and addresses are kept
+        alternatives: list[Gateway] = []
+        if self._pending:
+            for renewal in self._latest.values():
+                self.transport.report_late(renewal.gateway, renewal.sent)
+            alternatives = self.transport.alternatives(self._cursor)
+        self._cursor = alternatives[-1] if alternatives else preferred
+        if regular:
+            self._latest = {}
+        for gateway in alternatives:
+            self._start_renewal(gateway)
+        if regular:
+            self._regular, self._deadline, self._answered = self.scheduler.now, math.inf, False
+            self._begin_regular()
+        awaited = preferred in self._latest and not self._latest[preferred].responded
+        # An only gateway may be a load balancer, where another connection reaches another gateway.
+        if not awaited or not alternatives:
+            self._start_renewal(preferred)
 
-    def _fail(self, error: MortiseError) -> None:
-        if isinstance(error, DeniedError) or not isinstance(self.failure, DeniedError):  # H14
-            self.failure = error
+    def _start_renewal(self, gateway: Gateway) -> None:
+        if self._pending and not self.stopped:
+            self._latest[gateway] = Renewal(gateway, self.scheduler.now, may_prefer=not self._answered)
+            self._renew(self._latest[gateway])
 
     async def _run_request(self, request: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run one request of a renewal. The request raises MortiseError unless all that it lists has a result."""
         try:
             await request()
         except MortiseError as e:
-            self._fail(e)
+            if isinstance(e, DeniedError) or not isinstance(self.failure, DeniedError):  # H14
+                self.failure = e
         else:
             self.failure = None
         self._check_holds()
@@ -225,16 +236,18 @@ class Lease(ABC):
     async def _attempt(self, renewal: Renewal, method: str, fields: Json) -> tuple[Json, float]:
         """Send a request of a renewal, and return the response and the time before the send."""
         attempt = self.transport.send(renewal.gateway, method, fields, min(self.ttl, 30), Flag())
-        if renewal.retry or not self._latest:
-            self._latest = attempt
-        return await self.transport.response(attempt), attempt.sent
+        try:
+            return await self.transport.response(attempt), attempt.sent
+        finally:
+            renewal.responded = True
 
     def _settle(self, renewal: Renewal, results: Iterable[str | Hold]) -> None:
-        """Record that some tags or holds have a result. A retry that is the first to get one wins the preference."""
+        """Record that some tags or holds have a result. The gateway that gives the first one becomes preferred."""
         settled = [key for key in results if key in self._pending]
         for key in settled:
             del self._pending[key]
-        if settled and renewal.retry:
+        if settled and renewal.may_prefer and not self._answered:
+            self._answered = True
             self.transport.prefer(renewal.gateway)
 
     @abstractmethod

@@ -19,6 +19,7 @@ Json = dict[str, Any]
 _MIN_LOOKUP_INTERVAL = 1
 _ATTEMPT_TIMEOUT = 10  # after wait_ms
 _MAX_LATENESS_FACTOR = 4  # lets a call still find a gateway that has recovered
+_RETRY_STEPS = 4  # within which a late renewal reaches every gateway
 
 
 @dataclass(eq=False)
@@ -126,11 +127,16 @@ class Transport:
         added = sorted(set(addresses) - {g.address for g in kept})
         self._addresses[endpoint] = kept + [Gateway(endpoint, a) for a in self._rng.sample(added, len(added))]
 
+    def report_late(self, gateway: Gateway, sent: float) -> None:
+        """Refresh the connections and addresses after a request that failed or is late."""
+        gateway.failed_at = max(gateway.failed_at, sent)
+        self._look_up()
+
     def choose(self, failed: Attempt | None) -> Gateway:
         """Return the gateway for a first attempt, or for the one after an attempt that failed or is late."""
         if failed:
-            failed.gateway.failed_at = max(failed.gateway.failed_at, failed.sent)
-        if failed or not self._preferred:
+            self.report_late(failed.gateway, failed.sent)
+        elif not self._preferred:
             self._look_up()
         if not (gateways := self._gateways()):
             raise UnavailableError(self._lookup_error)
@@ -139,6 +145,13 @@ class Transport:
         if not failed or failed.gateway not in gateways:
             return self._preferred
         return gateways[(gateways.index(failed.gateway) + 1) % len(gateways)]
+
+    def alternatives(self, after: Gateway | None) -> list[Gateway]:
+        """Return the next quarter of the gateways other than the preferred one (H5)."""
+        gateways = self._gateways()
+        start = gateways.index(after) + 1 if after in gateways else 0
+        others = [g for g in gateways[start:] + gateways[:start] if g is not self._preferred]
+        return others[: math.ceil(len(others) / _RETRY_STEPS)]
 
     def prefer(self, gateway: Gateway) -> None:
         """Start later calls and renewals at a gateway that has succeeded where another did not."""
