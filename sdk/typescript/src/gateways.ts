@@ -11,6 +11,8 @@ import { InvalidError, UnavailableError } from "./errors.js";
 import type { ClientOptions, Log } from "./options.js";
 
 const minLookupIntervalMs = 1000;
+/** The number of steps within which a late renewal reaches every gateway. */
+const retrySteps = 4;
 
 /** One request. `sent` is a time before it was sent (H2). */
 export interface Attempt {
@@ -148,17 +150,33 @@ export class Gateways {
     endpoint.nextLookup = now() + minLookupIntervalMs;
   }
 
+  private lookUpAll(): void {
+    for (const endpoint of this.endpoints) if (endpoint.nextLookup <= now()) void this.lookUp(endpoint);
+  }
+
+  /** Refreshes the connections and addresses after an attempt that failed or is late. */
+  reportLate({ gateway, sent }: Attempt): void {
+    gateway.closeIdle(sent);
+    this.lookUpAll();
+  }
+
   /** Returns the gateway for a first attempt, or for the one after an attempt that failed or is late. */
   choose(failed?: Attempt): Gateway | UnavailableError {
-    failed?.gateway.closeIdle(failed.sent);
-    if (failed || !this.preferred) {
-      for (const endpoint of this.endpoints) if (endpoint.nextLookup <= now()) void this.lookUp(endpoint);
-    }
+    if (failed) this.reportLate(failed);
+    else if (!this.preferred) this.lookUpAll();
     const all = this.all();
     if (all.length === 0) return new UnavailableError(this.lookupError);
     if (!this.preferred || !all.includes(this.preferred)) this.preferred = all[0];
     const index = failed ? all.indexOf(failed.gateway) : -1;
     return index < 0 ? this.preferred : all[(index + 1) % all.length];
+  }
+
+  /** Returns the next quarter of the gateways other than the preferred one (H5). */
+  alternatives(after?: Gateway): Gateway[] {
+    const all = this.all();
+    const start = after ? all.indexOf(after) + 1 : 0;
+    const others = [...all.slice(start), ...all.slice(0, start)].filter((gateway) => gateway !== this.preferred);
+    return others.slice(0, Math.ceil(others.length / retrySteps));
   }
 
   /** Starts later calls and renewals at a gateway that has succeeded where another did not. */

@@ -4,8 +4,8 @@ import { randomBytes } from "node:crypto";
 import { setMaxListeners } from "node:events";
 import type { AcquireRequest, Fields, Responses } from "./api.js";
 import { leaseEnd, now } from "./clock.js";
-import { DeniedError, UnavailableError } from "./errors.js";
-import type { Attempt } from "./gateways.js";
+import { DeniedError } from "./errors.js";
+import type { Attempt, Gateway } from "./gateways.js";
 import type { Grant } from "./grant.js";
 import type { Log } from "./options.js";
 import { hasReason, type Transport } from "./transport.js";
@@ -25,14 +25,17 @@ export interface Context {
 
 /** One try at renewing, at one gateway. */
 export interface Renewal extends Attempt {
-  retry: boolean;
+  /** The latest regular renewal had no result when this one started. */
+  mayPrefer: boolean;
+  responded: boolean;
 }
 
 /**
  * A set of grants that are renewed together, and the schedule of their renewals (H5).
  *
  * A regular renewal covers all grants, and goes to the preferred gateway. Retries cover what is still unconfirmed, and
- * go round the gateways. They never postpone a regular renewal, so a late shard does not affect the others.
+ * go round the gateways whichever of them the calls prefer. They never postpone a regular renewal, so a late shard does
+ * not affect the others.
  */
 export abstract class Lease {
   readonly grants = new Set<Grant>();
@@ -46,7 +49,9 @@ export abstract class Lease {
   private deadline = Infinity; // the earliest of the grants that were added or extended since regularStart
   private nextCheck = Infinity; // no grant has an earlier warning, deadline or maximum hold
   private retryAt = Infinity;
-  private latest?: Attempt; // the next retry goes to the gateway after this one's
+  private hasResult = false; // of the latest regular renewal or one of its retries
+  private readonly latest = new Map<Gateway, Renewal>(); // since the latest regular renewal
+  private cursor?: Gateway; // the next retries go to the gateways after this one
   private warned = false; // the log has reported the current outage
   private readonly controller = new AbortController();
   readonly stopped: AbortSignal = this.controller.signal;
@@ -102,26 +107,32 @@ export abstract class Lease {
   /** Retries what is unconfirmed, and then starts a regular renewal if one is due. Earlier calls stay in flight. */
   private startRenewals(time: number, regular: boolean): void {
     this.retryAt = time + this.intervalMs / 3;
-    const retrying = this.unconfirmed;
-    if (retrying) this.latest = this.startRenewal(time, true);
-    if (!regular) return;
-    this.regularStart = time;
-    this.deadline = Infinity;
-    this.prepareRegular();
-    if (!this.unconfirmed) return;
-    const attempt = this.startRenewal(time, false);
-    if (!retrying) this.latest = attempt;
+    const { gateways } = this.transport;
+    const preferred = gateways.choose() as Gateway; // the lease began with a response, and addresses are kept
+    let alternatives: Gateway[] = [];
+    if (this.unconfirmed) {
+      for (const renewal of this.latest.values()) gateways.reportLate(renewal);
+      alternatives = gateways.alternatives(this.cursor);
+    }
+    this.cursor = alternatives.at(-1) ?? preferred;
+    if (regular) this.latest.clear();
+    for (const gateway of alternatives) this.startRenewal(gateway, time);
+    if (regular) {
+      this.regularStart = time;
+      this.deadline = Infinity;
+      this.hasResult = false;
+      this.prepareRegular();
+    }
+    const awaited = this.latest.get(preferred)?.responded === false;
+    // An only gateway may be a load balancer, where another connection reaches another gateway.
+    if (!awaited || alternatives.length === 0) this.startRenewal(preferred, time);
   }
 
-  private startRenewal(sent: number, retry: boolean): Renewal | undefined {
-    const gateway = this.transport.gateways.choose(retry ? this.latest : undefined);
-    if (gateway instanceof UnavailableError) {
-      this.fail(gateway);
-      return undefined;
-    }
-    const renewal = { gateway, sent, retry };
+  private startRenewal(gateway: Gateway, sent: number): void {
+    if (!this.unconfirmed) return;
+    const renewal = { gateway, sent, mayPrefer: !this.hasResult, responded: false };
+    this.latest.set(gateway, renewal);
     this.renew(renewal);
-    return renewal;
   }
 
   /** Sends one call of a renewal, and passes its response to `apply`. */
@@ -136,6 +147,7 @@ export abstract class Lease {
     } catch (e) {
       this.fail(e);
     }
+    renewal.responded = true;
     this.checkGrants();
   }
 
@@ -145,10 +157,12 @@ export abstract class Lease {
     if (this.grants.has(grant)) this.deadline = Math.min(this.deadline, grant.deadline);
   }
 
-  /** Records that a renewal was the first to confirm something. */
-  protected progress({ gateway, retry }: Renewal): void {
+  /** Records that a renewal was the first to confirm something. The gateway of the first result becomes preferred. */
+  protected progress({ gateway, mayPrefer }: Renewal): void {
     this.failure = undefined;
-    if (retry) this.transport.gateways.prefer(gateway);
+    if (!mayPrefer || this.hasResult) return;
+    this.hasResult = true;
+    this.transport.gateways.prefer(gateway);
   }
 
   /** Records why a renewal has left something unconfirmed. */

@@ -153,7 +153,7 @@ export class Session extends Lease {
       if (acquire.state === "live" && acquire.tag) members.get(acquire.tag)?.push({ acquire, grant: acquire.grant });
     }
     for (const batch of batches(members, ([tag]) => [tag, Number.MAX_SAFE_INTEGER])) this.renewTags(renewal, batch);
-    if (renewal.retry) this.renewByName(renewal, this.affected);
+    this.renewByName(renewal, this.affected);
   }
 
   private keepAlive(renewal: Renewal, fields: Fields, apply: (response: Responses["KeepAlive"]) => void): void {

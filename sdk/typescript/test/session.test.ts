@@ -27,27 +27,33 @@ const rejection = (status: number, reason: string) => ({ status, error: { code: 
 const renewed = (...tags: string[]) => ({ lease_for_ms: ttlMs, renewed_tags: tags });
 const held = (tag: string) => ({ state: "held", tag });
 
-/** Two gateways and their client. By default a lock is granted with the first letter of its name as the tag. */
+/** Gateways and their client. By default a lock is granted with the first letter of its name as the tag. */
 class Script {
   readonly calls: Call[] = [];
-  readonly respond: Record<string, (body: any) => unknown> = {
+  readonly respond: Record<string, (body: any, gateway: number) => unknown> = {
     OpenSession: () => ({ session_id: `s${this.sent("OpenSession").length}` }),
     Acquire: ({ name, seq }) => ({ granted: true, token: seq, lease_for_ms: ttlMs, tag: name[0] }),
     KeepAlive: ({ tags }) => renewed(...Object.keys(tags)),
   };
-  readonly servers = [0, 1].map((gateway) => {
+  readonly servers: http.Server[];
+  client!: Client;
+  time = Math.ceil(performance.now());
+
+  constructor(gateways: number) {
+    this.servers = Array.from({ length: gateways }, (_, gateway) => this.serve(gateway));
+  }
+
+  private serve(gateway: number): http.Server {
     return http.createServer(async (request, response) => {
       const [method, content] = [request.url!.split("/").at(-1)!, await text(request)];
       assert.ok(Buffer.byteLength(content) <= 2 ** 20);
       const body = JSON.parse(content);
       this.calls.push({ method, gateway, body });
-      const result: any = (await this.respond[method]?.(body)) ?? {};
+      const result: any = (await this.respond[method]?.(body, gateway)) ?? {};
       response.writeHead(result.status ?? 200, { "content-type": "application/json", "mortise-cluster-id": "c" });
       response.end(JSON.stringify(result));
     });
-  });
-  client!: Client;
-  time = Math.ceil(performance.now());
+  }
 
   sent(method: string): any[] {
     return this.calls.filter((call) => call.method === method).map(({ body }) => body);
@@ -71,9 +77,9 @@ class Script {
   }
 }
 
-function scriptedTest(title: string, body: (s: Script) => Promise<void>) {
+function scriptedTest(title: string, body: (s: Script) => Promise<void>, gateways = 2) {
   test(title, { timeout: 180_000 }, async (t) => {
-    const s = new Script();
+    const s = new Script(gateways);
     t.mock.method(performance, "now", () => s.time);
     t.mock.method(os, "uptime", () => s.time / 1000);
     t.mock.method(Date, "now", () => s.time);
@@ -117,23 +123,50 @@ scriptedTest("only unknown tags are retried, and the others keep their schedule"
   const [first] = await s.advance(intervalMs, 1);
   await eventually(() => fresh(a));
   assert.ok(!fresh(b));
-  const [retry] = await s.advance(retryMs, 1);
-  assert.deepEqual([tagsOf(first), tagsOf(retry), retry.gateway], ["ab", "b", 1 - first.gateway]);
-  assert.deepEqual((await s.advance(retryMs, 1)).map(tagsOf), ["b"]);
-  const both = await s.advance(retryMs, 2);
-  assert.deepEqual(both.map((call) => [tagsOf(call), call.gateway]).sort(), [
-    ["ab", first.gateway],
-    ["b", retry.gateway],
-  ]);
+  const other = 1 - first.gateway;
+  const step = async () => (await s.advance(retryMs, 2)).map((call) => `${tagsOf(call)}@${call.gateway}`).sort();
+  assert.deepEqual([tagsOf(first), await step(), await step()], ["ab", ["b@0", "b@1"], ["b@0", "b@1"]]);
+  assert.deepEqual(await step(), [`ab@${first.gateway}`, `b@${other}`]);
   await eventually(() => fresh(a));
 
-  s.respond.KeepAlive = () => renewed("b");
-  const [success] = await s.advance(retryMs, 1);
+  // A gateway that renews only the late tags does not become preferred.
+  s.respond.KeepAlive = (_, gateway) => renewed(gateway === other ? "b" : "a");
+  await step();
   await eventually(() => fresh(b));
   await s.advance(retryMs, 0);
-  assert.equal((await s.advance(retryMs, 1))[0].gateway, success.gateway);
+  assert.equal((await s.advance(retryMs, 1))[0].gateway, first.gateway);
   assert.ok(s.sent("KeepAlive").every(({ holds }) => !holds));
 });
+
+scriptedTest(
+  "retries reach 12 gateways in four steps, and the one that works becomes preferred",
+  async (s) => {
+    const [grant] = await s.lock("a");
+    const silent = new Set<number>();
+    s.respond.KeepAlive = (_, gateway) => {
+      if (silent.size < 11) silent.add(gateway);
+      return silent.has(gateway) ? new Promise(() => {}) : renewed("a");
+    };
+    await s.advance(intervalMs, 1);
+    // The third step coincides with a regular renewal.
+    for (const count of [3, 3, 4, 3]) await s.advance(retryMs, count);
+    await eventually(() => fresh(grant));
+    const [next] = await s.advance(2 * retryMs, 1);
+    assert.ok(!silent.has(next.gateway));
+  },
+  12,
+);
+
+scriptedTest(
+  "an only gateway is retried before it has responded",
+  async (s) => {
+    await s.lock("a");
+    s.respond.KeepAlive = () => new Promise(() => {});
+    await s.advance(intervalMs, 1);
+    await s.advance(retryMs, 1);
+  },
+  1,
+);
 
 scriptedTest("a changed tag names only the affected holds", async (s) => {
   const [kept, forced, moved, late] = await s.lock("a1", "a2", "b3", "b4");
@@ -151,7 +184,7 @@ scriptedTest("a changed tag names only the affected holds", async (s) => {
   assert.deepEqual([fresh(kept), forced.signal.reason.reason, fresh(late)], [true, "forced", false]);
 
   states.b4 = held("e");
-  assert.deepEqual((await s.advance(retryMs, 1)).map(names), [["b4:4"]]);
+  assert.deepEqual((await s.advance(retryMs, 2)).map(names), [["b4:4"], ["b4:4"]]);
   await eventually(() => fresh(late));
   s.respond.KeepAlive = () => renewed("c", "d", "e");
   assert.deepEqual((await s.advance(2 * retryMs, 1)).map(tagsOf), ["cde"]);
@@ -168,9 +201,9 @@ scriptedTest("affected holds are named in batches", async (s) => {
 
 scriptedTest("the watermark passes a queued acquire, but not an unanswered one", async (s) => {
   const grant = s.respond.Acquire;
-  s.respond.Acquire = (body) => {
+  s.respond.Acquire = (body, gateway) => {
     if (body.name === "wait" && body.wait_ms === 1) return { granted: false, queued: true, holder: "x", tag: "w" };
-    return ["wait", "silent"].includes(body.name) ? new Promise(() => {}) : grant(body);
+    return ["wait", "silent"].includes(body.name) ? new Promise(() => {}) : grant(body, gateway);
   };
   const silent = new AbortController();
   s.client.lock("wait").catch(() => {});
@@ -224,7 +257,7 @@ scriptedTest("an ended acquire takes a new seq, and an ended session is replaced
   const [old] = await s.lock("a");
   const grant = s.respond.Acquire;
   const reasons = ["HOLD_ENDED", "STALE_REQUEST", "CANCELLED", "SESSION_ENDED"];
-  s.respond.Acquire = (body) => (reasons.length ? rejection(409, reasons.shift()!) : grant(body));
+  s.respond.Acquire = (body, gateway) => (reasons.length ? rejection(409, reasons.shift()!) : grant(body, gateway));
   await s.lock("b");
   const identities = s.sent("Acquire").map(({ session_id, seq }) => `${session_id}:${seq}`);
   assert.deepEqual(identities, ["s1:1", "s1:2", "s1:3", "s1:4", "s1:5", "s2:1"]);
@@ -249,10 +282,10 @@ for (const [latencyMs, lateAfterMs] of [
 ]) {
   scriptedTest(`after a response time of ${latencyMs} ms, an attempt is late after ${lateAfterMs} ms`, async (s) => {
     const grant = s.respond.Acquire;
-    s.respond.Acquire = (body) => {
+    s.respond.Acquire = (body, gateway) => {
       if (body.name === "silent") return new Promise(() => {});
       s.time += latencyMs;
-      return grant(body);
+      return grant(body, gateway);
     };
     await s.lock("slow");
     const attempts = () => s.sent("Acquire").filter(({ name }) => name === "silent").length;
