@@ -44,7 +44,7 @@ final class FastLease extends Lease {
             if (result.failedWith("TOKEN_NOT_CURRENT", "STRICT_ONLY")) {
                 hold.lose(LossReason.EXPIRED);
             } else if (result.error() != null) {
-                renewal.fail(result.error(), result.responded());
+                renewal.fail(result.error());
             } else {
                 extend(hold, result);
                 if (unconfirmed && renewal.current()) {

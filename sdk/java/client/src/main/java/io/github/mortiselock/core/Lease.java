@@ -9,6 +9,7 @@ import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.core.Transport.Result;
 import java.lang.System.Logger.Level;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
@@ -19,7 +20,8 @@ import java.util.function.Consumer;
  * A set of holds that are renewed together, and the schedule of their renewals (H5).
  *
  * <p>A regular renewal covers all holds, and takes the preferred route. Retries cover what is still unconfirmed, and go
- * round the routes. They never postpone a regular renewal, so a late shard does not affect the others.
+ * round the routes whichever of them the calls prefer. They never postpone a regular renewal, so a late shard does not
+ * affect the others.
  */
 abstract sealed class Lease permits Session, FastLease {
     final Core core;
@@ -37,8 +39,9 @@ abstract sealed class Lease permits Session, FastLease {
     private long regularStart; // of the latest regular renewal
     private long deadline = Core.FOREVER; // the earliest of the holds that were added or extended since regularStart
     private long attempted; // the start of the latest renewal of either kind
-    private Route route; // the next retry takes the route after this one
-    private int spareRoutes; // how many more routes may be tried without waiting for the timer
+    private boolean hasResult; // of the latest regular renewal or one of its retries
+    private final Map<Route, Renewal> latest = new HashMap<>(); // since the latest regular renewal
+    private Route cursor; // the next retries take the routes after this one
     private boolean warned; // the log has reported the current outage
 
     Lease(Core core, long ttl) {
@@ -92,43 +95,49 @@ abstract sealed class Lease permits Session, FastLease {
 
     /** Retries what is unconfirmed, and then starts a regular renewal if one is due. Earlier calls stay in flight. */
     private void onTimer() {
-        spareRoutes = transport.routes.size() - 1;
+        boolean regular = loop.now >= regularAt();
+        Route preferred = transport.preferred;
+        List<Route> alternatives = List.of();
         inFlight.removeIf(attempt -> !attempt.pending());
         if (unconfirmed()) {
             inFlight.stream().filter(attempt -> attempt.sent >= attempted).forEach(Transport.Attempt::reportLate);
-            retry();
-        } else {
-            route = transport.preferred;
+            alternatives = transport.alternatives(cursor);
         }
-        if (loop.now >= regularAt()) {
+        attempted = loop.now;
+        cursor = alternatives.isEmpty() ? preferred : alternatives.get(alternatives.size() - 1);
+        alternatives.forEach(this::startRenewal);
+        if (regular) {
             regularStart = loop.now;
-            attempted = loop.now;
             deadline = Core.FOREVER;
+            hasResult = false;
+            latest.clear();
             prepareRegular();
-            if (unconfirmed()) {
-                renew(new Renewal(transport.preferred, false));
-            }
+        }
+        boolean awaited = latest.containsKey(preferred) && !latest.get(preferred).responded;
+        // An only route may lead to a load balancer, where another connection reaches another gateway.
+        if (!awaited || alternatives.isEmpty()) {
+            startRenewal(preferred);
         }
         schedule();
     }
 
-    private void retry() {
-        route = transport.after(route);
-        attempted = loop.now;
-        renew(new Renewal(route, true));
+    private void startRenewal(Route route) {
+        if (unconfirmed()) {
+            Renewal renewal = new Renewal(route);
+            latest.put(route, renewal);
+            renew(renewal);
+        }
     }
 
     /** One try at renewing, on one route. */
     final class Renewal {
-        final boolean retry;
-
         private final Route via;
         private final long started = loop.now;
-        private boolean replaced; // a retry has followed its failure
+        private final boolean mayPrefer = !hasResult;
+        private boolean responded;
 
-        private Renewal(Route via, boolean retry) {
+        private Renewal(Route via) {
             this.via = via;
-            this.retry = retry;
         }
 
         /** Reports whether no regular renewal has started later. */
@@ -138,33 +147,30 @@ abstract sealed class Lease permits Session, FastLease {
 
         void send(String method, Map<String, Object> body, Consumer<Result> done) {
             inFlight.add(transport.attempt(via, method, body, Math.min(ttl, 30 * SECOND), result -> {
+                responded = true;
                 done.accept(result);
                 warned &= unconfirmed();
                 schedule();
             }));
         }
 
-        /** Records that this renewal was the first to confirm something. */
+        /** Records that this renewal was the first to confirm something. The first result sets the preference. */
         void progress() {
             failure = null;
-            if (retry) {
+            if (mayPrefer && !hasResult) {
+                hasResult = true;
                 transport.prefer(via);
             }
         }
 
         /** Records why this renewal has left something unconfirmed. */
-        void fail(MortiseException error, boolean responded) {
+        void fail(MortiseException error) {
             loop.log(Level.DEBUG, "a renewal failed: " + error.getMessage());
             if (!unconfirmed()) {
                 return;
             }
             if (error instanceof DeniedException || !(failure instanceof DeniedException)) {
                 failure = error;
-            }
-            if (!responded && !replaced && started == attempted && spareRoutes > 0) {
-                replaced = true;
-                spareRoutes--;
-                retry(); // a refused connection must not use up the lease
             }
         }
     }

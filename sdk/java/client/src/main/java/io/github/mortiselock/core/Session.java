@@ -168,16 +168,14 @@ final class Session extends Lease {
         for (List<String> tags : Batches.of(unconfirmedTags, tag -> Map.of(tag, Long.MAX_VALUE))) {
             renewTags(renewal, tags, members);
         }
-        if (renewal.retry) {
-            renewByName(renewal, affected);
-        }
+        renewByName(renewal, affected);
     }
 
     private void keepAlive(Renewal renewal, Map<String, Object> body, Consumer<Result> apply) {
         renewal.send("KeepAlive", withId(body), result -> {
             if (result.error() != null) {
                 retireIfOver(result);
-                renewal.fail(result.error(), result.responded());
+                renewal.fail(result.error());
                 return;
             }
             String replacement = result.body().string("session_id");
@@ -187,7 +185,7 @@ final class Session extends Lease {
     }
 
     private static void failPartly(Renewal renewal) {
-        renewal.fail(new UnavailableException("the gateway did not reach all shards"), true);
+        renewal.fail(new UnavailableException("the gateway did not reach all shards"));
     }
 
     /** Sends one KeepAlive with tags (H5). */

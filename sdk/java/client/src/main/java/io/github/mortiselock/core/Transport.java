@@ -12,6 +12,7 @@ import java.lang.System.Logger.Level;
 import java.net.URI;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.HashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -35,6 +36,7 @@ final class Transport {
 
     private static final long ATTEMPT_TIMEOUT = 10 * SECOND; // after its wait
     private static final int MAX_LATENESS_FACTOR = 4; // lets a call still find a gateway that has recovered
+    private static final int RETRY_STEPS = 4; // within which a late renewal reaches every gateway
 
     final long requestTimeout;
     List<Route> routes;
@@ -65,8 +67,16 @@ final class Transport {
         recentPeriod = config.ttl() / 3;
     }
 
-    Route after(Route route) {
+    private Route after(Route route) {
         return routes.get((routes.indexOf(route) + 1) % routes.size());
+    }
+
+    /** Returns the next quarter of the routes other than the preferred one (H5). */
+    List<Route> alternatives(Route previous) {
+        List<Route> others = new ArrayList<>(routes);
+        Collections.rotate(others, -(routes.indexOf(previous) + 1));
+        others.remove(preferred);
+        return others.subList(0, (others.size() + RETRY_STEPS - 1) / RETRY_STEPS);
     }
 
     /** Returns the earlier of a time and the end of the request timeout. */

@@ -189,17 +189,60 @@ class CoreTest {
         assertEquals(B, take("Acquire").route());
     }
 
-    @Test
-    void refusedRenewalMovesOnAtOnceButDoesNotSpin() {
-        lock();
-        runUntil(3400);
-        for (Route route : List.of(A, B)) {
-            Send send = take("KeepAlive");
-            assertEquals(route, send.route());
-            core.onFailure(send.id(), new UnavailableException("refused"));
-            step();
+    /** Removes the renewals that have been sent, and returns the hosts of their routes. */
+    private String takeRenewals() {
+        StringBuilder hosts = new StringBuilder();
+        while (count("KeepAlive") > 0) {
+            hosts.append(take("KeepAlive").route().host());
         }
-        assertEquals(0, count("KeepAlive"));
+        return hosts.toString();
+    }
+
+    private void useRoutes(String hosts) {
+        core.setRoutes(Stream.of(hosts.split("")).map(host -> new Route(URI.create("http://" + host), host)).toList());
+    }
+
+    @Test
+    void retriesReachEveryRouteInFourSteps() {
+        useRoutes("abcdefghijkl");
+        lock();
+        runUntil(3334);
+        Send first = take("KeepAlive");
+        runUntil(4445);
+        assertEquals("bcd", takeRenewals());
+        confirm(first); // without a result
+        runUntil(5556);
+        assertEquals("efga", takeRenewals());
+        runUntil(6667);
+        assertEquals("hija", takeRenewals());
+        runUntil(7778);
+        take("KeepAlive");
+        confirm(take("KeepAlive"), "a");
+        assertEquals("b", takeRenewals());
+        runUntil(10_000);
+        assertEquals("l", takeRenewals());
+    }
+
+    @Test
+    void onlyRouteIsRetriedBeforeItHasResponded() {
+        useRoutes("a");
+        lock();
+        runUntil(7778);
+        assertEquals("aaaaa", takeRenewals());
+    }
+
+    @Test
+    void routeThatRenewsOnlyTheLateTagsIsNotPreferred() {
+        lock("prompt", "a");
+        Hold late = lock("late", "b");
+        runUntil(3334);
+        confirm(take("KeepAlive"), "a");
+        runUntil(4445);
+        Send retry = take("KeepAlive");
+        confirm(retry, "b");
+        assertTrue(retry.route().equals(B) && renewedAt(4444, late));
+        start("next");
+        assertEquals(A, take("Acquire").route());
     }
 
     @Test
@@ -325,10 +368,13 @@ class CoreTest {
                 confirm(send, tags(send).containsKey("a") ? new String[] {"a"} : new String[0]);
             }
         }
-        assertEquals(List.of("3334 a [a, b]", "4445 b [b]", "5556 a [b]", "6667 b [b]", "6667 a [a, b]"), requests);
+        assertEquals(
+                "3334 a [a, b]; 4445 b [b]; 4445 a [b]; 5556 b [b]; 5556 a [b]; 6667 b [b]; 6667 a [a, b]",
+                String.join("; ", requests));
         assertTrue(renewedAt(6666, prompt) && renewedAt(0, late));
         runUntil(7778);
         confirm(take("KeepAlive"), "b");
+        assertEquals("a", takeRenewals());
         runUntil(9999);
         assertTrue(renewedAt(7777, late) && sent.isEmpty());
     }
@@ -353,6 +399,7 @@ class CoreTest {
         Send retry = take("KeepAlive");
         assertEquals(List.of(Map.of("name", "late", "token", 7L)), holds(retry));
         respond(retry, 200, "{'lease_for_ms':10000,'holds':[{'state':'held','tag':'e'}]}");
+        assertEquals("a", takeRenewals());
         runUntil(6667);
         assertEquals(Set.of("c", "d", "e"), tags(take("KeepAlive")).keySet());
         assertEquals(0, count("KeepAlive"));
