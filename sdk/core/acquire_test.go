@@ -1,0 +1,271 @@
+package core
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+)
+
+// H8.
+func TestWatermarkPassesAnsweredAndAbandonedAcquires(t *testing.T) {
+	w := openWorld(t, 1)
+	w.occupy("busy")
+	w.intercept = func(r *request) bool { return r.GetAcquire().GetName() == "slow" }
+	w.hold(Request{Name: "a"})
+	w.awaitResult(w.acquire(Request{Name: "busy", Wait: true}), ResultQueued, time.Second)
+	slow := w.acquire(Request{Name: "slow"})
+	w.hold(Request{Name: "b"})
+	w.cancel(slow)
+	w.hold(Request{Name: "c"})
+	for i, want := range []uint64{1, 2, 3, 3, 5} {
+		if got := w.sent(isAcquire)[i].GetAcquire(); got.Seq != uint64(i+1) || got.FirstIncompleteSeq != want {
+			t.Errorf("sent %v, want the watermark %d", got, want)
+		}
+	}
+}
+
+// H8.
+func TestWaitPolls(t *testing.T) {
+	w := openWorld(t, 3)
+	w.occupy("a")
+	l := w.acquire(Request{Name: "a", Wait: true})
+	if r := w.awaitResult(l, ResultQueued, tickInterval); r.Holders[0].Client != "other" {
+		t.Errorf("got %+v", r)
+	}
+	w.run(3*ttl - time.Second)
+	w.model.Force("a", w.now)
+	if r := w.awaitResult(l, ResultGranted, tickInterval); r.Seq != 1 || len(l.results) != 2 {
+		t.Errorf("got %+v", l.results)
+	}
+	if polls := len(w.sent(isAcquire)); polls != 9 {
+		t.Errorf("sent %d polls in three TTLs, want 9", polls)
+	}
+}
+
+// H8, K5.
+func TestEndedAcquireTakesANewSeq(t *testing.T) {
+	for _, f := range []*lockv1.Failure{
+		rejection(codes.FailedPrecondition, reason.HoldEnded, 0),
+		rejection(codes.FailedPrecondition, reason.StaleRequest, 0),
+		rejection(codes.Aborted, reason.Cancelled, 0),
+	} {
+		w := openWorld(t, 1)
+		w.reject(func(r *request) bool { return isAcquire(r) && r.GetAcquire().Seq < 3 }, f)
+		l := w.hold(Request{Name: "a"})
+		if cancels := w.sent(isCancel); l.results[0].Seq != 3 || len(cancels) != 2 {
+			t.Errorf("%v: got %+v after %d cancels", f, l.results, len(cancels))
+		}
+	}
+}
+
+func TestWaitOutlastsItsLease(t *testing.T) {
+	w := openWorld(t, 1)
+	w.occupy("a")
+	l := w.acquire(Request{Name: "a", Wait: true})
+	w.awaitResult(l, ResultQueued, time.Second)
+	w.pausedUntil = w.now + 2*ttl
+	w.run(3 * ttl)
+	w.model.Force("a", w.now)
+	if r := w.awaitResult(l, ResultGranted, tickInterval); r.Seq != 2 {
+		t.Errorf("got %+v", l.results)
+	}
+}
+
+func TestSessionEndedFailsAllAcquires(t *testing.T) {
+	for actor, want := range map[string]LostReason{"": LostSession, "admin": LostRevoked} {
+		w := openWorld(t, 1)
+		held, ended := w.hold(Request{Name: "a"}), rejection(codes.FailedPrecondition, reason.SessionEnded, 0)
+		ended.Detail.Actor = actor
+		w.reject(isAcquire, ended)
+		w.awaitResult(w.acquire(Request{Name: "b"}), ResultFailed, time.Second)
+		if loss := w.awaitResult(held, ResultLost, 0).Loss; loss.Reason != want || loss.Actor != actor {
+			t.Errorf("got %v, want %v", loss, want)
+		}
+		w.awaitResult(w.acquire(Request{Name: "c"}), ResultFailed, 0)
+		w.requireIdle()
+	}
+}
+
+// K4: the first attempt is granted without a reply, and the repeat is rejected.
+func TestAcquireWithAnUnknownOutcomeIsCancelled(t *testing.T) {
+	w := openWorld(t, 3)
+	w.rewrite = func(f *lockv1.SessionResponse) { f.Replies, w.rewrite = nil, nil }
+	w.reject(func(r *request) bool { return isAcquire(r) && r.link.Gateway != 0 }, overloaded)
+	w.awaitResult(w.acquire(Request{Name: "a"}), ResultFailed, 2*time.Second)
+	w.run(tickInterval)
+	if len(w.sent(isCancel)) != 1 || w.model.Len() != 0 {
+		t.Errorf("the service has:\n%v", w.model)
+	}
+	w.requireIdle()
+}
+
+// K4: a rejection does not remove a wait that the same attempt has reported.
+func TestRejectedPollKeepsItsSeq(t *testing.T) {
+	w := openWorld(t, 1)
+	w.occupy("a")
+	l := w.acquire(Request{Name: "a", Wait: true})
+	w.awaitResult(l, ResultQueued, time.Second)
+	w.fail(w.sent(isAcquire)[0], overloaded)
+	w.run(time.Second)
+	w.model.Force("a", w.now)
+	if r := w.awaitResult(l, ResultGranted, time.Second); r.Seq != 1 {
+		t.Errorf("granted with seq %d", r.Seq)
+	}
+}
+
+func TestAcquireWithoutEffectNeedsNoCancel(t *testing.T) {
+	w := newWorld(t, 1)
+	w.cancel(w.acquire(Request{Name: "unsent"}))
+	w.occupy("busy")
+	w.awaitResult(w.acquire(Request{Name: "busy"}), ResultBusy, time.Second)
+	w.reject(isAcquire, rejection(codes.PermissionDenied, reason.AccessDenied, 0))
+	w.awaitResult(w.acquire(Request{Name: "denied", Wait: true}), ResultFailed, time.Second)
+	if len(w.sent(isAcquire)) != 2 || len(w.sent(isCancel)) != 0 {
+		t.Errorf("sent %v and %v", w.sent(isAcquire), w.sent(isCancel))
+	}
+	w.requireIdle()
+}
+
+// H9, H11, K4.
+func TestReleaseAndCancelAreRepeatedUntilAcknowledged(t *testing.T) {
+	w := openWorld(t, 3)
+	w.hold(Request{Name: "1a"}) // keeps the registration alive
+	released, cancelled := w.hold(Request{Name: "2a"}), w.acquire(Request{Name: "3a", MinHold: time.Hour})
+	w.reject(func(r *request) bool { return isRelease(r) || isCancel(r) }, noLeader)
+	w.release(released)
+	w.cancel(cancelled)
+	w.run(time.Minute)
+	if n := len(w.sent(isRelease)); n > 70 || len(released.results) != 1 {
+		t.Errorf("sent %d releases in a minute, and got %+v", n, released.results)
+	}
+	w.intercept = nil
+	w.run(ttl)
+	if r := w.awaitResult(released, ResultReleased, 0); r.Failure != nil || len(cancelled.results) != 0 {
+		t.Errorf("the release got %v, and the cancelled acquire %+v", r.Failure, cancelled.results)
+	}
+	if w.model.Len() != 1 || w.s.Len() != 1 || w.model.Describe("3a").DelayedMs != 0 {
+		t.Errorf("the session has %d acquires, and the service:\n%v", w.s.Len(), w.model)
+	}
+}
+
+// The rejection of a release is reported only if no other attempt can have caused it.
+func TestRejectedRelease(t *testing.T) {
+	notCurrent := rejection(codes.FailedPrecondition, reason.TokenNotCurrent, 0)
+	for gateway, want := range []*lockv1.Failure{notCurrent, nil} {
+		w := openWorld(t, 3)
+		l := w.hold(Request{Name: "a"})
+		w.intercept = func(r *request) bool {
+			if isRelease(r) && r.link.Gateway == gateway {
+				w.fail(r, notCurrent)
+			}
+			return isRelease(r)
+		}
+		w.release(l)
+		if got := w.awaitResult(l, ResultReleased, ttl).Failure; got != want {
+			t.Errorf("rejected at gateway %d: got %v, want %v", gateway, got, want)
+		}
+	}
+}
+
+// H11.
+func TestTryLockWaitsOutOneQuotaDelay(t *testing.T) {
+	w := openWorld(t, 3)
+	w.reject(isAcquire, rejection(codes.ResourceExhausted, reason.QuotaExceeded, time.Second))
+	w.awaitResult(w.acquire(Request{Name: "a"}), ResultFailed, 2*time.Second)
+	if sent := w.sent(isAcquire); len(sent) != 2 || sent[1].sentAt-sent[0].sentAt < time.Second || len(w.links) != 1 {
+		t.Errorf("sent %v on %d streams", sent, len(w.links))
+	}
+}
+
+// H10.
+func TestClose(t *testing.T) {
+	w := openWorld(t, 1)
+	w.occupy("b")
+	held, waiting := w.hold(Request{Name: "a"}), w.acquire(Request{Name: "b", Wait: true})
+	w.awaitResult(waiting, ResultQueued, time.Second)
+	unanswered := []*lock{w.acquire(Request{Name: "c"}), w.acquire(Request{Name: "d"})}
+	w.close()
+	if loss := w.awaitResult(held, ResultLost, 0).Loss; loss.Reason != LostClosed {
+		t.Errorf("got %v", loss)
+	}
+	for _, l := range append(unanswered, waiting, w.acquire(Request{Name: "e"})) {
+		w.awaitResult(l, ResultFailed, 0)
+	}
+	request := w.sent(isClose)[0].GetClose()
+	if len(request.Tags) != 2 || !slices.Equal(slices.Sorted(slices.Values(request.Names)), []string{"c", "d"}) {
+		t.Errorf("sent %v", request)
+	}
+	w.await("the close", time.Second, func() bool { return w.closed })
+	if w.failure != nil || w.model.Len() != 1 || len(w.openLinks()) != 0 || w.wake != 0 {
+		t.Errorf("closed with %v and %d streams; the service has:\n%v", w.failure, len(w.openLinks()), w.model)
+	}
+	w.requireIdle()
+}
+
+func TestCloseFindsAWorkingGateway(t *testing.T) {
+	w := openWorld(t, 3)
+	w.hold(Request{Name: "a"})
+	w.silence(w.endpoints[:2]...)
+	w.close()
+	w.await("the close", 3*maxCallLateness, func() bool { return w.closed })
+	if w.model.Len() != 0 {
+		t.Errorf("the service has:\n%v", w.model)
+	}
+}
+
+func TestCloseWithManyUnansweredAcquiresSearches(t *testing.T) {
+	w := openWorld(t, 1)
+	w.intercept = isAcquire
+	for i := range 2 * maxCloseNames {
+		w.acquire(Request{Name: fmt.Sprint(i), Wait: i%2 == 0})
+	}
+	w.close()
+	w.await("the close", time.Second, func() bool { return w.closed })
+	if request := w.sent(isClose)[0].GetClose(); len(request.Names)+len(request.Tags) != 0 {
+		t.Errorf("sent %d names and %d tags", len(request.Names), len(request.Tags))
+	}
+}
+
+func TestUnusedSessionClosesAtOnce(t *testing.T) {
+	w := openWorld(t, 1)
+	w.close()
+	if !w.closed || len(w.sent(isClose)) != 0 {
+		t.Errorf("closed %v after %v", w.closed, w.sent(isClose))
+	}
+}
+
+func (w *world) fast(verb lockv1.FastVerb) (*lock, *FastCall) {
+	l, c := &lock{name: "fast"}, (*FastCall)(nil)
+	req := FastRequest{Owner: l, Op: &lockv1.FastOp{Verb: verb, Name: l.name, Token: 1}}
+	w.step(func(out *Output) { c = w.s.Fast(w.now, req, out) })
+	return l, c
+}
+
+// H12.
+func TestLateFastCallIsRepeated(t *testing.T) {
+	w := openWorld(t, 3)
+	w.intercept = func(r *request) bool { return r.GetFast() != nil && r.link.Gateway == 0 }
+	l, _ := w.fast(lockv1.FastVerb_FAST_VERB_ACQUIRE)
+	if r := w.awaitResult(l, ResultFast, 2*maxCallLateness); !r.Fast.GetOk() || !r.Ambiguous {
+		t.Errorf("got %+v", r)
+	}
+}
+
+func TestAbandonedFastCallIsNotRepeated(t *testing.T) {
+	w := openWorld(t, 3)
+	w.intercept = func(r *request) bool { return r.GetFast() != nil }
+	l, c := w.fast(lockv1.FastVerb_FAST_VERB_ACQUIRE)
+	w.step(func(out *Output) { w.s.AbandonFast(w.now, c, out) })
+	if r := w.awaitResult(l, ResultFast, 2*maxCallLateness); r.Failure != StreamEnded || !r.Ambiguous {
+		t.Errorf("got %+v", r)
+	}
+	if sent := w.sent(w.intercept); len(sent) != 1 {
+		t.Errorf("sent %v", sent)
+	}
+	w.requireIdle()
+}

@@ -1,0 +1,303 @@
+package core
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
+)
+
+// faults make endpoints useless for renewals.
+var faults = map[string]func(*world, ...*endpoint){
+	"dead":   func(w *world, endpoints ...*endpoint) { w.refuse(refused, endpoints...) },
+	"silent": (*world).silence,
+	"cut off": func(_ *world, endpoints ...*endpoint) {
+		for _, e := range endpoints {
+			e.reaches = func(uint32) bool { return false }
+		}
+	},
+}
+
+// H5.
+func TestLateRenewalFindsTheWorkingGateway(t *testing.T) {
+	for name, inject := range faults {
+		for _, ttl := range []time.Duration{time.Second, ttl, time.Minute} {
+			for _, n := range []int{2, 3, 12, 40} {
+				for _, working := range slices.Compact([]int{1, n / 2, n - 1}) {
+					t.Run(fmt.Sprintf("%s/%v/%d of %d", name, ttl, working, n), func(t *testing.T) {
+						w := openWorld(t, n, withTTL(ttl))
+						l := w.hold(Request{Name: "a"})
+						w.runToRound()
+						inject(w, slices.Delete(slices.Clone(w.endpoints), working, working+1)...)
+						w.run(min(5*ttl, 90*time.Second))
+						w.requireHeld(l)
+						if got := w.s.Gateway(); got != working {
+							t.Errorf("the session prefers gateway %d", got)
+						}
+					})
+				}
+			}
+		}
+	}
+}
+
+// The connections of an endpoint die, as after a NAT has lost its state, but new ones work.
+func TestDeadConnectionIsReplaced(t *testing.T) {
+	for _, n := range []int{1, 2, 3, 12} {
+		t.Run(fmt.Sprint(n, " endpoints"), func(t *testing.T) {
+			w := openWorld(t, n)
+			l := w.hold(Request{Name: "a"})
+			w.silence(w.endpoints[1:]...)
+			for range 5 {
+				w.runToRound()
+				for _, link := range w.openLinks() {
+					link.dead = true
+				}
+				w.run(3 * ttl)
+				w.requireHeld(l)
+			}
+			if n > 1 && !slices.ContainsFunc(w.links, func(l *link) bool { return l.Replaces == w.links[0].Stream }) {
+				t.Error("no dial avoided the dead connection")
+			}
+		})
+	}
+}
+
+// H5: no gateway reaches all shards. The calls stay at the preferred one, which renews some tags.
+func TestTagsAreRenewedThroughDifferentGateways(t *testing.T) {
+	for _, n := range []int{4, 12} {
+		t.Run(fmt.Sprint(n, " endpoints"), func(t *testing.T) {
+			w := openWorld(t, n)
+			var locks []*lock
+			for _, name := range []string{"a", "b", "c", "d"} {
+				locks = append(locks, w.hold(Request{Name: name}))
+			}
+			for i, e := range w.endpoints {
+				e.reaches = func(shard uint32) bool { return int(shard-1)*n/shards == i }
+			}
+			for range 60 {
+				w.run(time.Second)
+				w.release(w.hold(Request{Name: "short"}))
+			}
+			w.requireHeld(locks...)
+			for _, r := range w.sent(func(r *request) bool { return isAcquire(r) || isRelease(r) }) {
+				if r.link.Gateway != 0 {
+					t.Fatalf("sent %v to gateway %d", r.Call, r.link.Gateway)
+				}
+			}
+		})
+	}
+}
+
+func TestHealthySessionUsesOneStream(t *testing.T) {
+	for _, ttl := range []time.Duration{time.Second, ttl, 10 * time.Minute} {
+		w := openWorld(t, 3, withTTL(ttl))
+		w.occupy("b")
+		l := w.hold(Request{Name: "a"})
+		w.acquire(Request{Name: "b", Wait: true})
+		w.run(2 * time.Minute)
+		w.requireHeld(l)
+		if len(w.links) != 1 {
+			t.Errorf("TTL %v: dialed %d streams", ttl, len(w.links))
+		}
+	}
+}
+
+func TestReturnToTheFirstGateway(t *testing.T) {
+	for name, inject := range faults {
+		t.Run(name, func(t *testing.T) {
+			w := openWorld(t, 3)
+			l := w.hold(Request{Name: "a"})
+			inject(w, w.endpoints[:2]...)
+			w.run(ttl)
+			w.afterStep = func() {
+				if w.s.Gateway() != 2 {
+					t.Fatalf("returned to gateway %d, which does not work", w.s.Gateway())
+				}
+			}
+			w.run(minReturnDelay + returnJitter + ttl)
+			w.afterStep = nil
+			w.heal()
+			w.run(2*(minReturnDelay+returnJitter) + maxSilence + ttl)
+			w.requireHeld(l)
+			if open := w.openLinks(); w.s.Gateway() != 0 || len(open) != 1 {
+				t.Errorf("prefers gateway %d, and has %d streams", w.s.Gateway(), len(open))
+			}
+		})
+	}
+}
+
+// H11, H12.
+func TestCallMovesToTheGatewayThatResponds(t *testing.T) {
+	w := openWorld(t, 3)
+	w.intercept = func(r *request) bool { return isAcquire(r) && r.link.Gateway == 0 }
+	l := w.acquire(Request{Name: "a"})
+	w.awaitResult(l, ResultGranted, maxCallLateness+tickInterval)
+	sent := w.sent(isAcquire)
+	first, repeat := sent[0].GetAcquire(), sent[1].GetAcquire()
+	if repeat.Seq != first.Seq || !first.FirstAttempt || repeat.FirstAttempt || w.s.Gateway() != 1 {
+		t.Errorf("sent %v and %v, and prefers gateway %d", first, repeat, w.s.Gateway())
+	}
+	if w.deadline(l) != sent[1].sentAt+ttl-margin {
+		t.Error("the lease does not count from the attempt that succeeded")
+	}
+}
+
+// H12, K1.
+func TestLateAttemptCanGiveTheResult(t *testing.T) {
+	w := openWorld(t, 3)
+	w.silence(w.endpoints[1:]...)
+	w.endpoints[0].delay = 750 * time.Millisecond
+	sentAt, l := w.now, w.acquire(Request{Name: "a"})
+	w.awaitResult(l, ResultGranted, 2*time.Second)
+	if w.deadline(l) != sentAt+ttl-margin || w.s.Gateway() != 0 {
+		t.Errorf("the lease lasts for %v, and gateway %d is preferred", w.deadline(l)-sentAt, w.s.Gateway())
+	}
+}
+
+// H12.
+func TestSlowLinkCausesFewRepeats(t *testing.T) {
+	w := newWorld(t, 3)
+	for _, e := range w.endpoints {
+		e.delay, e.handshake = 750*time.Millisecond, 3*time.Second
+	}
+	held := w.acquire(Request{Name: "held"})
+	w.awaitResult(held, ResultGranted, ttl)
+	const calls = 100
+	for i := range calls {
+		w.awaitResult(w.acquire(Request{Name: fmt.Sprint(i)}), ResultGranted, ttl)
+	}
+	w.requireHeld(held)
+	if sent := len(w.sent(isAcquire)); sent > calls+5 || len(w.links) > 10 {
+		t.Errorf("sent %d acquires for %d locks, and dialed %d streams", sent, calls, len(w.links))
+	}
+}
+
+func TestSlowHandshakeCompletes(t *testing.T) {
+	for _, n := range []int{1, 3, 12} {
+		w := newWorld(t, n)
+		for _, e := range w.endpoints {
+			e.handshake = 15 * time.Second
+		}
+		l := w.acquire(Request{Name: "a"})
+		w.awaitResult(l, ResultGranted, 16*time.Second)
+		w.run(time.Minute)
+		w.requireHeld(l)
+		if len(w.links) > 16 || len(w.openLinks()) != 1 {
+			t.Errorf("%d endpoints: dialed %d streams, of which %d are open", n, len(w.links), len(w.openLinks()))
+		}
+	}
+}
+
+// During an outage the dials and requests of a session stay bounded, and it continues soon afterwards.
+func TestOutage(t *testing.T) {
+	for name, inject := range faults {
+		for _, n := range []int{1, 3, 40} {
+			t.Run(fmt.Sprintf("%s/%d endpoints", name, n), func(t *testing.T) {
+				w := openWorld(t, n)
+				w.occupy("a")
+				l := w.acquire(Request{Name: "a", Wait: true})
+				w.awaitResult(l, ResultQueued, time.Second)
+				inject(w, w.endpoints...)
+				w.run(time.Minute)
+				dials, requests := len(w.links), len(w.requests)
+				w.run(time.Minute)
+				dials, requests = len(w.links)-dials, len(w.requests)-requests
+				if limit := 60 * (n/maxRepeatSteps + 5); dials > limit || requests > limit {
+					t.Errorf("%d dials and %d requests in a minute, want at most %d", dials, requests, limit)
+				}
+				if open := len(w.openLinks()); open > 2*Gateways(n) {
+					t.Errorf("%d streams are open", open)
+				}
+				w.heal()
+				w.model.Force("a", w.now)
+				w.awaitResult(l, ResultGranted, maxSilence)
+			})
+		}
+	}
+}
+
+// H14.
+func TestDenial(t *testing.T) {
+	w := openWorld(t, 3)
+	l := w.hold(Request{Name: "a"})
+	w.refuse(expired, w.endpoints...)
+	w.run(ttl / 2)
+	if w.s.Denial() != expired {
+		t.Fatalf("the denial is %v", w.s.Denial())
+	}
+	w.heal()
+	w.run(2 * ttl)
+	w.requireHeld(l)
+	if w.s.Denial() != nil {
+		t.Fatal("the denial outlasted a renewal")
+	}
+
+	w.refuse(expired, w.endpoints...)
+	w.awaitResult(l, ResultLost, ttl)
+	if w.s.Denial() != expired {
+		t.Errorf("the denial at the loss is %v", w.s.Denial())
+	}
+	w.await("the end of the session", ttl, func() bool { return w.failure == expired })
+}
+
+// H13.
+func TestSessionEndsOnlyIfAllGatewaysRejectIt(t *testing.T) {
+	invalid := rejection(codes.FailedPrecondition, reason.SessionInvalid, 0)
+	w := openWorld(t, 3)
+	l := w.hold(Request{Name: "a"})
+	w.refuse(invalid, w.endpoints[:2]...)
+	w.run(2 * ttl)
+	w.requireHeld(l)
+	w.refuse(invalid, w.endpoints...)
+	if loss := w.awaitResult(l, ResultLost, ttl).Loss; loss.Reason != LostSession || w.failure != invalid {
+		t.Errorf("lost with %v and %v", loss, w.failure)
+	}
+}
+
+func TestOpenIsRejectedPermanently(t *testing.T) {
+	for _, f := range []*lockv1.Failure{
+		expired, rejection(codes.InvalidArgument, reason.InvalidField, 0),
+		rejection(codes.ResourceExhausted, reason.QuotaExceeded, 0),
+	} {
+		w := newWorld(t, 3)
+		w.refuse(f, w.endpoints...)
+		if got := w.awaitResult(w.acquire(Request{Name: "a"}), ResultFailed, time.Second).Failure; got != f {
+			t.Errorf("got %v, want %v", got, f)
+		}
+	}
+}
+
+// H11.
+func TestOpenAwaitsTheRetryDelay(t *testing.T) {
+	w, busy := newWorld(t, 3), rejection(codes.ResourceExhausted, reason.Overloaded, 30*time.Second)
+	w.model.Reject = func(*lockv1.Call) *lockv1.Failure { return busy }
+	l := w.acquire(Request{Name: "a", Wait: true})
+	w.run(30 * time.Second)
+	if len(w.links) != 1 || w.s.Rejection() != busy {
+		t.Errorf("dialed %d streams, and reports %v", len(w.links), w.s.Rejection())
+	}
+	w.model.Reject = nil
+	w.awaitResult(l, ResultGranted, 30*time.Second)
+	if w.s.Rejection() != nil {
+		t.Error("the rejection outlasted the opening")
+	}
+}
+
+// A late open is repeated, and each gateway opens a session of its own. All later calls must belong to one of them.
+func TestRepeatedOpenUsesOneSession(t *testing.T) {
+	w := newWorld(t, 2)
+	w.endpoints[0].delay = 400 * time.Millisecond
+	l := w.acquire(Request{Name: "a"})
+	w.awaitResult(l, ResultGranted, ttl)
+	if opens := w.sent(func(r *request) bool { return r.GetOpen() != nil }); len(opens) != 2 {
+		t.Fatalf("sent %d opens", len(opens))
+	}
+	w.refuse(refused, w.endpoints[w.s.Gateway()])
+	w.run(2 * ttl)
+	w.requireHeld(l)
+}

@@ -1,0 +1,149 @@
+package core
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+)
+
+// acquireMany starts acquires of different locks whose names have a prefix.
+func (w *world) acquireMany(prefix string, n int, wait bool) (locks []*lock) {
+	for i := range n {
+		locks = append(locks, w.acquire(Request{Name: fmt.Sprint(prefix, i), Wait: wait}))
+	}
+	return locks
+}
+
+func allHeld(locks []*lock) bool {
+	return !slices.ContainsFunc(locks, func(l *lock) bool { return !l.held })
+}
+
+// K7.
+func TestPendingCallsDoNotDelayRenewals(t *testing.T) {
+	for name, inject := range map[string]func(*world){
+		"no replies": func(w *world) { w.intercept = isAcquire },
+		"overload":   func(w *world) { w.reject(isAcquire, overloaded) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := openWorld(t, 3)
+			l := w.hold(Request{Name: "a"})
+			inject(w)
+			w.acquireMany("wait", 60_000, true)
+			w.acquireMany("try", 5_000, false)
+			if sent := len(w.sent(isAcquire)) - 1; sent != 2*maxInFlight {
+				t.Errorf("%d acquires are in flight", sent)
+			}
+			extend, _ := w.fast(lockv1.FastVerb_FAST_VERB_EXTEND)
+			w.awaitResult(extend, ResultFast, tickInterval)
+			for range 4 {
+				w.runToRound()
+				w.run(tickInterval)
+				if left := w.deadline(l) - w.now; left < ttl-margin-tickInterval {
+					t.Fatalf("%v of the lease is left after a round", left)
+				}
+			}
+		})
+	}
+}
+
+func TestCallsToADeadShardDoNotBlockOthers(t *testing.T) {
+	w := openWorld(t, 3)
+	w.intercept = func(r *request) bool { return strings.HasPrefix(r.GetAcquire().GetName(), "dead") }
+	w.acquireMany("dead", 3*maxInFlight, true)
+	w.run(4 * maxCallLateness)
+	sent := len(w.requests)
+	for range 10 {
+		l := w.acquire(Request{Name: "a", Wait: true})
+		w.awaitResult(l, ResultGranted, tickInterval)
+		w.release(l)
+		w.awaitResult(l, ResultReleased, tickInterval)
+		w.run(maxCallLateness)
+	}
+	if repeats := len(w.requests) - sent; repeats > 11*maxInFlight {
+		t.Errorf("sent %d repeats in 10 s", repeats)
+	}
+}
+
+// Waits give up their slots once they are queued.
+func TestQueuedWaitsDoNotBlockOthers(t *testing.T) {
+	w := openWorld(t, 1)
+	w.s.calls.blocking, w.s.calls.prompt = newWindow(2), newWindow(2)
+	w.occupy("busy")
+	for range 10 {
+		w.acquire(Request{Name: "busy", Wait: true})
+	}
+	for i := range 20 {
+		w.awaitResult(w.acquire(Request{Name: fmt.Sprint(i), Wait: i%2 == 0}), ResultGranted, 2*tickInterval)
+		w.run(time.Second)
+	}
+}
+
+// The rate of rejected acquires does not grow with the number of callers, and all proceed after the overload.
+func TestWindowUnderOverload(t *testing.T) {
+	w := openWorld(t, 3)
+	w.reject(isAcquire, overloaded)
+	locks := w.acquireMany("", 2*maxInFlight, true)
+	w.run(2 * ttl)
+	sent := len(w.sent(isAcquire))
+	w.run(ttl)
+	if rejected := len(w.sent(isAcquire)) - sent; rejected == 0 || rejected > 10 || len(w.links) != 1 {
+		t.Errorf("sent %d acquires in a TTL, on %d streams", rejected, len(w.links))
+	}
+	newcomer := w.acquire(Request{Name: "newcomer", Wait: true})
+	if got := w.awaitResult(newcomer, ResultRetrying, 0).Failure; got != overloaded {
+		t.Errorf("a queued caller got %v", got)
+	}
+	w.awaitResult(w.acquire(Request{Name: "try"}), ResultFailed, tickInterval)
+	w.intercept = nil
+	w.await("all grants", ttl, func() bool { return allHeld(locks) })
+}
+
+// loseMany acquires n locks, and then pauses the session until they are lost.
+func (w *world) loseMany(n int) []*lock {
+	locks := w.acquireMany("", n, false)
+	w.await("all grants", time.Second, func() bool { return allHeld(locks) })
+	w.pausedUntil = w.now + ttl
+	w.awaitResult(locks[n-1], ResultLost, 2*ttl)
+	return locks
+}
+
+// K3.
+func TestReleasesAfterAMassLossAreBounded(t *testing.T) {
+	w := openWorld(t, 3)
+	locks := w.loseMany(500)
+	if sent := len(w.sent(isRelease)); sent != maxCleanups {
+		t.Errorf("%d releases are in flight, want %d", sent, maxCleanups)
+	}
+	w.run(time.Second)
+	if sent := len(w.sent(isRelease)); sent != len(locks) {
+		t.Errorf("sent %d releases for %d holds", sent, len(locks))
+	}
+	w.requireIdle()
+}
+
+func TestReleasesOfLostHoldsAreGivenUp(t *testing.T) {
+	w := openWorld(t, 3)
+	w.intercept = isRelease
+	minHold := w.hold(Request{Name: "job", MinHold: time.Hour})
+	w.loseMany(500)
+	w.run(3 * ttl)
+	if sent := len(w.sent(isRelease)); sent > 32*maxCleanups || w.s.Len() != 1 || minHold.phase != phaseEnding {
+		t.Errorf("sent %d releases, and tracks %d acquires; want only the one with a minimum hold", sent, w.s.Len())
+	}
+}
+
+func TestNewAcquireFollowsTheReleaseOfItsLostHold(t *testing.T) {
+	w := openWorld(t, 1)
+	w.intercept = isRelease
+	locks := w.loseMany(100)
+	queued := locks[slices.IndexFunc(locks, func(l *lock) bool { return l.call.state == callQueued })]
+	sent := len(w.requests)
+	w.acquire(Request{Name: queued.name})
+	if got := w.requests[sent:]; len(got) != 2 || got[0].GetRelease().GetToken() != queued.token {
+		t.Errorf("sent %v, want the release and the acquire", got)
+	}
+}

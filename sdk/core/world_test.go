@@ -1,0 +1,446 @@
+package core
+
+import (
+	"cmp"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/sdk/internal/memservice"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	ttl = 10 * time.Second
+	// tickInterval is the resolution of the service's timers.
+	tickInterval = 10 * time.Millisecond
+	shards       = 4
+)
+
+// A world runs one Session against a memservice.Model, on a simulated clock and network.
+type world struct {
+	*testing.T
+	s     *Session
+	model *memservice.Model
+	rand  *rand.Rand
+
+	now, wake   Time
+	pausedUntil Time    // until then, the session gets no input
+	events      []event // by time, and then in the order of their creation
+	endpoints   []*endpoint
+	links       []*link // every stream that was dialed
+	requests    []*request
+	deadlines   map[*Lease]Time
+	late        int
+	closed      bool
+	failure     *lockv1.Failure
+
+	// intercept, if set, takes a call on its arrival by returning true. The service does not get that call.
+	intercept func(*request) bool
+	// rewrite, if set, may change a frame as the service sends it.
+	rewrite func(*lockv1.SessionResponse)
+	// afterStep, if set, is called after each step of the session.
+	afterStep func()
+}
+
+type event struct {
+	at  Time
+	run func()
+}
+
+// An endpoint is the behaviour of a gateway and of the path to it.
+type endpoint struct {
+	delay     time.Duration // in each direction
+	handshake time.Duration
+	refusal   *lockv1.Failure // if set, it ends new streams
+	silent    bool            // new streams are dead
+	// reaches, if set, reports whether the gateway renews the tags of a shard.
+	reaches func(shard uint32) bool
+}
+
+// A link is one stream.
+type link struct {
+	Dial
+	*endpoint
+	dialedAt Time
+	server   *memservice.Stream
+	dead     bool // it delivers nothing, without ending
+	ended    bool
+	// These keep the messages of each direction in order.
+	lastArrival, lastReturn Time
+}
+
+// A request is a call that the session has sent.
+type request struct {
+	*lockv1.Call
+	link   *link
+	sentAt Time
+}
+
+// A lock is the application's view of an acquire or a fast call.
+type lock struct {
+	*Acquire
+	name      string
+	results   []Result
+	held      bool
+	token     uint64
+	lease     *Lease
+	ownEnd    Time
+	grantedAt Time
+	lostAt    Time
+}
+
+// newWorld returns a world whose session has not dialed yet. It opens at 1 h, and renews at multiples of the renewal
+// interval after that.
+func newWorld(t *testing.T, endpoints int, options ...func(*Config)) *world {
+	w := &world{
+		T: t, model: memservice.New(shards), rand: rand.New(rand.NewPCG(1, 1)), now: time.Hour,
+		deadlines: map[*Lease]Time{},
+	}
+	for range endpoints {
+		w.endpoints = append(w.endpoints, &endpoint{delay: time.Millisecond, handshake: 2 * time.Millisecond})
+	}
+	cfg := Config{
+		Client: "client", TTL: ttl, DriftPPM: 21_000, Endpoints: endpoints,
+		RetryBase: 25 * time.Millisecond, RetryMax: 2 * time.Second, Rand: func() uint64 { return w.rand.Uint64() },
+	}
+	for _, o := range options {
+		o(&cfg)
+	}
+	cfg.RenewPhase = uint64(cfg.renewInterval() - w.now%cfg.renewInterval())
+	w.s, w.wake = New(cfg, w.now), w.now
+	w.every(tickInterval, func() { w.model.Tick(w.now) })
+	return w
+}
+
+// openWorld returns a world whose session is open at the first endpoint.
+func openWorld(t *testing.T, endpoints int, options ...func(*Config)) *world {
+	w := newWorld(t, endpoints, options...)
+	w.await("the session to open", time.Second, w.s.Live)
+	return w
+}
+
+func withTTL(d time.Duration) func(*Config) { return func(c *Config) { c.TTL = d } }
+
+func (w *world) at(at Time, run func()) {
+	i, _ := slices.BinarySearchFunc(w.events, at+1, func(e event, at Time) int { return cmp.Compare(e.at, at) })
+	w.events = slices.Insert(w.events, i, event{at, run})
+}
+
+func (w *world) every(interval time.Duration, run func()) {
+	w.at(w.now+interval, func() {
+		run()
+		w.every(interval, run)
+	})
+}
+
+// advance runs the next event or tick, or moves the clock to limit if that is earlier.
+func (w *world) advance(limit Time) {
+	e, wake := w.events[0], max(w.wake, w.pausedUntil)
+	switch {
+	case e.at <= limit && (w.wake == 0 || e.at <= wake):
+		w.now, w.events = max(w.now, e.at), w.events[1:]
+		e.run()
+	case w.wake != 0 && wake <= limit:
+		w.now = max(w.now, wake)
+		w.step(func(out *Output) { w.s.Tick(w.now, out) })
+	default:
+		w.now = limit
+	}
+}
+
+func (w *world) run(d time.Duration) {
+	for limit := w.now + d; w.now < limit; {
+		w.advance(limit)
+	}
+}
+
+// await runs until done is true, and fails the test if that takes longer than d.
+func (w *world) await(what string, d time.Duration, done func() bool) {
+	w.Helper()
+	for limit := w.now + d; !done(); w.advance(limit) {
+		if w.now >= limit {
+			w.Fatalf("waited %v for %s", d, what)
+		}
+	}
+}
+
+// runToRound stops just before the next round of renewals.
+func (w *world) runToRound() { w.run(w.s.renewer.nextRoundAt - w.now - 1) }
+
+// step passes an input to the session, and performs the output as package sdk does.
+func (w *world) step(input func(*Output)) {
+	var out Output
+	input(&out)
+	for _, r := range out.Results {
+		r.Owner.(*lock).apply(r, w.now)
+	}
+	for _, e := range out.Extensions {
+		w.deadlines[e.Lease] = e.Deadline
+	}
+	for _, d := range out.Dial {
+		w.dial(d)
+	}
+	for _, send := range out.Sends {
+		w.send(w.link(send.Stream), send.Call)
+	}
+	for _, id := range out.Drop {
+		l := w.link(id)
+		l.ended = true
+		w.at(max(l.lastArrival, w.now), l.server.Close)
+	}
+	w.wake, w.late = out.Wake, w.late+out.Late
+	if out.Closed {
+		w.closed, w.failure = true, out.Failure
+	}
+	if w.afterStep != nil {
+		w.afterStep()
+	}
+}
+
+func (w *world) link(id StreamID) *link {
+	return w.links[slices.IndexFunc(w.links, func(l *link) bool { return l.Stream == id })]
+}
+
+func (w *world) dial(d Dial) {
+	e := w.endpoints[d.Endpoint]
+	l := &link{Dial: d, endpoint: e, dialedAt: w.now, dead: e.silent, lastReturn: w.now + e.handshake}
+	l.server = memservice.NewStream(func(f *lockv1.SessionResponse) {
+		if w.rewrite != nil {
+			w.rewrite(f)
+		}
+		w.frame(l, f)
+	})
+	w.links = append(w.links, l)
+	if e.refusal != nil {
+		w.breakLink(l, e.refusal)
+	} else {
+		w.toSession(l, func(out *Output) { w.s.Connected(w.now, l.Stream, out) })
+	}
+}
+
+func (w *world) send(l *link, c *lockv1.Call) {
+	r := &request{Call: c, link: l, sentAt: w.now}
+	w.requests = append(w.requests, r)
+	l.lastArrival = max(l.lastArrival, w.now+l.delay)
+	w.at(l.lastArrival, func() {
+		if !l.dead && (w.intercept == nil || !w.intercept(r)) {
+			w.serve(r)
+		}
+	})
+}
+
+// serve passes a request to the service.
+func (w *world) serve(r *request) {
+	c := r.Call
+	if c.GetKeepAlive() != nil && r.link.reaches != nil {
+		c = proto.Clone(c).(*lockv1.Call)
+		for tag := range c.GetKeepAlive().Tags {
+			if !r.link.reaches(memservice.TagShard(tag)) {
+				delete(c.GetKeepAlive().Tags, tag)
+			}
+		}
+	}
+	if f := w.model.Call(r.link.server, c, w.now); f != nil {
+		w.breakLink(r.link, f)
+	}
+}
+
+// toSession delivers an input from a stream.
+func (w *world) toSession(l *link, input func(*Output)) {
+	var deliver func()
+	deliver = func() {
+		if w.now < w.pausedUntil {
+			w.at(w.pausedUntil, deliver)
+		} else if !l.dead {
+			w.step(input)
+		}
+	}
+	l.lastReturn = max(l.lastReturn, w.now+l.delay)
+	w.at(l.lastReturn, deliver)
+}
+
+func (w *world) frame(l *link, f *lockv1.SessionResponse) {
+	w.toSession(l, func(out *Output) { w.s.Frame(w.now, l.Stream, f, out) })
+}
+
+func (w *world) breakLink(l *link, f *lockv1.Failure) {
+	l.server.Close()
+	w.toSession(l, func(out *Output) { w.s.Broken(w.now, l.Stream, f, out) })
+}
+
+// fail responds to an intercepted request.
+func (w *world) fail(r *request, f *lockv1.Failure) {
+	reply := &lockv1.Reply{Id: r.Id, Result: &lockv1.Reply_Failure{Failure: f}}
+	w.frame(r.link, &lockv1.SessionResponse{Replies: []*lockv1.Reply{reply}})
+}
+
+// reject makes the selected calls fail.
+func (w *world) reject(selected func(*request) bool, f *lockv1.Failure) {
+	w.intercept = func(r *request) bool {
+		if !selected(r) {
+			return false
+		}
+		w.fail(r, f)
+		return true
+	}
+}
+
+// openLinks returns the streams that the session has not dropped.
+func (w *world) openLinks() []*link {
+	return slices.DeleteFunc(slices.Clone(w.links), func(l *link) bool { return l.ended })
+}
+
+// refuse ends the streams of some endpoints, and those that are dialed later.
+func (w *world) refuse(f *lockv1.Failure, endpoints ...*endpoint) {
+	for _, e := range endpoints {
+		e.refusal = f
+	}
+	for _, l := range w.openLinks() {
+		if l.refusal != nil {
+			w.breakLink(l, f)
+		}
+	}
+}
+
+// silence makes the streams of some endpoints dead, and those that are dialed later.
+func (w *world) silence(endpoints ...*endpoint) {
+	for _, e := range endpoints {
+		e.silent = true
+	}
+	for _, l := range w.openLinks() {
+		l.dead = l.dead || l.silent
+	}
+}
+
+// heal lets new streams of all endpoints work.
+func (w *world) heal() {
+	for _, e := range w.endpoints {
+		e.refusal, e.silent, e.reaches = nil, false, nil
+	}
+}
+
+// sent returns the selected requests, in the order of their sending.
+func (w *world) sent(selected func(*request) bool) []*request {
+	return slices.DeleteFunc(slices.Clone(w.requests), func(r *request) bool { return !selected(r) })
+}
+
+func isAcquire(r *request) bool { return r.GetAcquire() != nil }
+func isRelease(r *request) bool { return r.GetRelease() != nil }
+func isCancel(r *request) bool  { return r.GetCancel() != nil }
+func isClose(r *request) bool   { return r.GetClose() != nil }
+func isRenewal(r *request) bool { return r.GetKeepAlive() != nil }
+
+func rejection(code codes.Code, cause string, retryAfter time.Duration) *lockv1.Failure {
+	detail := &lockv1.ErrorDetail{Reason: cause, RetryAfterMs: toMillis(retryAfter)}
+	return &lockv1.Failure{Code: int32(code), Detail: detail}
+}
+
+var (
+	refused    = &lockv1.Failure{Code: int32(codes.Unavailable), Message: "connection refused"}
+	noLeader   = rejection(codes.Unavailable, reason.NoLeader, 0)
+	overloaded = rejection(codes.ResourceExhausted, reason.Overloaded, 100*time.Millisecond)
+	expired    = rejection(codes.Unauthenticated, reason.CredentialExpired, 0)
+)
+
+func (w *world) acquire(req Request) *lock {
+	l := &lock{name: req.Name}
+	req.Owner, req.Mode = l, cmp.Or(req.Mode, lockv1.Mode_MODE_EXCLUSIVE)
+	w.step(func(out *Output) { l.Acquire = w.s.Acquire(w.now, req, out) })
+	return l
+}
+
+// hold acquires a free lock.
+func (w *world) hold(req Request) *lock {
+	w.Helper()
+	l := w.acquire(req)
+	w.awaitResult(l, ResultGranted, time.Second)
+	return l
+}
+
+func (w *world) release(l *lock) {
+	l.held = false
+	w.step(func(out *Output) { w.s.Release(w.now, l.Acquire, out) })
+}
+
+func (w *world) cancel(l *lock) {
+	l.held = false
+	w.step(func(out *Output) { w.s.Cancel(w.now, l.Acquire, out) })
+}
+
+func (w *world) close() { w.step(func(out *Output) { w.s.Close(w.now, out) }) }
+
+// occupy lets another session hold a lock for ten minutes, or until it is force-released.
+func (w *world) occupy(name string) {
+	st, otherTTL := memservice.NewStream(func(*lockv1.SessionResponse) {}), toMillis(10*time.Minute)
+	open := &lockv1.OpenSessionRequest{Client: "other", TtlMs: &otherTTL}
+	acquire := &lockv1.AcquireRequest{Name: name, Seq: 1, Mode: lockv1.Mode_MODE_EXCLUSIVE}
+	w.model.Call(st, &lockv1.Call{Request: &lockv1.Call_Open{Open: open}}, w.now)
+	w.model.Call(st, &lockv1.Call{Request: &lockv1.Call_Acquire{Acquire: acquire}}, w.now)
+}
+
+func (l *lock) apply(r Result, now Time) {
+	l.results = append(l.results, r)
+	switch r.Kind {
+	case ResultGranted:
+		l.held, l.token, l.lease, l.ownEnd, l.grantedAt = true, r.Token, r.Lease, r.Deadline, now
+	case ResultMoved:
+		l.lease, l.ownEnd = r.Lease, r.Deadline
+	case ResultLost:
+		l.held, l.lostAt = false, now
+	}
+}
+
+// reported returns the lock's results of one kind.
+func (l *lock) reported(kind ResultKind) []Result {
+	return slices.DeleteFunc(slices.Clone(l.results), func(r Result) bool { return r.Kind != kind })
+}
+
+// awaitResult returns the lock's first result of a kind.
+func (w *world) awaitResult(l *lock, kind ResultKind, d time.Duration) Result {
+	w.Helper()
+	for limit := w.now + d; len(l.reported(kind)) == 0; w.advance(limit) {
+		if w.now >= limit {
+			w.Fatalf("%q has no result of kind %d after %v: %+v", l.name, kind, d, l.results)
+		}
+	}
+	return l.reported(kind)[0]
+}
+
+// deadline returns the time until which the application relies on a hold.
+func (w *world) deadline(l *lock) Time { return max(l.ownEnd, w.deadlines[l.lease]) }
+
+// requireHeld checks that the application and the service agree on some holds.
+func (w *world) requireHeld(locks ...*lock) {
+	w.Helper()
+	for _, l := range locks {
+		end, ok := w.model.Lease(l.name, l.token)
+		if deadline := w.deadline(l); !l.held || !ok || deadline <= w.now || deadline > end {
+			w.Fatalf("%q has %v left, and %v at the service: %+v", l.name, deadline-w.now, end-w.now, l.results)
+		}
+	}
+}
+
+// requireIdle checks that the session has no state for acquires or calls.
+func (w *world) requireIdle() {
+	w.Helper()
+	s := w.s
+	if s.Len()+len(s.acquires.incomplete)+len(s.acquires.lost) != 0 {
+		w.Errorf("%d acquires, incomplete %v, lost %v", s.Len(), s.acquires.incomplete, s.acquires.lost)
+	}
+	for i, win := range []*window{&s.calls.blocking, &s.calls.prompt, &s.calls.repeats, &s.calls.cleanup} {
+		if win.inUse != 0 || win.queue.Len() != 0 {
+			w.Errorf("window %d has %d slots in use and %d calls queued", i, win.inUse, win.queue.Len())
+		}
+	}
+	for _, t := range s.timers.heap {
+		switch t.owner.(type) {
+		case *call, *Acquire:
+			w.Errorf("the timer of a %T is running", t.owner)
+		}
+	}
+}
