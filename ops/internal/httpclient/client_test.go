@@ -34,7 +34,7 @@ func rejected(status int, reason string, retryAfterMS int) string {
 	return fmt.Sprintf(`%d{"error":{"reason":%q,"retry_after_ms":%d}}`, status, reason, retryAfterMS)
 }
 
-// fakeCluster is three gateways on virtual time, which are named after their ports 1 to 3.
+// fakeCluster is gateways on virtual time, which are named after their ports, from 1.
 type fakeCluster struct {
 	mu sync.Mutex
 	// script has the next replies for each method, optionally after a status. Further calls succeed.
@@ -115,8 +115,16 @@ func (f *fakeCluster) wantCalls(t *testing.T, want ...string) {
 }
 
 func withClient(t *testing.T, script map[string][]string, test func(*testing.T, *fakeCluster, *Client)) {
+	withGateways(t, 3, script, test)
+}
+
+func withGateways(t *testing.T, n int, script map[string][]string, test func(*testing.T, *fakeCluster, *Client)) {
 	synctest.Test(t, func(t *testing.T) {
-		g, err := Dial(t.Context(), Config{Endpoints: []string{"127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"}, TTL: ttl})
+		cfg := Config{TTL: ttl}
+		for i := range n {
+			cfg.Endpoints = append(cfg.Endpoints, fmt.Sprint("127.0.0.1:", i+1))
+		}
+		g, err := Dial(t.Context(), cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -211,6 +219,37 @@ func TestHoldSurvivesTwoFailedGateways(t *testing.T) {
 			t.Error(err)
 		}
 		f.wantCalls(t, "Acquire@1 s1#1/1 wait 1", "Release@3 s1#1/2 wait 0")
+	})
+}
+
+func TestHoldSurvivesWithAnyOneOfManyGateways(t *testing.T) {
+	const gateways = 12
+	for working := 2; working <= gateways; working++ {
+		withGateways(t, gateways, nil, func(t *testing.T, f *fakeCluster, c *Client) {
+			grant, down := mustLock(t, c), map[string]string{}
+			for port := 1; port <= gateways; port++ {
+				if port != working {
+					down[fmt.Sprint(port)] = hang
+				}
+			}
+			f.setDown(down)
+			time.Sleep(3 * ttl)
+			if err := grant.Release(t.Context()); err != nil {
+				t.Error(err)
+			}
+			f.wantCalls(t, "Acquire@1 s1#1/1 wait 1", fmt.Sprintf("Release@%d s1#1/2 wait 0", working))
+		})
+	}
+}
+
+func TestOnlyGatewayIsRetriedBeforeItHasResponded(t *testing.T) {
+	script := map[string][]string{"KeepAlive": {hang, hang, hang, hang}}
+	withGateways(t, 1, script, func(t *testing.T, _ *fakeCluster, c *Client) {
+		grant := mustLock(t, c)
+		time.Sleep(ttl)
+		if err := grant.Err(); err != nil {
+			t.Error(err)
+		}
 	})
 }
 

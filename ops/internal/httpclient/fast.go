@@ -60,7 +60,7 @@ func (c *Client) abandonFast(request lockRequest) {
 // Err returns an error that matches mortise.ErrNotHeld once the lease has ended.
 func (g FastGrant) Err() error {
 	if g.gateways.now() >= g.deadline {
-		return lostError(g.name, errExpired)
+		return &mortise.LostError{Name: g.name, Reason: mortise.LostDeadline}
 	}
 	return nil
 }

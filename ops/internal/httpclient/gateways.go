@@ -28,6 +28,8 @@ const (
 	// maxIdleConnections exceeds the concurrent calls of a client in a closed loop, which would otherwise reconnect.
 	maxIdleConnections = 1024
 	lookupInterval     = time.Second
+	// repeatSteps is the number of repeats within which a late renewal reaches every gateway.
+	repeatSteps = 4
 )
 
 // Config describes a client.
@@ -172,15 +174,33 @@ func (g *Gateways) slowestResponse(latency time.Duration) time.Duration {
 func (g *Gateways) after(failed gateway) (gateway, int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if now := g.now(); now >= g.nextLookup {
-		g.nextLookup = now + lookupInterval
-		for _, e := range g.endpoints {
-			if _, err := netip.ParseAddrPort(e.hostPort); err != nil {
-				go func() { _ = g.lookUp(g.ctx, e) }()
-			}
+	g.refreshAddresses()
+	return g.all[(slices.Index(g.all, failed)+1)%len(g.all)], len(g.all)
+}
+
+// alternatives returns the next quarter of the gateways other than the preferred one, for a late renewal (H5).
+func (g *Gateways) alternatives(after, preferred gateway) []gateway {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.refreshAddresses()
+	start := slices.Index(g.all, after) + 1
+	others := slices.Concat(g.all[start:], g.all[:start])
+	others = slices.DeleteFunc(others, func(gw gateway) bool { return gw == preferred })
+	return others[:(len(others)+repeatSteps-1)/repeatSteps]
+}
+
+// refreshAddresses starts the lookups of the host names, unless the previous ones are recent. g.mu must be held.
+func (g *Gateways) refreshAddresses() {
+	now := g.now()
+	if now < g.nextLookup {
+		return
+	}
+	g.nextLookup = now + lookupInterval
+	for _, e := range g.endpoints {
+		if _, err := netip.ParseAddrPort(e.hostPort); err != nil {
+			go func() { _ = g.lookUp(g.ctx, e) }()
 		}
 	}
-	return g.all[(slices.Index(g.all, failed)+1)%len(g.all)], len(g.all)
 }
 
 // post makes one attempt. An error other than a *rejection means that no gateway of the cluster has responded.
@@ -323,7 +343,7 @@ func (g *Gateways) do(ctx context.Context, c call) result {
 			if r.err == nil || !isTransient(r.err) && !denied {
 				g.slowestResponse(g.now() - r.sent - r.wait)
 				r.repeated = attempts > 1
-				if r.repeated {
+				if r.attempt > 0 {
 					g.prefer(r.gateway)
 				}
 				return r

@@ -1,8 +1,6 @@
 package httpclient
 
 import (
-	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 	"time"
@@ -12,8 +10,6 @@ import (
 
 // maxNames keeps a request that lists the longest lock names below the gateway's limit of 1 MiB.
 const maxNames = 1024
-
-var errExpired = errors.New("its lease was not renewed in time")
 
 // leaseDeadline returns the time at which the client stops acting as holder (H2).
 func leaseDeadline(sent time.Duration, leaseForMS int64) time.Duration {
@@ -56,8 +52,8 @@ type renewal struct {
 	keepAliveRequest
 	sent  time.Duration
 	named []*acquire // in the order of Holds
-	// repeated is set if the previous renewal was late or incomplete, so that this one goes to the next gateway.
-	repeated bool
+	// regular is set if it lists all tags, and mayPrefer if the latest regular renewal had no result yet.
+	regular, mayPrefer bool
 }
 
 // leases is the state of one session. Its methods must be called with times that never decrease.
@@ -79,9 +75,8 @@ type leases struct {
 	lastRegular, regularAt, repeatAt time.Duration
 	nameNow                          bool
 	checksumBelow, nextChecksumBelow uint64
-	// failure is the likely cause if a lease expires, and failures counts the failed renewals in a row.
-	failure  error
-	failures int
+	hasResult                        bool  // of the latest regular renewal or one of its repeats
+	failure                          error // the likely cause if a lease expires
 }
 
 func newLeases(sessionID string, ttl, firstRenewal time.Duration) *leases {
@@ -164,17 +159,19 @@ func (l *leases) untag(a *acquire) {
 // check returns nil if a hold is valid (H3), and otherwise the reason for its end.
 func (l *leases) check(a *acquire, now time.Duration) error {
 	if a.ended == nil && a.token != 0 && now >= a.deadline() {
-		cause := errExpired
-		if l.failure != nil {
-			cause = fmt.Errorf("%w: %v", errExpired, l.failure)
-		}
-		l.abandon(a, lostError(a.name, cause))
+		l.abandon(a, a.lostError(mortise.LostDeadline, l.failure))
 	}
 	return a.ended
 }
 
-func lostError(name string, cause error) error {
-	return fmt.Errorf("%w: %s: %w", mortise.ErrNotHeld, name, cause)
+func (a *acquire) lostError(why mortise.LostReason, cause error) error {
+	return &mortise.LostError{Name: a.name, Token: mortise.Token(a.token), Reason: why, Cause: cause}
+}
+
+// lostReasons maps the reasons of the HTTP API. A shard that no longer knows the reason has expired the hold.
+var lostReasons = map[string]mortise.LostReason{
+	"expired": mortise.LostExpired, "unspecified": mortise.LostExpired, "forced": mortise.LostForced,
+	"revoked": mortise.LostRevoked, "released_by_token": mortise.LostReleasedByToken, "closed": mortise.LostClosed,
 }
 
 // end stops renewing an acquire. The caller must release or cancel it, and then call forget (H9).
@@ -203,7 +200,7 @@ func (l *leases) expire(g *group, now time.Duration) {
 	}
 }
 
-// due returns the time at which renew must be called next.
+// due returns the time at which repeat and renew must be called next.
 func (l *leases) due() time.Duration {
 	switch {
 	case l.nameNow:
@@ -214,21 +211,32 @@ func (l *leases) due() time.Duration {
 	return l.regularAt
 }
 
-// renew returns the KeepAlive that is due, or nil (H5, H6).
-func (l *leases) renew(now time.Duration) *renewal {
-	if now < l.due() {
+// repeat returns the KeepAlive for what is still missing, if one is due (H5). It must precede renew.
+func (l *leases) repeat(now time.Duration) *renewal {
+	if l.repeatAt == 0 || now < min(l.repeatAt, l.regularAt) {
 		return nil
 	}
-	regular := now >= l.regularAt
-	if regular {
+	l.repeatAt = 0
+	r := new(renewal)
+	l.addPendingTags(r)
+	return l.prepare(r, now)
+}
+
+// renew returns the regular renewal or the naming that is due, or nil (H5, H6).
+func (l *leases) renew(now time.Duration) *renewal {
+	r := &renewal{regular: now >= l.regularAt}
+	if r.regular {
 		l.beginRegular(now)
-	}
-	r := &renewal{sent: now, repeated: !regular && l.repeatAt != 0 && now >= l.repeatAt}
-	r.SessionID = l.sessionID
-	if regular || r.repeated {
 		l.addPendingTags(r)
-		l.repeatAt = 0
+	} else if !l.nameNow {
+		return nil
 	}
+	return l.prepare(r, now)
+}
+
+// prepare completes a renewal and schedules its repeat. It returns nil if the renewal is empty.
+func (l *leases) prepare(r *renewal, now time.Duration) *renewal {
+	r.SessionID, r.sent, r.mayPrefer = l.sessionID, now, !l.hasResult
 	l.addAffected(r, now)
 	if len(r.tags)+len(r.named) == 0 {
 		return nil // an empty request would search all shards
@@ -240,7 +248,7 @@ func (l *leases) renew(now time.Duration) *renewal {
 }
 
 func (l *leases) beginRegular(now time.Duration) {
-	l.lastRegular, l.regularAt = now, now+l.ttl/3
+	l.lastRegular, l.regularAt, l.hasResult = now, now+l.ttl/3, false
 	l.checksumBelow, l.nextChecksumBelow = l.nextChecksumBelow, l.firstIncomplete()
 	for tag, g := range l.groups {
 		l.expire(g, now)
@@ -277,18 +285,17 @@ func (l *leases) addAffected(r *renewal, now time.Duration) {
 	}
 }
 
-// failed schedules the repetition of the latest renewal (H11). A denial remains the cause of a loss (H14).
-func (l *leases) failed(err error, now time.Duration, jitter float64) {
+// failed records the failure of a renewal. A denial remains the cause of a loss (H14).
+func (l *leases) failed(err error) {
 	if !hasStatus(l.failure, http.StatusUnauthorized) {
 		l.failure = err
 	}
-	l.repeatAt = now + retryDelay(err, l.failures, l.ttl, jitter)
-	l.failures++
 }
 
-// renewed applies the response to a renewal, and reports whether it had a result that was still missing.
-func (l *leases) renewed(r *renewal, resp *response, now time.Duration) (useful bool) {
-	l.failure, l.failures = nil, 0
+// renewed applies the response to a renewal, and reports whether its gateway becomes preferred (H5).
+func (l *leases) renewed(r *renewal, resp *response, now time.Duration) (prefer bool) {
+	l.failure = nil
+	useful := false // it has a result that was still missing
 	if resp.SessionID != "" {
 		l.sessionID = resp.SessionID
 	}
@@ -324,7 +331,9 @@ func (l *leases) renewed(r *renewal, resp *response, now time.Duration) (useful 
 			l.abandon(&acquire{name: o.Name, seq: o.Seq}, mortise.ErrReleased)
 		}
 	}
-	return useful
+	prefer = useful && r.mayPrefer && !l.hasResult
+	l.hasResult = l.hasResult || prefer
+	return prefer
 }
 
 // followChange dissolves a group (H6). An affected wait has no tag until its next poll.
@@ -359,7 +368,7 @@ func (l *leases) followStatus(a *acquire, status holdStatus, deadline, now time.
 		a.own = max(a.own, deadline)
 		l.tag(a, status.Tag)
 	case "lost":
-		l.abandon(a, lostError(a.name, fmt.Errorf("the cluster reports the reason %q", status.Reason)))
+		l.abandon(a, a.lostError(lostReasons[status.Reason], nil))
 	default:
 		return false
 	}

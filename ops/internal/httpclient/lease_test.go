@@ -1,6 +1,7 @@
 package httpclient
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -30,10 +31,16 @@ func hold(t *testing.T, l *leases, tag string, now time.Duration) *acquire {
 	return a
 }
 
+// nextRenewal returns the KeepAlive that is due. A regular one takes precedence over a repeat.
+func nextRenewal(l *leases, now time.Duration) *renewal {
+	repeat := l.repeat(now)
+	return cmp.Or(l.renew(now), repeat)
+}
+
 // wantRenewal checks the JSON of the KeepAlive that is due.
 func wantRenewal(t *testing.T, l *leases, now time.Duration, tags map[string]uint64, named ...*acquire) *renewal {
 	t.Helper()
-	r := l.renew(now)
+	r := nextRenewal(l, now)
 	if r == nil {
 		t.Fatalf("no renewal at %v", now)
 	}
@@ -56,7 +63,7 @@ func wantRenewal(t *testing.T, l *leases, now time.Duration, tags map[string]uin
 
 func wantNoRenewal(t *testing.T, l *leases, now time.Duration) {
 	t.Helper()
-	if r := l.renew(now); r != nil {
+	if r := nextRenewal(l, now); r != nil {
 		t.Fatalf("at %v: got %s, want no renewal", now, r.encode())
 	}
 }
@@ -75,14 +82,16 @@ func TestRenewalExtendsOnlyItsTagsFromTheSend(t *testing.T) {
 	a, b := hold(t, l, `"a`, 0), hold(t, l, "b", 0)
 	wantNoRenewal(t, l, regular-1)
 	r := wantRenewal(t, l, regular, map[string]uint64{`"a`: 0, "b": 0})
-	l.renewed(r, renewedTags(`"a`), regular+ttl/20)
+	if !l.renewed(r, renewedTags(`"a`), regular+ttl/20) {
+		t.Error("the gateway of the first result is not preferred")
+	}
 	wantDeadline(t, a, regular+usable)
 	wantDeadline(t, b, usable)
 
 	wantNoRenewal(t, l, regular+ttl/9-1)
 	r = wantRenewal(t, l, regular+ttl/9, map[string]uint64{"b": 0})
-	if useful := l.renewed(r, renewedTags("b"), r.sent); !useful || !r.repeated {
-		t.Error("the repetition does not lead to another gateway")
+	if l.renewed(r, renewedTags("b"), r.sent) {
+		t.Error("a gateway that has renewed only the late tags is preferred")
 	}
 	wantDeadline(t, b, r.sent+usable)
 	wantNoRenewal(t, l, 2*regular-1)
@@ -135,7 +144,8 @@ func TestAffectedHoldsAreNamed(t *testing.T) {
 	answer(r, map[*acquire]string{moved: "held", forced: "lost", gone: "unknown", tooLate: "unknown"}, r.sent)
 	wantDeadline(t, moved, r.sent+usable)
 	wantDeadline(t, gone, usable)
-	if err := l.check(forced, r.sent); !errors.Is(err, mortise.ErrNotHeld) || !strings.Contains(err.Error(), "forced") {
+	err := l.check(forced, r.sent)
+	if lost, ok := errors.AsType[*mortise.LostError](err); !ok || lost.Reason != mortise.LostForced {
 		t.Errorf("got %v, want a forced loss", err)
 	}
 
@@ -223,8 +233,8 @@ func TestShortLeaseAdvancesTheRenewal(t *testing.T) {
 func TestDenialRemainsTheCause(t *testing.T) {
 	l := newLeases("s", ttl, regular)
 	a := hold(t, l, "a", 0)
-	l.failed(&rejection{Message: "bad token", status: http.StatusUnauthorized}, regular, 0)
-	l.failed(errors.New("connection refused"), regular, 0)
+	l.failed(&rejection{Message: "bad token", status: http.StatusUnauthorized})
+	l.failed(errors.New("connection refused"))
 	if err := l.check(a, usable); err == nil || !strings.Contains(err.Error(), "bad token") {
 		t.Errorf("got %v, want the denial", err)
 	}

@@ -3,6 +3,7 @@ package httpclient
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -23,13 +24,16 @@ type session struct {
 
 	mu     sync.Mutex
 	leases *leases
-	latest *renewal
+	// cursor is the gateway after which the next repeats go.
+	cursor gateway
+	// awaited has the gateways that have not responded to their latest renewal, since the latest regular one.
+	awaited map[gateway]*renewal
 }
 
 // startSession starts the renewals at a random phase, because a load process opens all its sessions at once.
 func startSession(c *Client, id string) *session {
 	g := c.gateways
-	s := &session{client: c, gateways: g, wake: make(chan struct{}, 1)}
+	s := &session{client: c, gateways: g, wake: make(chan struct{}, 1), awaited: map[gateway]*renewal{}}
 	s.leases = newLeases(id, g.cfg.TTL, g.now()+rand.N(g.cfg.TTL/3))
 	go s.renewLeases()
 	return s
@@ -54,7 +58,6 @@ func (s *session) update(f func(now time.Duration)) {
 func (s *session) renewLeases() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	var gw gateway
 	for {
 		select {
 		case <-s.client.ctx.Done():
@@ -63,29 +66,55 @@ func (s *session) renewLeases() {
 		case <-timer.C:
 		}
 		s.update(func(now time.Duration) {
-			if r := s.leases.renew(now); r != nil {
-				if r.repeated {
-					gw, _ = s.gateways.after(gw)
-				} else {
-					gw = s.gateways.first()
-				}
-				s.latest = r
-				go s.keepAlive(gw, r)
-			}
+			s.startRenewals(now)
 			timer.Reset(s.leases.due() - now)
 		})
 	}
 }
 
+// startRenewals repeats what is missing, and then starts a regular renewal or a naming if one is due (H5).
+func (s *session) startRenewals(now time.Duration) {
+	preferred := s.gateways.first()
+	var alternatives []gateway
+	repeat := s.leases.repeat(now)
+	if repeat != nil {
+		alternatives = s.gateways.alternatives(s.cursor, preferred)
+	}
+	for _, gw := range alternatives {
+		s.cursor = gw
+		s.start(gw, repeat)
+	}
+	r := s.leases.renew(now)
+	if r != nil && r.regular {
+		clear(s.awaited)
+		if repeat == nil {
+			s.cursor = preferred
+		}
+	}
+	// An only gateway may be a load balancer, where another connection reaches another gateway.
+	if r == nil && (s.awaited[preferred] == nil || len(alternatives) == 0) {
+		r = repeat
+	}
+	if r != nil {
+		s.start(preferred, r)
+	}
+}
+
+func (s *session) start(gw gateway, r *renewal) {
+	s.awaited[gw] = r
+	go s.keepAlive(gw, r)
+}
+
 func (s *session) keepAlive(gw gateway, r *renewal) {
 	resp, err := s.gateways.post(s.client.ctx, gw, "KeepAlive", r.encode(), 0)
 	s.update(func(now time.Duration) {
-		if err == nil {
-			if useful := s.leases.renewed(r, resp, now); useful && r.repeated {
-				s.gateways.prefer(gw)
-			}
-		} else if r == s.latest { // an earlier renewal has been repeated already
-			s.leases.failed(err, now, rand.Float64())
+		if s.awaited[gw] == r {
+			delete(s.awaited, gw)
+		}
+		if err != nil {
+			s.leases.failed(err)
+		} else if s.leases.renewed(r, resp, now) {
+			s.gateways.prefer(gw)
 		}
 	})
 }
@@ -208,5 +237,5 @@ func releaseError(name string, r result) error {
 	case r.repeated:
 		return nil
 	}
-	return lostError(name, r.err)
+	return fmt.Errorf("%w: %s: %w", mortise.ErrNotHeld, name, r.err)
 }
