@@ -19,6 +19,8 @@ type Link struct {
 	Cut bool
 	// CutPort, if not 0, drops the new TCP and UDP packets with that destination port.
 	CutPort uint16
+	// MaxPacket, if not 0, drops the new packets of more bytes without notice, as a path with a wrong MTU can.
+	MaxPacket int
 	// Queue limits the packets in flight; the excess is dropped. Zero means DefaultQueue.
 	Queue int
 }

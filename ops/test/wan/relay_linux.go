@@ -133,12 +133,13 @@ func (r *relay) accept(p *packet, at int64) bool {
 	if r.closed {
 		return false
 	}
-	if l := &r.links[p.from][p.to]; l.CutPort != 0 && l.CutPort == p.port() {
+	l := &r.links[p.from][p.to]
+	if l.CutPort != 0 && l.CutPort == p.port() || l.MaxPacket != 0 && p.size > l.MaxPacket {
 		l.stats.Lost++
 		return false
 	}
 	var ok bool
-	if p.due, ok = r.links[p.from][p.to].send(at, rand.Float64(), rand.Float64()); !ok {
+	if p.due, ok = l.send(at, rand.Float64(), rand.Float64()); !ok {
 		return false
 	}
 	r.sent++
