@@ -27,11 +27,11 @@ var costCases = []struct {
 	{"overlapping holds", linkTTL, overlappingHolds},
 }
 
-// TestCosts counts what the calls of the HTTP SDKs cost the service. In every case, a client needs one session and
-// names no hold.
+// TestCosts counts what the calls of the SDKs cost the service. In every case, a client needs one session and names no
+// hold.
 func TestCosts(t *testing.T) {
 	install(t)
-	runEach(t, httpLanguages(), func(t *testing.T, l language) {
+	runEach(t, languages, func(t *testing.T, l language) {
 		c := cluster.New(t)
 		node := c.AddNodes(cluster.NodeSpecs(1)...)[0]
 		node.Env = append(node.Env,
@@ -41,7 +41,7 @@ func TestCosts(t *testing.T) {
 		c.WaitReady(node)
 		for _, cc := range costCases {
 			t.Run(cc.name, func(t *testing.T) {
-				spy := startSpy(t, c.HTTP)
+				spy := startSpy(t, l, node)
 				p := startProcess(t, l, l.name, cc.ttl, &history.Log{}, []string{spy.endpoint})
 				cc.run(t, c, p, spy)
 				p.stop()
@@ -122,7 +122,7 @@ func freshNames(t *testing.T, c *cluster.Cluster, p *process, spy *spy) {
 // of the waits renew them.
 func pollCost(t *testing.T, c *cluster.Cluster, p *process, spy *spy) {
 	const waiters, polls = 10, 3 // a poll lasts a third of the TTL
-	holder := startProcess(t, p.sdk, p.Name+"-holder", longTTL, &history.Log{}, []string{c.HTTP})
+	holder := startProcess(t, p.sdk, p.Name+"-holder", longTTL, &history.Log{}, p.sdk.addresses(c.Servers...))
 	blocker := holder.lock(t, "polled")
 	var waiting []*acquire
 	for range waiters {

@@ -117,8 +117,6 @@ type language struct {
 	driver []string
 	grpc   bool
 	broken bool // a mutant, whose errors are expected
-	// except names the networkCases that the SDK is known to fail. Its guide must state them as limits.
-	except []string
 }
 
 var (

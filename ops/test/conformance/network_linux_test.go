@@ -57,9 +57,6 @@ func TestNetwork(t *testing.T) {
 	slots := make(chan struct{}, maxCallers)
 	for i, nc := range networkCases {
 		for _, l := range languages {
-			if slices.Contains(l.except, nc.name) {
-				continue
-			}
 			slots <- struct{}{}
 			running.Go(func() {
 				defer func() { <-slots }()

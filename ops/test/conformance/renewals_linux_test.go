@@ -19,6 +19,8 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 )
 
+const renewalsMetric = "mortise_node_renewals_total"
+
 // TestOpenOverloaded requires a blocking acquire to outlast a rejection of its session whose retry delay exceeds the
 // request timeout. The Go SDK's case is in sdk/core.
 func TestOpenOverloaded(t *testing.T) {
@@ -49,8 +51,8 @@ func TestOpenOverloaded(t *testing.T) {
 	}
 }
 
-// TestRenewals counts the renewals that the leaders acknowledge for an idle client. For an HTTP client it also compares
-// the size of the KeepAlives with and without short locks, and requires that the client cancels an orphan.
+// TestRenewals counts the renewals that the leaders acknowledge for an idle client. It also compares the size of the
+// KeepAlives with and without short locks, and requires that the client cancels an orphan.
 func TestRenewals(t *testing.T) {
 	install(t)
 	runEach(t, languages, testRenewals)
@@ -58,11 +60,8 @@ func TestRenewals(t *testing.T) {
 
 func testRenewals(t *testing.T, l language) {
 	c := cluster.Start(t, 1)
-	spy, endpoint := startSpy(t, c.HTTP), c.GRPC
-	if !l.grpc {
-		endpoint = spy.endpoint
-	}
-	p := startProcess(t, l, l.name, longTTL, &history.Log{}, []string{endpoint})
+	spy := startSpy(t, l, c.Servers[0])
+	p := startProcess(t, l, l.name, longTTL, &history.Log{}, []string{spy.endpoint})
 	var held []*acquire
 	hold := func(locks int) {
 		const batch = 5 // the SDKs keep this many connections open
@@ -76,7 +75,8 @@ func testRenewals(t *testing.T, l language) {
 		}
 	}
 	hold(50)
-	few := min(countRound(t, c), countRound(t, c)) // the Go SDK shortens its first intervals
+	settledTotal(t, c, renewalsMetric) // a round during the acquires has fewer tags
+	few := countRound(t, c)
 	hold(2000)
 	// A client repeats the renewals that are slow, so any round may meet the bound.
 	cluster.Eventually(t, 2*time.Minute, "a round of at most twice as many renewals", func() error {
@@ -87,10 +87,8 @@ func testRenewals(t *testing.T, l language) {
 		t.Logf("figure: %s: %v renewals per round with 50 locks, %v with 2,000", l.name, few, many)
 		return nil
 	})
-	if !l.grpc {
-		checkBusyRenewals(t, c, p, spy)
-		addOrphan(t, c, p, spy)
-	}
+	checkBusyRenewals(t, c, p, spy)
+	addOrphan(t, c, p, spy)
 	c.WaitHolds(t, len(held))
 	p.stop()
 	c.WaitHolds(t, 0)
@@ -135,14 +133,14 @@ func addOrphan(t *testing.T, c *cluster.Cluster, p *process, spy *spy) {
 
 // countRound returns the number of renewals from the next one until shortly before the following round is due.
 func countRound(t *testing.T, c *cluster.Cluster) float64 {
-	const metric, interval = "mortise_node_renewals_total", 10 * time.Second // of all SDKs with longTTL
-	before := cluster.Metric(t, c.HTTP, metric)
+	const interval = 10 * time.Second // of all SDKs with longTTL
+	before := cluster.Metric(t, c.HTTP, renewalsMetric)
 	cluster.Eventually(t, stepTimeout, "a renewal", func() error {
-		if time.Sleep(interval / 20); cluster.Metric(t, c.HTTP, metric) == before {
+		if time.Sleep(interval / 20); cluster.Metric(t, c.HTTP, renewalsMetric) == before {
 			return errors.New("none yet")
 		}
 		return nil
 	})
 	time.Sleep(interval * 7 / 10)
-	return cluster.Metric(t, c.HTTP, metric) - before
+	return cluster.Metric(t, c.HTTP, renewalsMetric) - before
 }

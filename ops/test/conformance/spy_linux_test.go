@@ -5,16 +5,23 @@ import (
 	"encoding/json"
 	"io"
 	"log"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
 	"path"
 	"sync"
+	"sync/atomic"
 	"testing"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 )
 
-// request has the fields of an HTTP call that a spy reads.
+// request has the fields of a call that a spy reads.
 type request struct {
 	SessionID          string `json:"session_id"`
 	Seq                uint64 `json:"seq"`
@@ -39,7 +46,7 @@ type traffic struct {
 	namedHolds       int
 }
 
-// spy relays the HTTP calls of one client to a gateway, and observes them. No call may search all shards.
+// spy relays the calls of one client to a gateway, and observes them. No HTTP call may search all shards.
 type spy struct {
 	endpoint string
 
@@ -47,7 +54,14 @@ type spy struct {
 	traffic traffic
 }
 
-func startSpy(t *testing.T, gateway string) *spy {
+func startSpy(t *testing.T, l language, gateway *cluster.Server) *spy {
+	if l.grpc {
+		return startStreamSpy(t, gateway.GRPC)
+	}
+	return startHTTPSpy(t, gateway.HTTP)
+}
+
+func startHTTPSpy(t *testing.T, gateway string) *spy {
 	s, relay := &spy{}, httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: gateway})
 	relay.ErrorLog = log.New(io.Discard, "", 0) // a client that exits cancels its polls
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -66,6 +80,72 @@ func startSpy(t *testing.T, gateway string) *spy {
 	t.Cleanup(server.Close)
 	s.endpoint = server.Listener.Addr().String()
 	return s
+}
+
+func startStreamSpy(t *testing.T, gateway string) *spy {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, server := &spy{endpoint: l.Addr().String()}, grpc.NewServer()
+	relay := &streamRelay{spy: s, gateway: lockv1.NewLockServiceClient(cluster.Dial(t, gateway))}
+	lockv1.RegisterLockServiceServer(server, relay)
+	go server.Serve(l)
+	t.Cleanup(server.Stop)
+	return s
+}
+
+// streamRelay forwards session streams, and passes their calls to a spy.
+type streamRelay struct {
+	lockv1.UnimplementedLockServiceServer
+	spy     *spy
+	gateway lockv1.LockServiceClient
+}
+
+func (r *streamRelay) Session(client lockv1.LockService_SessionServer) error {
+	gateway, err := r.gateway.Session(client.Context())
+	if err != nil {
+		return err
+	}
+	var sessionID atomic.Value // set by the first call, or by its reply
+	go func() {
+		for frame, err := client.Recv(); err == nil; frame, err = client.Recv() {
+			for _, call := range frame.Calls {
+				if attach := call.GetAttach(); attach != nil {
+					sessionID.Store(attach.SessionId)
+				}
+				id, _ := sessionID.Load().(string)
+				r.record(id, call)
+			}
+			gateway.Send(frame) // Recv returns the error
+		}
+	}()
+	for {
+		frame, err := gateway.Recv()
+		if err == io.EOF {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		for _, reply := range frame.Replies {
+			if opened := reply.GetOpen(); opened != nil {
+				sessionID.Store(opened.SessionId)
+			}
+		}
+		if err := client.Send(frame); err != nil {
+			return err
+		}
+	}
+}
+
+func (r *streamRelay) record(sessionID string, call *lockv1.Call) {
+	if a := call.GetAcquire(); a != nil {
+		q := request{SessionID: sessionID, Seq: a.Seq, FirstIncompleteSeq: a.FirstIncompleteSeq}
+		r.spy.record("Acquire", q, proto.Size(a))
+	}
+	if k := call.GetKeepAlive(); k != nil {
+		r.spy.record("KeepAlive", request{Holds: make([]any, len(k.Holds))}, proto.Size(k))
+	}
 }
 
 func (s *spy) record(method string, q request, size int) {
