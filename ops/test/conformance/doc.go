@@ -3,6 +3,7 @@
 //   - TestConformance injects faults of the cluster, and passes the history to package checker.
 //   - TestNetwork has the faults of DNS and of a client's links, cancellation, shutdown and a disaster recovery.
 //   - TestLinks requires that the SDKs keep their locks while one link between nodes drops all packets.
+//   - TestLateRenewals requires the same under faults that no server diagnoses or repairs.
 //   - TestRenewals checks that the cost of renewals depends neither on the number of locks nor on other calls.
 //   - TestCosts counts the commands and sessions that short locks and waits need.
 //   - TestFleetOfClients holds 200,000 locks through a node restart, and TestFleetOfWaiters has 10,000 waiters.

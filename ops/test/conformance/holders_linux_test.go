@@ -21,7 +21,7 @@ type holders struct {
 	w       *world
 	log     *history.Log
 	clients []*process
-	slowest time.Duration // the longest round of calls during a cut
+	slowest time.Duration // the longest round of calls during a fault
 	held    []*acquire
 }
 
@@ -106,7 +106,7 @@ func (h *holders) call(names map[uint32][]string) bool {
 	calls.Wait()
 	h.slowest = max(h.slowest, time.Since(start))
 	if len(failed) > 0 {
-		h.w.T.Errorf("acquires or releases failed during the cut; shards by client: %v", failed)
+		h.w.T.Errorf("acquires or releases failed during the fault; shards by client: %v", failed)
 	}
 	return len(failed) == 0
 }
@@ -115,7 +115,7 @@ func (h *holders) call(names map[uint32][]string) bool {
 var relayInUse = regexp.MustCompile(`(?m)^mortise_\w+_relayed [1-9].*`)
 
 // finish requires the clients to keep their locks until a TTL after the servers have returned to the healed link. It
-// then stops the clients and checks their history.
+// then releases them.
 func (h *holders) finish() {
 	t := h.w.T
 	for _, s := range h.w.Servers {
@@ -129,6 +129,12 @@ func (h *holders) finish() {
 		})
 	}
 	time.Sleep(linkTTL)
+	h.release()
+}
+
+// release requires that the clients still have their locks. It then stops the clients and checks their history.
+func (h *holders) release() {
+	t := h.w.T
 	for _, a := range h.held {
 		a.startRelease()
 	}
@@ -148,6 +154,6 @@ func (h *holders) finish() {
 	for _, v := range checker.Check(h.log.Events(), checker.Options{}) {
 		t.Error(v)
 	}
-	t.Logf("figure: %d clients kept %d of %d locks; a round of calls during the cut took at most %v", len(h.clients),
+	t.Logf("figure: %d clients kept %d of %d locks; a round of calls during the fault took at most %v", len(h.clients),
 		len(h.held)-lost, len(h.held), h.slowest.Round(100*time.Millisecond))
 }

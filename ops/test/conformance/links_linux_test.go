@@ -104,19 +104,22 @@ func (w *world) in(t *testing.T) *world {
 	return &sub
 }
 
-// cut makes links drop all packets. The returned function heals them, and requires that each has dropped some.
-func (w *world) cut(links []link) (heal func()) {
+// cut makes links drop all packets.
+func (w *world) cut(links []link) (heal func()) { return w.degrade(links, wan.Link{Cut: true}) }
+
+// degrade makes links drop packets. The returned function heals them, and requires that each has dropped some.
+func (w *world) degrade(links []link, state wan.Link) (heal func()) {
 	regions := w.net.Regions
 	var before []uint64
 	for _, l := range links {
 		before = append(before, w.net.Stats(regions[l.from], regions[l.to]).Lost)
-		w.net.Set(regions[l.from], regions[l.to], wan.Link{Cut: true})
+		w.net.Set(regions[l.from], regions[l.to], state)
 	}
 	heal = sync.OnceFunc(func() {
 		for i, l := range links {
 			w.net.Set(regions[l.from], regions[l.to], w.healthy)
 			if w.net.Stats(regions[l.from], regions[l.to]).Lost == before[i] {
-				w.T.Errorf("the cut of %v dropped no packet", l)
+				w.T.Errorf("%v dropped no packet", l)
 			}
 		}
 	})
@@ -208,15 +211,7 @@ func (w *world) cutAtImport(
 ) (heal func()) {
 	const marker = "value of the marked hold"
 	t := w.T
-	client, err := mortise.Open(t.Context(), mortise.Config{Endpoints: []string{gateway.GRPC}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), linkTTL)
-		defer cancel()
-		client.Close(ctx)
-	})
+	client := w.openClient(gateway)
 	// One of two copies is within a single packet.
 	if _, err := client.Lock(t.Context(), name, mortise.WithValue(strings.Repeat(marker, 2))); err != nil {
 		t.Fatal(err)
@@ -234,6 +229,20 @@ func (w *world) cutAtImport(
 		t.Fatalf("no import of %s was sent on %v", name, l)
 	}
 	return heal
+}
+
+// openClient returns a Go client in the test process.
+func (w *world) openClient(gateways ...*cluster.Server) *mortise.Client {
+	client, err := mortise.Open(w.T.Context(), mortise.Config{Endpoints: cluster.Endpoints(gateways)})
+	if err != nil {
+		w.T.Fatal(err)
+	}
+	w.T.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), linkTTL)
+		defer cancel()
+		client.Close(ctx)
+	})
+	return client
 }
 
 // requireFrozen requires that all the names are frozen.

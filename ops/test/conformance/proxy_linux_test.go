@@ -1,6 +1,7 @@
 package conformance
 
 import (
+	"bytes"
 	"net"
 	"sync"
 	"testing"
@@ -14,6 +15,7 @@ type condition struct {
 	mute         bool          // responses are discarded; the connection is closed when that ends
 	delay        time.Duration // added to each round trip
 	connectDelay time.Duration // added to each new connection
+	stallAt      string        // the first connection to send this text stays open, but passes no more data
 }
 
 // proxy relays the TCP connections of one client to gateways. It does not parse them, so it serves HTTP, gRPC and TLS.
@@ -29,6 +31,7 @@ type proxy struct {
 	conditions map[string]condition
 	gatewayOf  map[net.Conn]string // by open connection of the client
 	muted      map[net.Conn]bool   // those that have lost a response
+	stalled    net.Conn            // the one that has sent stallAt
 }
 
 // startProxy starts a proxy with one endpoint per gateway.
@@ -89,6 +92,12 @@ func (p *proxy) set(c condition, gateways ...string) {
 	p.changed.Broadcast()
 }
 
+func (p *proxy) hasStalled() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.stalled != nil
+}
+
 func (p *proxy) relay(client net.Conn, gateway string) {
 	defer client.Close()
 	p.mu.Lock()
@@ -139,7 +148,10 @@ func (p *proxy) copy(to, from net.Conn, gateway string, responses bool) {
 		if responses && c.mute {
 			p.muted[to] = true
 		}
-		pass := !p.muted[to] && !c.down
+		if !responses && p.stalled == nil && c.stallAt != "" && bytes.Contains(next.data, []byte(c.stallAt)) {
+			p.stalled = from
+		}
+		pass := !p.muted[to] && !c.down && p.stalled != from && p.stalled != to
 		p.mu.Unlock()
 		if time.Sleep(time.Until(next.read.Add(c.delay / 2))); pass {
 			to.Write(next.data)

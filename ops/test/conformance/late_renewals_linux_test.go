@@ -1,0 +1,182 @@
+package conformance
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/mortise-lock/mortise/ops/test/cluster"
+	"github.com/mortise-lock/mortise/ops/test/history"
+	"github.com/mortise-lock/mortise/ops/test/netns"
+	"github.com/mortise-lock/mortise/ops/test/wan"
+	mortise "github.com/mortise-lock/mortise/sdk"
+)
+
+// TestLateRenewals checks H5 with all SDKs and default settings. In each case the clients' gateway stops renewing some
+// or all of their locks, and another gateway works.
+//
+// It is not parallel to the other tests, because starting its processes could exhaust their short leases.
+func TestLateRenewals(t *testing.T) {
+	install(t)
+	for name, run := range map[string]func(*testing.T){
+		"stalled-node-stream": stalledNodeStream,
+		"large-packets":       largePackets,
+		"full-gateways":       fullGateways,
+		"silent-endpoints":    silentEndpoints,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			run(t)
+		})
+	}
+}
+
+// startOnLoopback starts the nodes without an emulated network.
+func startOnLoopback(c *cluster.Cluster, specs ...cluster.NodeSpec) *world {
+	w := &world{Cluster: c, log: &history.Log{}}
+	w.start(specs)
+	return w
+}
+
+// holdAtFirst starts one client per SDK, with an endpoint for each of the gateways. Each acquires locks in all shards
+// through the first gateway. The proxies are in the order of the languages.
+func (w *world) holdAtFirst(gateways ...*cluster.Server) (h *holders, proxies []*proxy) {
+	h = &holders{w: w, log: &history.Log{}}
+	for _, l := range languages {
+		p := startProxy(w.T, l.addresses(gateways...))
+		p.set(condition{down: true}, l.addresses(gateways...)...)
+		p.set(condition{}, l.addresses(gateways[0])...)
+		proxies = append(proxies, p)
+		h.clients = append(h.clients, startProcess(w.T, l, l.name, linkTTL, h.log, p.endpoints))
+	}
+	h.hold("held/", 20)
+	for i, l := range languages {
+		proxies[i].set(condition{}, l.addresses(gateways...)...)
+	}
+	return h, proxies
+}
+
+// survive starts a fault, and requires that the clients keep their locks and complete their calls. They make no call
+// for the first TTL, because a late one could take their renewals to another gateway.
+func (h *holders) survive(startFault func()) {
+	called := h.w.names("called/", 1)
+	startFault()
+	time.Sleep(linkTTL)
+	h.call(called)
+	h.release()
+}
+
+// stalledNodeStream stalls the connection that carries the stream from the gateway of n1 to n2, as a sidecar of n2 can.
+// Probes use another connection, so nothing is relayed.
+func stalledNodeStream(t *testing.T) {
+	c, specs, sidecarAddr := cluster.New(t), cluster.NodeSpecs(3), cluster.FreeAddr(t)
+	specs[1].ExtraConfig = "advertise: " + sidecarAddr + "\n"
+	n2 := c.AddNodes(specs...)[1]
+	sidecar := newProxy(t, []string{n2.Listen})
+	sidecar.listen(t, sidecarAddr)
+	w := startOnLoopback(c)
+	w.SpreadLeaders()
+	h, _ := w.holdAtFirst(w.Servers...)
+	h.survive(func() {
+		// Only that stream carries the name of a read at n1.
+		marked := w.names("marked/", 1)[w.ledBy(1)][0]
+		sidecar.set(condition{stallAt: marked}, n2.Listen)
+		w.describe(w.log, marked)
+		if !sidecar.hasStalled() {
+			t.Fatalf("the read of %s did not pass the sidecar", marked)
+		}
+	})
+}
+
+// largePackets drops the full-sized packets between n1 and both peers, while a client of n1 acquires locks with large
+// values. Probes are small, so nothing is relayed.
+func largePackets(t *testing.T) {
+	netns.SkipUnlessRoot(t)
+	const maxPacket = 1400
+	w := startNodes(cluster.New(t), 3)
+	w.SpreadLeaders()
+	h, _ := w.holdAtFirst(w.Servers...)
+	// With such a name, a single acquire exceeds maxPacket.
+	names := w.names(strings.Repeat("n", maxPacket-mortise.MaxValueBytes), 1)
+	client, value := w.openClient(w.Servers[0]), mortise.WithValue(strings.Repeat("v", mortise.MaxValueBytes))
+	var load sync.WaitGroup
+	t.Cleanup(load.Wait)
+	h.survive(func() {
+		// The peers may have nothing large to send, so only the links from n1 are certain to drop packets.
+		state := wan.Link{MaxPacket: maxPacket}
+		for _, peer := range w.net.Regions[1:] {
+			w.net.Set(peer, w.net.Regions[0], state)
+		}
+		w.degrade([]link{{0, 1}, {0, 2}}, state)
+		for _, inShard := range names {
+			load.Go(func() {
+				for !isClosed(t.Context().Done(), 100*time.Millisecond) {
+					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+					if grant, err := client.Lock(ctx, inShard[0], value); err == nil {
+						grant.Release(ctx)
+					}
+					cancel()
+				}
+			})
+		}
+	})
+}
+
+// fullGateways kills the clients' gateway while the others are at their limit of sessions, and newcomers wait there.
+func fullGateways(t *testing.T) {
+	const nodes, limit, newcomers = 3, 16, 100
+	specs := cluster.NodeSpecs(nodes)
+	for i := range specs {
+		specs[i].ExtraConfig = fmt.Sprintf("limits: {sessions: %d}\n", limit)
+	}
+	w := startOnLoopback(cluster.New(t), specs...)
+	full := slices.Clone(w.Servers)
+	killed := w.StartGateway("gateway", cluster.FreeAddr(t))
+	h, _ := w.holdAtFirst(slices.Concat([]*cluster.Server{killed}, full)...)
+
+	var (
+		waiting  sync.WaitGroup
+		admitted atomic.Int64
+	)
+	t.Cleanup(waiting.Wait)
+	for i := range newcomers {
+		client := w.openClient(full...)
+		waiting.Go(func() {
+			if _, err := client.Lock(t.Context(), fmt.Sprint("newcomer/", i)); err == nil {
+				admitted.Add(1)
+			} else if t.Context().Err() == nil {
+				t.Errorf("a newcomer stopped waiting: %v", err)
+			}
+		})
+	}
+	// The newcomers have one identity, whose share of the limit is a little more than two thirds.
+	cluster.Eventually(t, stepTimeout, "the gateways to fill", func() error {
+		if got := admitted.Load(); got < nodes*limit*2/3 {
+			return fmt.Errorf("%d newcomers have a lock", got)
+		}
+		return nil
+	})
+	h.survive(func() { w.Kill(killed) })
+	if got := admitted.Load(); got > nodes*limit {
+		t.Errorf("%d gateways with a limit of %d sessions admitted %d newcomers", nodes, limit, got)
+	}
+}
+
+// silentEndpoints freezes the first eight of twelve endpoints, as the loss of a zone can. One endpoint per ninth of the
+// TTL would not reach the others within a lease.
+func silentEndpoints(t *testing.T) {
+	w := startOnLoopback(cluster.New(t), cluster.NodeSpecs(1)...)
+	silent, working := w.StartGateway("gateway", cluster.FreeAddr(t)), w.Servers[0]
+	gateways := slices.Concat(slices.Repeat([]*cluster.Server{silent}, 8), slices.Repeat([]*cluster.Server{working}, 4))
+	h, proxies := w.holdAtFirst(gateways...)
+	h.survive(func() {
+		for i, l := range languages {
+			proxies[i].set(condition{frozen: true}, l.addresses(silent)...)
+		}
+	})
+}
