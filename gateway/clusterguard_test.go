@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -65,11 +66,13 @@ func TestExpectedCluster(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if header, _ := stream.Header(); header == nil {
-			_, err = stream.Recv()
-		}
-		if status.Code(err) != want {
+		_ = stream.Send(&lockv1.SessionRequest{Calls: []*lockv1.Call{openCall()}}) // Recv reports a failure
+		if _, err := stream.Recv(); status.Code(err) != want {
 			t.Errorf("Session expecting %q: %v, want %v", id, err, want)
+		}
+		header, _ := stream.Header()
+		if want == codes.OK && !slices.Equal(header.Get(lockv1.ClusterIDHeader), []string{id}) {
+			t.Errorf("Session has the header %v", header)
 		}
 
 		req, _ := http.NewRequest("GET", "http://"+g.HTTPAddr().String()+"/v1/LockService/Describe?name=x", nil)

@@ -60,7 +60,7 @@ type Config struct {
 	HTTPListen string
 	// MaxConns and MaxHTTPConns bound the open connections of the two listeners; 0 means unlimited.
 	MaxConns, MaxHTTPConns int
-	// BufferBytes is connlimit.Config.BufferBytes for each of them. The unread replies of all streams get twice as much.
+	// BufferBytes is connlimit.Config.BufferBytes for each of them. The streams' unread replies get twice as much.
 	BufferBytes int64
 	// HTTPHosts are additional names accepted in the Host header; see httpjson.CheckHost.
 	HTTPHosts []string

@@ -17,6 +17,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -32,7 +33,6 @@ type fakeNode struct {
 	m  *placementv1.Map
 	mu sync.Mutex
 
-	regs  map[string]uint64
 	locks map[string]uint64
 	next  uint64
 }
@@ -71,15 +71,8 @@ func (f *fakeNode) Exchange(s nodev1.NodeService_ExchangeServer) error {
 			out.Responses = append(out.Responses, f.serve(q))
 		}
 		for _, r := range in.GetRenew().GetRenewals() {
-			a := &nodev1.Renewed{SessionId: r.SessionId, Number: r.Number, StreamGen: r.StreamGen}
-			f.mu.Lock()
-			if r.StreamGen == 0 { // all grants have the same tag
-				a.Unchanged = []byte{1}
-			} else if g, ok := f.regs[string(r.SessionId)]; ok {
-				a.Acks = append(a.Acks, &lockv1.RenewAck{Shard: 1, Registration: g})
-			}
-			f.mu.Unlock()
-			out.Renewed = append(out.Renewed, a)
+			// All grants have the same tag.
+			out.Renewed = append(out.Renewed, &nodev1.Renewed{Number: r.Number, Unchanged: []byte{1}})
 		}
 		if err := s.Send(out); err != nil {
 			return err
@@ -92,15 +85,6 @@ func (f *fakeNode) serve(q *nodev1.Request) *nodev1.Response {
 	defer f.mu.Unlock()
 	r := &nodev1.Response{Id: q.Id, Result: &nodev1.Response_Done{Done: &nodev1.Done{}}}
 	switch op := q.Op.(type) {
-	case *nodev1.Request_Register:
-		k := string(op.Register.SessionId)
-		if f.regs[k] == 0 {
-			f.next++
-			f.regs[k] = f.next
-		}
-		r.Result = &nodev1.Response_Register{
-			Register: &nodev1.RegisterResult{Registration: f.regs[k], StreamGen: op.Register.StreamGen},
-		}
 	case *nodev1.Request_Acquire:
 		a := &nodev1.AcquireResult{}
 		if f.locks[op.Acquire.Name] != 0 {
@@ -166,7 +150,7 @@ func newFakeNode(t testing.TB, clusterID string) (*fakeNode, net.Listener) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &fakeNode{regs: map[string]uint64{}, locks: map[string]uint64{}, next: 1000}
+	f := &fakeNode{locks: map[string]uint64{}, next: 1000}
 	f.m = &placementv1.Map{ClusterId: clusterID, Generation: 1,
 		Nodes: []*placementv1.Node{{Id: 1, Name: "n1", Address: lis.Addr().String(), Region: "eu", Zone: "eu-a"}},
 		Shards: []*placementv1.Shard{{Id: 0, Region: "eu", Replicas: []*placementv1.Replica{{Id: 1, Node: 1}}},
@@ -208,6 +192,34 @@ func dialGateway(t testing.TB, g *Gateway) *grpc.ClientConn {
 	return cc
 }
 
+func openCall() *lockv1.Call {
+	return &lockv1.Call{Request: &lockv1.Call_Open{Open: &lockv1.OpenSessionRequest{Client: "c"}}}
+}
+
+func acquireCall(seq uint64, name string) *lockv1.Call {
+	return &lockv1.Call{Id: seq, Request: &lockv1.Call_Acquire{Acquire: &lockv1.AcquireRequest{Seq: seq, Name: name}}}
+}
+
+// acquireOnStream opens a session and acquires a free lock, in one frame. It returns the fencing token.
+func acquireOnStream(t *testing.T, st lockv1.LockService_SessionClient, name string) uint64 {
+	t.Helper()
+	// Recv reports the failure of Send.
+	_ = st.Send(&lockv1.SessionRequest{Calls: []*lockv1.Call{openCall(), acquireCall(1, name)}})
+	for {
+		f, err := st.Recv()
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, r := range f.Replies {
+			if r.GetAcquire().GetGranted() {
+				return r.GetAcquire().Token
+			} else if r.GetOpen() == nil {
+				t.Fatalf("acquire: %v", r)
+			}
+		}
+	}
+}
+
 func TestStreamAndHTTP(t *testing.T) {
 	g, _ := start(t)
 	cc := dialGateway(t, g)
@@ -217,20 +229,7 @@ func TestStreamAndHTTP(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	st.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{
-		{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "c"}}},
-		{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: 1, Name: "x"}}},
-		{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: 1}}}}})
-	var token uint64
-	for token == 0 {
-		f, err := st.Recv()
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, e := range f.Events {
-			token = max(token, e.GetGranted().GetToken())
-		}
-	}
+	token := acquireOnStream(t, st, "x")
 	// The same lock through HTTP.
 	base := "http://" + g.HTTPAddr().String()
 	post := func(path, body string) map[string]any {
@@ -287,22 +286,11 @@ func TestStreamAndHTTP(t *testing.T) {
 	if d.Min <= 0 || d.Smoothed < d.Min || d.Smoothed > 10*time.Second {
 		t.Errorf("implausible RTT to the node: %+v", d)
 	}
-	// Shutdown sends GoAway and returns once the client has closed its stream.
-	go func() {
-		for {
-			f, err := st.Recv()
-			if err != nil {
-				return
-			}
-			for _, e := range f.Events {
-				if e.GetGoAway() != nil {
-					st.CloseSend()
-				}
-			}
-		}
-	}()
 	if err := g.Shutdown(ctx); err != nil {
 		t.Errorf("shutdown: %v", err)
+	}
+	if _, err := st.Recv(); reason.FromError(err) != reason.ShuttingDown {
+		t.Errorf("the stream ended with %v, want SHUTTING_DOWN", err)
 	}
 }
 
@@ -373,39 +361,33 @@ func BenchmarkPairs(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		st.Send(&lockv1.SessionRequest{
-			Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "c"}}}},
-		})
+		name := func(seq uint64) string { return fmt.Sprintf("bench/client-%d/lock-%030d", c, seq) }
 		wg.Go(func() {
-			left := per * workers / 8
-			seq := uint64(0)
-			var ops []*lockv1.SessionOp
-			add := func() {
+			calls, seq := []*lockv1.Call{openCall()}, uint64(0)
+			acquire := func() {
 				seq++
-				ops = append(ops, &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: seq,
-					Name: fmt.Sprintf("bench/client-%d/lock-%030d", c, seq)}}})
+				calls = append(calls, acquireCall(seq, name(seq)))
 			}
 			for range workers / 8 {
-				add()
+				acquire()
 			}
-			for left > 0 {
-				if len(ops) > 0 {
-					st.Send(&lockv1.SessionRequest{EchoMs: 0, FirstIncompleteSeq: 0, Ops: ops})
-					ops = nil
+			for left := per * workers / 8; left > 0; {
+				if len(calls) > 0 {
+					st.Send(&lockv1.SessionRequest{Calls: calls})
+					calls = nil
 				}
 				f, err := st.Recv()
 				if err != nil {
 					b.Error(err)
 					return
 				}
-				for _, e := range f.Events {
-					if gr := e.GetGranted(); gr != nil {
-						ops = append(ops,
-							&lockv1.SessionOp{Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: gr.Seq,
-								Name: fmt.Sprintf("bench/client-%d/lock-%030d", c, gr.Seq), Token: gr.Token}}})
-					} else if e.GetReleased() != nil {
+				for _, r := range f.Replies {
+					if grant := r.GetAcquire(); grant != nil {
+						release := &lockv1.ReleaseRequest{Seq: r.Id, Name: name(r.Id), Token: grant.Token}
+						calls = append(calls, &lockv1.Call{Id: r.Id, Request: &lockv1.Call_Release{Release: release}})
+					} else if r.GetRelease() != nil {
 						left--
-						add()
+						acquire()
 					}
 				}
 			}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/placement/locality"
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/prometheus/client_golang/prometheus"

@@ -58,14 +58,16 @@ func TestInboxKeepsOrderWhenAccountChanges(t *testing.T) {
 	})
 }
 
-func TestUnchangedRenewalIsChargedForItsList(t *testing.T) {
-	var s frameSizer
-	size := func(r *lockv1.RenewOp) int {
-		return s.size(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Renew{Renew: r}}}})
-	}
-	full := size(&lockv1.RenewOp{Known: slices.Repeat([]*nodev1.ListedTag{{}}, 1000)})
-	if unchanged := size(&lockv1.RenewOp{Unchanged: true}); unchanged < full/2 {
-		t.Errorf("the charge is %d with the list and %d without it", full, unchanged)
+func TestFrameIsChargedForEmptyEntries(t *testing.T) {
+	const n = 1000
+	for _, calls := range [][]*lockv1.Call{
+		slices.Repeat([]*lockv1.Call{{}}, n),
+		{{Request: &lockv1.Call_KeepAlive{KeepAlive: &lockv1.KeepAliveRequest{Holds: make([]*lockv1.HoldRef, n)}}}},
+		{{Request: &lockv1.Call_Close{Close: &lockv1.CloseSessionRequest{Names: make([]string, n)}}}},
+	} {
+		if size := frameSize(&lockv1.SessionRequest{Calls: calls}); size < n*messageBytes {
+			t.Errorf("%T: the charge for %d entries is %d", calls[0].Request, n, size)
+		}
 	}
 }
 

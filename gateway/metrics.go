@@ -57,7 +57,7 @@ func newMetrics(g *Gateway, reg *prometheus.Registry) *metrics {
 	calls := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "mortise_gateway_stream_calls_total",
 		Help: "Calls received on session streams."}, []string{"call"})
 	replies := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "mortise_gateway_stream_replies_total",
-		Help: "Replies sent on session streams."}, []string{"result"})
+		Help: "Replies sent on session streams."}, []string{"reply"})
 	m.streamCalls = countOneof(calls, new(lockv1.Call), (*lockv1.Call).GetRequest)
 	m.replies = countOneof(replies, new(lockv1.Reply), (*lockv1.Reply).GetResult)
 	reg.MustRegister(m.calls, m.seconds, m.slowReaders, m.batch, calls, replies, scrape.Func(g.export))

@@ -19,12 +19,23 @@ func newBacklogPool() *backlogPool {
 	return &backlogPool{Pool: share.Pool[string]{Capacity: testBacklogBytes}}
 }
 
-func inventoryEvent(bytes int) *lockv1.SessionEvent {
-	inv := &lockv1.InventoryEvent{}
-	for n := 0; n < bytes; n += 512 {
-		inv.Holds = append(inv.Holds, &lockv1.InventoryHold{Seq: uint64(n), Name: strings.Repeat("x", 500)})
+func largeReply(bytes int) *lockv1.Reply {
+	holds := slices.Repeat([]*lockv1.HoldStatus{{Name: strings.Repeat("x", 505)}}, bytes/512)
+	return &lockv1.Reply{Result: &lockv1.Reply_KeepAlive{KeepAlive: &lockv1.KeepAliveResponse{Holds: holds}}}
+}
+
+// A hint needs no reply to carry it, and the end of a stream needs no frame.
+func TestHintAndEnd(t *testing.T) {
+	o := newClientOutbox(newBacklogPool())
+	o.put(&core.StreamSend{Renew: true})
+	o.put(&core.StreamSend{})
+	if f, end, _ := o.take(); !f.GetRenew() || end {
+		t.Errorf("after a hint: got the frame %v, and end is %t", f, end)
 	}
-	return &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Inventory{Inventory: inv}}
+	o.put(&core.StreamSend{End: true})
+	if f, end, _ := o.take(); f != nil || !end {
+		t.Errorf("after the end: got the frame %v, and end is %t", f, end)
+	}
 }
 
 // The gateway stops reading from a client with a large backlog until the backlog drains or the stream closes.
@@ -32,7 +43,7 @@ func TestClientBackpressure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := newClientOutbox(newBacklogPool())
 		put := func(bytes int) {
-			o.put(&core.StreamSend{Stream: 1, Events: []*lockv1.SessionEvent{inventoryEvent(bytes)}})
+			o.put(&core.StreamSend{Stream: 1, Replies: []*lockv1.Reply{largeReply(bytes)}})
 		}
 		reads := 0
 		reader := func() { o.waitForSpace(); reads++ }
@@ -70,26 +81,23 @@ func TestClientBackpressure(t *testing.T) {
 	})
 }
 
-// A client's backlog is bounded in both events and bytes.
+// A client's backlog is bounded in both replies and bytes.
 func TestSlowReaderIsDisconnected(t *testing.T) {
 	for _, c := range []struct {
 		name  string
-		event *lockv1.SessionEvent
+		reply *lockv1.Reply
 		each  int
 		want  int
 	}{
-		{
-			"events", &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Released{Released: &lockv1.ReleasedEvent{}}},
-			1024, maxStreamBacklog / 1024,
-		},
-		{"bytes", inventoryEvent(1 << 20), 1, testBacklogBytes * 4 / 5 >> 20},
+		{"replies", &lockv1.Reply{Result: &lockv1.Reply_Release{}}, 1024, maxStreamBacklog / 1024},
+		{"bytes", largeReply(1 << 20), 1, testBacklogBytes * 4 / 5 >> 20},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			o := newClientOutbox(newBacklogPool())
 			for n := 0; ; n++ {
 				s := &core.StreamSend{Stream: 1}
 				for range c.each {
-					s.Events = append(s.Events, c.event)
+					s.Replies = append(s.Replies, c.reply)
 				}
 				o.put(s)
 				select {
@@ -110,12 +118,12 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 
 // The backlogs of one account's streams are bounded together, and leave room for those of other accounts.
 func TestBacklogsAreShared(t *testing.T) {
-	pool, event := newBacklogPool(), inventoryEvent(1<<20)
+	pool, reply := newBacklogPool(), largeReply(1<<20)
 	var outboxes []*clientOutbox
 	queue := func(account string) bool {
 		o := newClientOutbox(pool)
 		outboxes = append(outboxes, o)
-		o.put(&core.StreamSend{Account: account, Events: []*lockv1.SessionEvent{event}})
+		o.put(&core.StreamSend{Account: account, Replies: []*lockv1.Reply{reply}})
 		return len(o.slow) == 0
 	}
 	for queue("greedy") {

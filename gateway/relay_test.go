@@ -71,21 +71,7 @@ func TestRelaysAroundFailedLink(t *testing.T) {
 	}
 
 	cut.Store(true)
-	err = st.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{
-		{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "c"}}},
-		{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: 1, Name: "x"}}}}})
-	for granted := false; !granted; {
-		var frame *lockv1.SessionResponse
-		if err == nil {
-			frame, err = st.Recv()
-		}
-		if err != nil {
-			t.Fatalf("acquire: %v", err)
-		}
-		for _, e := range frame.Events {
-			granted = granted || e.GetGranted() != nil
-		}
-	}
+	acquireOnStream(t, st, "x")
 	status, err := placementv1.NewPlacementServiceClient(cc).ClusterStatus(ctx, &placementv1.ClusterStatusRequest{})
 	if err != nil || len(status.Map.Nodes) != 2 {
 		t.Fatalf("ClusterStatus: %v, %v", status, err)

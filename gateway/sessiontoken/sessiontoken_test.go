@@ -13,15 +13,11 @@ import (
 func TestRoundTripAndRejections(t *testing.T) {
 	c := New(clusterkey.Fixed("k1"))
 	id := core.Identity{Session: [16]byte{1, 2, 15: 9}, TTL: 10 * time.Second, Client: "payouts-worker-17"}
-	id.Unary = true
 	id.Cluster = "00112233445566778899aabbccddeeff"
 	s := c.Mint(id)
 	got, err := c.Verify(s)
 	if err != nil || got != id {
 		t.Fatalf("Verify = %+v, %v", got, err)
-	}
-	if got, err := c.Verify(c.Mint(core.Identity{Client: "stream"})); err != nil || got.Unary {
-		t.Errorf("Verify of a stream's token = %+v, %v", got, err)
 	}
 	if _, err := New(clusterkey.Fixed("k2")).Verify(s); !errors.Is(err, ErrForeign) {
 		t.Errorf("Verify with another key = %v, want ErrForeign", err)

@@ -12,7 +12,7 @@ import (
 
 // The bubble also fails the test if a handler outlives its call.
 func TestPipe(t *testing.T) {
-	type stream = Stream[lockv1.SessionOp, lockv1.SessionOp]
+	type stream = Stream[lockv1.Call, lockv1.Call]
 	errEnd := errors.New("end")
 	echo := func(s stream) error {
 		for {
@@ -25,7 +25,7 @@ func TestPipe(t *testing.T) {
 		}
 	}
 	synctest.Test(t, func(t *testing.T) {
-		sent := &lockv1.SessionOp{Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: 1}}}
+		sent := &lockv1.Call{Request: &lockv1.Call_Release{Release: &lockv1.ReleaseRequest{Seq: 1}}}
 		ctx, cancel := context.WithCancelCause(t.Context())
 		s := Pipe(ctx, echo)
 		_ = s.Send(sent)

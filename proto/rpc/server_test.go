@@ -42,22 +42,22 @@ func startGatewayServer(t *testing.T) *grpc.ClientConn {
 
 func TestRequestBounds(t *testing.T) {
 	locks := lockv1.NewLockServiceClient(startGatewayServer(t))
-	send := func(ctx context.Context, entries int, entry *nodev1.ListedTag) error {
-		renew := &lockv1.RenewOp{}
+	send := func(ctx context.Context, entries int, entry *lockv1.HoldRef) error {
+		renew := &lockv1.Call_KeepAlive{KeepAlive: &lockv1.KeepAliveRequest{}}
 		for range entries {
-			renew.Known = append(renew.Known, entry)
+			renew.KeepAlive.Holds = append(renew.KeepAlive.Holds, entry)
 		}
 		s, err := locks.Session(ctx)
 		if err == nil {
-			_ = s.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Renew{Renew: renew}}}})
+			_ = s.Send(&lockv1.SessionRequest{Calls: []*lockv1.Call{{Request: renew}}})
 			_, err = s.Recv()
 		}
 		return err
 	}
-	if err := send(t.Context(), 100_000, &nodev1.ListedTag{Shard: 1, Registration: 1, Epoch: 1}); err != nil {
+	if err := send(t.Context(), 100_000, &lockv1.HoldRef{Name: "ab", Token: 1}); err != nil {
 		t.Errorf("a large renewal: %v", err)
 	}
-	err := send(t.Context(), 100_000, &nodev1.ListedTag{})
+	err := send(t.Context(), 100_000, &lockv1.HoldRef{})
 	if !strings.Contains(status.Convert(err).Message(), "nested") {
 		t.Errorf("a frame of empty messages: got %v, want it rejected before decoding", err)
 	}

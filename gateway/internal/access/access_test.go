@@ -176,12 +176,11 @@ func TestEveryOperationHasARule(t *testing.T) {
 			}
 		}
 	}
-	fields := new(lockv1.SessionOp).ProtoReflect().Descriptor().Fields()
+	fields := new(lockv1.Call).ProtoReflect().Descriptor().Oneofs().Get(0).Fields()
 	for i := range fields.Len() {
-		op := new(lockv1.SessionOp)
-		op.ProtoReflect().Mutable(fields.Get(i))
-		r, _ := opRule(op)
-		check(fields.Get(i).FullName(), r, fields.Get(i).Message())
+		c := new(lockv1.Call)
+		c.ProtoReflect().Mutable(fields.Get(i))
+		check(fields.Get(i).FullName(), streamRule(api.RequestOf(c)), fields.Get(i).Message())
 	}
 	for number, name := range lockv1.FastVerb_name {
 		check(name, fastRules[lockv1.FastVerb(number)], new(lockv1.FastOp).ProtoReflect().Descriptor())
@@ -288,7 +287,7 @@ func TestSessionCallsNeedOnlyOwnership(t *testing.T) {
 	r := newRig(t)
 	r.apply(entry("a", "a/", "acquire") + entry("b", "b/", "acquire"))
 	token := sessiontoken.New(clusterkey.Fixed("key")).
-		Mint(core.Identity{Session: shard.NewSessionID(shard.OwnerOf("a"), 1, 2), Client: "c", Unary: true})
+		Mint(core.Identity{Session: shard.NewSessionID(shard.OwnerOf("a"), 1, 2), Client: "c"})
 	for _, req := range []proto.Message{
 		&lockv1.KeepAliveRequest{SessionId: token},
 		&lockv1.KeepAliveRequest{SessionId: token, Tags: map[string]uint64{"AQEA": 0}},
@@ -299,6 +298,40 @@ func TestSessionCallsNeedOnlyOwnership(t *testing.T) {
 		r.expect(codes.PermissionDenied, certified("b"), req)
 	}
 	if log := r.log.String(); !strings.Contains(log, "CloseSession") || strings.Contains(log, token) {
+		t.Errorf("got the audit log %q, want the denials without the session token", log)
+	}
+}
+
+func TestCallsOnStream(t *testing.T) {
+	r := newRig(t)
+	r.apply(entry("a", "a/", "acquire") + entry("admin", "", "force"))
+	token := sessiontoken.New(clusterkey.Fixed("key")).
+		Mint(core.Identity{Session: shard.NewSessionID(shard.OwnerOf("a"), 1, 2), Client: "c"})
+	attach := fmt.Sprintf("attach {session_id: %q}", token)
+	for _, tc := range []struct{ identity, call, want string }{
+		{"a", attach, ""},
+		{"admin", attach, reason.SessionForeign},
+		{"admin", "open {}", reason.AccessDenied},
+		{"a", `acquire {name: "a/1"}`, ""},
+		{"a", `acquire {name: "b/1"}`, reason.AccessDenied},
+		{"a", `cancel {name: "b/1"}`, reason.AccessDenied},
+		{"a", `release {name: "a/1"}`, ""},
+		{"admin", `release {name: "a/1"}`, reason.AccessDenied},
+		{"a", `fast {verb: FAST_VERB_DESCRIBE name: "a/1"}`, reason.AccessDenied},
+		{"a", "keep_alive {}", ""},
+		{"a", "", reason.AccessDenied},
+	} {
+		s := &guardedStream{watch: &watch{guard: r.Guard, caller: certified(tc.identity), rule: anyIdentity}}
+		s.start(t.Context())
+		c := new(lockv1.Call)
+		if err := prototext.Unmarshal([]byte(tc.call), c); err != nil {
+			t.Fatal(err)
+		}
+		if f := s.checkCall(c); reason.Of(f) != tc.want {
+			t.Errorf("%s sends %s: got %v, want the reason %q", tc.identity, tc.call, f, tc.want)
+		}
+	}
+	if log := r.log.String(); !strings.Contains(log, ".Attach") || strings.Contains(log, token) {
 		t.Errorf("got the audit log %q, want the denials without the session token", log)
 	}
 }
@@ -459,12 +492,12 @@ func BenchmarkAuthorize(b *testing.B) {
 	b.Run("call without policy", unary)
 	r.apply(doc)
 	b.Run("call", unary)
-	b.Run("stream operation", func(b *testing.B) {
+	b.Run("call on a stream", func(b *testing.B) {
 		s := &guardedStream{watch: &watch{guard: r.Guard, caller: caller, rule: anyIdentity}}
 		s.start(b.Context())
-		op := &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Name: req.Name}}}
+		c := &lockv1.Call{Request: &lockv1.Call_Acquire{Acquire: &lockv1.AcquireRequest{Name: req.Name}}}
 		for b.Loop() {
-			if f := s.checkOp(op); f != nil {
+			if f := s.checkCall(c); f != nil {
 				b.Fatal(f)
 			}
 		}

@@ -11,19 +11,12 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// recorder records the rejection that the last call left to the lock's leader.
-type recorder struct {
-	api.Service
-	deferred *lockv1.Failure
-}
-
-func (r *recorder) Call(ctx context.Context, _ api.Caller, _ api.Method, _ proto.Message) (api.Response, error) {
-	r.deferred = Deferred(ctx)
-	return api.Response{}, nil
-}
-
 func TestOutOfMemory(t *testing.T) {
-	next := new(recorder)
+	var deferred *lockv1.Failure
+	next := backendFunc(func(ctx context.Context) (proto.Message, error) {
+		deferred = Deferred(ctx)
+		return nil, nil
+	})
 	s := NewEnforcer(Config{Registry: prometheus.NewRegistry(), OutOfMemory: func() bool { return true }}).Wrap(next)
 	for _, c := range []struct {
 		req                proto.Message
@@ -34,10 +27,10 @@ func TestOutOfMemory(t *testing.T) {
 		{&lockv1.ReleaseRequest{Name: "a"}, "", ""},
 		{&lockv1.KeepAliveRequest{}, "", ""},
 	} {
-		next.deferred = nil
-		_, err := s.Call(t.Context(), api.Caller{}, "", c.req)
-		if reason.FromError(err) != c.rejected || reason.Of(next.deferred) != c.deferred {
-			t.Errorf("%T{%v}: got %v, and %v for the leader", c.req, c.req, err, next.deferred)
+		deferred = nil
+		_, err := s.Call(t.Context(), api.Caller{}, anyMethod, c.req)
+		if reason.FromError(err) != c.rejected || reason.Of(deferred) != c.deferred {
+			t.Errorf("%T{%v}: got %v, and %v for the leader", c.req, c.req, err, deferred)
 		}
 	}
 }

@@ -3,57 +3,41 @@ package quota
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/mortise-lock/mortise/gateway/api"
-	"github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/placement/tenancy/quota"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 )
 
-// plainTokens takes a token for the ID of a session of client c. The session is unary unless the token is "stream".
-type plainTokens struct{ core.TokenSigner }
+func oneSession() *placementv1.Quota { return &placementv1.Quota{Sessions: new(uint32(1))} }
 
-func (plainTokens) Verify(token string) (core.Identity, error) {
-	id := core.Identity{Client: "c", TTL: time.Hour}
-	copy(id.Session[:], token)
-	if token != "stream" {
-		id.Unary = true
+// admitsSession reports whether client c could open another session.
+func admitsSession(e *Enforcer) bool {
+	f, _ := e.admit(&quota.Request{Kind: quota.Open, Client: "c"})
+	return f == nil
+}
+
+// reportedSessions returns the number of sessions in the next report to the ledgers.
+func reportedSessions(e *Enforcer) (n int) {
+	for _, a := range e.meter.Report(e.now())[0].Accounts {
+		n += len(a.Sessions)
 	}
-	return id, nil
-}
-
-// backendFunc serves unary calls with a function.
-type backendFunc struct {
-	api.Service
-	serve func() (proto.Message, error)
-}
-
-func (b *backendFunc) Call(context.Context, api.Caller, api.Method, proto.Message) (api.Response, error) {
-	m, err := b.serve()
-	return api.Response{Message: m}, err
-}
-
-func newSessionEnforcer() *Enforcer {
-	e := NewEnforcer(Config{Registry: prometheus.NewRegistry(), Tokens: plainTokens{}})
-	e.meter.SetTable(quota.NewTable(&placementv1.Quotas{
-		Quotas: []*placementv1.Quota{{Scope: quota.Client, Pattern: "c", Sessions: new(uint32(1))}},
-	}))
-	return e
+	return n
 }
 
 func TestOpenAndCloseChangeSessionCount(t *testing.T) {
-	next := new(backendFunc)
-	s := newSessionEnforcer().Wrap(next)
+	var serve func() (proto.Message, error)
+	s := newEnforcer(oneSession()).Wrap(backendFunc(func(context.Context) (proto.Message, error) { return serve() }))
 	expect := func(desc string, req proto.Message, want string) {
 		t.Helper()
-		if _, err := s.Call(t.Context(), api.Caller{}, "", req); reason.FromError(err) != want {
+		if _, err := s.Call(t.Context(), api.Caller{}, anyMethod, req); reason.FromError(err) != want {
 			t.Errorf("%s: got %v, want %q", desc, err, want)
 		}
 	}
@@ -61,45 +45,88 @@ func TestOpenAndCloseChangeSessionCount(t *testing.T) {
 	succeed := func() (proto.Message, error) { return nil, nil }
 	open, closeFirst := &lockv1.OpenSessionRequest{Client: "c"}, &lockv1.CloseSessionRequest{SessionId: "first"}
 
-	next.serve = fail
+	serve = fail
 	expect("failed open", open, reason.NoLeader)
-	next.serve = func() (proto.Message, error) {
-		next.serve = fail
+	serve = func() (proto.Message, error) {
+		serve = fail
 		expect("concurrent open", open, reason.QuotaExceeded)
 		return &lockv1.OpenSessionResponse{SessionId: "first"}, nil
 	}
 	expect("first open", open, "")
 	expect("failed close", closeFirst, reason.NoLeader)
 	expect("second open", open, reason.QuotaExceeded)
-	next.serve = succeed
+	serve = succeed
 	expect("call of another session", &lockv1.KeepAliveRequest{SessionId: "other"}, "")
 	expect("close", closeFirst, "")
 	expect("open after the close", open, "")
 }
 
-func TestEveryCallOfUnarySessionIsReported(t *testing.T) {
-	for token, want := range map[string]int{"unary": 1, "stream": 0, "": 0} {
-		for _, req := range []proto.Message{
-			&lockv1.KeepAliveRequest{SessionId: token},
-			&lockv1.AcquireRequest{SessionId: token},
-			&lockv1.AcquireRequest{SessionId: token, Tier: lockv1.Tier_TIER_FAST},
-			&lockv1.ReleaseRequest{SessionId: token},
-			&lockv1.CancelRequest{SessionId: token},
-			&lockv1.CloseSessionRequest{SessionId: token},
-		} {
-			e := newSessionEnforcer()
-			if _, err := e.Wrap(new(recorder)).Call(t.Context(), api.Caller{}, "", req); err != nil {
-				t.Fatal(err)
+func TestEveryCallKeepsSessionCounted(t *testing.T) {
+	for _, req := range []proto.Message{
+		new(lockv1.KeepAliveRequest), new(lockv1.AcquireRequest), new(lockv1.ReleaseRequest), new(lockv1.CancelRequest),
+		&lockv1.AcquireRequest{Tier: lockv1.Tier_TIER_FAST},
+	} {
+		forEachTransport(t, oneSession(), func(t *testing.T, e *Enforcer, call callFunc) {
+			time.Sleep(2 * testTTL)
+			idle := reportedSessions(e)
+			call(req, new(lockv1.CancelResponse))
+			if used := reportedSessions(e); idle != 0 || used != 1 {
+				t.Errorf("%T{%v}: %d sessions are reported before it, and %d after", req, req, idle, used)
 			}
-			got := 0
-			for _, a := range e.meter.Report(e.now())[0].Accounts {
-				got += len(a.Sessions)
-			}
-			if got != want {
-				t.Errorf("%T{%v}: %d sessions were reported, want %d", req, req, got, want)
-			}
-		}
+		})
 	}
+}
+
+func TestSessionOfStream(t *testing.T) {
+	for _, c := range []struct {
+		desc        string
+		req, resp   proto.Message
+		stillCounts bool
+	}{
+		{"only renewed", new(lockv1.KeepAliveRequest), new(lockv1.KeepAliveResponse), false},
+		{"has acquired", poll(1, 1), granted, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			e, open := newEnforcer(oneSession()), &lockv1.OpenSessionRequest{Client: "c"}
+			failed := startStream(t, e)
+			if failed.send(open); admitsSession(e) {
+				t.Fatal("an open in progress does not count")
+			}
+			failed.end()
+
+			first, spare := startStream(t, e), startStream(t, e)
+			if f := first.send(open); f != nil {
+				t.Fatalf("after a failed open: %v", f)
+			}
+			first.reply(first.lastID, &lockv1.OpenSessionResponse{SessionId: "session"}, false)
+			first.send(c.req)
+			first.reply(first.lastID, c.resp, false)
+			if f := spare.send(&lockv1.AttachRequest{SessionId: "session"}); f != nil || reportedSessions(e) != 1 {
+				t.Errorf("a second stream was rejected with %v, or counts as another session", f)
+			}
+			if spare.end(); admitsSession(e) {
+				t.Error("the session ended with its spare stream")
+			}
+			if first.end(); admitsSession(e) == c.stillCounts {
+				t.Errorf("a session that %s counts after its stream: %t", c.desc, !c.stillCounts)
+			}
+		})
+	}
+}
+
+func TestCloseOnStreamFreesPlace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newEnforcer(oneSession())
+		s := startStream(t, e)
+		s.send(&lockv1.OpenSessionRequest{Client: "c"})
+		s.reply(s.lastID, &lockv1.OpenSessionResponse{SessionId: "session"}, false)
+		s.send(new(lockv1.CloseSessionRequest))
+		before := admitsSession(e)
+		s.reply(s.lastID, new(lockv1.CloseSessionResponse), false)
+		if after := admitsSession(e); before || !after {
+			t.Errorf("another session is admitted before the reply: %t; after it: %t", before, after)
+		}
+	})
 }
 
 func TestOnlyLedgersCountSessions(t *testing.T) {

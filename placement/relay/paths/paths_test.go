@@ -100,8 +100,8 @@ func TestFindsTheOnlyRelay(t *testing.T) {
 	for via := uint64(2); via <= 13; via++ {
 		n := newNetwork(13)
 		n.run(2+12/relaysPerRound, map[uint64]int{via: 0}, lost)
-		if got := n.Path(1); got != (via) {
-			t.Errorf("the path is %v, want one through %d", got, via)
+		if got := n.Via(1); got != via {
+			t.Errorf("the relay is %d, want %d", got, via)
 		}
 	}
 }

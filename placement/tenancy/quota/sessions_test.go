@@ -84,11 +84,11 @@ func TestSessionCountsOnceUntilItsTTLHasPassed(t *testing.T) {
 		c.run(time.Second, nil)
 		c.expectSessions(t, "while in use", 1)
 	}
-	c.meters[1].AddStreams("c", 1)
+	c.meters[1].SessionOpened(c.now, Session{Client: "c", Digest: 3, TTL: testTTL + reportLifetime})
 	c.run(testTTL-time.Second-time.Millisecond, nil)
 	c.expectSessions(t, "just within the TTL of the last call", 2)
 	if c.open(2, testSession(2)) {
-		t.Error("admitted a session beside a stream and a session")
+		t.Error("admitted a third session")
 	}
 	c.run(time.Second, nil)
 	c.expectSessions(t, "after the TTL", 1)
@@ -98,7 +98,6 @@ func TestSessionCountsOnceUntilItsTTLHasPassed(t *testing.T) {
 	c.meters[0].SessionUsed(c.now, testSession(1))
 	c.run(time.Second, nil)
 	c.expectSessions(t, "after another call of the expired session", 3)
-	c.meters[1].AddStreams("c", -1)
 	c.run(testTTL+2*reportLifetime, nil)
 	c.expectIdle(t)
 }

@@ -134,7 +134,9 @@ func (c *Coder) writeField(number protowire.Number, typ protowire.Type, v uint64
 	c.buf = protowire.AppendVarint(protowire.AppendTag(c.buf, number, typ), v)
 }
 
-type integer interface{ ~uint64 | ~uint32 | ~int64 | ~int32 }
+type integer interface {
+	~uint64 | ~uint32 | ~int64 | ~int32
+}
 
 // Varint codes an integer or an enum.
 func Varint[T integer](c *Coder, number protowire.Number, p *T) {

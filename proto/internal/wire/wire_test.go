@@ -45,7 +45,7 @@ func fill(m protoreflect.Message, rng *rand.Rand) {
 			m.Set(f, protoreflect.ValueOf(map[protoreflect.Kind]any{
 				protoreflect.Uint64Kind: n, protoreflect.Uint32Kind: uint32(n), protoreflect.BoolKind: true,
 				protoreflect.EnumKind: protoreflect.EnumNumber(n), protoreflect.StringKind: text,
-				protoreflect.BytesKind: []byte(text),
+				protoreflect.BytesKind: []byte(text), protoreflect.Int64Kind: int64(n),
 			}[f.Kind()]))
 		}
 	}
@@ -86,15 +86,15 @@ func TestFieldLists(t *testing.T) {
 }
 
 func TestEncodeUnusualMessages(t *testing.T) {
-	for _, op := range []*lockv1.SessionOp{
-		nil, {}, {Op: &lockv1.SessionOp_Acquire{}},
-		{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Name: "\xff"}}},
-		{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Name: "\xff"}}},
+	for _, c := range []*lockv1.Call{
+		nil, {}, {Request: &lockv1.Call_Acquire{}},
+		{Request: &lockv1.Call_Acquire{Acquire: &lockv1.AcquireRequest{Name: "\xff"}}},
+		{Request: &lockv1.Call_Cancel{Cancel: &lockv1.CancelRequest{Name: "\xff"}}},
 	} {
-		m := &lockv1.SessionRequest{Ops: []*lockv1.SessionOp{op, {}}}
+		m := &lockv1.SessionRequest{Calls: []*lockv1.Call{c, {}}}
 		want, wantErr := proto.Marshal(m)
 		if got, err := encode(m); (err == nil) != (wantErr == nil) || err == nil && !bytes.Equal(got, want) {
-			t.Errorf("%v: encoded %x, %v; want %x, %v", op, got, err, want, wantErr)
+			t.Errorf("%v: encoded %x, %v; want %x, %v", c, got, err, want, wantErr)
 		}
 	}
 }
@@ -103,16 +103,18 @@ func TestEncodeUnusualMessages(t *testing.T) {
 func typicalFrames(n int) []wire.Message {
 	var (
 		name    = strings.Repeat("n", 60)
-		granted = &nodev1.Granted{Seq: 1000, Token: 1 << 40, LeaseMs: 9000, Shard: 3, Registration: 7, Epoch: 1}
-		a, b    = &lockv1.SessionRequest{EchoMs: 5000}, &lockv1.SessionResponse{ServerTimeMs: 5000}
+		header  = &nodev1.SessionHeader{SessionId: make([]byte, 16), Client: "worker-7", TtlMs: 10_000}
+		granted = &nodev1.Granted{Token: 1 << 40, LeaseMs: 9000, Shard: 3, Registration: 7, Epoch: 1}
+		a, b    = &lockv1.SessionRequest{}, &lockv1.SessionResponse{}
 		c, d    = &nodev1.ExchangeRequest{EchoMs: 5000}, &nodev1.ExchangeResponse{NodeTimeMs: 5000}
 	)
 	for range n {
-		a.Ops = append(a.Ops, &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{
-			Acquire: &lockv1.AcquireOp{Seq: 1000, Name: name, Mode: 1, WaitMs: proto.Uint64(10_000)}}})
-		b.Events = append(b.Events, &lockv1.SessionEvent{Event: &lockv1.SessionEvent_Granted{Granted: granted}})
+		a.Calls = append(a.Calls, &lockv1.Call{Id: 1000, Request: &lockv1.Call_Acquire{
+			Acquire: &lockv1.AcquireRequest{Seq: 1000, Name: name, Mode: 1, Poll: true, WaitMs: proto.Uint64(3333)}}})
+		b.Replies = append(b.Replies, &lockv1.Reply{Id: 1000, Result: &lockv1.Reply_Acquire{
+			Acquire: &lockv1.AcquireResponse{Granted: true, Token: 1 << 40, LeaseForMs: 9000, Tag: "AwcB"}}})
 		c.Requests = append(c.Requests, &nodev1.Request{Id: 1000, Shard: 3, Op: &nodev1.Request_Acquire{
-			Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: 7}, Id: &nodev1.AcquireId{Seq: 1000},
+			Acquire: &nodev1.Acquire{Header: header, Id: &nodev1.AcquireId{Seq: 1000},
 				Name: name, Mode: 1, Permits: 1, WaitMs: 10_000}}})
 		d.Responses = append(d.Responses, &nodev1.Response{Id: 1000, Result: &nodev1.Response_Acquire{
 			Acquire: &nodev1.AcquireResult{State: &nodev1.AcquireResult_Granted{Granted: granted}}}})
@@ -122,7 +124,7 @@ func typicalFrames(n int) []wire.Message {
 
 func TestDecodeAllocations(t *testing.T) {
 	const n, perFrame = 100, 3
-	for i, perOp := range []int{4, 2, 3, 3} {
+	for i, perOp := range []int{4, 3, 5, 3} {
 		m := typicalFrames(n)[i]
 		b, _ := encode(m)
 		if got := testing.AllocsPerRun(10, func() { wire.Decode(b, m) }); int(got) > n*perOp+perFrame {
