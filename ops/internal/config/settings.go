@@ -108,7 +108,7 @@ type Config struct {
 	Log Log `yaml:"log"`
 
 	// Per-gateway resource limits. Requests over a limit are rejected with RESOURCE_EXHAUSTED and a retry
-	// delay. The defaults of streams, calls and ops are lower under a memory limit below 4 GiB; see
+	// delay. The defaults of sessions, calls and ops are lower if memory or file descriptors are short; see
 	// docs/operate/operations.md.
 	Limits Limits `yaml:"limits"`
 }
@@ -255,14 +255,14 @@ type Limits struct {
 	// A caller over its share has its largest connection closed.
 	BufferMiB int `yaml:"buffer_mib"`
 
-	// Maximum open session streams, 1 to 1,000,000. One identity can use 80% of them.
-	Streams int `yaml:"streams"`
+	// The number of sessions at which the gateway stops opening new ones, 1 to 1,000,000. One identity can use 80% of
+	// them. The gateway serves twice as many session streams, so that it can take over the sessions of other gateways.
+	// See docs/operate/sizing.md.
+	Sessions int `yaml:"sessions"`
 
-	// Maximum in-flight operations per session stream, including waits, 1 to 1,000,000.
-	StreamOps int `yaml:"stream_ops"`
-
-	// Maximum in-flight unary gRPC and HTTP calls, 1 to 1,000,000. Calls that renew or free locks have another limit of
-	// the same size. One identity can use 80% of each.
+	// Maximum in-flight unary gRPC and HTTP calls, 1 to 1,000,000. Those that renew or free locks have another limit of
+	// the same size, which they share with the renewals and closes of session streams. One identity can use 80% of
+	// each.
 	Calls int `yaml:"calls"`
 
 	// Maximum in-flight acquires across all session streams, including waits, 1 to 10,000,000. Releases and cancels
@@ -282,8 +282,6 @@ func Default() Config {
 		TLS:     TLS{PeerNames: []string{pki.PeerName}},
 		Redis:   Redis{TimeoutMS: 500, PoolSize: 64},
 		Log:     Log{Level: "info", Format: "text"},
-		Limits: Limits{
-			Streams: 20_000, StreamOps: 65_536, Calls: 20_000, Ops: 262_144,
-		},
+		Limits:  Limits{Sessions: 20_000, Calls: 20_000, Ops: 262_144},
 	}
 }

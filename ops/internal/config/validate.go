@@ -34,8 +34,7 @@ func (l *loader) check() {
 	if n := c.Limits.BufferMiB; n != 0 && (n < 16 || n > 65_536) { // the largest request must fit
 		l.errorAtSetting("limits.buffer_mib", "limits.buffer_mib must be 0, or 16 to 65536, got %d", n)
 	}
-	l.checkLimit("limits.streams", c.Limits.Streams, 1_000_000)
-	l.checkLimit("limits.stream_ops", c.Limits.StreamOps, 1_000_000)
+	l.checkLimit("limits.sessions", c.Limits.Sessions, 1_000_000)
 	l.checkLimit("limits.calls", c.Limits.Calls, 1_000_000)
 	l.checkLimit("limits.ops", c.Limits.Ops, 10_000_000)
 	if m := c.MemoryLimitMiB; m != 0 && (m < 128 || m > 1<<30) {

@@ -3,6 +3,8 @@ package server
 import (
 	"fmt"
 	"syscall"
+
+	"github.com/mortise-lock/mortise/gateway/core"
 )
 
 // connLimits are the connection limits per listener. They are separate so that a full listener cannot block
@@ -22,20 +24,33 @@ const (
 	memoryPerConn = 256 << 10
 	// maxAdminConns bounds the wait of a scrape. Scrapes need no credential, and run one at a time.
 	maxAdminConns = 32
+	// connsPer8Sessions has a connection for each of their 16 streams, and two for other callers and for the slots that
+	// a listener keeps free. Otherwise a failover could close the connections of established sessions.
+	connsPer8Sessions = 18
 )
 
 // readConnLimits divides the process's file descriptors, after a reserve for storage, peers and gossip.
-func readConnLimits(memoryLimit int64) (connLimits, error) {
+func readConnLimits() (connLimits, error) {
 	var r syscall.Rlimit // the Go runtime has already raised the soft limit to the hard limit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &r); err != nil {
 		return connLimits{}, fmt.Errorf("read the file descriptor limit: %w", err)
 	}
-	total := int(min(r.Cur, 1<<30))
+	return divideDescriptors(int(min(r.Cur, 1<<30))), nil
+}
+
+func divideDescriptors(total int) connLimits {
 	reserve := min(total/2, maxReservedDescriptors)
 	unit := max((total-reserve)/32, 1)
+	return connLimits{grpc: 20 * unit, http: 10 * unit, admin: min(unit, maxAdminConns), unverified: max(reserve/8, 1)}
+}
+
+// sessions returns the highest limit of sessions for which the gRPC listener has room.
+func (c connLimits) sessions() int { return c.grpc * 8 / connsPer8Sessions }
+
+// fitMemory lowers the limits of the client listeners, but leaves room for the gateway's sessions.
+func (c connLimits) fitMemory(memoryLimit int64, l core.Limits) connLimits {
 	byMemory := int(min(memoryLimit/memoryPerConn, 1<<30))
-	return connLimits{
-		grpc: min(20*unit, byMemory), http: min(10*unit, byMemory), admin: min(unit, maxAdminConns),
-		unverified: max(reserve/8, 1),
-	}, nil
+	c.grpc = min(c.grpc, max(byMemory, (l.Sessions*connsPer8Sessions+7)/8))
+	c.http = min(c.http, byMemory)
+	return c
 }

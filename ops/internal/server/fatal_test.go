@@ -18,9 +18,8 @@ func TestFatalErrorDisconnectsClients(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := stream.Send(
-		&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{
-			Client: "c"}}}}}); err != nil {
+	open := &lockv1.Call{Request: &lockv1.Call_Open{Open: &lockv1.OpenSessionRequest{Client: "c"}}}
+	if err := stream.Send(&lockv1.SessionRequest{Calls: []*lockv1.Call{open}}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := stream.Recv(); err != nil {

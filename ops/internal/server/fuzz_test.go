@@ -55,7 +55,7 @@ func sample(desc protoreflect.MessageDescriptor, name, session string, depth int
 		"name": name, "prefix": name[:3], "session_id": session, "cluster_id": "$cluster", "client": "c", "actor": "a",
 		"reason": "r", "region": "main",
 	}
-	numbers := map[protoreflect.Name]uint64{"token": 1, "seq": 1, "number": 1, "stream_gen": 2, "node": 1}
+	numbers := map[protoreflect.Name]uint64{"token": 1, "seq": 1, "number": 1, "node": 1}
 	if name == sharedHeld {
 		numbers["token"] = 2
 	}
@@ -78,7 +78,7 @@ func sample(desc protoreflect.MessageDescriptor, name, session string, depth int
 	return m
 }
 
-// seeds returns encoded requests for a method. A session stream gets an open or resume followed by each operation.
+// seeds returns encoded requests for a method. A session stream gets an open or attach followed by each other call.
 func seeds(method protoreflect.MethodDescriptor) (out [][]byte) {
 	for _, name := range []string{foreignHeld, foreignFree, sharedHeld, "tenant/free"} {
 		for _, session := range []string{"", "$victim", "$tenant"} {
@@ -86,16 +86,15 @@ func seeds(method protoreflect.MethodDescriptor) (out [][]byte) {
 				out = append(out, must(proto.Marshal(sample(method.Input(), name, session, 3).Interface())))
 				continue
 			}
-			var ops []*lockv1.SessionOp
-			for i, fields := 0, new(lockv1.SessionOp).ProtoReflect().Descriptor().Fields(); i < fields.Len(); i++ {
-				op := &lockv1.SessionOp{}
-				op.ProtoReflect().Set(fields.Get(i),
-					protoreflect.ValueOfMessage(sample(fields.Get(i).Message(), name, session, 1)))
-				ops = append(ops, op)
+			kinds := new(lockv1.Call).ProtoReflect().Descriptor().Oneofs().Get(0).Fields()
+			call := func(i int, session string) *lockv1.Call {
+				c, request := &lockv1.Call{}, sample(kinds.Get(i).Message(), name, session, 1)
+				c.ProtoReflect().Set(kinds.Get(i), protoreflect.ValueOfMessage(request))
+				return c
 			}
-			first, renew := ops[min(len(session), 1)], ops[2]
-			for _, op := range ops[3:] {
-				frame := &lockv1.SessionRequest{Ops: []*lockv1.SessionOp{first, renew, op}}
+			first := call(min(len(session), 1), session)
+			for i := 2; i < kinds.Len(); i++ {
+				frame := &lockv1.SessionRequest{Calls: []*lockv1.Call{first, call(i, ""), call(i, session)}}
 				out = append(out, must(proto.Marshal(frame)))
 			}
 		}

@@ -6,19 +6,28 @@ import (
 	"github.com/mortise-lock/mortise/placement/tenancy/connlimit"
 )
 
+// The memory of what the gateway's limits count. A session has a connection.
+const sessionBytes, callBytes, opBytes = 128 << 10, 32 << 10, 2 << 10
+
 // gatewayLimits lowers each limit that is not set explicitly so that what it counts takes at most a quarter of the
-// memory limit. A client that fills it then reaches its share before the server must reject all clients.
-func gatewayLimits(c *config.Loaded, memoryLimit int64) core.Limits {
+// memory limit. A client that fills it then reaches its share before the server must reject all clients. The sessions
+// must also fit into the file descriptors.
+func gatewayLimits(c *config.Loaded, memoryLimit int64, descriptors connLimits) core.Limits {
 	fit := func(key string, value int, bytesEach int64) int {
 		if c.Origin["limits."+key] != "" {
 			return value
 		}
 		return int(min(int64(value), memoryLimit/4/bytesEach))
 	}
-	return core.Limits{
-		Streams: fit("streams", c.Limits.Streams, 32<<10), Calls: fit("calls", c.Limits.Calls, 32<<10),
-		Ops: fit("ops", c.Limits.Ops, 2<<10), StreamOps: c.Limits.StreamOps,
+	l := core.Limits{
+		Sessions: fit("sessions", c.Limits.Sessions, sessionBytes),
+		Calls:    fit("calls", c.Limits.Calls, callBytes),
+		Ops:      fit("ops", c.Limits.Ops, opBytes),
 	}
+	if c.Origin["limits.sessions"] == "" {
+		l.Sessions = min(l.Sessions, descriptors.sessions())
+	}
+	return l
 }
 
 // bufferBytes resolves the setting limits.buffer_mib.

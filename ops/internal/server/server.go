@@ -158,16 +158,22 @@ func (s *Server) start(c *config.Loaded, version string, reg *prometheus.Registr
 		Server: c.Name, HasShards: c.Mode == config.ModeNode, Logger: s.log, Registry: reg,
 	})
 	memoryLimit := cmp.Or(int64(s.memory.Status().LimitBytes), math.MaxInt64)
+	conns, err := readConnLimits()
+	if err != nil {
+		return err
+	}
+	limits := gatewayLimits(c, memoryLimit, conns)
+	if c.Gateway.Enabled && limits.Sessions > conns.sessions() {
+		s.log.Warn("limits.sessions needs more file descriptors; raise ulimit -Hn, or a failover can close connections",
+			"sessions", limits.Sessions, "supported", conns.sessions())
+	}
+	conns = conns.fitMemory(memoryLimit, limits)
 	g := gateway.Config{
 		TLS: certs.ClientListener(), NodeTLS: certs.PeerDialer(),
 		ClusterKeys: keys, Seeds: c.Gateway.Seeds, Name: c.Name, Region: c.Region,
 		Listen: c.Gateway.GRPC, HTTPListen: c.Gateway.HTTP, Logger: s.log.With("part", "gateway"), Registry: reg,
-		Limits: gatewayLimits(c, memoryLimit), OutOfMemory: s.memory.Critical, FreeMemory: s.memory.Free,
+		Limits: limits, OutOfMemory: s.memory.Critical, FreeMemory: s.memory.Free,
 		Superusers: c.Auth.Superusers, Monitor: s.monitor,
-	}
-	conns, err := readConnLimits(memoryLimit)
-	if err != nil {
-		return err
 	}
 	hosts := append([]string{c.Gateway.HTTP, c.Gateway.HTTPAdvertise, c.MetricsListen, c.PprofListen}, c.HTTPHosts...)
 	g.MaxConns, g.MaxHTTPConns, g.HTTPHosts = conns.grpc, conns.http, hosts
@@ -329,7 +335,7 @@ func (s *Server) disconnectClients() {
 	}
 }
 
-// gatewayGrace is how long clients have to move to another gateway before their streams are closed.
+// gatewayGrace is how long a stopping gateway waits for its last replies and HTTP requests.
 const gatewayGrace = 2 * time.Second
 
 // Stop shuts down gracefully: it drains the gateway's clients, transfers leaderships, and closes storage.
@@ -339,7 +345,7 @@ func (s *Server) Stop(ctx context.Context) error {
 	var errs []error
 	if s.gateway != nil {
 		grace, cancel := context.WithTimeout(ctx, gatewayGrace)
-		// Remaining clients are disconnected and resume their sessions on another gateway.
+		// Remaining clients are disconnected, and repeat their calls at another gateway.
 		_ = s.gateway.Shutdown(grace)
 		cancel()
 	}
