@@ -359,11 +359,8 @@ components:
         request_id: {$ref: "#/components/schemas/RequestID"}
         seq: {$ref: "#/components/schemas/Seq"}
         first_incomplete_seq: {$ref: "#/components/schemas/Watermark"}
-        lock_delay_ms:
-          type: integer
-          minimum: 0
-          maximum: 60000
-          description: How long the lock stays unavailable if the hold expires.
+        first_attempt: {type: boolean, description: "Not a retry, so overload can reject it sooner."}
+        lock_delay_ms: {type: integer, minimum: 0, maximum: 60000, description: The delay of grants after an expiry.}
         min_hold_ms:
           type: integer
           minimum: 0
@@ -378,10 +375,7 @@ components:
         granted: {type: boolean, description: "If true, token and the lease are present, and otherwise holder."}
         token: {$ref: "#/components/schemas/Token"}
         lease_for_ms: {$ref: "#/components/schemas/Lease"}
-        lease_until_ms:
-          type: integer
-          format: int64
-          description: "The end of the lease in Unix time on the gateway's clock, for display only."
+        lease_until_ms: {type: integer, format: int64, description: "The lease's end in Unix time, for display only."}
         fenced: {type: boolean, description: "Present, and false, in the fast tier."}
         queued: {type: boolean, description: Present with poll. The acquire is still waiting.}
         tag: {$ref: "#/components/schemas/Tag"}

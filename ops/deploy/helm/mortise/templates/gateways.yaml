@@ -9,7 +9,7 @@ metadata:
   labels: {{- include "mortise.labels" . | nindent 4 }}
 spec:
   replicas: {{ .Values.gateways.replicas }}
-  # The clients of a stopping gateway need a ready one to resume their sessions.
+  # The clients of a stopping gateway need a ready one to renew their leases.
   strategy:
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
   minReadySeconds: 5
