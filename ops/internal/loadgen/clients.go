@@ -3,6 +3,7 @@ package loadgen
 import (
 	"context"
 	"fmt"
+	"sync"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
@@ -91,12 +92,27 @@ func (g *generator) intercept(
 	if err != nil {
 		return nil, err
 	}
-	return &countingStream{ClientStream: s, generator: g}, nil
+	return &countingStream{ClientStream: s, generator: g, fast: map[uint64]bool{}}, nil
 }
 
 type countingStream struct {
 	grpc.ClientStream
 	generator *generator
+
+	mu   sync.Mutex
+	fast map[uint64]bool // the IDs of the incomplete calls of the fast tier
+}
+
+func (s *countingStream) SendMsg(m any) error {
+	request, _ := m.(*lockv1.SessionRequest)
+	s.mu.Lock()
+	for _, c := range request.GetCalls() {
+		if c.GetFast() != nil {
+			s.fast[c.Id] = true
+		}
+	}
+	s.mu.Unlock()
+	return s.ClientStream.SendMsg(m)
 }
 
 func (s *countingStream) RecvMsg(m any) error {
@@ -104,11 +120,16 @@ func (s *countingStream) RecvMsg(m any) error {
 		return err
 	}
 	response, _ := m.(*lockv1.SessionResponse)
-	for _, e := range response.GetEvents() {
-		if codes.Code(e.GetEnded().GetFailure().GetCode()) == codes.ResourceExhausted {
-			s.generator.rejections[mortise.Strict].Add(1)
-		} else if codes.Code(e.GetFast().GetFailure().GetCode()) == codes.ResourceExhausted {
-			s.generator.rejections[mortise.Fast].Add(1)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, r := range response.GetReplies() {
+		tier := mortise.Strict
+		if s.fast[r.Id] {
+			tier = mortise.Fast
+			delete(s.fast, r.Id)
+		}
+		if codes.Code(r.GetFailure().GetCode()) == codes.ResourceExhausted {
+			s.generator.rejections[tier].Add(1)
 		}
 	}
 	return nil

@@ -271,9 +271,9 @@ func (g *generator) recordLocked(tier mortise.Tier, acquireLatency time.Duration
 	case err == nil:
 		t.add(Counts{Offered: 1, Completed: 1})
 	case errors.Is(err, mortise.ErrNotHeld) && tier == mortise.Fast: // any leader transfer may drop a fast lock
-		t.add(Counts{Offered: 1, Completed: 1, Lost: 1})
+		t.add(Counts{Offered: 1, Completed: 1}.withLoss(err))
 	case errors.Is(err, mortise.ErrNotHeld):
-		t.add(Counts{Offered: 1, Failed: 1, Lost: 1, FirstError: err.Error()})
+		t.add(Counts{Offered: 1, Failed: 1, FirstError: err.Error()}.withLoss(err))
 	case errors.Is(err, context.Canceled):
 		return
 	default:
@@ -308,7 +308,7 @@ func (g *generator) sweepHeldLocked() {
 		if err == nil {
 			return false
 		}
-		g.tallies.byTier[mortise.Strict].add(Counts{Lost: 1, FirstError: err.Error()})
+		g.tallies.byTier[mortise.Strict].add(Counts{FirstError: err.Error()}.withLoss(err))
 		return true
 	})
 }

@@ -2,6 +2,7 @@ package loadgen
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"time"
 
@@ -23,6 +24,10 @@ type Counts struct {
 	Rejections int `json:"rejections"`
 	// Lost counts grants, long-lived or not, that ended before their release.
 	Lost int `json:"lost"`
+	// LostByDeadline is the part of Lost whose deadline passed at the client, and LostByExpiry the part that the
+	// cluster reported as expired before then. The rest had other causes, such as a release that found no hold.
+	LostByDeadline int `json:"lost_by_deadline"`
+	LostByExpiry   int `json:"lost_by_expiry"`
 	// FirstError is the first loss that was reported or, without one, the first failure. It is empty without either.
 	FirstError string `json:"first_error"`
 }
@@ -37,7 +42,32 @@ func (c *Counts) add(o Counts) {
 		c.FirstError = cmp.Or(o.FirstError, c.FirstError)
 	}
 	c.Lost += o.Lost
+	c.LostByDeadline += o.LostByDeadline
+	c.LostByExpiry += o.LostByExpiry
 	c.FirstError = cmp.Or(c.FirstError, o.FirstError)
+}
+
+// withLoss returns c with one loss, whose cause is err.
+func (c Counts) withLoss(err error) Counts {
+	c.Lost = 1
+	if lost, ok := errors.AsType[*mortise.LostError](err); ok {
+		switch lost.Reason {
+		case mortise.LostDeadline:
+			c.LostByDeadline = 1
+		case mortise.LostExpired:
+			c.LostByExpiry = 1
+		}
+	}
+	return c
+}
+
+// losses formats the lost locks, and their causes if there are any.
+func (c Counts) losses() string {
+	if c.Lost == 0 {
+		return "0 lost"
+	}
+	return fmt.Sprintf("%d lost (%d by the client's deadline, %d by expiry, %d otherwise)",
+		c.Lost, c.LostByDeadline, c.LostByExpiry, c.Lost-c.LostByDeadline-c.LostByExpiry)
 }
 
 // Latency summarizes a distribution in milliseconds, to within 1%.
@@ -77,14 +107,14 @@ type Result struct {
 // String formats the result as one line.
 func (r Result) String() string {
 	text := fmt.Sprintf(
-		"%.0f/s, acquire p50 %.1f ms, p99 %.1f ms; %d held, %d lost, %d rejections, %d failed, %d dropped",
-		r.PerSecond, r.Acquire.P50, r.Acquire.P99, r.Held, r.Lost, r.Rejections, r.Failed, r.Dropped)
+		"%.0f/s, acquire p50 %.1f ms, p99 %.1f ms; %d held, %s, %d rejections, %d failed, %d dropped",
+		r.PerSecond, r.Acquire.P50, r.Acquire.P99, r.Held, r.losses(), r.Rejections, r.Failed, r.Dropped)
 	if r.ClientStallMS >= 1000 {
 		text += fmt.Sprintf("; a load process stalled for %d ms", r.ClientStallMS)
 	}
 	if f := r.Fast; f != nil {
-		text += fmt.Sprintf("; fast: %.0f/s, p50 %.1f ms, p99 %.1f ms; %d lost, %d rejections, %d failed, %d dropped",
-			f.PerSecond, f.Acquire.P50, f.Acquire.P99, f.Lost, f.Rejections, f.Failed, f.Dropped)
+		text += fmt.Sprintf("; fast: %.0f/s, p50 %.1f ms, p99 %.1f ms; %s, %d rejections, %d failed, %d dropped",
+			f.PerSecond, f.Acquire.P50, f.Acquire.P99, f.losses(), f.Rejections, f.Failed, f.Dropped)
 	}
 	return text
 }
