@@ -134,7 +134,6 @@ func (o *op) drop() {
 		o.pools.calls.Charge(o.Msg.Account, -1)
 		o.timers.Stop(&o.backgroundTimer)
 	}
-	o.routes.DropUnrouted(o)
 }
 
 // submit sends the operation to the shard of its lock, or makes it wait for a newer map.

@@ -152,10 +152,17 @@ func (n *Node) checkHealth() {
 	d.timers.After(&n.healthTimer, healthCheckInterval)
 }
 
-// responseOverdue reports whether a request to the node has timed out. Waiting requests never do.
+// responseOverdue reports whether a request to the node has timed out. Waiting requests never do. Abandoned commands
+// count too, because a call can time out before its request does.
 func (n *Node) responseOverdue() bool {
+	cutoff := n.d.timers.Now - n.Timeout(responseTimeout)
 	for _, r := range n.d.inFlight {
-		if r.node == n && n.d.timers.Now-r.sentAt > n.Timeout(responseTimeout) && !r.Waiting {
+		if r.node == n && r.sentAt < cutoff && !r.Waiting {
+			return true
+		}
+	}
+	for _, s := range n.abandoned {
+		if s.sentAt < cutoff {
 			return true
 		}
 	}

@@ -55,15 +55,11 @@ func (d *Dispatcher) Resolve(r *Request) *Shard {
 	return s
 }
 
-// AwaitMap calls w.Reroute when the next map arrives, or after MaxBackoff at the latest.
+// AwaitMap calls w.Reroute when the next map arrives, or after MaxBackoff at the latest. Work that has ended by then
+// must ignore the call.
 func (d *Dispatcher) AwaitMap(w Rerouter) {
 	d.Unrouted = append(d.Unrouted, w)
 	d.timers.Within(&d.rerouteTimer, MaxBackoff)
-}
-
-// DropUnrouted cancels AwaitMap.
-func (d *Dispatcher) DropUnrouted(w Rerouter) {
-	d.Unrouted = slices.DeleteFunc(d.Unrouted, func(other Rerouter) bool { return other == w })
 }
 
 func (d *Dispatcher) reroute() {

@@ -64,7 +64,8 @@ type Request struct {
 	node     *Node  // nil unless in flight
 	term     uint64 // the shard's cached term at sentAt
 	sentAt   Time
-	inWindow bool // it counts against Window
+	inWindow bool     // it counts against Window
+	queued   *attempt // nil unless it is in a backlog
 
 	prev, next *Request // in Shard.requests
 }

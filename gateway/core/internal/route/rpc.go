@@ -71,9 +71,6 @@ func (r *RPC) Stop() {
 		return
 	}
 	r.finished = true
-	if r.Shard == nil {
-		r.d.DropUnrouted(r)
-	}
 	r.Request.Stop()
 }
 

@@ -1,11 +1,11 @@
 package route
 
 import (
-	"container/heap"
 	"maps"
 	"slices"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
+	"github.com/mortise-lock/mortise/proto/indexheap"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
@@ -18,31 +18,22 @@ const Window = 4096
 //
 // It is a heap by Request.Seq, so that a retry keeps its place before later requests (G11).
 type backlog struct {
-	attempts []attempt
+	attempts indexheap.Heap[*attempt]
 	timer    timer.Timer
 }
 
 type attempt struct {
-	msg *nodev1.Request
-	seq uint64
+	request *Request
+	msg     *nodev1.Request
+	indexheap.Slot
 }
 
-func (b *backlog) Len() int           { return len(b.attempts) }
-func (b *backlog) Less(i, j int) bool { return b.attempts[i].seq < b.attempts[j].seq }
-func (b *backlog) Swap(i, j int)      { b.attempts[i], b.attempts[j] = b.attempts[j], b.attempts[i] }
-func (b *backlog) Push(a any)         { b.attempts = append(b.attempts, a.(attempt)) }
-
-func (b *backlog) Pop() any {
-	last := len(b.attempts) - 1
-	a := b.attempts[last]
-	b.attempts = slices.Delete(b.attempts, last, last+1)
-	return a
-}
+func (a *attempt) Before(b *attempt) bool { return a.request.Seq < b.request.Seq }
 
 // slot is the place in a window of an attempt that was abandoned, but is still queued on the path to the node.
 type slot struct {
-	account string
-	since   Time
+	account       string
+	sentAt, since Time
 }
 
 // transmit adds an attempt of r to the node's frame, or to its account's backlog.
@@ -59,7 +50,16 @@ func (n *Node) transmit(r *Request, msg *nodev1.Request) {
 		b.timer.Fire = func() { n.drain(account, b) }
 		n.backlogs[account] = b
 	}
-	heap.Push(b, attempt{msg, r.Seq})
+	r.queued = &attempt{request: r, msg: msg}
+	b.attempts.Set(r.queued)
+}
+
+// leaveBacklog removes the attempt of r from its backlog, if it is in one.
+func (n *Node) leaveBacklog(r *Request) {
+	if r.queued != nil {
+		n.backlogs[r.Msg.Account].attempts.Remove(r.queued)
+		r.queued = nil
+	}
 }
 
 func (n *Node) addToFrame(r *Request, msg *nodev1.Request, isCommand bool) {
@@ -80,8 +80,9 @@ func (n *Node) leaveWindow(r *Request) {
 
 // abandon keeps the slot of r until the node responds. Otherwise a client could evade the window by closing streams.
 func (n *Node) abandon(r *Request) {
+	n.leaveBacklog(r)
 	if r.inWindow {
-		r.inWindow, n.abandoned[r.id] = false, slot{r.Msg.Account, n.d.timers.Now}
+		r.inWindow, n.abandoned[r.id] = false, slot{r.Msg.Account, r.sentAt, n.d.timers.Now}
 	}
 }
 
@@ -112,10 +113,10 @@ func (n *Node) freeSlot(account string) {
 
 // drain transmits as much of a backlog as the window allows. An attempt must not overtake one that was rejected.
 func (n *Node) drain(account string, b *backlog) {
-	for b.Len() > 0 && n.windows[account] < Window {
-		msg := heap.Pop(b).(attempt).msg
-		switch r := n.d.inFlight[msg.Id]; {
-		case r == nil: // abandoned
+	for len(b.attempts) > 0 && n.windows[account] < Window {
+		r, msg := b.attempts[0].request, b.attempts[0].msg
+		n.leaveBacklog(r)
+		switch {
 		case r.Shard.suspended[account]:
 			r.park()
 		case r.Shard.frozen.blocked[r.Name]:
@@ -125,7 +126,7 @@ func (n *Node) drain(account string, b *backlog) {
 			n.addToFrame(r, msg, true)
 		}
 	}
-	if b.Len() == 0 {
+	if len(b.attempts) == 0 {
 		delete(n.backlogs, account)
 	}
 }
