@@ -112,6 +112,7 @@ type closer struct {
 
 	search    *route.Locate // nil unless a search of all shards is running
 	steps     []*closeStep
+	followed  map[followedName]bool
 	timeout   timer.Timer
 	fallback  timer.Timer // starts the fencing if a shard does not respond to the search
 	retry     timer.Timer // repeats the failed steps of a revocation
@@ -134,7 +135,14 @@ type closeStep struct {
 	failure *lockv1.Failure
 }
 
+// followedName records that a step covers a name in a shard.
+type followedName struct {
+	shard shard.ID
+	name  string
+}
+
 func (x *closer) start() {
+	x.followed = map[followedName]bool{}
 	x.charge, x.cl.charge = x.cl.charge, charge{}
 	x.timers.Stop(&x.cl.timer)
 	x.timers.Set(&x.timeout, x.cl.softDeadline)
@@ -176,12 +184,19 @@ func (x *closer) fenceShards() {
 	}
 }
 
+// add starts a step, unless earlier steps cover its source and all its names.
 func (x *closer) add(s *closeStep) {
-	if x.routes.Removed(s.shard) ||
-		slices.ContainsFunc(x.steps, func(t *closeStep) bool { return t.shard == s.shard && t.source == s.source }) {
+	var names []*lockv1.HoldRef
+	for _, h := range s.names {
+		if key := (followedName{s.shard, h.Name}); !x.followed[key] {
+			x.followed[key], names = true, append(names, h)
+		}
+	}
+	sameSource := func(t *closeStep) bool { return t.shard == s.shard && t.source == s.source }
+	if x.routes.Removed(s.shard) || len(names) == 0 && slices.ContainsFunc(x.steps, sameSource) {
 		return
 	}
-	x.steps = append(x.steps, s)
+	s.names, x.steps = names, append(x.steps, s)
 	x.close(s)
 }
 
