@@ -90,16 +90,18 @@ func (t *sessionTable) admitAcquire(cl *call, name string) *lockv1.Failure {
 	if cl.overQuota != nil {
 		return cl.overQuota
 	}
-	if st := cl.stream; st != nil && st.newcomer {
-		if f := t.admitter.admitFirstAcquire(); f != nil {
-			return f
-		}
+	st := cl.stream
+	var f *lockv1.Failure
+	if st != nil && st.newcomer {
+		f = t.admitter.admitFirstAcquire()
+	}
+	if f == nil && t.loaded() {
+		f = t.routes.Shed(cl.account, name)
+	}
+	if f == nil && st != nil {
 		st.newcomer = false
 	}
-	if t.loaded() {
-		return t.routes.Shed(cl.account, name)
-	}
-	return nil
+	return f
 }
 
 // shutdown cancels the acquires with gateway-generated request IDs while the node streams are still open. Their callers

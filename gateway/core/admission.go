@@ -38,6 +38,8 @@ type admission struct {
 	pausedUntil Time
 	// The sessions that were rejected since backlogStart will have retried by backlogEnd.
 	backlogStart, backlogEnd Time
+
+	unary sessionCount
 }
 
 // admitSession returns the rejection of an account's new session, or nil. counted is 1 if the session already has a
@@ -45,7 +47,8 @@ type admission struct {
 func (c *Core) admitSession(account string, counted int) *lockv1.Failure {
 	a, streams, limit := &c.admission, len(c.streams.bySession), c.cfg.Limits.Sessions
 	free := limit - (c.sessionCount() - counted)
-	if !share.Admits(c.pools.streams.UsedBy(account)-int64(counted), 1, int64(free)) {
+	own := c.pools.streams.UsedBy(account) + a.unary.estimateOf(c.now(), account) - int64(counted)
+	if !share.Admits(own, 1, int64(free)) {
 		cause := fmt.Sprintf("this gateway's limit of %d sessions", limit)
 		if free > 0 { // the other accounts are not delayed
 			return overloaded(fmt.Sprintf("%q has its share of %s", account, cause), c.jitter(maxRetrySpread))
@@ -78,7 +81,12 @@ func (c *Core) admitFirstAcquire() *lockv1.Failure {
 
 // sessionCount estimates the number of sessions that use this gateway.
 func (c *Core) sessionCount() int {
-	return len(c.streams.bySession) + c.sessions.unary.estimate(c.now())
+	return len(c.streams.bySession) + c.admission.unary.estimate(c.now())
+}
+
+// countUnary counts a unary OpenSession or KeepAlive.
+func (c *Core) countUnary(account string) {
+	c.admission.unary.add(c.now(), account, c.cfg.Limits.Sessions-len(c.streams.bySession))
 }
 
 // manySessions reports whether the gateway has enough sessions to be the cause of queueing.
@@ -147,4 +155,39 @@ func (a *admission) retryDelay(now Time, random uint64) time.Duration {
 	spread := min(max(a.backlogEnd-now, 0)+admissionRound/Time(2*perRound), limit)
 	a.backlogEnd = now + spread
 	return max(a.roundEnd, a.pausedUntil) - now + time.Millisecond + Time(random%uint64(spread+1))
+}
+
+// sessionCountPeriod is the interval between the renewals of a session with the default TTL.
+const sessionCountPeriod = lockv1.DefaultTTL / 3
+
+// sessionCount estimates the number of sessions that use unary calls from their opens and renewals. A session
+// with a shorter TTL counts several times, as does its load. The zero value is ready to use.
+type sessionCount struct {
+	period           Time // index of the current one
+	current, earlier share.Pool[string]
+}
+
+func (c *sessionCount) advance(now Time) {
+	for range min(now/sessionCountPeriod-c.period, 2) {
+		c.current, c.earlier = share.Pool[string]{}, c.current
+	}
+	c.period = now / sessionCountPeriod
+}
+
+// add counts a call, unless its account has its share of the given number of sessions. Renewals are not rejected, so
+// a flood of them would otherwise exclude the new sessions of all accounts (G15).
+func (c *sessionCount) add(now Time, account string, limit int) {
+	c.advance(now)
+	c.current.Capacity = int64(limit)
+	c.current.Take(account, 1)
+}
+
+func (c *sessionCount) estimate(now Time) int {
+	c.advance(now)
+	return int(max(c.current.Used(), c.earlier.Used()))
+}
+
+func (c *sessionCount) estimateOf(now Time, account string) int64 {
+	c.advance(now)
+	return max(c.current.UsedBy(account), c.earlier.UsedBy(account))
 }

@@ -31,9 +31,10 @@ type env struct {
 	pools    pools
 	out      *Output
 	stopping bool
-	// admitter returns the rejections of new sessions.
+	// admitter counts sessions, and returns the rejections of new ones.
 	admitter interface {
-		admitSession(account string, streams int) *lockv1.Failure
+		countUnary(account string)
+		admitSession(account string, counted int) *lockv1.Failure
 		admitFirstAcquire() *lockv1.Failure
 	}
 }
@@ -50,7 +51,7 @@ func New(cfg Config) *Core {
 		calls: callTable{env: e, byID: map[CallID]*call{}, revoking: map[shard.SessionID]*closer{}},
 		fast:  fastTable{env: e, external: map[uint64]*fastOp{}},
 	}
-	c.streams = streamTable{env: e, byID: map[StreamID]*stream{}, bySession: map[shard.SessionID][]*stream{},
+	c.streams = streamTable{env: e, byID: map[StreamID]*stream{}, bySession: map[shard.SessionID]*streamGroup{},
 		fast: &c.fast, startCall: c.startCall}
 	c.sessions.init(e)
 	e.admitter = c

@@ -12,6 +12,7 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/strictonly"
+	"google.golang.org/grpc/codes"
 )
 
 const (
@@ -191,9 +192,8 @@ func (t *fastTable) serveStream(st *stream, id uint64, op *lockv1.FastOp, reject
 	done := func(result *lockv1.FastResult, f *lockv1.Failure) {
 		st.fastOps--
 		st.reply(id, result, f, false)
-		needsHold := op.GetVerb() == fast.Extend || op.GetVerb() == fast.Release
-		if needsHold && f == nil && !result.Ok && !st.dropped {
-			st.frame().FastMisses++
+		if isWasted(op.GetVerb(), result, f) && !st.dropped {
+			st.frame().Wasted++
 		}
 		st.endIfDrained()
 	}
@@ -201,5 +201,14 @@ func (t *fastTable) serveStream(st *stream, id uint64, op *lockv1.FastOp, reject
 		t.reject(op.GetVerb(), f, done)
 		return
 	}
-	t.start(st.account, fast.Op{Verb: op.Verb, Name: op.Name, Token: op.Token, TTL: ttl, Client: st.session.Client}, done)
+	request := fast.Op{Verb: op.Verb, Name: op.Name, Token: op.Token, TTL: ttl, Client: st.session.Client}
+	t.start(st.account, request, done)
+}
+
+// isWasted reports whether a fast operation counts in StreamSend.Wasted.
+func isWasted(verb fast.Verb, result *lockv1.FastResult, f *lockv1.Failure) bool {
+	if f != nil {
+		return codes.Code(f.Code) == codes.ResourceExhausted || codes.Code(f.Code) == codes.PermissionDenied
+	}
+	return (verb == fast.Extend || verb == fast.Release) && !result.Ok
 }

@@ -58,14 +58,16 @@ func (t *fastTable) startCall(cl *call, request any) *lockv1.Failure {
 			cl.respond(&lockv1.ExtendResponse{LeaseForMs: millis(ttl)}, failureUnlessHeld(e, f))
 		})
 	case *lockv1.ReleaseRequest:
-		t.start(cl.account, fast.Op{Verb: fast.Release, Name: r.Name, Token: r.Token}, func(e *lockv1.FastResult, f *lockv1.Failure) {
+		op := fast.Op{Verb: fast.Release, Name: r.Name, Token: r.Token}
+		t.start(cl.account, op, func(e *lockv1.FastResult, f *lockv1.Failure) {
 			cl.respond(&lockv1.ReleaseResponse{}, failureUnlessHeld(e, f))
 		})
 	case *lockv1.DescribeRequest:
 		if r.GetWaitMs() > 0 {
 			return invalid("wait_ms", "is for the strict tier only; poll a fast lock instead")
 		}
-		t.start(cl.account, fast.Op{Verb: fast.Describe, Name: r.Name}, func(e *lockv1.FastResult, f *lockv1.Failure) {
+		op := fast.Op{Verb: fast.Describe, Name: r.Name}
+		t.start(cl.account, op, func(e *lockv1.FastResult, f *lockv1.Failure) {
 			d := &lockv1.DescribeResponse{Name: r.Name}
 			if e.GetHolder() != nil {
 				d.Mode, d.Holders = lockv1.Mode_MODE_EXCLUSIVE, []*lockv1.Holder{e.Holder}
@@ -76,7 +78,8 @@ func (t *fastTable) startCall(cl *call, request any) *lockv1.Failure {
 		if f := checkToken(r.Token); f != nil {
 			return f
 		}
-		t.start(cl.account, fast.Op{Verb: fast.Describe, Name: r.Name, Token: r.Token}, func(e *lockv1.FastResult, f *lockv1.Failure) {
+		op := fast.Op{Verb: fast.Describe, Name: r.Name, Token: r.Token}
+		t.start(cl.account, op, func(e *lockv1.FastResult, f *lockv1.Failure) {
 			cl.respond(&lockv1.CheckTokenResponse{Current: e.GetHolder().GetToken() == r.Token}, f)
 		})
 	}

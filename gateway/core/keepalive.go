@@ -73,7 +73,7 @@ func (t *sessionTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.F
 	if cl.stream != nil {
 		token = cl.stream.token
 	} else {
-		t.unary.add(t.now())
+		t.admitter.countUnary(cl.account)
 	}
 	k := &keepAlive{call: cl, sessions: t, probes: newProber(cl, session.Session),
 		tags: tags, pendingTags: len(tags), checksumBelow: r.ChecksumBelow,

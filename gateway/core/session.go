@@ -9,7 +9,6 @@ import (
 // sessionTable holds the calls of sessions that are in progress. Nothing about a session outlives its calls.
 type sessionTable struct {
 	*env
-	unary    sessionCount
 	acquires map[acquireKey]*acquireCall
 
 	keepAlives map[CallID]*keepAlive
@@ -35,7 +34,7 @@ func (t *sessionTable) open(cl *call, r *lockv1.OpenSessionRequest) *lockv1.Fail
 	if f != nil {
 		return f
 	}
-	t.unary.add(t.now())
+	t.admitter.countUnary(cl.account)
 	cl.respond(&lockv1.OpenSessionResponse{SessionId: t.cfg.Tokens.Mint(id), TtlMs: millis(id.TTL)}, nil)
 	return nil
 }
@@ -43,31 +42,4 @@ func (t *sessionTable) open(cl *call, r *lockv1.OpenSessionRequest) *lockv1.Fail
 // loaded reports whether the gateway has enough requests or renewals in flight to cause queueing.
 func (t *sessionTable) loaded() bool {
 	return t.routes.Busy() || len(t.keepAlives) >= route.MinInFlight
-}
-
-// sessionCountPeriod is the interval between the renewals of a session with the default TTL.
-const sessionCountPeriod = lockv1.DefaultTTL / 3
-
-// sessionCount estimates the number of sessions that use unary calls from their opens and renewals. A session
-// with a shorter TTL counts several times, as does its load. The zero value is ready to use.
-type sessionCount struct {
-	period           Time // index of the current one
-	current, earlier int
-}
-
-func (c *sessionCount) advance(now Time) {
-	for range min(now/sessionCountPeriod-c.period, 2) {
-		c.current, c.earlier = 0, c.current
-	}
-	c.period = now / sessionCountPeriod
-}
-
-func (c *sessionCount) add(now Time) {
-	c.advance(now)
-	c.current++
-}
-
-func (c *sessionCount) estimate(now Time) int {
-	c.advance(now)
-	return max(c.current, c.earlier)
 }

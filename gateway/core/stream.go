@@ -21,11 +21,19 @@ const streamCallIDs CallID = 1 << 63
 type streamTable struct {
 	*env
 	byID      map[StreamID]*stream
-	bySession map[shard.SessionID][]*stream
+	bySession map[shard.SessionID]*streamGroup
 	lastCall  CallID
 	fast      *fastTable
 	// startCall is Core.startCall, which unary calls use too.
 	startCall func(*call, any) *lockv1.Failure
+}
+
+// streamGroup describes the streams of one session. It does not list them, so that a client with many streams cannot
+// multiply the cost of a hint or of a stream's end.
+type streamGroup struct {
+	size int
+	// latest has carried the session's latest call for the strict tier, and gets the hints. It is nil if it has ended.
+	latest *stream
 }
 
 // stream carries the calls of one session. It saves verifying the session's token for each, and has no other state of
@@ -40,12 +48,14 @@ type stream struct {
 	slot    charge
 
 	session Identity
-	token   string // the session's; empty until the first call
+	group   *streamGroup // nil until the first call
+	token   string       // the session's; empty until the first call
 	// newcomer is set from the opening of the session until one of its acquires has been admitted.
 	newcomer bool
 
-	calls   []*call // incomplete, in no particular order
-	fastOps int     // incomplete
+	calls     []*call // incomplete, in no particular order
+	fastOps   int     // incomplete
+	closeCall *call   // the latest CloseSession, or nil
 
 	lastReceived Time
 	idleTimer    timer.Timer
@@ -80,10 +90,10 @@ func (t *streamTable) shutdown() {
 	}
 }
 
-// hintLoss asks the clients of a session to renew.
+// hintLoss asks the client of a session to renew.
 func (t *streamTable) hintLoss(id shard.SessionID) {
-	for _, st := range t.bySession[id] {
-		st.frame().Renew = true
+	if g := t.bySession[id]; g != nil && g.latest != nil {
+		g.latest.frame().Renew = true
 	}
 }
 
@@ -153,6 +163,9 @@ func (st *stream) complete(cl *call, response any, f *lockv1.Failure) {
 	st.calls[cl.streamIndex].streamIndex = cl.streamIndex
 	st.calls = slices.Delete(st.calls, last, last+1)
 	st.reply(cl.replyID, response, f, false)
+	if cl.overQuota != nil && reason.Of(f) == reason.QuotaExceeded && !st.dropped {
+		st.frame().Wasted++
+	}
 	st.endIfDrained()
 }
 
@@ -168,12 +181,10 @@ func (st *stream) end(f *lockv1.Failure) {
 
 // drop discards the stream's state. Its calls end as if their callers had disconnected (G7).
 func (st *stream) drop() {
-	t, session := st.table, st.session.Session
 	st.dropped = true
-	delete(t.byID, st.id)
-	t.bySession[session] = slices.DeleteFunc(t.bySession[session], func(s *stream) bool { return s == st })
-	if len(t.bySession[session]) == 0 {
-		delete(t.bySession, session)
+	delete(st.table.byID, st.id)
+	if st.group != nil {
+		st.detach()
 	}
 	st.slot.refund()
 	st.timers.Stop(&st.idleTimer)
@@ -241,12 +252,28 @@ func (st *stream) openSession(id uint64, r *lockv1.OpenSessionRequest) *lockv1.F
 
 func (st *stream) attach(session Identity) *lockv1.Failure {
 	st.session = session
-	st.table.bySession[session.Session] = append(st.table.bySession[session.Session], st)
+	st.group = st.table.bySession[session.Session]
+	if st.group == nil {
+		st.group = new(streamGroup)
+		st.table.bySession[session.Session] = st.group
+	}
+	st.group.size++
 	if st.owner != 0 {
 		return nil
 	}
 	st.account = cmp.Or(session.Client, st.account)
 	return st.charge()
+}
+
+func (st *stream) detach() {
+	g := st.group
+	if g.latest == st {
+		g.latest = nil
+	}
+	g.size--
+	if g.size == 0 {
+		delete(st.table.bySession, st.session.Session)
+	}
 }
 
 // handleCall starts a call of the stream's session, unless it is invalid or the middleware has rejected it.
@@ -259,6 +286,11 @@ func (st *stream) handleCall(c *lockv1.Call, rejection *lockv1.Failure) {
 	if _, concernsLock := request.(acquireRef); !concernsLock || !isOverQuota(rejection) {
 		f = cmp.Or(f, rejection)
 	}
+	// A close costs a commit in each of its shards and is subject to no window, so a frame must not start many.
+	isClose := c.GetClose() != nil
+	if f == nil && isClose && st.closeCall != nil && !st.closeCall.done {
+		f = LimitReached("stream_closes", 1)
+	}
 	if f != nil {
 		st.reply(c.GetId(), nil, f, false)
 		return
@@ -266,9 +298,13 @@ func (st *stream) handleCall(c *lockv1.Call, rejection *lockv1.Failure) {
 	st.table.lastCall++
 	cl := &call{env: st.env, id: streamCallIDs + st.table.lastCall, account: st.account, overQuota: rejection,
 		session: &st.session, stream: st, streamIndex: len(st.calls), replyID: c.Id}
-	st.calls = append(st.calls, cl)
+	st.calls, st.group.latest = append(st.calls, cl), st
+	if isClose {
+		st.closeCall = cl
+	}
 	cl.setDeadline(request, 0)
 	if f := st.table.startCall(cl, request); f != nil {
+		cl.overQuota = nil // no leader had to check it
 		cl.fail(f)
 	}
 }

@@ -143,8 +143,9 @@ type StreamSend struct {
 	Renew   bool // as in SessionResponse
 	End     bool
 	Failure *lockv1.Failure
-	// FastMisses counts the replies that report an extend or release whose token was not current.
-	FastMisses int
+	// Wasted counts the replies to calls that cost the cluster time and that no quota can stop: those that a leader
+	// has rejected after Input.Rejections did, and the fast operations that were rejected or had an obsolete token.
+	Wasted int
 }
 
 // CallResult is the result of a unary call.
