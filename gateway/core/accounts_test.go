@@ -15,7 +15,7 @@ import (
 )
 
 // twoClients returns clients of different accounts, both registered in the only shard.
-func twoClients(t *testing.T) (w *sim, greedy, modest *client) {
+func twoClients(t *testing.T) (w *sim, greedy, modest *streamClient) {
 	w = newSim(1, 1, 1)
 	w.boot()
 	greedy, modest = w.open(1), w.open(2)
@@ -66,7 +66,7 @@ func TestBackoffDelaysOnlyItsAccount(t *testing.T) {
 	} {
 		w, greedy, modest := twoClients(t)
 		n := w.nodes[0]
-		greedy.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: 9, Name: "x"}}})
+		greedy.start(&lockv1.CancelRequest{Seq: 9, Name: "x"})
 		refuse(w, n.in[0])
 		n.in = nil
 		greedy.acquire("later", 0)
@@ -90,27 +90,80 @@ func TestShedOnlyTheCause(t *testing.T) {
 		w.serve(n, n.in[i])
 		w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]})
 	}
-	for _, c := range []*client{greedy, modest} {
+	for _, c := range []*streamClient{greedy, modest} {
 		n.in = nil
 		c.acquire("new", 0)
-		c.poll()
-		c.sendFast(&lockv1.FastOp{Verb: fast.Acquire, Name: "new", Token: 1})
-		if want := map[*client]int{modest: 2}[c]; len(n.in) != want {
+		c.start(&lockv1.FastOp{Verb: fast.Acquire, Name: "new", Token: 1})
+		if want := map[*streamClient]int{modest: 2}[c]; len(n.in) != want {
 			t.Errorf("client %d: %d of a strict and a fast acquire were forwarded, want %d", c.id, len(n.in), want)
 		}
 	}
 }
 
-// An earlier copy of a resent acquire may hold or wait, so the client must not take its rejection as definite.
-func TestResentAcquireOverLimitIsAmbiguous(t *testing.T) {
-	w, c, _ := twoClients(t)
-	w.core.pools.ops.Capacity = 1
-	c.acquire("greedy", 60_000)
-	c.names[9] = "x"
-	op := c.acquireOp(9, 0)
-	op.GetAcquire().Resent = true
-	c.send(op)
-	if f := c.poll()[0].GetEnded().GetFailure(); codes.Code(f.GetCode()) != codes.Unavailable {
-		t.Errorf("got %v, want UNAVAILABLE", f)
+// A stream is charged to its address only until its client name is known, and always to an identity.
+func TestAccountOfStreams(t *testing.T) {
+	w, _ := newCluster(1)
+	token := w.openAs(1, "name").token
+	for i, tc := range []struct {
+		first any
+		owner shard.Owner
+		want  string
+	}{
+		{&lockv1.OpenSessionRequest{Client: "name"}, 0, "name"},
+		{&lockv1.OpenSessionRequest{Client: "name"}, 1, "caller"},
+		{&lockv1.AttachRequest{SessionId: token}, 0, "name"},
+		{&lockv1.AttachRequest{SessionId: token}, 1, "caller"},
+	} {
+		p := &w.core.pools.streams
+		before := p.UsedBy(tc.want)
+		c := w.connect(Input{Stream: StreamID(2 + i), Caller: "caller", Owner: tc.owner})
+		c.send(tc.first, &lockv1.AcquireRequest{Name: "x", Seq: 1})
+		if got := w.nodes[0].in[i].Account; got != tc.want || p.UsedBy(tc.want) != before+1 || p.Used() != 2 {
+			t.Errorf("%T of owner %d: the call is charged to %q, and %q has %d of %d streams",
+				tc.first, tc.owner, got, tc.want, p.UsedBy(tc.want), p.Used())
+		}
+		c.disconnect()
+	}
+}
+
+// Neither the acquires nor the releases of a session can displace its renewals.
+func TestCallsDoNotStarveRenewals(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.core.pools = newPools(Limits{Ops: 5, Calls: 5}.WithDefaults())
+	w.boot()
+	c := w.open(1)
+	c.hold(t, "x")
+	for limit, request := range map[string]func() any{
+		"ops":        func() any { return c.nextAcquire("x", 60_000) },
+		"upkeep_ops": func() any { return &lockv1.CancelRequest{Name: "x", Seq: 99} },
+	} {
+		for range 4 {
+			if f := c.rejection(request()); f != nil {
+				t.Fatalf("%s: got %v within the limit", limit, f)
+			}
+		}
+		if f := c.rejection(request()); f.GetDetail().GetLimitName() != limit {
+			t.Errorf("got %v, want the limit %s", f, limit)
+		}
+	}
+	if r := c.do(t, c.byTag()); len(r.GetKeepAlive().GetRenewedTags()) != 1 {
+		t.Errorf("got %v, want the tag renewed", r)
+	}
+}
+
+// A frame full of KeepAlives gets no more of the gateway than as many unary calls would.
+func TestKeepAlivesOfStreamsAreBounded(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.core.pools = newPools(Limits{Calls: 100}.WithDefaults())
+	w.boot()
+	greedy, modest := w.open(1), w.open(2)
+	greedy.hold(t, "greedy")
+	modest.hold(t, "modest")
+	greedy.send(slices.Repeat([]any{greedy.byTag()}, MaxFrameCalls)...)
+	if n := len(w.nodes[0].renew); n != 80 {
+		t.Errorf("%d renewals were forwarded, want the account's share of 80", n)
+	}
+	if r := modest.do(t, modest.byTag()); len(r.GetKeepAlive().GetRenewedTags()) != 1 {
+		t.Errorf("another account: got %v, want its tag renewed", r)
 	}
 }

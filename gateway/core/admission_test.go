@@ -15,7 +15,7 @@ import (
 type arrivals struct {
 	t       *testing.T
 	w       *sim
-	holders []*client
+	holders []*streamClient
 	last    uint64 // of the stream and call IDs
 }
 
@@ -23,20 +23,30 @@ func newArrivals(t *testing.T) *arrivals {
 	a := &arrivals{t: t, w: newSim(1, 1, 1), last: route.MinInFlight}
 	a.w.boot()
 	for id := range StreamID(a.last) {
-		if a.holders = append(a.holders, a.w.tryOpen(id+1)); a.holders[id].sessionToken == "" {
+		a.holders = append(a.holders, a.w.openAs(id+1, fmt.Sprint("holder-", id)))
+		if a.holders[id].ended {
 			t.Fatalf("session %d was rejected", id+1)
 		}
 	}
 	return a
 }
 
-// open returns 0 if a stream session is admitted, and otherwise its retry delay.
+// open returns 0 if a session is admitted on a stream, and otherwise its retry delay.
 func (a *arrivals) open() time.Duration {
-	a.last++
-	if c := a.w.tryOpen(StreamID(a.last)); c.sessionToken != "" {
-		return 0
+	if c := a.openStream(); c.ended {
+		return a.delay(c.status)
 	}
-	return a.delay(a.w.events[StreamID(a.last)][0].GetFailed().GetFailure())
+	return 0
+}
+
+func (a *arrivals) openStream() *streamClient {
+	a.last++
+	return a.w.openAs(StreamID(a.last), fmt.Sprint("client-", a.last))
+}
+
+func (a *arrivals) attach(c *streamClient) *streamClient {
+	a.last++
+	return a.w.attach(StreamID(a.last), c)
 }
 
 func (a *arrivals) openUnary(client string) time.Duration {
@@ -72,7 +82,7 @@ func (a *arrivals) congest() {
 	n.in, n.out = nil, nil
 }
 
-// Without congestion, only the growth of the stream sessions is limited.
+// Without congestion, only the growth of the sessions with a stream is limited.
 func TestAdmissionWithoutCongestion(t *testing.T) {
 	a := newArrivals(t)
 	for i := range 1000 {
@@ -115,96 +125,122 @@ func TestAdmissionConverges(t *testing.T) {
 	}
 }
 
-// Slow renewals stop new sessions of both kinds and the first acquires of idle ones, but not resumed sessions or
-// further acquires.
+// Slow renewals stop new sessions and their first acquires, but not existing sessions or further acquires.
 func TestNoAdmissionWhileRenewalsAreSlow(t *testing.T) {
 	a := newArrivals(t)
 	w := a.w
-	a.last++
-	idle := w.tryOpen(StreamID(a.last))
-	a.last++
-	late := w.tryOpen(StreamID(a.last))
+	idle, late := a.openStream(), a.openStream()
 	for _, c := range a.holders {
-		c.acquire(fmt.Sprint("lock/", c.id), 0)
+		c.hold(t, fmt.Sprint("lock/", c.id))
 	}
-	w.settleFor(time.Millisecond)
 	for _, c := range a.holders {
-		c.poll()
-		c.send(c.renewOp())
+		c.start(c.byTag())
 	}
-	w.now += renewBatchInterval
-	w.step(Input{Kind: Tick})
 	w.now += time.Second
 	w.settleFor(time.Millisecond)
 	if a.open() == 0 || a.openUnary("new") == 0 {
 		t.Error("a session was admitted while renewals were slow")
 	}
-	idle.poll()
-	idle.acquire("early", 0)
-	if events := idle.poll(); len(events) != 1 {
-		t.Errorf("the first acquire of an idle session got %v, want a rejection", events)
-	} else {
-		a.delay(events[0].GetEnded().GetFailure())
+	for range 2 {
+		a.delay(idle.rejection(idle.nextAcquire("early", 0)))
 	}
 	a.holders[1].hold(t, "further")
-	a.last++
-	if w.resume(StreamID(a.last), a.holders[0]); w.events[StreamID(a.last)][0].GetResumed() == nil {
-		t.Errorf("the resume got %v", w.events[StreamID(a.last)][0])
-	}
-	a.last++
-	w.resume(StreamID(a.last), idle).hold(t, "resumed")
+	a.attach(idle).hold(t, "attached")
 	w.now += 10 * time.Second
 	if a.open() != 0 || a.openUnary("new") != 0 {
 		t.Error("a session was rejected after the renewals had recovered")
 	}
 	late.hold(t, "late")
-	if !w.core.Backlogged() {
-		t.Error("the gateway reports no backlog")
-	}
-	w.now += 2 * maxRetrySpread
-	if w.step(Input{Kind: Tick}); w.core.Backlogged() {
-		t.Error("the gateway still reports a backlog")
-	}
 }
 
-// A CPU quota limits the sessions however fast renewals are. It is divided among accounts, and spares resumed sessions.
-func TestCPUQuotaLimitsSessions(t *testing.T) {
-	const limit = 500
-	a := newArrivals(t)
+// Limits.Sessions applies however fast renewals are. It is divided among accounts, and spares existing sessions.
+func TestSessionsLimit(t *testing.T) {
+	const limit = 100
+	a := &arrivals{t: t, w: newSim(1, 1, 1)}
 	w := a.w
-	w.core.cfg.Cores = func() float64 { return float64(limit) / sessionsPerCore }
-	fill := func(client func() string) int {
-		for range limit {
-			w.now += 20 * time.Millisecond
-			a.last++
-			w.step(Input{Kind: StreamOpened, Stream: StreamID(a.last)})
-			open := &lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: client()}}}
-			frame := &lockv1.SessionRequest{Ops: []*lockv1.SessionOp{open}}
-			w.step(Input{Kind: StreamFrame, Stream: StreamID(a.last), Frame: frame})
-		}
-		return len(w.core.streams.bySession)
+	w.core = New(Config{Tokens: plainSessions{}, Random: w.rng.Uint64, Limits: Limits{Sessions: limit}})
+	w.boot()
+	for range limit {
+		a.last++
+		w.openAs(StreamID(a.last), "greedy")
 	}
-	want := route.MinInFlight + (limit-route.MinInFlight)*share.Ratio/(share.Ratio+1)
-	if n := fill(func() string { return "greedy" }); n != want {
+	if n, want := w.core.Stats().Streams, limit*share.Ratio/(share.Ratio+1); n != want {
 		t.Errorf("got %d sessions after those of one account, want %d", n, want)
 	}
 	if w.core.admission.congested || w.core.admission.backlogEnd > w.now {
 		t.Error("the rejections of one account delay the others")
 	}
-	for range limit { // streams without a session take no room
-		a.last++
-		w.step(Input{Kind: StreamOpened, Stream: StreamID(a.last), Caller: "silent"})
+	silent := w.connect(Input{Stream: 0, Caller: "silent"}) // a stream without a session takes no room
+	for range limit {
+		a.open()
 	}
-	if n := fill(func() string { return fmt.Sprint("modest-", a.last) }); n != limit {
-		t.Errorf("got %d sessions after those of many accounts, want %d", n, limit)
+	silent.disconnect()
+	if n := w.core.Stats().Streams; n != limit || a.openUnary("unary") == 0 {
+		t.Errorf("got %d sessions after those of many accounts, want %d and no unary one", n, limit)
 	}
-	if !w.core.Backlogged() {
-		t.Error("the gateway reports no backlog")
+
+	other := w.newGateway() // whose sessions continue here
+	other.boot()
+	var attached []*streamClient
+	for id := range StreamID(limit) {
+		attached = append(attached, a.attach(other.open(id)))
+		attached[id].hold(t, fmt.Sprint(id))
 	}
-	a.holders[1].hold(t, "first")
-	a.last++
-	if w.resume(StreamID(a.last), a.holders[0]); w.events[StreamID(a.last)][0].GetResumed() == nil {
-		t.Errorf("the resume got %v", w.events[StreamID(a.last)][0])
+	if f := a.attach(attached[0]).status; f.GetDetail().GetLimitName() != "streams" {
+		t.Errorf("beyond twice the limit: got %v, want the limit of streams", f)
+	}
+	for _, c := range attached {
+		c.disconnect()
+	}
+	w.streams[1].disconnect()
+	if a.open() != 0 || a.open() == 0 {
+		t.Error("want one session to be admitted after one has left")
+	}
+}
+
+// Sessions that use unary calls count for Limits.Sessions, but no flood of one account's calls can reach it (G15).
+func TestSessionsLimitCountsUnaryCalls(t *testing.T) {
+	const limit = 100
+	for _, flood := range []string{"opens", "renewals"} {
+		a := &arrivals{t: t, w: newSim(1, 1, 1)}
+		w := a.w
+		w.core = New(Config{Tokens: plainSessions{}, Random: w.rng.Uint64, Limits: Limits{Sessions: limit}})
+		w.boot()
+		c := w.openUnary(t)
+		c.acquire("x")
+		for range 2 * limit {
+			if flood == "opens" {
+				a.openUnary("c")
+			} else {
+				c.keepAlive(c.byTag())
+			}
+		}
+		if a.openUnary("c") == 0 {
+			t.Errorf("%s: the account got a session beyond its share", flood)
+		}
+		admitted := 0
+		for range limit {
+			if a.open() == 0 {
+				admitted++
+			}
+		}
+		if want := limit / (share.Ratio + 1); admitted != want {
+			t.Errorf("%s: %d sessions of other accounts were admitted, want %d", flood, admitted, want)
+		}
+	}
+}
+
+func TestSessionCount(t *testing.T) {
+	var c sessionCount
+	for now := Time(0); now < 3*sessionCountPeriod; now += sessionCountPeriod {
+		for range 5 {
+			c.add(now, "a", 100)
+		}
+	}
+	for i, want := range []int{5, 5, 0} {
+		if got := c.estimate(Time(2+i) * sessionCountPeriod); got != want {
+			t.Errorf("%d periods after the last renewal: got %d sessions, want %d", i, got, want)
+		}
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
@@ -17,16 +18,16 @@ func TestRevokeFencesUnusedShards(t *testing.T) {
 	w.boot()
 	c := w.open(1)
 	c.hold(t, nameIn(w, 1))
-	id, _ := plainSessions{}.Verify(c.sessionToken)
-	a := w.call(t, 10, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"})
+	id := c.session()
+	a := w.call(t, 10, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id[:]), Reason: "test"})
 	if r, _ := a.Response.(*lockv1.RevokeSessionResponse); r.GetHoldsReleased() != 1 || r.GetShards() != 1 {
 		t.Fatalf("revoke: %v, want one hold in one shard", a)
 	}
-	c.poll()
-	c.acquire(nameIn(w, 2), 0)
-	w.settle()
-	if events := c.poll(); len(events) != 1 || events[0].GetEnded().GetFailure() == nil {
-		t.Errorf("acquire after the revocation: got %v, want a rejection", events)
+	if r := c.do(t, c.nextAcquire(nameIn(w, 2), 0)); reason.Of(r.GetFailure()) != reason.SessionEnded {
+		t.Errorf("acquire after the revocation: got %v, want SESSION_ENDED", r)
+	}
+	if r := c.do(t, c.closeByTag()); r.GetClose() == nil {
+		t.Errorf("close after the revocation: got %v", r)
 	}
 }
 
@@ -36,7 +37,7 @@ func TestRevokeFencesEveryShardThatItReaches(t *testing.T) {
 	c := w.open(1)
 	c.hold(t, nameIn(w, 1))
 	c.hold(t, nameIn(w, 2))
-	id, _ := plainSessions{}.Verify(c.sessionToken)
+	id := c.session()
 	expired, down := w.shards[1], w.shards[3]
 	for _, r := range expired.regs {
 		expired.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
@@ -44,12 +45,12 @@ func TestRevokeFencesEveryShardThatItReaches(t *testing.T) {
 	checkFenced := func(shards ...*modelShard) {
 		t.Helper()
 		for _, s := range shards {
-			if e := s.lastEnd(id.Session); e == nil || e.endReason != lockv1.LostReason_LOST_REASON_REVOKED {
+			if e := s.lastEnd(id); e == nil || e.endReason != lockv1.LostReason_LOST_REASON_REVOKED {
 				t.Errorf("shard %d has no record of the revocation", s.id)
 			}
 		}
 	}
-	revoke := &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"}
+	revoke := &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id[:]), Reason: "test"}
 
 	w.elect(down, 0)
 	w.step(Input{Kind: CallStarted, Call: 10, Request: revoke})
@@ -77,7 +78,7 @@ func TestRevokeRetriesRejectedSteps(t *testing.T) {
 		w.boot()
 		c := w.open(1)
 		c.hold(t, nameIn(w, 1))
-		id, _ := plainSessions{}.Verify(c.sessionToken)
+		id := c.session()
 		w.reject = func(req *nodev1.Request) *nodev1.Response {
 			if req.GetClose() != nil {
 				return reject(codes.Internal, "INTERNAL")
@@ -85,7 +86,7 @@ func TestRevokeRetriesRejectedSteps(t *testing.T) {
 			return nil
 		}
 		for call := range CallID(3) {
-			a := w.call(t, 10+call, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"})
+			a := w.call(t, 10+call, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id[:]), Reason: "test"})
 			w.run(callTimeout)
 			if n := w.core.pools.upkeepCalls.Used(); codes.Code(a.Failure.GetCode()) != codes.Unavailable || n != 1 {
 				t.Fatalf("revoke: %v with %d closers, want UNAVAILABLE and one", a, n)
@@ -94,7 +95,7 @@ func TestRevokeRetriesRejectedSteps(t *testing.T) {
 		w.run(outage)
 		w.reject = nil
 		w.run(5 * time.Second)
-		e := w.shards[0].lastEnd(id.Session)
+		e := w.shards[0].lastEnd(id)
 		revoked := e != nil && e.endReason == lockv1.LostReason_LOST_REASON_REVOKED
 		if revoked != want || w.core.pools.upkeepCalls.Used() != 0 {
 			t.Errorf("after an outage of %v: revoked %v, %d closers", outage, revoked, w.core.pools.upkeepCalls.Used())
@@ -102,25 +103,25 @@ func TestRevokeRetriesRejectedSteps(t *testing.T) {
 	}
 }
 
-// A revocation's registrations have a placeholder TTL and stream generation, so none may remain if the revocation is
-// interrupted, whichever of its requests is the last to succeed.
+// A revocation's registrations have a placeholder TTL, so none may remain if the revocation is interrupted,
+// whichever of its requests is the last to succeed.
 func TestInterruptedRevokeLeavesNoRegistration(t *testing.T) {
 	for succeed := range 8 {
 		w := newSim(29, 3, 3)
 		w.boot()
 		c := w.open(1)
 		c.hold(t, nameIn(w, 1))
-		id, _ := plainSessions{}.Verify(c.sessionToken)
+		id := c.session()
 		sent := 0
 		w.reject = func(req *nodev1.Request) *nodev1.Response {
-			if req.GetRegister() != nil || req.GetClose() != nil {
+			if req.GetClose() != nil {
 				if sent++; sent > succeed {
 					return reject(codes.Internal, "INTERNAL")
 				}
 			}
 			return nil
 		}
-		w.call(t, 10, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"})
+		w.call(t, 10, &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id[:]), Reason: "test"})
 		for _, s := range w.shards[1:] {
 			for _, r := range s.regs {
 				if r.live {
@@ -178,6 +179,21 @@ func TestCloseFollowsNameWithoutRegistration(t *testing.T) {
 	w.checkEmpty(t)
 }
 
+// A name must be followed even if another name has led the close along the same migration before.
+func TestCloseFollowsEachName(t *testing.T) {
+	w, mv := newCluster(4)
+	far, near := nameIn(w, 1), nameIn(w, 2)
+	mv.move(near, 3)
+	for _, to := range []uint32{2, 3, 4} {
+		mv.move(far, to)
+	}
+	c := w.openUnary(t)
+	c.acquire(near)
+	c.acquire(far)
+	success[lockv1.CloseSessionResponse](t, w.do(t, c.closeByName(far, near)))
+	w.checkEmpty(t)
+}
+
 // A client lists the name of its latest acquire even if that was rejected as invalid.
 func TestCloseIgnoresInvalidNames(t *testing.T) {
 	for _, names := range [][]string{{"", "a\nb", "x"}, {""}} {
@@ -199,8 +215,8 @@ func TestCloseRejectsDelayedAcquire(t *testing.T) {
 	}
 }
 
-// A revoked unary session can acquire in no shard, whichever gateway it uses (T10).
-func TestRevokedUnarySessionStaysEnded(t *testing.T) {
+// A revoked session can acquire in no shard, whichever gateway it uses (T10).
+func TestRevokedSessionStaysEnded(t *testing.T) {
 	w, _ := newCluster(4)
 	c := w.openUnary(t)
 	holds := c.acquireIn(1, 2)
@@ -233,4 +249,25 @@ func TestRevokedUnarySessionStaysEnded(t *testing.T) {
 	}
 	w.checkEmpty(t)
 	c.w.checkNoLeaks(t)
+}
+
+// TestCloseWithStaleMap closes a session through a gateway whose map still lists replicas on nodes that no
+// longer host them. An empty Locate response from such a node must not count as "not registered".
+func TestCloseWithStaleMap(t *testing.T) {
+	for seed := range uint64(30) {
+		w := newSim(seed, 4, 3)
+		w.boot()
+		c := w.open(1)
+		c.hold(t, "held")
+		s := w.shards[hashShard(w, "held")]
+		s.term, s.leader = s.term+1, s.leader%3+1 // no node announces it
+		w.nextMap().Shards[s.id].Replicas = []*placementv1.Replica{{Id: s.leader, Node: s.leader}}
+		call := c.start(&lockv1.CloseSessionRequest{})
+		w.settle()
+		w.step(Input{Kind: MapUpdate, Map: w.m, Router: hashRouter(len(w.shards))})
+		if r := c.await(t, call); r.GetClose() == nil {
+			t.Errorf("seed %d: got %v", seed, r)
+		}
+		w.checkEmpty(t)
+	}
 }

@@ -11,16 +11,6 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
-// sendFast sends a fast operation and returns its failure if it is rejected at once.
-func (c *client) sendFast(op *lockv1.FastOp) (f *lockv1.Failure) {
-	c.poll()
-	c.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{Fast: op}})
-	for _, e := range c.poll() {
-		f = e.GetFast().GetFailure()
-	}
-	return f
-}
-
 // respondFast responds to the oldest request at a node.
 func (w *sim) respondFast(n *modelNode, ok bool) {
 	resp := &nodev1.Response{Id: n.in[0].Id, Result: &nodev1.Response_Fast{Fast: &lockv1.FastResult{Ok: ok}}}
@@ -38,7 +28,7 @@ func TestFastOpValidation(t *testing.T) {
 		"token":  {Verb: fast.Release, Name: "x"},
 		"ttl_ms": {Verb: fast.Extend, Name: "x", Token: 1, TtlMs: 1 << 63},
 	} {
-		if f := c.sendFast(op); f.GetDetail().GetField() != field {
+		if f := c.rejection(op); f.GetDetail().GetField() != field {
 			t.Errorf("%v: got %v, want a rejection of %s", op, f, field)
 		}
 	}
@@ -47,15 +37,34 @@ func TestFastOpValidation(t *testing.T) {
 	}
 }
 
+// No quota rejects an extend or a release, so those with an obsolete token are reported.
+func TestObsoleteFastTokensAreWasted(t *testing.T) {
+	w, _ := newCluster(1)
+	c, n := w.open(1), w.nodes[0]
+	frame := new(nodev1.ExchangeResponse)
+	for _, ok := range []bool{false, true} {
+		for verb := fast.Acquire; verb <= fast.Describe; verb++ {
+			c.start(&lockv1.FastOp{Verb: verb, Name: "x", Token: 1})
+			frame.Responses = append(frame.Responses, &nodev1.Response{
+				Id: n.in[len(n.in)-1].Id, Result: &nodev1.Response_Fast{Fast: &lockv1.FastResult{Ok: ok}},
+			})
+		}
+	}
+	var out Output
+	w.core.Step(&Input{Kind: NodeFrame, Node: n.id, Response: frame}, w.now, &out)
+	if len(out.Streams) != 1 || len(out.Streams[0].Replies) != 8 || out.Streams[0].Wasted != 2 {
+		t.Errorf("got %+v, want one frame with eight replies, of which two are wasted", out.Streams)
+	}
+}
+
 // Slow fast operations shed fast acquires, and nothing else.
 func TestFastQueueShedsOnlyFastAcquires(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
 	c, n := w.open(1), w.nodes[0]
-	c.hold(t, "registers")
 	acquire := &lockv1.FastOp{Verb: fast.Acquire, Name: "x", Token: 1}
 	for range 4 * route.MinInFlight {
-		if f := c.sendFast(acquire); f != nil {
+		if f := c.rejection(acquire); f != nil {
 			t.Fatalf("a burst was rejected: %v", f)
 		}
 	}
@@ -63,10 +72,10 @@ func TestFastQueueShedsOnlyFastAcquires(t *testing.T) {
 		w.now += 2 * route.TargetLatency
 		w.respondFast(n, true)
 	}
-	if f := c.sendFast(acquire); reason.Of(f) != reason.Overloaded {
+	if f := c.rejection(acquire); reason.Of(f) != reason.Overloaded {
 		t.Errorf("fast acquire: %v, want OVERLOADED", f)
 	}
-	if f := c.sendFast(&lockv1.FastOp{Verb: fast.Extend, Name: "x", Token: 1}); f != nil {
+	if f := c.rejection(&lockv1.FastOp{Verb: fast.Extend, Name: "x", Token: 1}); f != nil {
 		t.Errorf("fast extend: %v", f)
 	}
 	if c.acquire("strict", 0); n.in[len(n.in)-1].GetAcquire() == nil {
@@ -76,7 +85,7 @@ func TestFastQueueShedsOnlyFastAcquires(t *testing.T) {
 		t.Error("fast operations tripped the overload signal")
 	}
 	w.now += FastTimeout
-	if w.step(Input{Kind: Tick}); w.core.Stats().FastOps != 0 || c.sendFast(acquire) != nil {
+	if w.step(Input{Kind: Tick}); w.core.Stats().FastOps != 0 || c.rejection(acquire) != nil {
 		t.Errorf("no recovery after the timeout: %+v", w.core.Stats())
 	}
 }
@@ -88,14 +97,14 @@ func TestFastOpsAreBounded(t *testing.T) {
 	var last *lockv1.Failure
 	c := w.open(1)
 	for last == nil {
-		last = c.sendFast(&lockv1.FastOp{Verb: fast.Extend, Name: "x", Token: 1})
+		last = c.rejection(&lockv1.FastOp{Verb: fast.Extend, Name: "x", Token: 1})
 	}
 	w.step(Input{Kind: StreamClosed, Stream: c.id})
 	if last.Detail.LimitName != "upkeep_fast_ops" || w.core.Stats().FastOps != maxFastOps*4/5 {
 		t.Errorf("%d operations in progress, then %v", w.core.Stats().FastOps, last)
 	}
 	for id := range uint64(maxFastOps) {
-		w.step(Input{Kind: FastDone, Fast: &lockv1.FastResult{Id: id + 1}})
+		w.step(Input{Kind: FastDone, Fast: &FastReply{ID: id + 1, Result: &lockv1.FastResult{}}})
 	}
 	w.checkNoLeaks(t)
 }
@@ -108,7 +117,7 @@ func TestFastAcquiresWithoutLeaderAreBounded(t *testing.T) {
 	w.step(Input{Kind: NodeDown, Node: w.nodes[0].id})
 	var f *lockv1.Failure
 	for f == nil {
-		f = c.sendFast(&lockv1.FastOp{Verb: fast.Acquire, Name: "x", Token: 1})
+		f = c.rejection(&lockv1.FastOp{Verb: fast.Acquire, Name: "x", Token: 1})
 	}
 	if parked := w.core.Stats().FastOps; reason.Of(f) != reason.NoLeader || parked != 256 {
 		t.Errorf("%d acquires are parked, then %v", parked, f)

@@ -9,9 +9,8 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// TestWaitMigratesToFullDisk migrates a wait to a shard whose leader's disk is nearly full. The session must
-// still register there, and the rejection may be definite only once the wait is gone (seed 949327246468 of
-// ops/test/sim).
+// TestWaitMigratesToFullDisk migrates a wait to a shard whose leader's disk is nearly full. The rejection
+// may be definite only once the wait is gone.
 func TestWaitMigratesToFullDisk(t *testing.T) {
 	for _, via := range []string{"stream", "unary", "unary with request ID"} {
 		w := newSim(14, 2, 3)
@@ -22,12 +21,12 @@ func TestWaitMigratesToFullDisk(t *testing.T) {
 		holder.acquire(name, 0)
 		w.settle()
 		w.reject = func(req *nodev1.Request) *nodev1.Response {
-			if r := req.GetRegister(); req.Shard == 2 && (req.GetAcquire() != nil || r != nil && !r.HasState) {
+			if req.Shard == 2 && req.GetAcquire() != nil {
 				return reject(codes.ResourceExhausted, "DISK_FULL")
 			}
 			return nil
 		}
-		var a *client
+		var a *streamClient
 		if via == "stream" {
 			a = w.open(2)
 			a.acquire(name, 60_000)
@@ -46,11 +45,7 @@ func TestWaitMigratesToFullDisk(t *testing.T) {
 		w.settle()
 		var got *lockv1.Failure
 		if via == "stream" {
-			for _, e := range a.poll() {
-				if e.GetEnded() != nil {
-					got = e.GetEnded().Failure
-				}
-			}
+			got = a.failures[1]
 		} else if len(w.results[3]) == 1 {
 			got = w.results[3][0].Failure
 		}
@@ -66,33 +61,22 @@ func TestWaitMigratesToFullDisk(t *testing.T) {
 	}
 }
 
-// TestCancelOnFullDisk checks that a cancel can register on a nearly full disk, even if it first queued
-// behind the rejected Register of a new acquire.
+// A cancel must not share the fate of an acquire that a nearly full disk rejects.
 func TestCancelOnFullDisk(t *testing.T) {
-	w := newSim(15, 2, 3)
-	w.boot()
-	session := w.openSession(t, 1)
-	w.call(t, 2, &lockv1.AcquireRequest{SessionId: session, Name: nameIn(w, 1), RequestId: hexID(2)})
+	w, _ := newCluster(1)
+	c := w.open(1)
 	w.reject = func(req *nodev1.Request) *nodev1.Response {
-		if r := req.GetRegister(); req.GetAcquire() != nil || r != nil && !r.HasState {
-			return reject(codes.ResourceExhausted, "DISK_FULL")
+		if req.GetAcquire() != nil {
+			return reject(codes.ResourceExhausted, reason.DiskFull)
 		}
 		return nil
 	}
-	name := nameIn(w, 2)
-	w.step(Input{
-		Kind: CallStarted, Call: 3, Request: &lockv1.AcquireRequest{
-			SessionId: session, Name: name, RequestId: hexID(3),
-		},
-	})
-	w.step(Input{
-		Kind: CallStarted, Call: 4, Request: &lockv1.CancelRequest{SessionId: session, Name: name, RequestId: hexID(4)},
-	})
-	w.settle()
-	if a := w.results[3]; len(a) != 1 || reason.Of(a[0].Failure) != "DISK_FULL" {
-		t.Errorf("acquire: got %v, want DISK_FULL", a)
+	acquire := c.start(c.nextAcquire("x", 0))
+	cancel := c.cancel(1)
+	if r := c.await(t, acquire); reason.Of(r.GetFailure()) != reason.DiskFull {
+		t.Errorf("acquire: got %v, want DISK_FULL", r)
 	}
-	if a := w.results[4]; len(a) != 1 || a[0].Failure != nil {
-		t.Errorf("cancel: got %v, want success", a)
+	if r := c.await(t, cancel); r.GetCancel() == nil {
+		t.Errorf("cancel: got %v, want success", r)
 	}
 }

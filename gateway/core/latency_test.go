@@ -181,8 +181,8 @@ var latencies = []time.Duration{
 	500 * time.Microsecond, 40 * time.Millisecond, 150 * time.Millisecond, 300 * time.Millisecond,
 }
 
-// TestOneRoundTrip checks that a remote acquire costs one round trip once the session is registered. No
-// acquire is resent while its response is in flight, even on a stalling link or before the leader is known.
+// TestOneRoundTrip checks that a remote acquire costs one request and one round trip once the leader is known, even on
+// a stalling link.
 func TestOneRoundTrip(t *testing.T) {
 	for _, latency := range latencies {
 		for _, stall := range []time.Duration{0, 700 * time.Millisecond} {
@@ -191,7 +191,7 @@ func TestOneRoundTrip(t *testing.T) {
 			c := l.open(1)
 			took := func(name string) time.Duration {
 				seq, start := c.acquire(name, 0), l.now
-				l.run(start+10*time.Second, func() bool { c.poll(); return c.tokens[seq] != 0 })
+				l.run(start+10*time.Second, func() bool { return c.tokens[seq] != 0 })
 				return l.now - start
 			}
 			cold := took("x")
@@ -202,8 +202,9 @@ func TestOneRoundTrip(t *testing.T) {
 				t.Errorf("latency %v, stall %v: acquire took %v, want one round trip", latency, stall, d)
 			}
 			l.runFor(10 * time.Second)
-			if l.received["acquire 1"] != 1 || l.received["acquire 2"] != 1 || l.received["Register"] > 2 ||
-				cold > 6*latency {
+			// The first acquire also discovers the leader.
+			if l.received["acquire 1"] > 2 || l.received["acquire 2"] != 1 || len(l.received) != 2 ||
+				cold > 4*latency {
 				t.Errorf("latency %v, stall %v: first acquire took %v; nodes received %v",
 					latency, stall, cold, l.received)
 			}
@@ -224,11 +225,9 @@ func TestRemoteRenewals(t *testing.T) {
 		const beats = 12
 		acked := 0
 		for range beats {
-			c.send(c.renewOp())
+			call := c.start(c.byTag())
 			l.runFor(lockv1.DefaultTTL / 3)
-			for _, e := range c.poll() {
-				acked += len(e.GetRenewed().GetAcks())
-			}
+			acked += len(c.finals[call].GetKeepAlive().GetRenewedTags())
 		}
 		if l.received["renewal"] != beats || acked != beats {
 			t.Errorf("latency %v: sent %d renewals, node received %d, client got %d acks",
@@ -237,73 +236,22 @@ func TestRemoteRenewals(t *testing.T) {
 	}
 }
 
-// TestRemoteRenewalGetsEmptyFrame checks that a renewal for a remote shard gets an empty frame immediately, so that
-// the client does not fail over while the ack is in flight.
-func TestRemoteRenewalGetsEmptyFrame(t *testing.T) {
-	for _, region := range []string{"eu", "us"} {
-		w := newSim(1, 2, 3)
-		w.setRegions("eu", "eu", region)
-		w.boot()
-		c := w.open(1)
-		name := "x"
-		for hashShard(w, name) != 1 {
-			name += "x"
-		}
-		c.acquire(name, 0)
-		w.settle()
-		var out Output
-		w.core.Step(&Input{Kind: StreamFrame, Stream: 1,
-			Frame: &lockv1.SessionRequest{EchoMs: c.echo, Ops: []*lockv1.SessionOp{c.renewOp()}}}, w.now, &out)
-		if n := len(out.Streams); n != map[string]int{"eu": 0, "us": 1}[region] ||
-			n > 0 && len(out.Streams[0].Events) > 0 {
-			t.Errorf("shard in %s: unexpected immediate frames %v", region, out.Streams)
-		}
-	}
-}
-
-// TestResumeRenewsRemoteLeases checks that the first renewal after a resume renews remote leases in one round trip,
-// without waiting for Register.
-func TestResumeRenewsRemoteLeases(t *testing.T) {
+// TestAttachRenewsRemoteLeases checks that the first renewal on a new stream takes one round trip, and no request.
+func TestAttachRenewsRemoteLeases(t *testing.T) {
 	for _, latency := range latencies {
 		l := newWan(newSim(1, 2, 3), uniformLatency(3, latency))
 		l.start()
-		c := l.open(1)
-		held := c.acquire("x", 0)
+		a := l.open(1)
+		a.acquire("x", 0)
 		l.runFor(5 * time.Second)
-		c.poll()
-		s := l.shards[hashShard(l.sim, "x")]
-		var known []*nodev1.ListedTag
-		for _, r := range s.regs {
-			known = append(known, &nodev1.ListedTag{Shard: s.id, Registration: r.num, Epoch: r.epoch})
-		}
-		l.step(Input{Kind: StreamClosed, Stream: c.id})
-		r := &client{
-			w: l.sim, id: 9, names: c.names, tokens: map[uint64]uint64{}, pending: map[uint64]bool{},
-			finals: map[uint64]int{}, renew: c.renew, seq: c.seq,
-		}
-		l.step(Input{Kind: StreamOpened, Stream: 9})
-		renew := r.renewOp()
-		renew.GetRenew().Known = known
-		start := l.now
-		r.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: c.sessionToken,
-			StreamGen: 2}}}, renew)
-		acked, listed := Time(0), 0
-		l.run(start+10*time.Second, func() bool {
-			for _, e := range r.poll() {
-				if len(e.GetRenewed().GetAcks()) > 0 && acked == 0 {
-					acked = l.now - start
-				}
-				for _, h := range e.GetInventory().GetHolds() {
-					if h.Seq == held {
-						listed++
-					}
-				}
-			}
-			return false
-		})
-		if limit := 2*latency + leaderBatchDelay + renewBatchInterval; acked == 0 || acked > limit || listed != 0 {
-			t.Errorf("latency %v: renewed %v after the resume, want at most %v; hold listed in %d inventories, want 0",
-				latency, acked, limit, listed)
+		a.disconnect()
+		clear(l.received)
+		b, start := l.attach(2, a), l.now
+		call := b.start(b.byTag())
+		l.run(start+10*time.Second, func() bool { return b.finals[call] != nil })
+		if len(b.finals[call].GetKeepAlive().GetRenewedTags()) != 1 || l.now-start > 2*latency+leaderBatchDelay ||
+			len(l.received) != 1 {
+			t.Errorf("latency %v: got %v after %v; nodes received %v", latency, b.finals[call], l.now-start, l.received)
 		}
 	}
 }
@@ -316,7 +264,7 @@ func TestRecoveryAfterOutage(t *testing.T) {
 		l := newWan(newSim(1, 2, 3), uniformLatency(3, latency))
 		l.start()
 		l.runFor(time.Second)
-		var cs []*client
+		var cs []*streamClient
 		for i := range sessions {
 			c := l.open(StreamID(i + 1))
 			c.acquire(fmt.Sprint("held-", i), 0)
@@ -326,21 +274,21 @@ func TestRecoveryAfterOutage(t *testing.T) {
 		for _, n := range l.nodes {
 			l.down(n)
 		}
-		beats := func(d time.Duration) {
-			for end := l.now + d; l.now < end; {
-				for i, c := range cs {
-					c.send(c.renewOp())
-					if i%len(cs) == 0 {
-						l.runFor(lockv1.DefaultTTL / 3)
-					}
-				}
-			}
-		}
 		clear(l.received)
 		for i, c := range cs {
 			c.acquire(fmt.Sprint("wanted-", i), 0)
 		}
-		beats(time.Minute)
+		beat := func() {
+			for _, c := range cs {
+				c.repeat()
+				c.start(c.byTag())
+			}
+		}
+		for end := l.now + time.Minute; l.now < end; l.runFor(lockv1.DefaultTTL / 3) {
+			beat()
+		}
+		l.runFor(callTimeout) // only the calls of the last beat are open at the end of the outage
+		beat()
 		if len(l.received) != 0 {
 			t.Fatalf("disconnected nodes received %v", l.received)
 		}
@@ -359,7 +307,7 @@ func TestRecoveryAfterOutage(t *testing.T) {
 		}
 		granted := 0
 		for _, c := range cs {
-			if c.poll(); c.tokens[2] != 0 {
+			if c.tokens[2] != 0 {
 				granted++
 			}
 		}
@@ -369,7 +317,7 @@ func TestRecoveryAfterOutage(t *testing.T) {
 	}
 }
 
-// TestLocalLocksAvoidRemoteRegions checks that a unary session acquires and renews local locks without waiting for a
+// TestLocalLocksAvoidRemoteRegions checks that a session acquires and renews local locks without waiting for a
 // remote region.
 func TestLocalLocksAvoidRemoteRegions(t *testing.T) {
 	const near, far = 500 * time.Microsecond, 150 * time.Millisecond

@@ -1,11 +1,11 @@
 package core
 
 import (
-	"fmt"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -15,40 +15,34 @@ func TestUnknownFieldsAreNotForwarded(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
 	c := w.open(1)
-	c.acquire("x", 0)
-	w.settle()
-	known := &nodev1.ListedTag{Shard: 1, Registration: 101}
-	tag := protowire.AppendTag(nil, 99, protowire.BytesType)
-	known.ProtoReflect().SetUnknown(protowire.AppendBytes(tag, make([]byte, 1<<19)))
-	op := c.renewOp()
-	op.GetRenew().Known = []*nodev1.ListedTag{known}
-	c.send(op)
-	w.now += 100 * time.Millisecond
-	w.step(Input{Kind: Tick})
-	if len(w.nodes[0].renew) != 1 {
-		t.Fatalf("%d renewals forwarded, want 1", len(w.nodes[0].renew))
+	hold := &lockv1.HoldRef{Name: "x", Token: 1}
+	field := protowire.AppendTag(nil, 99, protowire.BytesType)
+	hold.ProtoReflect().SetUnknown(protowire.AppendBytes(field, make([]byte, 1<<19)))
+	c.start(&lockv1.KeepAliveRequest{Holds: []*lockv1.HoldRef{hold}})
+	if len(w.nodes[0].in) != 1 {
+		t.Fatalf("%d probes were forwarded, want 1", len(w.nodes[0].in))
 	}
-	if size := proto.Size(w.nodes[0].renew[0]); size > 100 {
-		t.Errorf("forwarded renewal has %d bytes", size)
+	if size := proto.Size(w.nodes[0].in[0]); size > 100 {
+		t.Errorf("the forwarded probe has %d bytes", size)
 	}
 }
 
-func TestOneRepeatInFlightPerAcquire(t *testing.T) {
-	w := newSim(1, 1, 1)
-	w.boot()
-	w.open(1).acquire("x", 0)
-	w.settle()
+// Repeats of an acquire replace each other, so they are charged once, and cannot exceed the account's window.
+func TestRepeatsOfAcquireAreBounded(t *testing.T) {
+	w, _ := newCluster(1)
+	w.open(1).hold(t, "x")
 	c := w.open(2)
 	seq := c.acquire("x", 60_000)
 	w.settle()
-	c.poll()
-	c.send(slices.Repeat([]*lockv1.SessionOp{c.acquireOp(seq, 60_000)}, MaxFrameOps)...)
-	if n := len(w.nodes[0].in); n != 1 {
-		t.Errorf("%d repeats forwarded, want 1", n)
+	for range 2 * route.Window / MaxFrameCalls {
+		c.send(slices.Repeat([]any{c.repeatOf(seq)}, MaxFrameCalls)...)
+	}
+	if n, charged := len(w.nodes[0].in), w.core.pools.ops.Used(); n != route.Window || charged != 1 {
+		t.Errorf("%d repeats were forwarded and %d charged, want a window and one", n, charged)
 	}
 	w.settle()
-	if events := c.poll(); len(events) != 1 || events[0].GetWaiting() == nil {
-		t.Errorf("response to the repeats: %v", events)
+	if len(c.queued[seq]) != 2 || len(c.unanswered()) != 1 {
+		t.Errorf("got %v and %d open calls, want only the last repeat queued", c.queued[seq], len(c.unanswered()))
 	}
 }
 
@@ -68,68 +62,6 @@ func TestRequeuedRequestsKeepTheirOrder(t *testing.T) {
 	}
 }
 
-// TestInventoryRequestsCoalesce checks that any number of resync requests causes one inventory in flight per
-// shard and one follow-up. An inventory is much more expensive than the request for it.
-func TestInventoryRequestsCoalesce(t *testing.T) {
-	w := newSim(3, 2, 3)
-	w.boot()
-	a := w.open(1)
-	for i := range 20 {
-		a.acquire(fmt.Sprint("n", i), 0)
-	}
-	w.settle()
-	a.poll()
-	attempts := 0
-	resync := &lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}}
-	for range 1000 {
-		a.send(resync, resync, resync)
-	}
-	for _, n := range w.nodes {
-		for _, q := range n.in {
-			if q.GetInventory() != nil {
-				attempts++
-			}
-		}
-	}
-	if attempts != 2 {
-		t.Errorf("got %d inventory requests in flight, want 2 (one per shard)", attempts)
-	}
-	w.settle()
-	lists, holds := 0, map[uint64]int{}
-	for _, e := range a.poll() {
-		inv := e.GetInventory()
-		if inv == nil {
-			continue
-		}
-		if !inv.More {
-			lists++
-		}
-		for _, h := range inv.Holds {
-			holds[h.Seq]++
-		}
-	}
-	if lists != 4 {
-		t.Errorf("got %d inventories, want 4 (one in flight and one follow-up per shard)", lists)
-	}
-	for seq := uint64(1); seq <= 20; seq++ {
-		if holds[seq] != 2 {
-			t.Errorf("hold %d was listed %d times, want twice", seq, holds[seq])
-		}
-	}
-	a.send(resync)
-	w.settle()
-	if len(a.poll()) == 0 {
-		t.Error("a later resync got no response")
-	}
-	a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{Shards: []uint32{2, 77}}}})
-	w.settle()
-	for _, e := range a.poll() {
-		if inv := e.GetInventory(); inv != nil && inv.Shard != 2 {
-			t.Errorf("got an inventory of shard %d, want only shard 2", inv.Shard)
-		}
-	}
-}
-
 // TestOpsLimit checks that Limits.Ops rejects acquires, but not releases or cancels.
 func TestOpsLimit(t *testing.T) {
 	w := newSim(3, 1, 1)
@@ -138,14 +70,13 @@ func TestOpsLimit(t *testing.T) {
 	a, b := w.open(1), w.open(2)
 	held := a.acquire("x", 0)
 	w.settle()
-	a.poll()
 	for range 12 {
 		b.acquire("x", 60_000)
 	}
 	w.settle()
 	rejected := 0
-	for _, e := range b.poll() {
-		if f := e.GetEnded().GetFailure(); f != nil {
+	for _, f := range b.failures {
+		if f != nil {
 			rejected++
 			if d := f.Detail; d.LimitName != "ops" || d.LimitValue != 10 || d.RetryAfterMs == 0 {
 				t.Errorf("the rejection does not name the limit: %v", f)

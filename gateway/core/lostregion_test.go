@@ -7,7 +7,8 @@ import (
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"google.golang.org/protobuf/proto"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"google.golang.org/grpc/codes"
 )
 
 // TestRerouteFromUnreachableShard checks that an acquire that is blocked on a lost region is granted once
@@ -46,15 +47,12 @@ func checkReroute(t *testing.T, loseShard func(*placementv1.Map)) {
 	lost := a.acquire(name, 60_000)
 	beat := func(d time.Duration) {
 		for end := w.now + d; w.now < end; {
-			a.send(a.renewOp())
+			a.start(a.byTag())
 			w.run(3 * time.Second)
-			a.poll()
 		}
 	}
-	beat(15 * time.Second)
-	w.m = proto.CloneOf(w.m)
-	w.m.Generation++
-	loseShard(w.m)
+	beat(6 * time.Second)
+	loseShard(w.nextMap())
 	w.step(Input{Kind: MapUpdate, Map: w.m, Router: movedRouter{hashRouter(3), map[string]uint32{name: 3}}})
 	beat(5 * time.Second)
 	if a.tokens[lost] == 0 {
@@ -127,90 +125,56 @@ func lostRegion(shards, nodes int) *sim {
 	return w
 }
 
-// hold acquires a free lock and waits for the grant.
-func (a *client) hold(t *testing.T, name string) {
-	t.Helper()
-	seq := a.acquire(name, 0)
-	a.w.run(time.Second)
-	if a.poll(); a.tokens[seq] == 0 {
-		t.Fatalf("%s is not granted", name)
-	}
-}
-
-// resume closes a client's stream and resumes its session on a new one.
-func (w *sim) resume(id StreamID, a *client) *client {
-	w.step(Input{Kind: StreamClosed, Stream: a.id})
-	b := &client{
-		w: w, id: id, names: a.names, tokens: a.tokens, pending: map[uint64]bool{}, finals: map[uint64]int{},
-		renew: a.renew, seq: a.seq,
-	}
-	w.step(Input{Kind: StreamOpened, Stream: id})
-	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken,
-		StreamGen: 2}}}, b.renewOp())
-	return b
-}
-
-// TestCloseWithoutARegion checks that closing a resumed session times out on an unreachable region without
-// polling it, and releases the local holds.
+// TestCloseWithoutARegion checks that a close that searches times out on an unreachable region without polling it, and
+// releases the local holds.
 func TestCloseWithoutARegion(t *testing.T) {
 	w := lostRegion(4, 4)
 	a := w.open(1)
 	a.hold(t, nameIn(w, 1))
-	a = w.resume(2, a)
-	w.run(3 * time.Second)
-	a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
-	start, steps := w.now, 0
-	for !w.streamEnded[a.id] && w.now < start+2*closeTimeout {
-		w.run(time.Second)
-		if at, ok := w.core.Next(); ok && at < w.now+time.Second {
-			steps++
-		}
+	call := a.start(&lockv1.CloseSessionRequest{})
+	w.run(time.Second)
+	if s := w.core.Stats(); s.Timers != s.Nodes+s.Streams+1 {
+		t.Errorf("got %+v, want no timer of the close but its timeout", s)
 	}
-	if took := w.now - start; took > closeTimeout+time.Second || steps > 5 {
-		t.Errorf("close took %v, with timers due in %d of those seconds", took, steps)
+	if f := a.await(t, call).GetFailure(); reason.Of(f) != reason.NoLeader || f.Detail.Shard != 3 {
+		t.Errorf("got %v, want NO_LEADER for shard 3", f)
 	}
-	w.open(3).hold(t, nameIn(w, 1)) // the close released it
+	w.checkEmpty(t)
 }
 
 // TestCloseWithRemovedShard removes a lost shard in which the session is registered, before or during the close.
 func TestCloseWithRemovedShard(t *testing.T) {
 	for i := range 8 {
-		c := struct{ resumed, during, destination bool }{i&1 != 0, i&2 != 0, i&4 != 0}
-		w := newSim(4, 2, 2)
-		for i := range 2 {
-			w.m.Shards[i+1].Replicas = []*placementv1.Replica{{Id: uint64(i + 1), Node: uint64(i + 1)}}
-		}
-		mv := w.enableMigrations()
-		w.boot()
+		c := struct{ search, during, destination bool }{i&1 != 0, i&2 != 0, i&4 != 0}
+		w, mv := newCluster(2)
 		a := w.open(1)
 		a.hold(t, nameIn(w, 1))
 		a.hold(t, nameIn(w, 2))
 		if c.destination {
-			mv.freeze([]string{nameIn(w, 1)}, w.shards[1])
-			mv.finish()
+			mv.move(nameIn(w, 1), 2)
 		}
 		w.down(w.nodes[1])
-		if c.resumed {
-			a = w.resume(2, a)
+		request := a.closeByTag()
+		if c.search {
+			request.Tags = nil
 		}
-		steps := []func(){
-			func() {
-				m := proto.CloneOf(w.m)
-				m.Generation, m.Shards, m.NextShardId = m.Generation+1, m.Shards[:2], 3
-				w.step(Input{Kind: MapUpdate, Map: m, Router: hashRouter(1)})
-			},
-			func() { a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}}) },
+		if !c.during {
+			w.removeLastShard()
 		}
+		call := a.start(request)
 		if c.during {
-			slices.Reverse(steps)
-		}
-		for _, step := range steps {
-			step()
 			w.run(time.Second)
+			w.removeLastShard()
 		}
-		if !w.streamEnded[a.id] {
-			t.Errorf("%+v: the close still waits", c)
+		r := a.await(t, call)
+		if c.during && codes.Code(r.GetFailure().GetCode()) == codes.Unavailable {
+			r = a.do(t, request) // its request to the removed shard has timed out
 		}
+		if r.GetClose() == nil || w.shards[0].lookup(a.session()) != nil {
+			t.Errorf("%+v: got %v, want the session closed", c, r)
+		}
+		a.disconnect()
+		w.checkNoLeaks(t)
 	}
 }
 

@@ -2,7 +2,6 @@ package core
 
 import (
 	"fmt"
-	"slices"
 	"testing"
 	"time"
 
@@ -22,7 +21,7 @@ func TestMigrationPreservesWaitOrder(t *testing.T) {
 		w := newSim(seed, 3, 3)
 		mv := w.enableMigrations()
 		w.boot()
-		var cs []*client
+		var cs []*streamClient
 		for i := range 4 {
 			c := w.open(StreamID(i + 1))
 			cs = append(cs, c)
@@ -30,7 +29,6 @@ func TestMigrationPreservesWaitOrder(t *testing.T) {
 				c.acquire(n, 60_000)
 			}
 			w.settle()
-			c.poll()
 		}
 		for range 150 {
 			mv.step(names)
@@ -46,133 +44,68 @@ func TestMigrationPreservesWaitOrder(t *testing.T) {
 				w.advance(w.now + 20*time.Millisecond)
 			case 3: // duplicate acquire
 				c, seq := cs[1+w.rng.IntN(3)], uint64(1+w.rng.IntN(len(names)))
-				c.send(c.acquireOp(seq, 60_000))
+				c.start(c.repeatOf(seq))
 			}
 		}
 		mv.finish()
-		w.settle()
+		w.settleAndRepeat(cs...)
 		for i, c := range cs {
-			c.poll()
 			if len(c.tokens) != len(names) {
-				t.Fatalf("seed %d: client %d holds %v, want all %d names", seed, i+1, c.tokens, len(names))
+				t.Fatalf("seed %d: client %d holds %v, want all %d names; failures: %v",
+					seed, i+1, c.tokens, len(names), c.failures)
 			}
 			for _, later := range cs[i+1:] {
-				if later.poll(); len(later.tokens) != 0 || len(later.pending) != len(names) {
+				if len(later.tokens) != 0 || len(later.pending) != len(names) {
 					t.Fatalf("seed %d: client %d holds %v and waits for %v before its turn",
 						seed, later.id, later.tokens, later.pending)
 				}
 			}
-			for seq := range c.seq {
-				c.release(seq + 1)
-			}
-			w.settle()
+			c.releaseAll()
+			w.settleAndRepeat(cs...)
 		}
 		w.checkEmpty(t)
 		for _, c := range cs {
-			c.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
+			c.disconnect()
 		}
-		w.settle()
 		w.checkNoLeaks(t)
 	}
 }
 
 // TestRenewalsFollowMigrations checks that a session with the minimum TTL loses no hold while its locks migrate
-// continuously, even if pushes are lost.
+// continuously, and the gateway keeps its first map.
 func TestRenewalsFollowMigrations(t *testing.T) {
-	for _, dropPushes := range []bool{false, true} {
-		w := newSim(5, 4, 3)
-		mv := w.enableMigrations()
-		mv.ttl = time.Second
-		w.boot()
-		ttl := uint64(1000)
-		a := &client{
-			w: w, id: 1, names: map[uint64]string{}, tokens: map[uint64]uint64{}, pending: map[uint64]bool{},
-			finals: map[uint64]int{},
+	w := newSim(5, 4, 3)
+	mv := w.enableMigrations()
+	mv.ttl = lockv1.MinTTL
+	w.boot()
+	c := w.openUnary(t)
+	var names []string
+	for i := range 30 {
+		names = append(names, fmt.Sprint("n", i))
+		c.acquire(names[i])
+	}
+	const stepInterval = 30 * time.Millisecond
+	for range 50 {
+		if renewed, _ := c.renew(); len(renewed) != len(names) {
+			t.Fatalf("%d of %d holds were renewed after %v", len(renewed), len(names), w.now)
 		}
-		w.step(Input{Kind: StreamOpened, Stream: 1})
-		a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "a", TtlMs: &ttl}}})
-		var names []string
-		for i := range 30 {
-			names = append(names, fmt.Sprint("n", i))
-			a.acquire(names[i], 0)
-		}
-		known := map[uint32]*nodev1.ListedTag{}
-		renewAt, resyncs := Time(0), 0
-		for i := 0; i < 1500; i++ {
-			if w.now >= renewAt {
-				renewAt = w.now + 333*time.Millisecond
-				op := a.renewOp()
-				for id := range uint32(5) {
-					if k := known[id]; k != nil {
-						op.GetRenew().Known = append(op.GetRenew().Known, k)
-					}
-				}
-				a.send(op)
-			}
-			if len(mv.spans) > 0 && i%3 == 0 {
-				mv.step(names)
-			} else if i%3 == 0 {
-				k := w.rng.IntN(len(names))
-				mv.freeze(names[k:k+1], w.shards[w.rng.IntN(4)])
-			}
-			if dropPushes {
-				for _, n := range w.nodes {
-					for _, f := range n.out {
-						f.Pushes = nil
-					}
-				}
-			}
-			w.run(10 * time.Millisecond)
+		for range mv.ttl / 3 / stepInterval {
+			mv.step(names)
+			w.run(stepInterval)
 			if n := mv.expire(); n > 0 {
-				t.Fatalf("pushes dropped=%v: %d holds expired after %v", dropPushes, n, w.now)
+				t.Fatalf("%d holds expired after %v", n, w.now)
 			}
-			for _, e := range a.poll() {
-				if inv := e.GetInventory(); inv != nil {
-					known[inv.Shard] = &nodev1.ListedTag{
-						Shard: inv.Shard, Registration: inv.Registration, Epoch: inv.Epoch,
-					}
-				}
-				if slices.ContainsFunc(e.GetRenewed().GetAcks(), func(c *lockv1.RenewAck) bool {
-					return c.EventsDropped
-				}) {
-					resyncs++
-					a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}})
-				}
-			}
-		}
-		if len(a.tokens) != len(names) || resyncs == 0 {
-			t.Errorf("got %d holds, want %d; got %d resyncs, want at least 1", len(a.tokens), len(names), resyncs)
 		}
 	}
-}
-
-// TestRenewalDoesNotWaitForRegister checks that the latest renewal is sent to a migration's destination without
-// waiting for Register, because the migrated lease may be about to expire.
-func TestRenewalDoesNotWaitForRegister(t *testing.T) {
-	w := newSim(3, 2, 3)
-	mv := w.enableMigrations()
-	w.boot()
-	a := w.open(1)
-	name := nameIn(w, 1)
-	a.acquire(name, 0)
-	w.settle()
-	a.send(a.renewOp())
-	w.run(100 * time.Millisecond)
-	mv.freeze([]string{name}, w.shards[1])
-	mv.finish()
-	from, to := w.nodes[w.shards[0].leader-1], w.nodes[w.shards[1].leader-1]
-	w.step(Input{Kind: NodeFrame, Node: from.id, Response: from.out[len(from.out)-1]})
-	w.now += 30 * time.Millisecond
-	w.step(Input{Kind: Tick})
-	if len(to.in) != 1 || to.in[0].GetRegister() == nil || len(to.renew) != 1 {
-		t.Errorf("the new shard's leader was sent %v and %v, want a register and a renewal", to.in, to.renew)
+	if len(mv.owners) < len(names)/2 {
+		t.Errorf("only %d locks have migrated", len(mv.owners))
 	}
 }
 
 // TestCloseDuringMigration closes a session at each step of a migration, and checks that no shard keeps a
 // registration, hold or wait of it.
 func TestCloseDuringMigration(t *testing.T) {
-	for _, how := range []string{"stream", "close", "revoke"} {
+	for _, how := range []string{"tags", "search", "revoke"} {
 		for before := range 3 {
 			for between := range 14 {
 				w := newSim(uint64(between), 3, 3)
@@ -186,26 +119,17 @@ func TestCloseDuringMigration(t *testing.T) {
 				a.acquire(held, 0)
 				a.acquire(taken, 60_000)
 				w.settle()
-				a.poll()
-				id, _ := plainSessions{}.Verify(a.sessionToken)
+				id := a.session()
 				x, y := mv.freeze([]string{held}, w.shards[2]), mv.freeze([]string{taken}, w.shards[2])
 				step := []func(){func() { mv.importSpan(x); mv.importSpan(y) }, func() { mv.endSpan(x); mv.endSpan(y) }}
 				for _, f := range step[:before] {
 					f()
 				}
-				switch how {
-				case "stream":
-					a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
-				case "close":
-					w.step(Input{
-						Kind: CallStarted, Call: 1, Request: &lockv1.CloseSessionRequest{SessionId: a.sessionToken},
-					})
-				case "revoke":
-					w.step(Input{
-						Kind: CallStarted, Call: 1,
-						Request: &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id.Session[:]), Reason: "test"},
-					})
-				}
+				call := w.start(map[string]any{
+					"tags":   &lockv1.CloseSessionRequest{SessionId: a.token, Tags: a.closeByTag().Tags},
+					"search": &lockv1.CloseSessionRequest{SessionId: a.token},
+					"revoke": &lockv1.RevokeSessionRequest{Id: fmt.Sprintf("%x", id[:]), Reason: "test"},
+				}[how])
 				for range between {
 					w.deliverOne()
 				}
@@ -216,20 +140,17 @@ func TestCloseDuringMigration(t *testing.T) {
 					}
 				}
 				w.settle()
-				if how == "stream" && (!w.streamEnded[1] || w.streamStatus[1] != nil) ||
-					how != "stream" && (len(w.results[1]) != 1 || w.results[1][0].Failure != nil) {
-					t.Fatalf("%s, %d steps before and %d messages between: ended %v, %v, responses %v",
-						how, before, between, w.streamEnded[1], w.streamStatus[1], w.results[1])
+				if f := w.await(t, call).Failure; f != nil {
+					t.Fatalf("%s, %d steps before and %d messages between: %v", how, before, between, f)
 				}
 				for _, s := range w.shards {
 					for _, r := range s.regs {
-						if r.live && r.sess == id.Session {
+						if r.live && r.sess == id {
 							t.Errorf("%s, %d steps before and %d messages between: the session is still registered "+
 								"in shard %d", how, before, between, s.id)
 						}
 					}
 				}
-				b.poll()
 				b.release(1)
 				w.settle()
 				w.checkEmpty(t)
@@ -252,7 +173,6 @@ func TestFrozen(t *testing.T) {
 		}
 		first := a.acquire(moving, 0)
 		w.settle()
-		a.poll()
 		x := mv.freeze([]string{moving}, w.shards[1])
 		attempts := 0
 		w.observe = func(q any) {
@@ -266,12 +186,12 @@ func TestFrozen(t *testing.T) {
 		free := a.acquire(other, 0)
 		start := w.now
 		w.run(5 * time.Millisecond)
-		if a.poll(); a.tokens[free] == 0 {
+		if a.tokens[free] == 0 {
 			t.Error("an acquire of an unfrozen lock was blocked")
 		}
 		w.run(500 * time.Millisecond)
-		if a.poll(); !a.pending[again] {
-			t.Errorf("an acquire of a frozen lock completed: %v", w.events[1])
+		if !a.pending[again] {
+			t.Errorf("an acquire of a frozen lock completed: %v", a.finals)
 		}
 		if attempts < 60 || attempts > 120 {
 			t.Errorf("2 requests were sent %d times in %v, want once in 10 ms each", attempts, w.now-start)
@@ -281,8 +201,8 @@ func TestFrozen(t *testing.T) {
 		}
 		mv.endSpan(x)
 		w.run(30 * time.Millisecond)
-		if a.poll(); a.tokens[again] == 0 {
-			t.Errorf("aborted=%v: the acquire overtook the release: %v", aborted, w.events[1])
+		if a.tokens[again] == 0 {
+			t.Errorf("aborted=%v: the acquire overtook the release: %v", aborted, a.finals)
 		}
 		// Unfreeze the lock while the release is still backing off.
 		if !aborted {
@@ -294,36 +214,9 @@ func TestFrozen(t *testing.T) {
 		mv.endSpan(x)
 		again = a.acquire(moving, 0)
 		w.run(30 * time.Millisecond)
-		if a.poll(); a.tokens[again] == 0 {
-			t.Errorf("an acquire overtook a delayed release: %v", w.events[1])
+		if a.tokens[again] == 0 {
+			t.Errorf("an acquire overtook a delayed release: %v", a.finals)
 		}
-	}
-}
-
-// TestPreRegistration checks that a session registers in the destination while its lock is frozen, so that
-// only the operation itself remains afterwards.
-func TestPreRegistration(t *testing.T) {
-	w := newSim(2, 2, 3)
-	mv := w.enableMigrations()
-	w.boot()
-	a := w.open(1)
-	name := nameIn(w, 1)
-	first := a.acquire(name, 0)
-	w.settle()
-	a.poll()
-	x := mv.freeze([]string{name}, w.shards[1])
-	a.release(first)
-	w.run(20 * time.Millisecond)
-	mv.importSpan(x)
-	mv.endSpan(x)
-	w.observe = func(q any) {
-		if r, ok := q.(*nodev1.Request); ok && r.GetRelease() == nil {
-			t.Errorf("unexpected request after the migration: %v", r)
-		}
-	}
-	w.run(30 * time.Millisecond)
-	if !slices.ContainsFunc(a.poll(), func(e *lockv1.SessionEvent) bool { return e.GetReleased().GetSeq() == first }) {
-		t.Error("the release got no response")
 	}
 }
 
@@ -338,7 +231,6 @@ func TestMigratedWaitNotAdmitted(t *testing.T) {
 		a, name := w.open(1), nameIn(w, 1)
 		held := a.acquire(name, 0)
 		w.settle()
-		a.poll()
 		wait := uint64(60_000)
 		w.step(Input{Kind: CallStarted, Call: 2, GeneratedID: ownID,
 			Request: &lockv1.AcquireRequest{
@@ -367,16 +259,14 @@ func TestMigratedWaitNotAdmitted(t *testing.T) {
 	}
 }
 
-// TestReleaseAfterSourceExpiry sends a release or cancel to a migration's source, using a stale map, just as the
-// registration there expires. The operation must still take effect in the destination.
+// TestReleaseAfterSourceExpiry sends a release or cancel to a migration's source, using a stale map, after the
+// registration there has expired. The operation must still take effect in the destination.
 func TestReleaseAfterSourceExpiry(t *testing.T) {
 	for _, waits := range []bool{false, true} {
 		w := newSim(8, 2, 3)
 		mv := w.enableMigrations()
 		w.boot()
 		moved, from := nameIn(w, 1), w.shards[0]
-		mv.freeze([]string{moved}, w.shards[1])
-		mv.finish()
 		a, b := w.open(1), w.open(2)
 		if waits {
 			b.acquire(moved, 0)
@@ -384,23 +274,20 @@ func TestReleaseAfterSourceExpiry(t *testing.T) {
 		}
 		seq := a.acquire(moved, 60_000)
 		w.settle()
-		if a.poll(); a.pending[seq] != waits {
-			t.Fatalf("waits %v: %v", waits, w.events[1])
+		mv.move(moved, 2)
+		if w.settle(); a.pending[seq] != waits {
+			t.Fatalf("waits %v: %v", waits, a.finals)
+		}
+		for _, r := range from.liveRegs() {
+			from.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
 		}
 		if waits {
 			a.cancel(seq)
 		} else {
 			a.release(seq)
 		}
-		for _, r := range from.liveRegs() {
-			from.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
-		}
-		w.notify(from)
-		n := w.nodes[from.leader-1]
-		w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]}) // the push precedes the response
 		w.settle()
 		if waits {
-			b.poll()
 			b.release(1)
 			w.settle()
 		}
@@ -408,9 +295,9 @@ func TestReleaseAfterSourceExpiry(t *testing.T) {
 	}
 }
 
-// TestUnaryReleaseAfterSourceExpiry checks that a unary release through a new gateway with a stale map reaches a
+// TestReleaseAfterSeveralMigrations checks that a release through a new gateway with a stale map reaches a
 // migrated hold, although the session has expired in all of the lock's former shards.
-func TestUnaryReleaseAfterSourceExpiry(t *testing.T) {
+func TestReleaseAfterSeveralMigrations(t *testing.T) {
 	for i := range 2 {
 		moves := 1 + i
 		w := newSim(8, 3, 3)
@@ -509,12 +396,11 @@ func TestMovedToANewShard(t *testing.T) {
 	}
 	w.settle()
 	a, b := w.open(1), w.open(2)
-	for _, c := range []*client{a, b} {
+	for _, c := range []*streamClient{a, b} {
 		for _, n := range names {
 			c.acquire(n, 60_000)
 		}
 		w.settle()
-		c.poll()
 	}
 	for _, n := range names {
 		mv.freeze([]string{n}, w.shards[2])
@@ -526,29 +412,21 @@ func TestMovedToANewShard(t *testing.T) {
 	}
 	mv.publish()
 	w.run(100 * time.Millisecond)
-	listed := 0
-	for _, e := range a.poll() {
-		if inv := e.GetInventory(); inv.GetShard() == 3 {
-			listed += len(inv.Holds)
+	for _, c := range []*streamClient{a, b} {
+		for seq, request := range c.acquires {
+			text := c.tags[seq]
+			if c == a {
+				holds := []*lockv1.HoldRef{{Name: request.Name, Token: c.tokens[seq]}}
+				text = c.do(t, &lockv1.KeepAliveRequest{Holds: holds}).GetKeepAlive().GetHolds()[0].Tag
+			}
+			if got, _ := decodeTag(text); got.shard != 3 {
+				t.Errorf("client %d has the tag %#v for %s, want one of the new shard", c.id, got, request.Name)
+			}
 		}
 	}
-	if listed != len(names) {
-		t.Errorf("%d holds were listed at the new shard, want %d", listed, len(names))
-	}
-	announced := 0
-	for _, e := range b.poll() {
-		if e.GetWaiting().GetShard() == 3 {
-			announced++
-		}
-	}
-	if announced != len(names) {
-		t.Errorf("got %d WaitingEvents from the new shard, want %d", announced, len(names))
-	}
-	for seq := range a.seq {
-		a.release(seq + 1)
-	}
+	a.releaseAll()
 	w.settle()
-	if b.poll(); len(b.tokens) != len(names) {
+	if len(b.tokens) != len(names) {
 		t.Errorf("the waiter holds %v, want all locks", b.tokens)
 	}
 }
@@ -576,7 +454,7 @@ func TestRedirectCycle(t *testing.T) {
 	}
 	w.reject = nil
 	w.settle()
-	if a.poll(); a.tokens[seq] == 0 || len(w.results[1]) != 1 || w.results[1][0].Failure != nil {
+	if a.tokens[seq] == 0 || len(w.results[1]) != 1 || w.results[1][0].Failure != nil {
 		t.Errorf("after the cycle ended: holds %v, responses %v", a.tokens, w.results[1])
 	}
 }

@@ -18,14 +18,6 @@ import (
 // This file models migrations step by step: a span is frozen, and then either imported and purged, or
 // unfrozen. The destination receives the locks with the purge, which includes the activation.
 
-// migrationState is the migration and lease state of a registration.
-type migrationState struct {
-	epoch           uint64
-	migrationEpochs []uint64 // epochs at which holds or waits migrated in or out
-	movedTo         []uint32 // destinations of completed migrations
-	deadline        Time     // if the model has a TTL
-}
-
 type span struct {
 	names    []string
 	from, to *modelShard
@@ -141,35 +133,6 @@ func (m *migrator) deferEnd(s *modelShard, o *modelAcquire) bool {
 	return true
 }
 
-func (m *migrator) movedToShards(r *modelRegistration) []uint32 {
-	if m == nil {
-		return nil
-	}
-	out := slices.Clone(r.movedTo)
-	for _, x := range m.spans {
-		if x.members[r] {
-			out = append(out, x.to.id)
-		}
-	}
-	slices.Sort(out)
-	return slices.Compact(out)
-}
-
-func (g *modelRegistration) bumpEpoch() {
-	g.epoch++
-	g.migrationEpochs = append(g.migrationEpochs, g.epoch)
-}
-
-func (g *modelRegistration) eventsDropped(shard uint32, known []*nodev1.ListedTag) bool {
-	var since uint64
-	for _, k := range known {
-		if k.Shard == shard && k.Registration == g.num {
-			since = k.Epoch
-		}
-	}
-	return slices.ContainsFunc(g.migrationEpochs, func(e uint64) bool { return e > since })
-}
-
 func (g *modelRegistration) renew(s *modelShard) {
 	if s.migrator != nil {
 		g.deadline = max(g.deadline, s.clock()+s.migrator.ttl)
@@ -230,7 +193,6 @@ func (m *migrator) importSpan(x *span) { x.imported = true }
 // transfer moves the span's locks to the destination.
 func (m *migrator) transfer(x *span) {
 	x.to.next = max(x.to.next, x.from.next)
-	imported := map[*modelRegistration]bool{}
 	for _, r := range sortedRegs(x.from) {
 		for k, o := range r.acquires {
 			if !slices.Contains(x.names, o.name) {
@@ -247,14 +209,9 @@ func (m *migrator) transfer(x *span) {
 			if g == nil {
 				g = x.to.addRegistration(r.sess)
 			}
-			g.streamGen = max(g.streamGen, r.streamGen)
 			g.acquires[k], o.reg = o, g
 			if o.state != stateEnded {
 				g.deadline = max(g.deadline, r.deadline)
-				if !imported[g] {
-					imported[g] = true
-					g.bumpEpoch()
-				}
 			}
 		}
 	}
@@ -305,17 +262,9 @@ func (m *migrator) endSpan(x *span) {
 	}
 	n := m.w.nodes[x.from.leader-1]
 	for _, r := range sortedRegs(x.from) {
-		if !x.members[r] || !r.live {
-			continue
-		}
-		r.bumpEpoch()
-		r.movedTo = append(r.movedTo, x.to.id)
-		if n.up && n.pushFor[r.sess] {
-			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(m.w.now),
-				Pushes: []*nodev1.Push{{SessionId: r.sess[:],
-					Event: &nodev1.Push_Moved{
-						Moved: &nodev1.Moved{Shard: x.from.id, Registration: r.num, ToShard: x.to.id},
-					}}}})
+		if x.members[r] {
+			r.epoch++
+			r.movedTo = append(r.movedTo, x.to.id)
 		}
 	}
 	for _, k := range x.waits {
@@ -371,12 +320,17 @@ func (r movedRouter) Route(name string) (shard.ID, bool) {
 	return r.hashRouter.Route(name)
 }
 
+// nextMap starts a new generation of the cluster's map, which the caller may modify, without telling the gateway.
+func (w *sim) nextMap() *placementv1.Map {
+	w.m = proto.CloneOf(w.m)
+	w.m.Generation++
+	return w.m
+}
+
 // publish gives the gateway an up-to-date map.
 func (m *migrator) publish() {
 	place := maps.Clone(m.owners)
-	m.w.m = proto.CloneOf(m.w.m)
-	m.w.m.Generation++
-	m.w.m.Migrations = nil
+	m.w.nextMap().Migrations = nil
 	for i, x := range m.spans {
 		m.w.m.Migrations = append(m.w.m.Migrations, &placementv1.Migration{
 			Id: uint64(i + 1), FromShard: x.from.id, ToShard: x.to.id,

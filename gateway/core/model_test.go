@@ -18,9 +18,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// This file models a cluster with exclusive locks, registrations, stream generations and cached results.
-// Commands apply immediately and state is never lost. Faults are injected only between the model and the
-// gateway.
+// This file models a cluster with exclusive locks, registrations and cached results. Commands apply immediately and
+// state is never lost. Faults are injected only between the model and the gateway.
 
 type acquireState int
 
@@ -42,14 +41,17 @@ type modelAcquire struct {
 }
 
 type modelRegistration struct {
-	num, streamGen uint64
-	sess           shard.SessionID
-	acquires       map[string]*modelAcquire
-	live           bool
-	endReason      lockv1.LostReason // set when it ends
-	lost           []*lockv1.LostHold
-	unaryState
-	migrationState
+	num, epoch uint64
+	sess       shard.SessionID
+	acquires   map[string]*modelAcquire
+	live       bool
+	endReason  lockv1.LostReason // set when it ends
+	lost       []*lockv1.LostHold
+	deadline   Time     // if the model has a TTL
+	movedTo    []uint32 // destinations of completed migrations
+
+	firstIncompleteSeq, highestSeq uint64
+	affectedAt                     map[*modelAcquire]uint64 // the epoch at which an acquire left
 }
 
 type modelLock struct {
@@ -67,8 +69,6 @@ type modelShard struct {
 	grants []string // "name token" in order, for FIFO checks
 	// resolved lists the waits that were granted or ended, and have not been reported yet.
 	resolved []*modelAcquire
-	// ended lists the ended registrations that have not been pushed to the gateway yet.
-	ended    []*modelRegistration
 	clock    func() Time
 	migrator *migrator // nil unless migrations are enabled
 }
@@ -123,7 +123,6 @@ func (s *modelShard) end(r *modelRegistration, cause lockv1.LostReason) {
 			s.free(o, nodev1.EndReason_END_REASON_REGISTRATION_ENDED)
 		}
 	}
-	s.ended = append(s.ended, r)
 }
 
 // lastEnd returns the session's newest ended registration in this shard, or nil.
@@ -147,23 +146,6 @@ func idKey(id *nodev1.AcquireId) string {
 	return fmt.Sprint(id.Seq, hex.EncodeToString(id.RequestId))
 }
 
-func (s *modelShard) checkHeader(
-	a *nodev1.SessionHeader, id *nodev1.AcquireId,
-) (*modelRegistration, *nodev1.Response) {
-	if len(a.SessionId) > 0 {
-		return s.useSession(a, id)
-	}
-	r := s.regs[a.GetRegistration()]
-	if r == nil || !r.live {
-		return nil, reject(codes.FailedPrecondition, reason.NoRegistration)
-	}
-	if a.StreamGen != 0 && a.StreamGen < r.streamGen {
-		return nil, reject(codes.Aborted, reason.OldStreamGen)
-	}
-	r.streamGen = max(r.streamGen, a.StreamGen)
-	return r, nil
-}
-
 func (s *modelShard) result(o *modelAcquire) *nodev1.Response {
 	a := &nodev1.AcquireResult{}
 	switch o.state {
@@ -174,6 +156,7 @@ func (s *modelShard) result(o *modelAcquire) *nodev1.Response {
 	case stateWaiting:
 		a.State = &nodev1.AcquireResult_Waiting{Waiting: &nodev1.Waiting{
 			Shard: s.id, Registration: o.reg.num, Epoch: o.reg.epoch,
+			Position: uint64(slices.Index(s.lock(o.name).queue, o)),
 		}}
 	case stateEnded:
 		a.State = &nodev1.AcquireResult_Ended{Ended: &nodev1.Ended{Reason: o.endReason}}
@@ -197,31 +180,12 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		return r
 	}
 	switch q := req.Op.(type) {
-	case *nodev1.Request_Register:
-		id, _ := sessionID(q.Register.SessionId)
-		r := s.lookup(id)
-		if e := s.lastEnd(id); r == nil && e != nil && endsSession(e.endReason) {
-			return sessionEnded()
-		}
-		if e := s.lastEnd(id); r == nil && e != nil && q.Register.StreamGen != 0 && q.Register.StreamGen < e.streamGen {
-			return reject(codes.Aborted, reason.OldStreamGen)
-		}
-		if r == nil {
-			r = s.register(id)
-		}
-		if q.Register.StreamGen != 0 && q.Register.StreamGen < r.streamGen {
-			return reject(codes.Aborted, reason.OldStreamGen)
-		}
-		r.streamGen = max(r.streamGen, q.Register.StreamGen)
-		return &nodev1.Response{
-			Result: &nodev1.Response_Register{
-				Register: &nodev1.RegisterResult{Registration: r.num, StreamGen: r.streamGen, Epoch: r.epoch},
-			},
-		}
+	case *nodev1.Request_Fast:
+		return &nodev1.Response{Result: &nodev1.Response_Fast{Fast: &lockv1.FastResult{}}}
 	case *nodev1.Request_Probe:
 		return s.probe(q.Probe)
 	case *nodev1.Request_Acquire:
-		r, rejection := s.checkHeader(q.Acquire.Header, q.Acquire.Id)
+		r, rejection := s.useSession(q.Acquire.Header, q.Acquire.Id)
 		if rejection != nil {
 			return rejection
 		}
@@ -246,7 +210,7 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		}
 		return s.result(o)
 	case *nodev1.Request_Cancel:
-		r, rejection := s.checkHeader(q.Cancel.Header, q.Cancel.Id)
+		r, rejection := s.useSession(q.Cancel.Header, q.Cancel.Id)
 		if rejection != nil {
 			return rejection
 		}
@@ -258,6 +222,7 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 				endReason: nodev1.EndReason_END_REASON_CANCELLED,
 			}
 		} else if o.state != stateEnded {
+			s.resolved = append(s.resolved, o)
 			s.free(o, nodev1.EndReason_END_REASON_CANCELLED)
 		}
 		return done()
@@ -266,7 +231,7 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 			return s.releaseUnregistered(shard.SessionID(h.SessionId))
 		}
 		if q.Release.Header != nil {
-			r, rejection := s.checkHeader(q.Release.Header, q.Release.Id)
+			r, rejection := s.useSession(q.Release.Header, q.Release.Id)
 			if rejection != nil {
 				return rejection
 			}
@@ -281,46 +246,21 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		if o == nil {
 			return reject(codes.FailedPrecondition, reason.TokenNotCurrent)
 		}
-		if o.reg.streamGen == 0 {
-			o.reg.raiseEpoch(o)
-		}
+		o.reg.raiseEpoch(o)
 		s.free(o, nodev1.EndReason_END_REASON_HOLD_ENDED)
 		return done()
 	case *nodev1.Request_Close:
-		r := s.regs[q.Close.Registration]
-		if q.Close.Register != nil {
-			resp := s.apply(&nodev1.Request{Op: &nodev1.Request_Register{Register: q.Close.Register}})
-			if resp.Failure != nil {
-				return resp
-			}
-			r = s.regs[resp.GetRegister().Registration]
+		session := shard.SessionID(q.Close.Header.SessionId)
+		r := s.lookup(session)
+		if e := s.lastEnd(session); r == nil && e != nil && endsSession(e.endReason) {
+			return sessionEnded()
 		}
-		if r == nil || !r.live {
-			return reject(codes.FailedPrecondition, reason.NoRegistration)
+		if r == nil {
+			r = s.register(session)
 		}
-		movedTo := s.migrator.movedToShards(r)
 		s.end(r, q.Close.Reason)
 		return &nodev1.Response{Result: &nodev1.Response_Close{Close: &nodev1.CloseResult{Client: "c",
-			HoldsReleased: uint64(len(r.lost)), Lost: r.lost,
-			MovedToShards: movedTo}}}
-	case *nodev1.Request_Inventory:
-		r := s.regs[q.Inventory.Registration]
-		if r == nil || !r.live {
-			return reject(codes.FailedPrecondition, reason.NoRegistration)
-		}
-		inv := &lockv1.InventoryEvent{Epoch: r.epoch, MovedToShards: s.migrator.movedToShards(r)}
-		for _, o := range r.acquires {
-			if s.migrator.isFrozen(s, o.name) {
-				continue
-			}
-			switch o.state {
-			case stateGranted:
-				inv.Holds = append(inv.Holds, &lockv1.InventoryHold{Seq: o.id.Seq, Name: o.name, Token: o.token})
-			case stateWaiting:
-				inv.Waits = append(inv.Waits, &lockv1.InventoryWait{Seq: o.id.Seq, Name: o.name})
-			}
-		}
-		return &nodev1.Response{Result: &nodev1.Response_Inventory{Inventory: inv}}
+			HoldsReleased: uint64(len(r.lost)), Lost: r.lost}}}
 	case *nodev1.Request_Describe:
 		d := &lockv1.DescribeResponse{}
 		if l := s.locks[q.Describe.Name]; l != nil && l.holder != nil {
@@ -362,13 +302,12 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 
 // modelNode is a node's end of its stream to one gateway.
 type modelNode struct {
-	id      uint64
-	up      bool
-	in      []*nodev1.Request
-	renew   []*nodev1.Renew
-	out     []*nodev1.ExchangeResponse
-	waits   map[string]uint64 // "shard/reg/key" -> request id
-	pushFor map[shard.SessionID]bool
+	id    uint64
+	up    bool
+	in    []*nodev1.Request
+	renew []*nodev1.Renew
+	out   []*nodev1.ExchangeResponse
+	waits map[string]uint64 // "shard/reg/key" -> request id
 }
 
 // sim runs cores against a modelled cluster in one thread, from a seed.
@@ -387,13 +326,10 @@ type sim struct {
 	// wrongHint, if set, replaces the leader hint in NOT_LEADER responses.
 	wrongHint func(attempts uint64) *nodev1.LeaderHint
 
-	reported     map[[2]uint64]bool // shard and registration of events sent to clients
-	events       map[StreamID][]*lockv1.SessionEvent
-	streamStatus map[StreamID]*lockv1.Failure
-	streamEnded  map[StreamID]bool
-	results      map[CallID][]CallResult
-	calls        CallID // started by sim.start
-	mapRequests  int    // steps that set Output.WantMap
+	streams     map[StreamID]*streamClient
+	results     map[CallID][]CallResult
+	calls       CallID // started by sim.start
+	mapRequests int    // steps that set Output.WantMap
 	// observe, if set, observes each request that reaches a node.
 	observe func(op any)
 	// region is the gateway's region.
@@ -413,7 +349,7 @@ func (r hashRouter) Route(name string) (shard.ID, bool) {
 type plainSessions struct{}
 
 func (plainSessions) Mint(id Identity) string {
-	return fmt.Sprintf("%x:%d:%t %s", id.Session[:], id.TTL, id.Unary, id.Client)
+	return fmt.Sprintf("%x:%d %s", id.Session[:], id.TTL, id.Client)
 }
 
 func (plainSessions) Replace(string) string { return "" }
@@ -421,7 +357,7 @@ func (plainSessions) Replace(string) string { return "" }
 func (plainSessions) Verify(s string) (Identity, error) {
 	var id Identity
 	var b []byte
-	if _, err := fmt.Sscanf(s, "%32x:%d:%t %s", &b, &id.TTL, &id.Unary, &id.Client); err != nil {
+	if _, err := fmt.Sscanf(s, "%32x:%d %s", &b, &id.TTL, &id.Client); err != nil {
 		return id, fmt.Errorf("malformed")
 	}
 	copy(id.Session[:], b)
@@ -429,15 +365,11 @@ func (plainSessions) Verify(s string) (Identity, error) {
 }
 
 func newSim(seed uint64, shards, nodes int) *sim {
-	w := &sim{rng: rand.New(rand.NewPCG(seed, 7)), events: map[StreamID][]*lockv1.SessionEvent{},
-		streamStatus: map[StreamID]*lockv1.Failure{},
-		streamEnded:  map[StreamID]bool{}, results: map[CallID][]CallResult{}}
-	w.reported = map[[2]uint64]bool{}
+	w := &sim{rng: rand.New(rand.NewPCG(seed, 7)), streams: map[StreamID]*streamClient{},
+		results: map[CallID][]CallResult{}}
 	w.m = &placementv1.Map{Generation: 1, Shards: []*placementv1.Shard{{Id: 0}}}
 	for i := range nodes {
-		w.nodes = append(w.nodes, &modelNode{
-			id: uint64(i + 1), waits: map[string]uint64{}, pushFor: map[shard.SessionID]bool{},
-		})
+		w.nodes = append(w.nodes, &modelNode{id: uint64(i + 1), waits: map[string]uint64{}})
 		w.m.Nodes = append(w.m.Nodes, &placementv1.Node{Id: uint64(i + 1)})
 	}
 	for i := range shards {
@@ -476,19 +408,8 @@ func (w *sim) step(in Input) {
 		}
 	}
 	for i := range w.out.Streams {
-		s := &w.out.Streams[i]
-		w.events[s.Stream] = append(w.events[s.Stream], s.Events...)
-		for _, e := range s.Events {
-			for _, r := range []interface {
-				GetShard() uint32
-				GetRegistration() uint64
-			}{e.GetGranted(), e.GetWaiting(), e.GetInventory()} {
-				w.reported[[2]uint64{uint64(r.GetShard()), r.GetRegistration()}] = true
-			}
-		}
-		if s.End {
-			w.streamEnded[s.Stream] = true
-			w.streamStatus[s.Stream] = s.Failure
+		if c := w.streams[w.out.Streams[i].Stream]; c != nil {
+			c.receive(&w.out.Streams[i])
 		}
 	}
 	for _, a := range w.out.Results {
@@ -534,7 +455,7 @@ func (w *sim) elect(s *modelShard, node uint64) {
 				delete(n.waits, k)
 			}
 		}
-		if n.up && w.rng.IntN(4) > 0 {
+		if n.up && (n.id == node || w.rng.IntN(4) > 0) {
 			n.out = append(n.out, &nodev1.ExchangeResponse{
 				NodeTimeMs: millis(w.now), Leaders: []*nodev1.LeaderHint{w.hint(s)},
 			})
@@ -545,12 +466,6 @@ func (w *sim) elect(s *modelShard, node uint64) {
 func (w *sim) serve(n *modelNode, req *nodev1.Request) {
 	reply := func(r *nodev1.Response) {
 		r.Id = req.Id
-		for inv := r.GetInventory(); inv != nil && len(inv.Holds) > 1; { // in parts of one hold
-			p := &lockv1.InventoryEvent{Epoch: inv.Epoch, Part: inv.Part, More: true, Holds: inv.Holds[:1]}
-			inv.Part, inv.Holds = inv.Part+1, inv.Holds[1:]
-			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now),
-				Responses: []*nodev1.Response{{Id: r.Id, Result: &nodev1.Response_Inventory{Inventory: p}}}})
-		}
 		n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now), Responses: []*nodev1.Response{r}})
 	}
 	if w.observe != nil {
@@ -576,7 +491,6 @@ func (w *sim) serve(n *modelNode, req *nodev1.Request) {
 			}
 			for _, r := range s.regs {
 				if r.live && r.sess == id {
-					n.pushFor[id] = true
 					res.Located = append(res.Located, &nodev1.Located{Shard: s.id, Registration: r.num})
 				}
 			}
@@ -617,10 +531,6 @@ func (w *sim) serve(n *modelNode, req *nodev1.Request) {
 		reply(reject(codes.ResourceExhausted, "SHARD_OVERLOADED"))
 		return
 	}
-	if q := req.GetRegister(); q != nil {
-		id, _ := sessionID(q.SessionId)
-		n.pushFor[id] = true
-	}
 	r := s.apply(req)
 	if wait := r.GetAcquire().GetWaiting(); wait != nil {
 		n.waits[fmt.Sprint(s.id, "/", wait.Registration, "/", idKey(req.GetAcquire().Id))] = req.Id
@@ -632,7 +542,7 @@ func (w *sim) serve(n *modelNode, req *nodev1.Request) {
 	w.notify(s)
 }
 
-// notify sends the responses and pushes for the shard's resolved waits and ended registrations.
+// notify sends the responses for the shard's resolved waits.
 func (w *sim) notify(s *modelShard) {
 	for _, o := range s.resolved {
 		for _, n := range w.nodes {
@@ -648,16 +558,6 @@ func (w *sim) notify(s *modelShard) {
 		}
 	}
 	s.resolved = nil
-	for _, r := range s.ended {
-		if n := w.nodes[s.leader-1]; n.up && n.pushFor[r.sess] {
-			n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now),
-				Pushes: []*nodev1.Push{{SessionId: r.sess[:],
-					Event: &nodev1.Push_RegistrationEnded{RegistrationEnded: &lockv1.RegistrationEndedEvent{Shard: s.id,
-						Registration: r.num, Reason: r.endReason, Actor: "op", Comment: "test",
-						MovedToShards: s.migrator.movedToShards(r)}}}}})
-		}
-	}
-	s.ended = nil
 }
 
 // deliverOne delivers one randomly chosen message. It returns false if there is none.
@@ -696,30 +596,6 @@ func (w *sim) deliverOne() bool {
 	w.now += time.Duration(w.rng.IntN(200)) * time.Microsecond
 	can[w.rng.IntN(len(can))]()
 	return true
-}
-
-func (w *sim) serveRenew(n *modelNode, r *nodev1.Renew) {
-	if r.StreamGen == 0 {
-		w.serveTags(n, r)
-		return
-	}
-	a := &nodev1.Renewed{SessionId: r.SessionId, Number: r.Number, StreamGen: r.StreamGen}
-	id, _ := sessionID(r.SessionId)
-	for _, s := range w.shards {
-		if s.leader != n.id {
-			a.LeaderHints = append(a.LeaderHints, w.hint(s))
-			continue
-		}
-		for _, g := range s.regs {
-			if g.live && g.sess == id && r.StreamGen >= g.streamGen {
-				g.renew(s)
-				a.Acks = append(a.Acks, &lockv1.RenewAck{
-					Shard: s.id, Registration: g.num, Epoch: g.epoch, EventsDropped: g.eventsDropped(s.id, r.Known),
-				})
-			}
-		}
-	}
-	n.out = append(n.out, &nodev1.ExchangeResponse{NodeTimeMs: millis(w.now), Renewed: []*nodev1.Renewed{a}})
 }
 
 // settle runs the simulation for a second, and then until no message has been delivered for 50 ms.

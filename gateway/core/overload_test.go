@@ -17,9 +17,7 @@ func TestShedOnlyUnderStandingQueue(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
 	c, n := w.open(1), w.nodes[0]
-	held := c.acquire("held", 0)
-	w.settle()
-	c.poll()
+	held := c.hold(t, "held")
 	for i := range 2 * route.MinInFlight {
 		c.acquire(fmt.Sprint(i), 0)
 	}
@@ -29,188 +27,107 @@ func TestShedOnlyUnderStandingQueue(t *testing.T) {
 		w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]})
 		n.in, n.out = n.in[1:], nil
 	}
-	expect := func(when string, forwarded bool, send func()) {
+	expect := func(when string, forwarded bool, send func() *lockv1.Failure) {
 		t.Helper()
-		c.poll()
 		before := len(n.in)
-		send()
-		var f *lockv1.Failure
-		for _, e := range c.poll() {
-			f = e.GetEnded().GetFailure()
-		}
+		f := send()
 		if (len(n.in) > before) != forwarded ||
 			(reason.Of(f) == reason.Overloaded && f.Detail.RetryAfterMs > 0) == forwarded {
 			t.Fatalf("%s: %d requests forwarded, failure %v", when, len(n.in)-before, f)
 		}
 	}
-	acquire := func() { c.acquire(fmt.Sprint("new/", c.seq), 0) }
+	acquire := func() *lockv1.Failure { return c.rejection(c.nextAcquire(fmt.Sprint("new/", c.seq), 0)) }
+	unary := func(first, generatedID bool) func() *lockv1.Failure {
+		return func() *lockv1.Failure {
+			w.calls++
+			w.step(Input{Kind: CallStarted, Call: w.calls, GeneratedID: generatedID, Request: &lockv1.AcquireRequest{
+				SessionId: c.token, Name: "unary", RequestId: hexID(uint64(w.calls)), FirstAttempt: first,
+			}})
+			if len(w.results[w.calls]) == 0 {
+				return nil
+			}
+			return w.results[w.calls][0].Failure
+		}
+	}
 	w.now += time.Second
 	expect("unresponsive leader", true, acquire)
 	respondAfter(0)
 	expect("one slow response", true, acquire)
 	respondAfter(route.TargetLatency)
 	expect("standing queue", false, acquire)
-	expect("release", true, func() { c.release(held) })
-	expect("resent acquire", true, func() {
-		op := c.acquireOp(c.seq, 0)
-		op.GetAcquire().Resent = true
-		c.send(op)
-	})
+	expect("release", true, func() *lockv1.Failure { return c.finals[c.release(held)].GetFailure() })
+	// Only a first attempt cannot hold or wait yet (G4).
+	expect("repeated acquire", true, func() *lockv1.Failure { return c.rejection(c.repeatOf(c.seq)) })
+	expect("unary first attempt", false, unary(true, false))
+	expect("unary acquire without an ID", false, unary(false, true))
+	expect("unary repeat", true, unary(false, false))
 	w.settle()
 	expect("drained", true, acquire)
 }
 
-// A session that resumes under load must not depend on an unreachable shard: its other renewal acks are sent promptly,
-// since its lease may be nearly over, and closing it involves only the listed shards.
-func TestResumeUnderLoad(t *testing.T) {
-	w := newSim(3, 4, 4)
-	w.boot()
-	names := map[int]string{}
-	for i := 0; len(names) < 4; i++ {
-		names[int(hashShard(w, fmt.Sprint(i)))] = fmt.Sprint(i)
-	}
+// A session that attaches under load must not depend on an unreachable shard: its other tags are renewed promptly,
+// since their leases may be nearly over, and closing it involves only the listed shards.
+func TestAttachUnderLoad(t *testing.T) {
+	w, _ := newCluster(3)
 	a, load := w.open(1), w.open(2)
-	a.hold(t, names[0])
-	a.hold(t, names[3])
-	load.hold(t, names[1])
-	w.down(w.nodes[3])
+	reachable := a.hold(t, nameIn(w, 1))
+	a.hold(t, nameIn(w, 3))
+	w.down(w.nodes[2])
 	for range route.MinInFlight {
-		load.acquire(names[1], 0)
+		load.acquire(nameIn(w, 2), 0)
 	}
 	w.nodes[1].in = nil // these stay in flight
-	w.step(Input{Kind: StreamClosed, Stream: a.id})
-	b := &client{w: w, id: 9, renew: a.renew, sessionToken: a.sessionToken}
-	renew := a.renewOp()
-	w.step(Input{Kind: StreamOpened, Stream: b.id})
-	b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{
-		Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 2},
-	}}, renew)
-	if n := len(w.nodes[0].in); n > 0 {
-		t.Fatalf("the resume sent %d requests under load, want none", n)
+	a.disconnect()
+	b, start := w.attach(3, a), w.now
+	r := b.do(t, b.byTag()).GetKeepAlive()
+	if !slices.Equal(r.GetRenewedTags(), []string{b.tags[reachable]}) ||
+		w.now-start > stragglerTimeout(lockv1.DefaultTTL)+transit {
+		t.Errorf("got %v after %v, want the reachable tag after the straggler timeout", r, w.now-start)
 	}
-	w.now += time.Second
-	w.run(100 * time.Millisecond)
-	if !slices.ContainsFunc(b.poll(), func(e *lockv1.SessionEvent) bool { return len(e.GetRenewed().GetAcks()) > 0 }) {
-		t.Error("a late renewal ack was delayed further")
-	}
-	renew = a.renewOp()
-	renew.GetRenew().Known = renew.GetRenew().Known[:1]
-	b.send(renew, &lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{AllListed: true}}})
-	if w.settle(); !w.streamEnded[b.id] || w.streamStatus[b.id] != nil {
-		t.Errorf("the close did not complete: %v", w.streamStatus[b.id])
+	if r := b.do(t, &lockv1.CloseSessionRequest{Tags: r.GetRenewedTags()}); r.GetClose() == nil {
+		t.Errorf("close: got %v", r)
 	}
 }
 
-// A stalled node gets no duplicate renewals from a busy gateway, and no acquires until it has had time to catch up. A
-// renewal that it has skipped is resent.
+// A stalled node gets no duplicate renewals from a busy gateway, and no new acquires until it has had time to catch up.
 func TestRenewalsDuringStall(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
 	n := w.nodes[0]
-	clients := make([]*client, 2*route.MinInFlight)
+	clients := make([]*streamClient, 2*route.MinInFlight)
 	for i := range clients {
 		clients[i] = w.open(StreamID(i + 1))
-		clients[i].acquire(fmt.Sprint(i), 0)
+		clients[i].hold(t, fmt.Sprint(i))
 	}
-	w.settle()
-	wait := func(d time.Duration) {
-		for end := w.now + d; w.now < end; {
-			w.now += renewBatchInterval
-			w.step(Input{Kind: Tick})
-		}
+	for _, c := range clients {
+		c.start(c.byTag())
 	}
-	acknowledge := func(r *nodev1.Renew) {
-		w.serveRenew(n, r)
-		w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]})
-		n.out = nil
+	const stall = 2 * time.Second
+	for end := w.now + stall; w.now < end; {
+		w.advance(end)
 	}
-	first, last := clients[0], clients[len(clients)-1]
-	for _, c := range clients[:len(clients)-1] {
-		c.send(c.renewOp())
+	if len(n.renew) != len(clients) {
+		t.Fatalf("%d renewals were sent as %d messages", len(clients), len(n.renew))
 	}
-	wait(2 * time.Second)
-	if len(n.renew) != len(clients)-1 {
-		t.Fatalf("%d renewals were sent as %d messages", len(clients)-1, len(n.renew))
+	w.serveRenew(n, n.renew[0])
+	w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]})
+	first := clients[0]
+	if f := first.rejection(first.nextAcquire("new", 0)); reason.Of(f) != reason.Overloaded {
+		t.Errorf("an acquire after a slow renewal: got %v, want a rejection", f)
 	}
-	acknowledge(n.renew[0])
-	first.poll()
-	first.acquire("new", 0)
-	if evs := first.poll(); len(evs) != 1 || reason.Of(evs[0].GetEnded().GetFailure()) != reason.Overloaded {
-		t.Errorf("an acquire after a slow renewal: got %v, want a rejection", evs)
-	}
-
-	n.renew = nil
-	last.send(last.renewOp())
-	wait(renewBatchInterval)
-	acknowledge(n.renew[0])
-	n.renew = nil
-	wait(2 * maxAckDelay)
-	if len(n.renew) != len(clients)-2 {
-		t.Errorf("%d of %d skipped renewals were resent", len(n.renew), len(clients)-2)
-	}
-}
-
-// The node ignores the ID of a list that it never received, so the ID of an unacknowledged list must not be used.
-func TestUnacknowledgedListIsResent(t *testing.T) {
-	w := newSim(1, 1, 1)
-	w.boot()
-	c, n := w.open(1), w.nodes[0]
-	c.hold(t, "a")
-	for i := range 2 {
-		c.send(c.renewOp())
-		w.now += renewBatchInterval
-		w.step(Input{Kind: Tick})
-		if len(n.renew) != 1 || len(n.renew[0].Known) != 1 {
-			t.Fatalf("renewal %d: got %v, want one renewal with its list", i+1, n.renew)
-		}
-		n.renew = nil
-	}
-}
-
-// The first renewals of a failed gateway's sessions must not compete with the commits that fence their old streams.
-func TestMassResumePostponesCommits(t *testing.T) {
-	w := newSim(1, 1, 1)
-	w.boot()
-	clients := make([]*client, 2*route.MinInFlight)
-	for i := range clients {
-		clients[i] = w.open(StreamID(i + 1))
-		clients[i].acquire(fmt.Sprint(i), 0)
-	}
-	w.settle()
-	for i, a := range clients {
-		a.poll()
-		renew := a.renewOp()
-		w.step(Input{Kind: StreamClosed, Stream: a.id})
-		b := &client{w: w, id: a.id + StreamID(len(clients))}
-		w.step(Input{Kind: StreamOpened, Stream: b.id})
-		b.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{
-			Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 2},
-		}}, renew)
-		// The node responds to commands at once, so only the renewals accumulate.
-		n := w.nodes[0]
-		if got, want := len(n.in) > 0, i < route.MinInFlight; got != want {
-			t.Fatalf("resume %d sent %d requests", i+1, len(n.in))
-		}
-		for _, q := range n.in {
-			w.serve(n, q)
-			w.step(Input{Kind: NodeFrame, Node: n.id, Response: n.out[len(n.out)-1]})
-		}
-		n.in, n.out = nil, nil
-	}
+	w.run(2 * stall)
+	first.hold(t, "new")
 }
 
 // A flood of one account puts at most a window of commands ahead of another account's, and loses none of its own.
 func TestWindowBoundsCommandsAtNode(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
-	greedy, modest, n := w.open(1), w.open(2), w.nodes[0]
+	greedy, modest, n := w.open(1), w.openAs(2, "modest"), w.nodes[0]
 	greedy.hold(t, "a")
 	modest.hold(t, "b")
-	w.core.streams.byID[modest.id].sess.account = "modest"
 	const flood = 2*route.Window + 10
-	for i := range uint64(flood) {
-		greedy.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: 100 + i, Name: "a"}}})
-	}
+	fillWindow(greedy, flood)
 	modest.acquire("c", 0)
 	if len(n.in) != route.Window+1 || n.in[route.Window].Account != "modest" {
 		t.Fatalf("the node has %d requests, want a window and the other account's acquire", len(n.in))
@@ -234,9 +151,9 @@ func TestWindowBoundsCommandsAtNode(t *testing.T) {
 }
 
 // fillWindow sends n cancels of unknown acquires.
-func fillWindow(c *client, n uint64) {
+func fillWindow(c *streamClient, n uint64) {
 	for i := range n {
-		c.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: 100 + i, Name: "a"}}})
+		c.start(&lockv1.CancelRequest{Seq: 100 + i, Name: "a"})
 	}
 }
 
@@ -250,12 +167,13 @@ func respondDone(w *sim, n *modelNode, q *nodev1.Request) {
 func TestClosedStreamKeepsItsWindow(t *testing.T) {
 	w := newSim(1, 1, 1)
 	w.boot()
-	first, second, n := w.open(1), w.open(2), w.nodes[0]
+	first, second, n := w.openAs(1, "same"), w.openAs(2, "same"), w.nodes[0]
 	first.hold(t, "a")
 	second.hold(t, "b")
-	w.core.streams.byID[second.id].sess.account = w.core.streams.byID[first.id].sess.account
-	fillWindow(first, route.Window)
-	w.step(Input{Kind: StreamClosed, Stream: first.id})
+	for range route.Window { // unlike cancels, acquires do not outlive their stream
+		first.acquire("a", 0)
+	}
+	first.disconnect()
 	if fillWindow(second, 10); len(n.in) != route.Window {
 		t.Fatalf("the node has %d requests, want one window", len(n.in))
 	}
@@ -270,7 +188,7 @@ func TestRetryKeepsItsPlaceInBacklog(t *testing.T) {
 	w.boot()
 	c, n := w.open(1), w.nodes[0]
 	c.hold(t, "a")
-	c.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: 9, Name: "x"}}})
+	c.start(&lockv1.CancelRequest{Seq: 9, Name: "x"})
 	fillWindow(c, route.Window+1)
 	c.acquire("x", 0)
 	frozen := reject(codes.Unavailable, reason.Frozen)

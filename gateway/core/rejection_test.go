@@ -1,94 +1,83 @@
 package core
 
 import (
-	"slices"
 	"testing"
-	"time"
 
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/codes"
 )
 
-// sendRejected sends an operation that the middleware has rejected, and returns the resulting events.
-func (c *client) sendRejected(op *lockv1.SessionOp, f *lockv1.Failure) []*lockv1.SessionEvent {
-	c.poll()
-	c.w.step(Input{
-		Kind: StreamFrame, Stream: c.id, Rejections: []*lockv1.Failure{f},
-		Frame: &lockv1.SessionRequest{EchoMs: millis(c.w.now), Ops: []*lockv1.SessionOp{op}},
-	})
-	return c.poll()
-}
-
 func TestMiddlewareRejections(t *testing.T) {
-	w := newSim(1, 1, 1)
-	w.boot()
+	w, _ := newCluster(1)
 	c := w.open(1)
 	denied := &lockv1.Failure{Code: int32(codes.PermissionDenied)}
-	acquire := func(seq uint64, resent bool) *lockv1.SessionOp {
-		return &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{
-			Acquire: &lockv1.AcquireOp{Seq: seq, Name: "a", Resent: resent},
-		}}
-	}
-	for resent, want := range map[bool]codes.Code{false: codes.PermissionDenied, true: codes.Unavailable} {
-		events := c.sendRejected(acquire(9, resent), denied)
-		if len(events) != 1 || codes.Code(events[0].GetEnded().GetFailure().GetCode()) != want {
-			t.Errorf("acquire with resent=%v: got %v, want code %v", resent, events, want)
+	for _, request := range []any{
+		c.nextAcquire("x", 0), c.repeatOf(1), &lockv1.ReleaseRequest{Name: "x", Token: 1, Seq: 1},
+		&lockv1.CancelRequest{Name: "x", Seq: 1}, &lockv1.KeepAliveRequest{}, &lockv1.CloseSessionRequest{},
+		&lockv1.FastOp{Verb: fast.Describe, Name: "x"},
+	} {
+		call := c.startRejected(request, denied)
+		if c.finals[call].GetFailure() != denied || len(w.nodes[0].in) > 0 {
+			t.Errorf("%T: got %v and the requests %v, want only the rejection", request, c.finals[call], w.nodes[0].in)
 		}
 	}
-	c.send(acquire(10, false))
-	if events := c.sendRejected(acquire(10, false), denied); len(events) > 0 {
-		t.Errorf("duplicate of an incomplete acquire: got %v", events)
+
+	// A rejected repeat does not replace the call in progress.
+	call := c.start(c.nextAcquire("x", 0))
+	c.startRejected(c.repeatOf(c.seq), denied)
+	if r := c.await(t, call); !r.GetAcquire().GetGranted() {
+		t.Errorf("got %v, want the grant", r)
 	}
-	cancel := &lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: 10, Name: "a"}}}
-	if events := c.sendRejected(cancel, denied); len(events) != 1 || events[0].GetCancelled().GetFailure() != denied {
-		t.Errorf("cancel: got %v", events)
-	}
-	if w.streamEnded[c.id] {
-		t.Fatal("the rejection of a lock operation ended the stream")
-	}
-	if c.sendRejected(c.renewOp(), denied); w.streamStatus[c.id] != denied {
-		t.Errorf("renew: the stream's status is %v", w.streamStatus[c.id])
+
+	for i, request := range []any{&lockv1.OpenSessionRequest{Client: "c"}, &lockv1.AttachRequest{SessionId: c.token}} {
+		first := w.connect(Input{Stream: StreamID(2 + i)})
+		if first.startRejected(request, denied); first.status != denied {
+			t.Errorf("%T: the stream's status is %v, want the rejection", request, first.status)
+		}
 	}
 }
 
+// The leader decides on every request over a quota that may concern a hold or wait (G4).
 func TestQuotaRejections(t *testing.T) {
-	w := newSim(1, 1, 1)
-	w.boot()
-	c, n := w.open(1), w.nodes[0]
-	c.hold(t, "held")
 	over := fail(codes.ResourceExhausted, reason.QuotaExceeded, "", "", "")
-	op := &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: 9, Name: "a"}}}
-	if e := c.sendRejected(op, over); len(e) != 1 || e[0].GetEnded().GetFailure() != over || len(n.in) > 0 {
-		t.Fatalf("new acquire: got %v and %d requests", e, len(n.in))
-	}
-
-	// The leader decides on a resent acquire, but cannot rule out a copy that is still in flight.
-	op.GetAcquire().Resent = true
-	if e := c.sendRejected(op, over); len(e) > 0 || len(n.in) != 1 || n.in[0].OverQuota == nil {
-		t.Fatalf("resent acquire: got %v and the requests %v", e, n.in)
-	}
-	id := n.in[0].Id
-	n.in = nil
-	w.step(Input{Kind: NodeFrame, Node: n.id, Response: &nodev1.ExchangeResponse{
-		Responses: []*nodev1.Response{{Id: id, Failure: over}},
-	}})
-	if e := c.poll(); len(e) != 1 || codes.Code(e[0].GetEnded().GetFailure().GetCode()) != codes.Unavailable {
-		t.Fatalf("resent acquire that the leader rejects: got %v", e)
-	}
-
-	// A flood of renewals is acknowledged once per tenth of the TTL.
-	acks := 0
-	for end := w.now + lockv1.DefaultTTL; w.now < end; w.run(10 * time.Millisecond) {
-		events := slices.Concat(c.poll(), c.sendRejected(c.renewOp(), over))
-		for _, e := range events {
-			if e.GetRenewed() != nil {
-				acks++
+	for _, tc := range []struct {
+		request   func(session string) any
+		forwarded bool
+	}{
+		{func(s string) any {
+			return &lockv1.AcquireRequest{SessionId: s, Name: "x", Seq: 1, FirstAttempt: true}
+		}, false},
+		{func(s string) any { return &lockv1.AcquireRequest{SessionId: s, Name: "x", Seq: 1} }, true},
+		{func(s string) any { return &lockv1.ReleaseRequest{SessionId: s, Name: "x", Seq: 1, Token: 1} }, true},
+		{func(s string) any { return &lockv1.CancelRequest{SessionId: s, Name: "x", Seq: 1} }, true},
+	} {
+		for _, unary := range []bool{false, true} {
+			w, _ := newCluster(1)
+			c, requests := w.open(1), w.record()
+			w.reject = func(q *nodev1.Request) *nodev1.Response { return &nodev1.Response{Failure: q.OverQuota} }
+			var f *lockv1.Failure
+			if unary {
+				w.step(Input{Kind: CallStarted, Call: 1, Request: tc.request(c.token), OverQuota: over})
+				f = w.await(t, 1).Failure
+			} else {
+				f = c.await(t, c.startRejected(tc.request(""), over)).GetFailure()
+			}
+			if !unary && (c.wasted == 1) != tc.forwarded {
+				t.Errorf("%v: %d calls were reported as wasted", tc.request(""), c.wasted)
+			}
+			if w.settle(); f != over || (len(*requests) == 1) != tc.forwarded {
+				t.Errorf("%v, unary %v: got %v, and the shard %v", tc.request(""), unary, f, *requests)
 			}
 		}
 	}
-	if acks < 8 || acks > 10 || w.streamEnded[c.id] {
-		t.Errorf("%d renewals were acknowledged in one TTL; stream ended: %v", acks, w.streamEnded[c.id])
+
+	w, _ := newCluster(1)
+	c := w.open(1)
+	c.hold(t, "x")
+	if call := c.startRejected(c.byTag(), over); c.finals[call].GetFailure() != over || len(w.nodes[0].renew) > 0 {
+		t.Errorf("KeepAlive: got %v, want the rejection at once", c.finals[call])
 	}
 }

@@ -10,35 +10,6 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// TestRegisterRejectedForMany checks that a rejected Register fails each of the acquires queued behind it
-// exactly once.
-func TestRegisterRejectedForMany(t *testing.T) {
-	w := newSim(11, 1, 3)
-	w.boot()
-	c := w.open(1)
-	w.reject = func(req *nodev1.Request) *nodev1.Response {
-		if req.GetRegister() == nil {
-			return nil
-		}
-		return reject(codes.ResourceExhausted, "DISK_FULL")
-	}
-	const acquires = 5
-	for range acquires {
-		c.acquire("x", 0)
-	}
-	w.settle()
-	for _, e := range c.poll() {
-		if reason.Of(e.GetEnded().GetFailure()) != "DISK_FULL" || c.finals[e.GetEnded().GetSeq()] != 1 {
-			t.Errorf("got %v, want one rejection with DISK_FULL", e)
-		}
-	}
-	if len(c.finals) != acquires {
-		t.Errorf("%d acquires have ended, want %d", len(c.finals), acquires)
-	}
-	w.settleFor(3 * time.Minute)
-	w.checkNoLeaks(t)
-}
-
 // TestOnlyGeneratedIDsAreCancelled checks that the gateway cancels an abandoned acquire only if it generated
 // the request ID (G8).
 func TestOnlyGeneratedIDsAreCancelled(t *testing.T) {
@@ -107,13 +78,7 @@ func TestRetryNotAdmitted(t *testing.T) {
 			var got *lockv1.Failure
 			if via == "stream" {
 				a := w.open(1)
-				a.acquire("x", 60_000)
-				w.settle()
-				for _, e := range a.poll() {
-					if e.GetEnded() != nil {
-						got = e.GetEnded().Failure
-					}
-				}
+				got = a.do(t, a.nextAcquire("x", 60_000)).GetFailure()
 			} else {
 				s := w.openSession(t, 1)
 				w.step(Input{
@@ -136,67 +101,6 @@ func TestRetryNotAdmitted(t *testing.T) {
 			}
 			w.checkEmpty(t)
 		}
-	}
-}
-
-// TestReleaseWithStaleRegistration checks that a release or cancel reaches a hold that another
-// gateway acquired under a newer registration than the one that this gateway has cached.
-func TestReleaseWithStaleRegistration(t *testing.T) {
-	for _, via := range []string{"release", "cancel", "undelivered"} {
-		w := newSim(14, 1, 3)
-		w.boot()
-		s := w.openSession(t, 1)
-		id, _ := plainSessions{}.Verify(s)
-		g := w.call(t, 2,
-			&lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: hexID(2)}).Response.(*lockv1.AcquireResponse)
-		if !g.Granted {
-			t.Fatal("not granted")
-		}
-		sh := w.shards[0]
-		for _, r := range sh.regs {
-			if r.live {
-				sh.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
-			}
-		}
-		sh.next++
-		sh.regs[sh.next] = &modelRegistration{
-			num: sh.next, sess: id.Session, acquires: map[string]*modelAcquire{}, live: true,
-		}
-		rid := make([]byte, 16)
-		rid[15] = 4 // hexID(3)
-		resp := sh.apply(
-			&nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{
-				Registration: sh.next},
-				Id: &nodev1.AcquireId{RequestId: rid}, Name: "y", Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
-		token := resp.GetAcquire().GetGranted().GetToken()
-		if token == 0 {
-			t.Fatalf("got %v, want a grant", resp)
-		}
-		switch via {
-		case "release":
-			if a := w.call(t, 3, &lockv1.ReleaseRequest{SessionId: s, Name: "y", Token: token,
-				RequestId: hexID(3)}); a.Failure != nil {
-				t.Errorf("release: %v", a.Failure)
-			}
-		case "cancel":
-			if a := w.call(t, 3, &lockv1.CancelRequest{SessionId: s, Name: "y", RequestId: hexID(3)}); a.Failure !=
-				nil {
-				t.Errorf("cancel: %v", a.Failure)
-			}
-		case "undelivered":
-			w.step(Input{
-				Kind: CallUndelivered, Request: &lockv1.AcquireRequest{SessionId: s, Name: "y", RequestId: hexID(3)},
-			})
-			w.settle()
-		}
-		w.checkEmpty(t)
-		// The hold of the ended registration no longer exists.
-		if a := w.call(t, 5, &lockv1.ReleaseRequest{SessionId: s, Name: "x", Token: g.Token,
-			RequestId: hexID(2)}); a.Failure == nil {
-			t.Errorf("%s: the release of an expired hold succeeded", via)
-		}
-		w.settleFor(3 * time.Minute)
-		w.checkNoLeaks(t)
 	}
 }
 

@@ -37,9 +37,6 @@ func TestMisleadingHints(t *testing.T) {
 			w := newSim(5, 1, 3)
 			w.boot()
 			a := w.open(1)
-			a.acquire("first", 0) // register before the fault
-			w.settle()
-			a.poll()
 			attempts := 0
 			s := w.shards[0]
 			w.wrongHint = func(node uint64) *nodev1.LeaderHint {
@@ -47,7 +44,7 @@ func TestMisleadingHints(t *testing.T) {
 				return c.hint(w, node, s.term)
 			}
 			s.leader = 0
-			seq := a.acquire("second", 60_000)
+			seq := a.acquire("x", 60_000)
 			for until := w.now + wrongFor; w.now < until; {
 				w.settleFor(time.Second)
 				a.send()
@@ -61,7 +58,6 @@ func TestMisleadingHints(t *testing.T) {
 			w.wrongHint = nil
 			w.elect(s, 2)
 			w.settleFor(2 * time.Second)
-			a.poll()
 			if a.tokens[seq] == 0 {
 				t.Error("not granted within 2 s of the election")
 			}
@@ -80,12 +76,11 @@ func TestUnresponsiveNode(t *testing.T) {
 	for _, n := range w.nodes {
 		n.out = nil // drop the leader hints
 	}
-	a.acquire("x", 1000)
+	a.acquire("x", 0) // each call times out before its request is overdue
 	for range 10 {
 		w.nodes[old-1].in = nil // drop requests to the old leader
 		w.settleWithBlackhole(old, time.Second)
-		a.send()
-		a.poll()
+		a.repeat()
 		if len(a.tokens) == 1 {
 			return
 		}

@@ -10,7 +10,7 @@ import (
 
 // On shutdown, a gateway cancels the acquires whose request IDs it generated, so that no orphaned wait
 // remains.
-func TestShutdownCancelsUnaryAcquires(t *testing.T) {
+func TestShutdownCancelsGeneratedIDs(t *testing.T) {
 	w := newSim(5, 2, 3)
 	w.boot()
 	s1, s2 := w.openSession(t, 1), w.openSession(t, 2)
@@ -42,6 +42,19 @@ func TestShutdownCancelsUnaryAcquires(t *testing.T) {
 	}
 	w.settleFor(300 * time.Millisecond)
 	w.checkEmpty(t)
+}
+
+func TestShutdownEndsStreams(t *testing.T) {
+	w, _ := newCluster(1)
+	opened, silent := w.open(1), w.connect(Input{Stream: 2})
+	attached := w.attach(3, opened)
+	w.step(Input{Kind: Shutdown})
+	for _, c := range []*streamClient{opened, silent, attached, w.open(4), w.attach(5, opened)} {
+		if reason.Of(c.status) != reason.ShuttingDown {
+			t.Errorf("stream %d: got %v, want SHUTTING_DOWN", c.id, c.status)
+		}
+	}
+	w.checkNoLeaks(t)
 }
 
 func TestStoppingGatewayIsNotReady(t *testing.T) {

@@ -2,543 +2,551 @@ package core
 
 import (
 	"fmt"
-	"reflect"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/mortise-lock/mortise/gateway/core/internal/route"
+	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
 
-// client drives one session stream.
-type client struct {
-	w                  *sim
-	id                 StreamID
-	sessionToken       string
-	seq                uint64
-	renew              uint64
-	echo               uint64
-	read               int
-	names              map[uint64]string
-	tokens             map[uint64]uint64 // fencing tokens of the current holds, by seq
-	pending            map[uint64]bool
-	firstIncompleteSeq uint64
-	acks               []*lockv1.RenewAck // of the last RenewedEvent
-	finals             map[uint64]int
-}
-
-// open opens a session. It waits for the next round if the gateway admits no more in this one.
-func (w *sim) open(id StreamID) *client {
-	c := w.tryOpen(id)
-	if events := w.events[id]; len(events) > 0 && reason.Of(events[0].GetFailed().GetFailure()) == reason.Overloaded {
-		delete(w.events, id)
-		delete(w.streamEnded, id)
-		w.settleFor(admissionRound)
-		c = w.tryOpen(id)
+// The first frame can open a session and use it, and opening it concerns no shard (T1).
+func TestFirstCallOpensSession(t *testing.T) {
+	w, _ := newCluster(1)
+	requests := w.record()
+	owner := shard.OwnerOf("alice")
+	c := w.connect(Input{Stream: 1, Caller: "alice", Owner: owner})
+	c.send(&lockv1.OpenSessionRequest{Client: "c", TtlMs: new(uint64(5000))}, c.nextAcquire("x", 0))
+	if r := c.finals[1].GetOpen(); r.GetSessionId() == "" || r.TtlMs != 5000 || c.session().Owner() != owner {
+		t.Fatalf("got %v, want a session of the stream's owner at once", c.finals[1])
 	}
-	return c
-}
-
-func (w *sim) tryOpen(id StreamID) *client {
-	c := &client{
-		w: w, id: id, names: map[uint64]string{}, tokens: map[uint64]uint64{}, pending: map[uint64]bool{},
-		finals: map[uint64]int{},
+	w.settle()
+	if len(*requests) != 1 || c.tokens[1] == 0 {
+		t.Fatalf("the shard got %v and the client %v, want one acquire and its grant", *requests, c.finals)
 	}
-	w.step(Input{Kind: StreamOpened, Stream: id})
-	c.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: fmt.Sprint("client-", id)}}})
-	c.poll()
-	return c
+	q := (*requests)[0]
+	if h := q.GetAcquire().Header; shard.SessionID(h.SessionId) != c.session() || h.Client != "c" || h.TtlMs != 5000 ||
+		q.Account != "alice" {
+		t.Errorf("got %v, want the stream's session and account", q)
+	}
 }
 
-func (c *client) send(ops ...*lockv1.SessionOp) {
-	c.w.step(Input{
-		Kind: StreamFrame, Stream: c.id, Frame: &lockv1.SessionRequest{
-			EchoMs: c.echo, FirstIncompleteSeq: c.firstIncompleteSeq, Ops: ops,
+func TestFailedFirstCallEndsStream(t *testing.T) {
+	for _, tc := range []struct {
+		request any
+		want    string
+	}{
+		{nil, reason.Protocol},
+		{&lockv1.KeepAliveRequest{}, reason.Protocol},
+		{&lockv1.FastOp{Verb: fast.Describe, Name: "x"}, reason.Protocol},
+		{&lockv1.OpenSessionRequest{}, reason.InvalidField},
+		{&lockv1.OpenSessionRequest{Client: "c", TtlMs: new(uint64(1))}, reason.InvalidField},
+		{&lockv1.AttachRequest{}, reason.InvalidField},
+		{&lockv1.AttachRequest{SessionId: "nonsense"}, reason.SessionInvalid},
+	} {
+		w, _ := newCluster(1)
+		c := w.connect(Input{Stream: 1})
+		c.send(tc.request, &lockv1.OpenSessionRequest{Client: "c"}, c.nextAcquire("x", 0))
+		if reason.Of(c.status) != tc.want || len(c.finals) > 0 {
+			t.Errorf("%T: got the status %v and the replies %v, want only %s", tc.request, c.status, c.finals, tc.want)
+		}
+		w.checkNoLeaks(t)
+	}
+}
+
+func TestInvalidCallsDoNotEndStream(t *testing.T) {
+	w, _ := newCluster(1)
+	c := w.open(1)
+	const counted = lockv1.Mode_MODE_COUNTED
+	three := new(uint32(3))
+	for _, tc := range []struct {
+		request any
+		field   string
+	}{
+		{&lockv1.OpenSessionRequest{Client: "c"}, "calls"},
+		{&lockv1.AttachRequest{SessionId: c.token}, "calls"},
+		{&lockv1.KeepAliveRequest{SessionId: c.token}, "session_id"},
+		{&lockv1.KeepAliveRequest{Tags: map[string]uint64{"garbage!": 0}}, "tags"},
+		{&lockv1.CloseSessionRequest{SessionId: c.token}, "session_id"},
+		{&lockv1.CloseSessionRequest{Tags: []string{""}}, "tags"},
+		{&lockv1.ReleaseRequest{Name: "x", Token: 1}, "seq"},
+		{&lockv1.ReleaseRequest{Seq: 1, Name: "x"}, "token"},
+		{&lockv1.ReleaseRequest{Seq: 1, Name: "x", Token: 1, Tier: lockv1.Tier_TIER_FAST}, "tier"},
+		{&lockv1.CancelRequest{Name: "x", RequestId: hexID(1)}, "seq"},
+		{&lockv1.CancelRequest{Seq: 1, Name: "x", RequestId: hexID(1)}, "request_id"},
+		{&lockv1.AcquireRequest{Name: "x"}, "seq"},
+		{&lockv1.AcquireRequest{Seq: 1}, "name"},
+		{&lockv1.AcquireRequest{Seq: 1, Name: "x", SessionId: c.token}, "session_id"},
+		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Tier: 9}, "tier"},
+		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: 9}, "mode"},
+		{&lockv1.AcquireRequest{Seq: 1, Name: "x", WaitMs: new(millis(lockv1.MaxWait) + 1)}, "wait_ms"},
+		{&lockv1.AcquireRequest{Seq: 1, Name: "x", LockDelayMs: new(millis(lockv1.MaxLockDelay) + 1)}, "lock_delay_ms"},
+		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: counted}, "limit"},
+		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: counted, Limit: three, Permits: new(uint32(0))}, "permits"},
+		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: counted, Limit: three, Permits: new(uint32(4))}, "permits"},
+		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Limit: three}, "limit"},
+	} {
+		f := c.rejection(tc.request)
+		if codes.Code(f.GetCode()) != codes.InvalidArgument || f.Detail.Field != tc.field || f.Detail.Rule == "" {
+			t.Errorf("%T %v: got %v, want a rejection of %s", tc.request, tc.request, f, tc.field)
+		}
+	}
+	if f := c.rejection(nil); reason.Of(f) != reason.Unimplemented {
+		t.Errorf("a call of a newer client: got %v, want UNIMPLEMENTED", f)
+	}
+	c.hold(t, "x")
+	c.disconnect()
+	w.checkNoLeaks(t)
+}
+
+func TestOversizedFrameEndsStream(t *testing.T) {
+	w, _ := newCluster(1)
+	for _, n := range []int{MaxFrameCalls, MaxFrameCalls + 1} {
+		c := w.open(StreamID(n))
+		c.send(slices.Repeat([]any{&lockv1.KeepAliveRequest{}}, n)...)
+		if replies := len(c.finals) - 1; n == MaxFrameCalls && (c.ended || replies != n) ||
+			n > MaxFrameCalls && (reason.Of(c.status) != reason.FrameTooLarge || replies != 0) {
+			t.Errorf("%d calls: got %d replies and the status %v", n, replies, c.status)
+		}
+	}
+}
+
+// A session can change between streams, gateways and transports without a request to any shard (G3).
+func TestAttachContinuesSession(t *testing.T) {
+	w, _ := newCluster(2)
+	holder, a := w.open(1), w.open(2)
+	contended := holder.hold(t, nameIn(w, 2))
+	held, wait := a.hold(t, nameIn(w, 1)), a.acquire(nameIn(w, 2), 60_000)
+	w.settle()
+	a.disconnect()
+	holder.release(contended) // the session gets the lock while it has no stream
+	w.settle()
+
+	g := w.newGateway()
+	g.boot()
+	b := g.attach(3, a)
+	if s := g.core.Stats(); b.ended || len(b.finals) > 0 || s.Outstanding+s.Locates > 0 {
+		t.Fatalf("got the replies %v, the status %v and %+v, want no effect", b.finals, b.status, s)
+	}
+	if r := b.do(t, b.byTag()); len(r.GetKeepAlive().GetRenewedTags()) != 2 {
+		t.Errorf("got %v, want the hold and the wait renewed", r)
+	}
+	if r := b.do(t, b.repeatOf(wait)); !r.GetAcquire().GetGranted() {
+		t.Errorf("the repeated acquire: got %v, want its grant", r)
+	}
+	b.await(t, b.release(wait))
+	release := &lockv1.ReleaseRequest{SessionId: a.token, Name: nameIn(w, 1), Token: a.tokens[held], Seq: held}
+	success[lockv1.ReleaseResponse](t, g.do(t, release))
+	w.checkEmpty(t)
+}
+
+func TestSeveralStreamsOfOneSession(t *testing.T) {
+	w, _ := newCluster(1)
+	holder, a := w.open(1), w.open(2)
+	held := holder.hold(t, "x")
+	b := w.attach(3, a)
+	first := a.start(a.nextAcquire("x", 60_000))
+	w.settle()
+	second := b.start(b.repeatOf(1))
+	if f := a.finals[first].GetFailure(); reason.Of(f) != reason.CallSuperseded {
+		t.Errorf("the earlier call: got %v, want CALL_SUPERSEDED", f)
+	}
+	a.hold(t, "y")
+	if n := w.core.sessionCount(); n != 2 {
+		t.Errorf("three streams of two sessions count as %d sessions", n)
+	}
+	a.disconnect()
+	holder.release(held)
+	if r := b.await(t, second); !r.GetAcquire().GetGranted() {
+		t.Errorf("after the end of the other stream: got %v, want the grant", r)
+	}
+	b.disconnect()
+	holder.disconnect()
+	w.checkNoLeaks(t)
+}
+
+// A poll on a stream reports each tag of its wait at once, and needs no further request for the grant.
+func TestPollReportsThatItIsQueued(t *testing.T) {
+	w, mv := newCluster(2)
+	holder, c := w.open(1), w.open(2)
+	name := nameIn(w, 1)
+	held := holder.hold(t, name)
+	call := c.start(c.nextAcquire(name, 60_000))
+	w.run(transit)
+	if q := c.queued[1]; len(q) != 1 || q[0].Tag == "" || c.finals[call] != nil {
+		t.Fatalf("got %v and %v, want one reply with more", q, c.finals[call])
+	}
+	w.run(lockv1.DefaultTTL / 2) // the gateway repeats the acquire
+	mv.move(name, 2)
+	w.settle()
+	if q := c.queued[1]; len(q) != 2 || q[1].Tag == q[0].Tag {
+		t.Errorf("after a repeat and a migration: got %v, want two replies with different tags", q)
+	}
+	holder.release(held)
+	if r := c.await(t, call); !r.GetAcquire().GetGranted() {
+		t.Errorf("got %v, want the grant", r)
+	}
+}
+
+func TestRepliesOfUngrantedWait(t *testing.T) {
+	w, _ := newCluster(1)
+	w.open(1).hold(t, "x")
+	c := w.open(2)
+	for _, tc := range []struct {
+		waitMS uint64
+		more   int
+	}{{0, 0}, {2000, 1}} {
+		request, start := c.nextAcquire("x", tc.waitMS), w.now
+		request.Poll = true
+		r := c.do(t, request).GetAcquire()
+		if late := w.now - start - fromMillis(tc.waitMS); !r.GetQueued() || r.Tag == "" || r.Position != c.seq-1 ||
+			late < 0 || late > transit || len(c.queued[c.seq]) != tc.more {
+			t.Errorf("a poll of %d ms: got %v and then %v after %v", tc.waitMS, c.queued[c.seq], r, w.now-start)
+		}
+	}
+	request := c.nextAcquire("x", 2000)
+	request.Poll = false
+	c.start(request)
+	if w.settle(); len(c.queued[c.seq]) > 0 {
+		t.Errorf("a wait without poll got %v", c.queued[c.seq])
+	}
+}
+
+func TestLossHint(t *testing.T) {
+	w, _ := newCluster(1)
+	a, other := w.open(1), w.open(2)
+	b := w.attach(3, a)
+	id := a.session()
+	expect := func(when string, want ...int) {
+		t.Helper()
+		hints := []*nodev1.LossHint{{}, {SessionId: make([]byte, 16)}, {SessionId: id[:]}, {SessionId: id[:]}}
+		a.renews, b.renews = 0, 0
+		w.step(Input{Kind: NodeFrame, Node: 1, Response: &nodev1.ExchangeResponse{Hints: hints}})
+		if got := []int{a.renews, b.renews}; !slices.Equal(got, want) || other.renews > 0 {
+			t.Errorf("%s: the session's streams got %v hints, want %v; another got %d", when, got, want, other.renews)
+		}
+	}
+	other.hold(t, "other")
+	a.hold(t, "x")
+	expect("after an acquire", 1, 0)
+	b.start(&lockv1.FastOp{Verb: fast.Describe, Name: "x"})
+	expect("after a fast call on the second stream", 1, 0)
+	b.do(t, b.byTag())
+	expect("after a renewal on the second stream", 0, 1)
+	b.disconnect()
+	expect("after its end", 0, 0)
+	a.do(t, a.byTag())
+	expect("after a renewal on the first stream", 1, 0)
+}
+
+// An idle client sends empty KeepAlives, which must not search all shards.
+func TestEmptyKeepAliveRenewsNothing(t *testing.T) {
+	w, _ := newCluster(1)
+	c := w.open(1)
+	c.hold(t, "x")
+	deadline := w.shards[0].lookup(c.session()).deadline
+	call := c.start(&lockv1.KeepAliveRequest{})
+	if r := c.finals[call].GetKeepAlive(); r.GetLeaseForMs() != millis(lockv1.DefaultTTL) || len(r.Holds) > 0 {
+		t.Errorf("got %v, want an empty response at once", c.finals[call])
+	}
+	if w.settle(); w.shards[0].lookup(c.session()).deadline != deadline {
+		t.Error("the registration was renewed")
+	}
+}
+
+// However a stream ends, the gateway forgets its calls (G14), and the shards keep its holds and waits (G7).
+func TestEndOfStreamCancelsNothing(t *testing.T) {
+	for how, end := range map[string]func(*streamClient){
+		"disconnect": (*streamClient).disconnect,
+		"idle":       func(c *streamClient) { c.w.run(route.IdleTimeout + time.Second) },
+		"shutdown":   func(c *streamClient) { c.w.step(Input{Kind: Shutdown}) },
+		"bad frame":  func(c *streamClient) { c.send(make([]any, MaxFrameCalls+1)...) },
+	} {
+		t.Run(how, func(t *testing.T) {
+			w, _ := newCluster(1)
+			c := w.open(1)
+			c.hold(t, "held")
+			c.acquire("held", 60_000)
+			w.settle()
+			named := &lockv1.KeepAliveRequest{Holds: []*lockv1.HoldRef{{Name: "held", Token: c.tokens[1]}}}
+			c.send(c.nextAcquire("in flight", 0), c.byTag(), named, &lockv1.FastOp{Verb: fast.Describe, Name: "x"})
+			end(c)
+			w.settle()
+			s := w.shards[0]
+			if r := s.lookup(c.session()); len(r.holds()) != 2 || len(s.lock("held").queue) != 1 {
+				t.Errorf("the holds %v and %d waits remain, want two and one", r.holds(), len(s.lock("held").queue))
+			}
+			if s := w.core.Stats(); s.Timers != s.Nodes {
+				t.Errorf("%d timers remain, want the %d health checks", s.Timers, s.Nodes)
+			}
+			w.checkNoLeaks(t)
+		})
+	}
+}
+
+// A client may disconnect directly after it has sent a cancel or a close.
+func TestCancelAndCloseOutliveStream(t *testing.T) {
+	for _, request := range []any{&lockv1.CancelRequest{Name: "x", Seq: 1}, &lockv1.CloseSessionRequest{}} {
+		w, _ := newCluster(1)
+		c := w.open(1)
+		c.hold(t, "x")
+		w.down(w.nodes[0])
+		c.start(request)
+		c.disconnect()
+		w.up(w.nodes[0])
+		w.settle()
+		w.checkEmpty(t)
+		w.checkNoLeaks(t)
+	}
+}
+
+// The calls of a stream wait for a map, or beyond the window, in any number. Its end must free all of them.
+func TestEndOfStreamWithManyCalls(t *testing.T) {
+	const frames = 100
+	for _, unrouted := range []bool{false, true} {
+		w, _ := newCluster(1)
+		c := w.open(1)
+		if unrouted {
+			m := w.nextMap()
+			w.step(Input{Kind: MapUpdate, Map: m, Router: movedRouter{1, map[string]uint32{"x": 9}}})
+		}
+		for range frames {
+			requests := make([]any, MaxFrameCalls)
+			for i := range requests {
+				requests[i] = c.nextAcquire("x", 0)
+			}
+			c.send(requests...)
+		}
+		if n := w.core.pools.ops.Used(); n != frames*MaxFrameCalls || len(w.nodes[0].in) > route.Window {
+			t.Fatalf("%d calls are charged, and %d sent", n, len(w.nodes[0].in))
+		}
+		c.disconnect()
+		w.settle()
+		w.checkNoLeaks(t)
+	}
+}
+
+func TestOneCloseAtATime(t *testing.T) {
+	w, _ := newCluster(2)
+	c := w.open(1)
+	c.hold(t, "x")
+	first := c.start(&lockv1.CloseSessionRequest{})
+	if f := c.rejection(c.closeByTag()); reason.Of(f) != reason.LimitReached || f.Detail.RetryAfterMs == 0 {
+		t.Errorf("the second close: got %v, want a retryable LIMIT_REACHED", f)
+	}
+	if r := c.await(t, first); r.GetClose() == nil {
+		t.Errorf("the first close: got %v", r)
+	}
+	if r := c.do(t, c.closeByTag()); r.GetClose() == nil {
+		t.Errorf("a later close: got %v", r)
+	}
+	w.checkEmpty(t)
+}
+
+// A half-closed stream receives all its replies and then ends with OK.
+func TestHalfClosedStreamDrains(t *testing.T) {
+	for kind, request := range map[string]func(*streamClient) any{
+		"acquire": func(c *streamClient) any { return c.nextAcquire("free", 0) },
+		"poll":    func(c *streamClient) any { return c.nextAcquire("held", 7000) },
+		"release": func(c *streamClient) any {
+			return &lockv1.ReleaseRequest{Name: "held", Token: c.tokens[1], Seq: 1}
 		},
-	})
-	c.echo = millis(c.w.now)
-}
+		"cancel":    func(*streamClient) any { return &lockv1.CancelRequest{Name: "held", Seq: 1} },
+		"KeepAlive": func(c *streamClient) any { return c.byTag() },
+		"close":     func(c *streamClient) any { return c.closeByTag() },
+		"fast":      func(*streamClient) any { return &lockv1.FastOp{Verb: fast.Describe, Name: "x"} },
+	} {
+		w, _ := newCluster(1)
+		c := w.open(1)
+		c.hold(t, "held")
+		call := c.start(request(c))
+		if w.step(Input{Kind: StreamHalfClosed, Stream: c.id}); c.ended {
+			t.Fatalf("%s: the stream ended before the reply", kind)
+		}
+		if r := c.await(t, call); r.GetFailure() != nil || !c.ended || c.status != nil {
+			t.Errorf("%s: got %v, ended %v with %v; want a result and an end with OK", kind, r, c.ended, c.status)
+		}
+		w.checkNoLeaks(t)
+	}
 
-func (c *client) acquireOp(seq uint64, wait uint64) *lockv1.SessionOp {
-	return &lockv1.SessionOp{
-		Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: seq, Name: c.names[seq], WaitMs: &wait}},
+	w, _ := newCluster(1)
+	unused := w.connect(Input{Stream: 1})
+	if w.step(Input{Kind: StreamHalfClosed, Stream: 1}); !unused.ended || unused.status != nil {
+		t.Errorf("an unused stream: ended %v with %v, want an end with OK", unused.ended, unused.status)
 	}
 }
 
-func (c *client) acquire(name string, wait uint64) uint64 {
-	c.seq++
-	c.names[c.seq], c.pending[c.seq] = name, true
-	c.send(c.acquireOp(c.seq, wait))
-	return c.seq
-}
-
-func (c *client) release(seq uint64) {
-	t := c.tokens[seq]
-	delete(c.tokens, seq)
-	c.send(&lockv1.SessionOp{
-		Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: seq, Name: c.names[seq], Token: t}},
-	})
-}
-
-func (c *client) cancel(seq uint64) {
-	c.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: seq, Name: c.names[seq]}}})
-}
-
-func (c *client) renewOp() *lockv1.SessionOp {
-	c.renew++
-	return &lockv1.SessionOp{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: c.renew, Known: c.known()}}}
-}
-
-// known lists the live registrations that the session's streams have reported.
-func (c *client) known() (list []*nodev1.ListedTag) {
-	id, _ := plainSessions{}.Verify(c.sessionToken)
-	for _, s := range c.w.shards {
-		for _, r := range s.regs {
-			if r.live && r.sess == id.Session && c.w.reported[[2]uint64{uint64(s.id), r.num}] {
-				list = append(list, &nodev1.ListedTag{Shard: s.id, Registration: r.num})
-			}
+func TestIdleTimeout(t *testing.T) {
+	w, _ := newCluster(1)
+	active, silent, waiting := w.open(1), w.connect(Input{Stream: 2}), w.open(3)
+	active.hold(t, "x")
+	waiting.acquire("x", 600_000)
+	w.step(Input{Kind: StreamHalfClosed, Stream: waiting.id})
+	w.run(route.IdleTimeout - time.Second)
+	if silent.ended || waiting.ended {
+		t.Fatalf("the streams ended early, with %v and %v", silent.status, waiting.status)
+	}
+	active.send()
+	w.run(2 * time.Second)
+	for _, c := range []*streamClient{silent, waiting} {
+		if reason.Of(c.status) != reason.StreamIdleTimeout {
+			t.Errorf("stream %d: got %v, want STREAM_IDLE_TIMEOUT", c.id, c.status)
 		}
 	}
-	return list
-}
-
-// poll applies and returns the events received since the last poll.
-func (c *client) poll() []*lockv1.SessionEvent {
-	evs := c.w.events[c.id][c.read:]
-	c.read += len(evs)
-	for _, e := range evs {
-		switch e := e.Event.(type) {
-		case *lockv1.SessionEvent_Renewed:
-			if e.Renewed.Unchanged {
-				e.Renewed.Acks = c.acks
-			}
-			c.acks = e.Renewed.Acks
-		case *lockv1.SessionEvent_Opened:
-			c.sessionToken = e.Opened.SessionId
-		case *lockv1.SessionEvent_Granted:
-			c.finals[e.Granted.Seq]++
-			if c.pending[e.Granted.Seq] {
-				delete(c.pending, e.Granted.Seq)
-				c.tokens[e.Granted.Seq] = e.Granted.Token
-			}
-		case *lockv1.SessionEvent_Ended:
-			c.finals[e.Ended.Seq]++
-			delete(c.pending, e.Ended.Seq)
-		case *lockv1.SessionEvent_Cancelled:
-			delete(c.pending, e.Cancelled.Seq)
-			delete(c.tokens, e.Cancelled.Seq)
-		}
+	if active.ended {
+		t.Fatalf("the stream with a recent frame ended with %v", active.status)
 	}
-	return evs
-}
-
-func (w *sim) checkEmpty(t *testing.T) {
-	t.Helper()
-	for _, s := range w.shards {
-		for n, l := range s.locks {
-			if l.holder != nil || len(l.queue) > 0 {
-				t.Errorf("shard %d: %s has holder %+v and %d waiters, want none", s.id, n, l.holder, len(l.queue))
-			}
-		}
+	if w.run(route.IdleTimeout); !active.ended {
+		t.Error("a stream that became idle later is still open")
 	}
-}
-
-func (w *sim) checkNoLeaks(t *testing.T) {
-	t.Helper()
-	st := w.core.Stats()
-	st.Timers, st.Nodes = 0, 0
-	if st != (Stats{}) {
-		t.Errorf("tables are not empty at the end: %+v", st)
-	}
-	for _, p := range w.core.pools.all() {
-		if p.Used() != 0 {
-			t.Errorf("leak: %d units of %s", p.Used(), p.limit)
-		}
-	}
-	if len(w.core.streams.bySession)+len(w.core.unary.acquires)+len(w.core.streams.renewals.streams) != 0 {
-		t.Errorf("leak: %d sessions, %d acquires, %d renewals",
-			len(w.core.streams.bySession), len(w.core.unary.acquires), len(w.core.streams.renewals.streams))
-	}
-	if u := &w.core.unary; len(u.keepAlives)+len(u.batches) != 0 || u.renewals.keepAlives != 0 {
-		t.Errorf("leak: %d KeepAlives, counted as %d, and %d batches",
-			len(u.keepAlives), u.renewals.keepAlives, len(u.batches))
-	}
-	if n := reflect.ValueOf(w.core.routes).Elem().FieldByName("load").Len(); n != 0 { // route does not export it
-		t.Errorf("leak: %d accounts have load", n)
-	}
+	w.checkNoLeaks(t)
 }
 
 func TestAcquireWaitReleaseInOrder(t *testing.T) {
 	w := newSim(1, 4, 3)
 	w.boot()
-	a, b, c := w.open(1), w.open(2), w.open(3)
-	sa := a.acquire("x", 0)
-	w.settle()
-	sb := b.acquire("x", 60000)
-	w.settle()
-	sc := c.acquire("x", 60000)
-	w.settle()
-	for _, cl := range []*client{a, b, c} {
-		cl.poll()
-	}
-	if a.tokens[sa] == 0 || b.tokens[sb] != 0 || c.tokens[sc] != 0 {
-		t.Fatalf("got holds %v, %v, %v; want only the first client to hold the lock", a.tokens, b.tokens, c.tokens)
+	clients := []*streamClient{w.open(1), w.open(2), w.open(3)}
+	for _, c := range clients {
+		c.acquire("x", 60_000)
+		w.settle()
 	}
 	// A wait survives a leader change, although the old leader does not respond to it.
 	s := w.shards[hashShard(w, "x")]
 	w.elect(s, s.leader%3+1)
 	w.settle()
-	a.release(sa)
-	w.settle()
-	b.poll()
-	if b.tokens[sb] == 0 {
-		t.Fatalf("b waited first and did not get the lock after a leader change")
-	}
-	b.release(sb)
-	w.settle()
-	c.poll()
-	if c.tokens[sc] <= b.tokens[sb] {
-		t.Fatalf("c must hold with a larger token")
-	}
-	c.release(sc)
-	w.settle()
-	w.checkEmpty(t)
-	for _, cl := range []*client{a, b, c} {
-		cl.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
-	}
-	w.settle()
-	for _, cl := range []*client{a, b, c} {
-		if !w.streamEnded[cl.id] || w.streamStatus[cl.id] != nil {
-			t.Errorf("stream %d did not end with OK after Close: %v", cl.id, w.streamStatus[cl.id])
+	var last uint64
+	stoppedWaiting := func(c *streamClient) bool { return !c.pending[1] }
+	for i, c := range clients {
+		if c.tokens[1] <= last || slices.ContainsFunc(clients[i+1:], stoppedWaiting) {
+			t.Fatalf("client %d has the token %d after %d, or a later one no longer waits", c.id, c.tokens[1], last)
 		}
+		last = c.tokens[1]
+		c.release(1)
+		w.settle()
+		c.disconnect()
 	}
+	w.checkEmpty(t)
 	w.checkNoLeaks(t)
 }
 
-func hashShard(w *sim, name string) int {
-	id, _ := hashRouter(len(w.shards)).Route(name)
-	return int(id) - 1
-}
-
-// TestStorm mixes cancels, lost and duplicated responses, leader changes and broken node streams. After the faults
-// stop, no hold or wait may remain that its client does not know of.
-func TestStorm(t *testing.T) {
+// TestStreamStorm mixes cancels, repeats, replaced streams, lost and duplicated responses, leader changes and broken
+// node streams. After the faults stop, no hold or wait may remain that its client does not know of.
+func TestStreamStorm(t *testing.T) {
 	for seed := range uint64(40) {
-		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { storm(t, seed, false) })
-		t.Run(fmt.Sprint("moving,seed=", seed), func(t *testing.T) { storm(t, seed, true) })
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { streamStorm(t, seed, false) })
+		t.Run(fmt.Sprint("moving,seed=", seed), func(t *testing.T) { streamStorm(t, seed, true) })
 	}
 }
 
-func storm(t *testing.T, seed uint64, moving bool) {
+func streamStorm(t *testing.T, seed uint64, moving bool) {
 	w := newSim(seed, 3, 3)
 	w.unknown, w.reorder, w.duplicate = 50, 200, 100
-	var mv *migrator
-	if moving {
-		mv = w.enableMigrations()
-	}
+	mv := w.enableMigrations()
 	w.boot()
-	var cs []*client
-	for i := range 5 {
-		cs = append(cs, w.open(StreamID(i+1)))
+	var clients []*streamClient
+	for id := range StreamID(5) {
+		clients = append(clients, w.open(id))
 	}
-	names := []string{"a", "b", "c", "d"}
-	cancelled := map[*client]map[uint64]bool{}
-	for _, c := range cs {
-		cancelled[c] = map[uint64]bool{}
-	}
+	names := strings.Fields("a b c d")
 	for range 600 {
-		c := cs[w.rng.IntN(len(cs))]
-		c.poll()
 		if moving && w.rng.IntN(4) == 0 {
 			mv.step(names)
 			if w.rng.IntN(8) == 0 {
 				mv.publish()
 			}
 		}
-		switch w.rng.IntN(12) {
-		case 0, 1, 2:
-			if len(c.pending) < 3 {
-				c.acquire(names[w.rng.IntN(len(names))], uint64(w.rng.IntN(2)*60000))
-			}
-		case 3, 4:
-			for seq := c.seq; seq > 0; seq-- {
-				if c.tokens[seq] != 0 {
-					c.release(seq)
-					break
-				}
-			}
-		case 5:
-			if c.seq > 0 {
-				seq := c.seq - uint64(w.rng.IntN(3))
-				if c.pending[seq] && c.tokens[seq] == 0 && seq > 0 {
-					cancelled[c][seq] = true
-					c.cancel(seq)
-				}
-			}
-		case 6:
-			s := w.shards[w.rng.IntN(len(w.shards))]
-			w.elect(s, uint64(w.rng.IntN(3)+1))
-		case 7:
-			if n := w.nodes[w.rng.IntN(3)]; n.up {
-				w.down(n)
-			} else {
-				w.up(n)
-			}
-		case 8:
-			if seq := c.seq; c.pending[seq] {
-				c.send(c.acquireOp(seq, 60000)) // duplicate
-			}
-		default:
-			for range w.rng.IntN(30) {
-				w.deliverOne()
-			}
-			if w.rng.IntN(3) == 0 {
-				w.advance(w.now + time.Duration(w.rng.IntN(100))*time.Millisecond)
-			}
-		}
+		i := w.rng.IntN(len(clients))
+		clients[i] = actInStorm(clients[i], names)
 	}
-	// Stop the faults, and let every client obtain and release its locks.
+
 	w.unknown, w.reorder = 0, 0
-	if moving {
-		mv.finish()
-	}
+	mv.finish()
 	for _, n := range w.nodes {
 		if !n.up {
 			w.up(n)
 		}
 	}
-	for range 200 {
+	busy := func(c *streamClient) bool { return len(c.pending)+len(c.tokens)+len(c.unanswered()) > 0 }
+	for rounds := 0; slices.ContainsFunc(clients, busy); rounds++ {
+		if rounds == 100 {
+			t.Fatalf("acquires or calls never ended: %+v", w.core.Stats())
+		}
+		for _, c := range clients {
+			c.releaseAll()
+			c.repeat()
+		}
 		w.settleFor(300 * time.Millisecond)
-		busy := false
-		for _, c := range cs {
-			c.poll()
-			for seq := range c.seq + 1 {
-				if c.tokens[seq] != 0 {
-					c.release(seq)
-					busy = true
-				}
-			}
-			busy = busy || len(c.pending) > 0
-			c.send()
-		}
-		if !busy {
-			break
-		}
 	}
-	for _, c := range cs {
-		c.poll()
-		if w.streamEnded[c.id] {
-			t.Fatalf("stream %d ended: %v", c.id, w.streamStatus[c.id])
-		}
-		if len(c.pending) > 0 {
-			t.Errorf("client %d: acquires %v never ended", c.id, c.pending)
-		}
-		for _, e := range w.events[c.id] {
-			if e.GetEnded().GetReason() == nodev1.EndReason_END_REASON_REGISTRATION_ENDED ||
-				e.GetRegistrationEnded() != nil {
-				t.Errorf("client %d got %v, but no registration has ended", c.id, e)
-			}
-		}
-	}
-	w.settle()
 	w.checkEmpty(t)
-	for _, c := range cs {
-		w.step(Input{Kind: StreamClosed, Stream: c.id})
-	}
-	w.settle()
-	w.checkNoLeaks(t)
-}
-
-// TestResumeOnNewStream checks that a resumed session renews its leases and learns of a grant made while it was
-// disconnected, and that older stream generations are rejected.
-func TestResumeOnNewStream(t *testing.T) {
-	for seed := range uint64(30) {
-		w := newSim(seed, 4, 3)
-		w.boot()
-		a, b := w.open(1), w.open(2)
-		held := a.acquire("held", 0)
-		w.settle()
-		a.poll()
-		other := b.acquire("contended", 0)
-		w.settle()
-		b.poll()
-		wait := a.acquire("contended", 60000)
-		w.settle()
-		a.poll()
-		// The lock is granted to client a while its stream is down.
-		w.step(Input{Kind: StreamClosed, Stream: a.id})
-		b.release(other)
-		w.settle()
-		a2 := &client{
-			w: w, sessionToken: a.sessionToken, id: 9, names: a.names, tokens: map[uint64]uint64{},
-			pending: map[uint64]bool{wait: true}, finals: map[uint64]int{}, renew: a.renew, seq: a.seq,
-		}
-		w.step(Input{Kind: StreamOpened, Stream: 9})
-		a2.send(&lockv1.SessionOp{
-			Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken, StreamGen: 2}},
-		},
-			a2.renewOp(), a2.acquireOp(wait, 60000))
-		w.settle()
-		var resumed *lockv1.ResumedEvent
-		inv, granted, acked := 0, 0, 0
-		for _, e := range a2.poll() {
-			switch e := e.Event.(type) {
-			case *lockv1.SessionEvent_Resumed:
-				resumed = e.Resumed
-			case *lockv1.SessionEvent_Inventory:
-				inv++
-			case *lockv1.SessionEvent_Granted:
-				granted++
-			case *lockv1.SessionEvent_Renewed:
-				acked += len(e.Renewed.Acks)
+	for _, c := range clients {
+		for seq, f := range c.failures {
+			if f != nil {
+				t.Errorf("acquire %d of stream %d failed: %v", seq, c.id, f)
 			}
 		}
-		if resumed == nil || inv != 0 {
-			t.Fatalf("seed %d: resumed %v with %d inventories", seed, resumed, inv)
-		}
-		if granted != 1 || a2.tokens[wait] == 0 {
-			t.Fatalf("seed %d: got %d grants after the resume, want 1", seed, granted)
-		}
-		if acked < len(a2.known()) {
-			t.Fatalf("seed %d: got %d renewal acks after the resume, want %d", seed, acked, len(a2.known()))
-		}
-		// An older stream generation is rejected.
-		w.step(Input{Kind: StreamOpened, Stream: 10})
-		old := &client{w: w, id: 10}
-		old.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.sessionToken,
-			StreamGen: 1}}}, old.renewOp())
-		w.settle()
-		if !w.streamEnded[10] || reason.Of(w.streamStatus[10]) != reason.StreamGenSuperseded {
-			t.Fatalf("older stream generation: got %v, want STREAM_GEN_SUPERSEDED", w.streamStatus[10])
-		}
-		a2.tokens[held] = a.tokens[held]
-		a2.release(held)
-		a2.release(wait)
-		w.settle()
-		w.checkEmpty(t)
+		c.disconnect()
 	}
-}
-
-// TestRegistrationEnds checks that an expired registration ends its waits exactly once, and that the next
-// acquire registers again.
-func TestRegistrationEnds(t *testing.T) {
-	w := newSim(3, 2, 3)
-	w.boot()
-	a, b := w.open(1), w.open(2)
-	b.acquire("x", 0)
 	w.settle()
-	wait := a.acquire("x", 60000)
-	w.settle()
-	a.poll()
-	s := w.shards[hashShard(w, "x")]
-	for _, r := range s.regs {
-		if len(r.acquires) > 0 && r.acquires[idKey(&nodev1.AcquireId{Seq: wait})].state == stateWaiting {
-			s.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
-		}
-	}
-	w.notify(s)
-	w.settle()
-	ended := 0
-	for _, e := range a.poll() {
-		if e.GetRegistrationEnded() != nil {
-			ended++
-		}
-	}
-	if a.finals[wait] != 1 || a.pending[wait] || ended != 1 {
-		t.Fatalf("finals %v pending %v registration_ended %d", a.finals, a.pending, ended)
-	}
-	again := a.acquire("x", 60000)
-	w.settle()
-	b.poll()
-	b.release(1)
-	w.settle()
-	a.poll()
-	if a.tokens[again] == 0 {
-		t.Fatal("the next acquire was not granted")
-	}
-}
-
-func TestStaleFramesAndIdleStreams(t *testing.T) {
-	w := newSim(1, 1, 3)
-	w.boot()
-	a := w.open(1)
-	w.settleFor(20 * time.Second)
-	a.send()
-	old := a.echo
-	for range 2 {
-		w.settleFor(20 * time.Second)
-		a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}})
-	}
-	a.echo = old
-	a.names[1] = "x"
-	a.send(a.acquireOp(1, 0))
-	w.settle()
-	if !w.streamEnded[1] || reason.Of(w.streamStatus[1]) != reason.StaleRequest || len(w.shards[0].grants) != 0 {
-		t.Fatalf("a frame with a 40 s old echo was not rejected: status %v, grants %v",
-			w.streamStatus[1], w.shards[0].grants)
-	}
-	b := w.open(2)
-	w.settleFor(40 * time.Second)
-	if !w.streamEnded[b.id] || reason.Of(w.streamStatus[b.id]) != reason.StreamIdleTimeout {
-		t.Fatalf("idle stream: got %v, want STREAM_IDLE_TIMEOUT", w.streamStatus[b.id])
-	}
 	w.checkNoLeaks(t)
 }
 
-func TestRejectionsNameTheField(t *testing.T) {
-	w := newSim(1, 1, 3)
-	w.boot()
-	a := w.open(1)
-	u := func(v uint64) *uint64 { return &v }
-	p := func(v uint32) *uint32 { return &v }
-	for _, tc := range []struct {
-		op    *lockv1.AcquireOp
-		code  codes.Code
-		field string
-	}{
-		{&lockv1.AcquireOp{Name: "x"}, codes.InvalidArgument, "seq"},
-		{&lockv1.AcquireOp{Seq: 1}, codes.InvalidArgument, "name"},
-		{&lockv1.AcquireOp{Seq: 2, Name: "x", Mode: 9}, codes.InvalidArgument, "mode"},
-		{&lockv1.AcquireOp{Seq: 4, Name: "x", WaitMs: u(millis(lockv1.MaxWait) + 1)}, codes.InvalidArgument, "wait_ms"},
-		{
-			&lockv1.AcquireOp{Seq: 5, Name: "x", LockDelayMs: u(millis(lockv1.MaxLockDelay) + 1)},
-			codes.InvalidArgument,
-			"lock_delay_ms",
-		},
-		{&lockv1.AcquireOp{Seq: 6, Name: "x", Mode: lockv1.Mode_MODE_COUNTED}, codes.InvalidArgument, "limit"},
-		{
-			&lockv1.AcquireOp{Seq: 7, Name: "x", Mode: lockv1.Mode_MODE_COUNTED, Limit: p(3), Permits: p(0)},
-			codes.InvalidArgument, "permits",
-		},
-		{
-			&lockv1.AcquireOp{Seq: 8, Name: "x", Mode: lockv1.Mode_MODE_COUNTED, Limit: p(3), Permits: p(4)},
-			codes.InvalidArgument, "permits",
-		},
-		{&lockv1.AcquireOp{Seq: 9, Name: "x", Limit: p(3)}, codes.InvalidArgument, "limit"},
-	} {
-		a.send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: tc.op}})
-		evs := a.poll()
-		if len(evs) != 1 || evs[0].GetEnded().GetReason() != nodev1.EndReason_END_REASON_REJECTED {
-			t.Errorf("%v: events %v", tc.op, evs)
-			continue
-		}
-		f := evs[0].GetEnded().Failure
-		if codes.Code(f.Code) != tc.code || f.Detail.Field != tc.field || f.Detail.Rule == "" {
-			t.Errorf("%v: rejected with %v", tc.op, f)
+// unanswered returns the requests that are in progress or unfinished.
+func (c *streamClient) unanswered() []any {
+	requests := slices.Clone(c.unfinished)
+	for i, r := range c.requests[1:] {
+		if c.finals[uint64(i+2)] == nil {
+			requests = append(requests, r)
 		}
 	}
-	if w.streamEnded[1] {
-		t.Errorf("rejections ended the stream: %v", w.streamStatus[1])
+	return requests
+}
+
+// actInStorm takes a random step, and returns the session's current stream.
+func actInStorm(c *streamClient, names []string) *streamClient {
+	w := c.w
+	seq := c.seq - uint64(w.rng.IntN(3))
+	switch w.rng.IntN(14) {
+	case 0, 1, 2:
+		if len(c.pending) < 3 {
+			c.acquire(names[w.rng.IntN(len(names))], uint64(w.rng.IntN(2)*3000))
+		}
+	case 3, 4:
+		c.releaseAll()
+	case 5:
+		if c.pending[seq] {
+			c.cancel(seq)
+			delete(c.failures, seq)
+		}
+	case 6:
+		w.elect(w.shards[w.rng.IntN(len(w.shards))], uint64(w.rng.IntN(3)+1))
+	case 7:
+		if n := w.nodes[w.rng.IntN(3)]; n.up {
+			w.down(n)
+		} else {
+			w.up(n)
+		}
+	case 8:
+		if c.pending[seq] {
+			c.start(c.repeatOf(seq))
+		}
+	case 9:
+		c.repeat()
+	case 10:
+		c.disconnect()
+		next := w.attach(StreamID(len(w.streams)), c)
+		next.unfinished = c.unanswered()
+		return next
+	default:
+		for range w.rng.IntN(30) {
+			w.deliverOne()
+		}
+		w.advance(w.now + time.Duration(w.rng.IntN(100))*time.Millisecond)
 	}
-	ops := make([]*lockv1.SessionOp, MaxFrameOps+1)
-	for i := range ops {
-		ops[i] = a.renewOp()
-	}
-	b := w.open(2)
-	b.send(ops...)
-	if !w.streamEnded[2] || w.streamEnded[1] {
-		t.Errorf("an oversized frame must end its own stream and no other")
-	}
+	return c
 }

@@ -81,10 +81,10 @@ type unaryClient struct {
 	token string
 	id    shard.SessionID
 	seq   uint64
-	holds map[uint64]*unaryHold // by seq
+	holds map[uint64]*clientHold // by seq
 }
 
-type unaryHold struct {
+type clientHold struct {
 	seq, token uint64
 	name, tag  string
 }
@@ -93,7 +93,7 @@ func (w *sim) openUnary(t *testing.T) *unaryClient {
 	t.Helper()
 	opened := success[lockv1.OpenSessionResponse](t, w.do(t, &lockv1.OpenSessionRequest{Client: "c"}))
 	id, _ := plainSessions{}.Verify(opened.SessionId)
-	return &unaryClient{t: t, w: w, token: opened.SessionId, id: id.Session, holds: map[uint64]*unaryHold{}}
+	return &unaryClient{t: t, w: w, token: opened.SessionId, id: id.Session, holds: map[uint64]*clientHold{}}
 }
 
 // registration returns the session's live registration in a shard, or nil.
@@ -107,18 +107,18 @@ func (c *unaryClient) nextAcquire(name string) *lockv1.AcquireRequest {
 }
 
 // acquire acquires a free lock.
-func (c *unaryClient) acquire(name string) *unaryHold {
+func (c *unaryClient) acquire(name string) *clientHold {
 	c.t.Helper()
 	r := success[lockv1.AcquireResponse](c.t, c.w.do(c.t, c.nextAcquire(name)))
 	if !r.Granted || r.Tag == "" {
 		c.t.Fatalf("acquire of %s: got %v, want a grant with a tag", name, r)
 	}
-	c.holds[c.seq] = &unaryHold{c.seq, r.Token, name, r.Tag}
+	c.holds[c.seq] = &clientHold{c.seq, r.Token, name, r.Tag}
 	return c.holds[c.seq]
 }
 
 // acquireIn acquires one lock in each of the shards.
-func (c *unaryClient) acquireIn(shards ...uint32) (holds []*unaryHold) {
+func (c *unaryClient) acquireIn(shards ...uint32) (holds []*clientHold) {
 	c.t.Helper()
 	for _, id := range shards {
 		holds = append(holds, c.acquire(nameIn(c.w, id)))
@@ -126,14 +126,14 @@ func (c *unaryClient) acquireIn(shards ...uint32) (holds []*unaryHold) {
 	return holds
 }
 
-func (c *unaryClient) release(h *unaryHold) {
+func (c *unaryClient) release(h *clientHold) {
 	c.t.Helper()
 	delete(c.holds, h.seq)
 	success[lockv1.ReleaseResponse](c.t,
 		c.w.do(c.t, &lockv1.ReleaseRequest{SessionId: c.token, Name: h.name, Token: h.token, Seq: h.seq}))
 }
 
-func (c *unaryClient) sortedHolds() (holds []*unaryHold) {
+func (c *unaryClient) sortedHolds() (holds []*clientHold) {
 	for _, seq := range slices.Sorted(maps.Keys(c.holds)) {
 		holds = append(holds, c.holds[seq])
 	}
@@ -149,7 +149,7 @@ func (c *unaryClient) byTag() *lockv1.KeepAliveRequest {
 	return r
 }
 
-func (c *unaryClient) byName(holds ...*unaryHold) *lockv1.KeepAliveRequest {
+func (c *unaryClient) byName(holds ...*clientHold) *lockv1.KeepAliveRequest {
 	r := &lockv1.KeepAliveRequest{SessionId: c.token}
 	for _, h := range holds {
 		r.Holds = append(r.Holds, &lockv1.HoldRef{Name: h.name, Token: h.token})
@@ -179,13 +179,13 @@ func (c *unaryClient) keepAlive(r *lockv1.KeepAliveRequest) *lockv1.KeepAliveRes
 }
 
 // renew follows H5 and H6 for all holds. The holds that it does not return are in an unknown state.
-func (c *unaryClient) renew() (renewed, lost []*unaryHold) {
+func (c *unaryClient) renew() (renewed, lost []*clientHold) {
 	c.t.Helper()
 	if len(c.holds) == 0 {
 		return nil, nil
 	}
 	r := c.keepAlive(c.byTag())
-	var affected []*unaryHold
+	var affected []*clientHold
 	for _, h := range c.sortedHolds() {
 		i := slices.IndexFunc(r.ChangedTags, func(changed *lockv1.ChangedTag) bool { return changed.Tag == h.tag })
 		switch {

@@ -110,7 +110,7 @@ func (s *sessionStorm) act(i int) {
 	}
 }
 
-func (s *sessionStorm) exists(c *unaryClient, h *unaryHold) bool {
+func (s *sessionStorm) exists(c *unaryClient, h *clientHold) bool {
 	return slices.ContainsFunc(s.w.shards, func(sh *modelShard) bool { return sh.lookup(c.id).has(h.name, h.token) })
 }
 
@@ -120,7 +120,7 @@ func (s *sessionStorm) acquire(c *unaryClient) {
 	if !r.Granted {
 		return
 	}
-	c.holds[c.seq] = &unaryHold{c.seq, r.Token, request.Name, r.Tag}
+	c.holds[c.seq] = &clientHold{c.seq, r.Token, request.Name, r.Tag}
 	c.w = s.randomGateway()
 	if again := success[lockv1.AcquireResponse](s.t, c.w.do(s.t, request)); again.Token != r.Token {
 		s.t.Fatalf("the acquire got %v, and its retry %v", r, again)

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
@@ -16,10 +15,10 @@ func (w *sim) newGateway() *sim {
 	x := *w
 	x.nodes = nil
 	for _, n := range w.nodes {
-		x.nodes = append(x.nodes, &modelNode{id: n.id, waits: n.waits, pushFor: n.pushFor})
+		x.nodes = append(x.nodes, &modelNode{id: n.id, waits: n.waits})
 	}
 	x.out = Output{}
-	x.results = map[CallID][]CallResult{}
+	x.results, x.streams = map[CallID][]CallResult{}, map[StreamID]*streamClient{}
 	x.core = x.newCore()
 	return &x
 }
@@ -68,41 +67,6 @@ func TestRequestIDReused(t *testing.T) {
 	if a := w.results[4]; len(a) != 1 || !a[0].Response.(*lockv1.AcquireResponse).GetGranted() {
 		t.Errorf("the first acquire: %v", a)
 	}
-}
-
-// TestStreamOfAnEndedSession checks that a stream of a revoked session has its acquires rejected, and can
-// still be closed.
-func TestStreamOfAnEndedSession(t *testing.T) {
-	w := newSim(27, 1, 3)
-	w.boot()
-	a := w.open(1)
-	w.reject = func(req *nodev1.Request) *nodev1.Response {
-		if req.GetRegister() != nil {
-			return sessionEnded()
-		}
-		return nil
-	}
-	a.acquire("x", 0)
-	w.settle()
-	var ended *nodev1.Ended
-	for _, e := range w.events[1] {
-		if e.GetEnded() != nil {
-			ended = e.GetEnded()
-		}
-	}
-	if reason.Of(ended.GetFailure()) != reason.SessionEnded {
-		t.Errorf("the acquire ended with %v", ended)
-	}
-	w.step(Input{
-		Kind: StreamFrame, Stream: 1, Frame: &lockv1.SessionRequest{
-			Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}}},
-		},
-	})
-	w.settle()
-	if !w.streamEnded[1] {
-		t.Error("the stream did not end after Close")
-	}
-	w.checkNoLeaks(t)
 }
 
 // TestRevokeTimeout checks that RevokeSession and CloseSession name the shard on which they time out.

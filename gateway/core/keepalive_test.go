@@ -35,7 +35,7 @@ func checkStates(t *testing.T, r *lockv1.KeepAliveResponse, want ...lockv1.HoldS
 }
 
 // checkRenewed checks that a response renews exactly the tags of the holds, and reports no change.
-func checkRenewed(t *testing.T, r *lockv1.KeepAliveResponse, holds ...*unaryHold) {
+func checkRenewed(t *testing.T, r *lockv1.KeepAliveResponse, holds ...*clientHold) {
 	t.Helper()
 	var want []string
 	for _, h := range holds {
@@ -79,7 +79,7 @@ func TestKeepAliveSendsOneRenewPerNode(t *testing.T) {
 	w := newSim(24, 64, 4)
 	w.boot()
 	c := w.openUnary(t)
-	var holds []*unaryHold
+	var holds []*clientHold
 	for i := range uint32(10) { // more than fit in one byte of Renewed.unchanged
 		holds = append(holds, c.acquireIn(4*i+1, 4*i+2)...)
 	}
@@ -93,7 +93,7 @@ func TestKeepAliveSendsOneRenewPerNode(t *testing.T) {
 			t.Fatalf("node %d got %v and %v, want %d Renew and no request", n.id, n.renew, n.in, want)
 		}
 		for _, r := range n.renew {
-			if len(r.Known) != 10 || r.ChecksumBelow != 17 || r.Known[0].Checksum != n.id || r.Account != "c" {
+			if len(r.Tags) != 10 || r.ChecksumBelow != 17 || r.Tags[0].Checksum != n.id || r.Account != "c" {
 				t.Errorf("node %d got %v, want ten tags with their checksums, and the client's account", n.id, r)
 			}
 		}
@@ -177,10 +177,10 @@ func TestKeepAliveResendsAfterRouteChange(t *testing.T) {
 			const delay = 300 * time.Millisecond
 			w.run(delay)
 			change(w)
-			w.now += renewBatchInterval
+			w.now += resendDelay
 			w.step(Input{Kind: Tick})
 			resent := slices.Concat(w.nodes[0].renew, w.nodes[1].renew, w.nodes[2].renew)
-			if len(resent) != 1 || len(resent[0].Known) != 1 || resent[0].AgeMs < millis(delay) {
+			if len(resent) != 1 || len(resent[0].Tags) != 1 || resent[0].AgeMs < millis(delay) {
 				t.Errorf("got %v, want only the tag of shard 1 again, with its age", resent)
 			}
 			w.nodes[1].renew = append(w.nodes[1].renew, unaffected...)

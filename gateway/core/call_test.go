@@ -3,6 +3,7 @@ package core
 import (
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -36,6 +37,43 @@ func (w *sim) openSession(t *testing.T, id CallID) string {
 }
 
 func hexID(n uint64) string { return fmt.Sprintf("%032x", n+1) }
+
+func hashShard(w *sim, name string) int {
+	id, _ := hashRouter(len(w.shards)).Route(name)
+	return int(id) - 1
+}
+
+func (w *sim) checkEmpty(t *testing.T) {
+	t.Helper()
+	for _, s := range w.shards {
+		for n, l := range s.locks {
+			if l.holder != nil || len(l.queue) > 0 {
+				t.Errorf("shard %d: %s has holder %+v and %d waiters, want none", s.id, n, l.holder, len(l.queue))
+			}
+		}
+	}
+}
+
+func (w *sim) checkNoLeaks(t *testing.T) {
+	t.Helper()
+	st := w.core.Stats()
+	st.Timers, st.Nodes = 0, 0
+	if st != (Stats{}) {
+		t.Errorf("tables are not empty at the end: %+v", st)
+	}
+	for _, p := range w.core.pools.all() {
+		if p.Used() != 0 {
+			t.Errorf("leak: %d units of %s", p.Used(), p.limit)
+		}
+	}
+	if s := &w.core.sessions; len(w.core.streams.bySession)+len(s.acquires)+len(s.keepAlives)+len(s.batches) != 0 {
+		t.Errorf("leak: %d sessions, %d acquires, %d KeepAlives, %d batches",
+			len(w.core.streams.bySession), len(s.acquires), len(s.keepAlives), len(s.batches))
+	}
+	if n := reflect.ValueOf(w.core.routes).Elem().FieldByName("load").Len(); n != 0 { // route does not export it
+		t.Errorf("leak: %d accounts have load", n)
+	}
+}
 
 func TestUnaryCalls(t *testing.T) {
 	w := newSim(2, 4, 3)
@@ -113,10 +151,10 @@ func TestUnaryCalls(t *testing.T) {
 	w.checkNoLeaks(t)
 }
 
-func TestUnaryRejections(t *testing.T) {
+func TestInvalidRequests(t *testing.T) {
 	w := newSim(2, 2, 3)
 	w.boot()
-	s, stream := w.openSession(t, 1), w.open(1)
+	s := w.openSession(t, 1)
 	manyTags := map[string]uint64{}
 	for i := range uint64(maxTags + 1) {
 		manyTags[tag{1, i, i}.String()] = 0
@@ -144,7 +182,6 @@ func TestUnaryRejections(t *testing.T) {
 		{&lockv1.OpenSessionRequest{Client: "a", TtlMs: u(600_001)}, "ttl_ms"},
 		{&lockv1.KeepAliveRequest{}, "session_id"},
 		{&lockv1.KeepAliveRequest{SessionId: "s_nonsense"}, "session_id"},
-		{&lockv1.KeepAliveRequest{SessionId: stream.sessionToken}, "session_id"},
 		{&lockv1.KeepAliveRequest{SessionId: s, Tags: map[string]uint64{"garbage!": 0}}, "tags"},
 		{&lockv1.KeepAliveRequest{SessionId: s, Tags: manyTags}, "tags"},
 		{&lockv1.KeepAliveRequest{SessionId: s, ChecksumBelow: lockv1.MaxSeq + 1}, "checksum_below"},
@@ -157,7 +194,6 @@ func TestUnaryRejections(t *testing.T) {
 		{&lockv1.CloseSessionRequest{SessionId: s, Tags: []string{""}}, "tags"},
 		{&lockv1.CloseSessionRequest{SessionId: s, Tags: slices.Collect(maps.Keys(manyTags))}, "tags"},
 		{&lockv1.CloseSessionRequest{SessionId: s, Names: slices.Repeat([]string{"x"}, maxTags+1)}, "names"},
-		{&lockv1.AcquireRequest{SessionId: stream.sessionToken, Name: "x", Seq: 1}, "session_id"},
 		{&lockv1.AcquireRequest{SessionId: s, Name: "x", Seq: lockv1.MaxSeq + 1}, "seq"},
 		{&lockv1.AcquireRequest{SessionId: s, Name: "x", Seq: 1, RequestId: hexID(1)}, "request_id"},
 		{&lockv1.AcquireRequest{SessionId: s, Name: "x", FirstIncompleteSeq: 1, RequestId: hexID(1)}, "seq"},
@@ -167,7 +203,6 @@ func TestUnaryRejections(t *testing.T) {
 		},
 		{&lockv1.AcquireRequest{Name: "x", Seq: 1, Tier: fast}, "seq"},
 		{&lockv1.ReleaseRequest{Name: "x", Token: 1, Seq: 1}, "session_id"},
-		{&lockv1.CancelRequest{SessionId: stream.sessionToken, Name: "x", Seq: 1}, "seq"},
 		{&lockv1.CancelRequest{SessionId: s, Name: "x", Seq: 1, RequestId: hexID(1)}, "request_id"},
 		{&lockv1.AcquireRequest{SessionId: s, RequestId: hexID(1)}, "name"},
 		{&lockv1.AcquireRequest{SessionId: s, Name: "x", RequestId: "12"}, "request_id"},
@@ -196,8 +231,8 @@ func TestUnaryRejections(t *testing.T) {
 	w.checkNoLeaks(t)
 }
 
-// TestUnaryLongWait checks that a grant after a wait longer than the TTL comes with a freshly renewed lease.
-func TestUnaryLongWait(t *testing.T) {
+// TestLongWait checks that a grant after a wait longer than the TTL comes with a freshly renewed lease.
+func TestLongWait(t *testing.T) {
 	w := newSim(4, 2, 3)
 	w.boot()
 	s1, s2 := w.openSession(t, 1), w.openSession(t, 2)
@@ -223,7 +258,7 @@ func TestUnaryLongWait(t *testing.T) {
 	}
 }
 
-func TestUnaryMinority(t *testing.T) {
+func TestCallsTimeOutWithoutNodes(t *testing.T) {
 	w := newSim(4, 1, 3)
 	w.boot()
 	s := w.openSession(t, 1)
@@ -368,8 +403,7 @@ func unaryStorm(t *testing.T, seed uint64, moving bool) {
 // cluster ID, and fails with a retryable error.
 func TestBeforeTheMap(t *testing.T) {
 	w := newSim(6, 2, 3)
-	w.open(1)
-	if f := w.streamStatus[1]; reason.Of(f) != reason.NoMap || codes.Code(f.GetCode()) != codes.Unavailable {
+	if f := w.open(1).status; reason.Of(f) != reason.NoMap || codes.Code(f.GetCode()) != codes.Unavailable {
 		t.Fatalf("the stream ended with %v", f)
 	}
 	w.step(Input{Kind: CallStarted, Call: 1, Request: &lockv1.DescribeRequest{Name: "x"}})

@@ -13,12 +13,6 @@ import (
 
 // This file models the commands that name their session, the renewal of tags, and probes.
 
-// unaryState is the part of a registration that only unary sessions use.
-type unaryState struct {
-	firstIncompleteSeq, highestSeq uint64
-	affectedAt                     map[*modelAcquire]uint64 // the epoch at which an acquire left
-}
-
 // markAffected records that an acquire leaves the registration with the next epoch.
 func (r *modelRegistration) markAffected(o *modelAcquire) { r.affectedAt[o] = r.epoch + 1 }
 
@@ -54,6 +48,11 @@ func (r *modelRegistration) has(name string, token uint64) bool {
 		slices.ContainsFunc(r.holds(), func(h *lockv1.HoldRef) bool { return h.Name == name && h.Token == token })
 }
 
+// endsSession reports whether a shard rejects all later commands of a session after such an end.
+func endsSession(r lockv1.LostReason) bool {
+	return r == lockv1.LostReason_LOST_REASON_CLOSED || r == lockv1.LostReason_LOST_REASON_REVOKED
+}
+
 func sessionEnded() *nodev1.Response { return reject(codes.FailedPrecondition, reason.SessionEnded) }
 
 // lookup returns the session's live registration, or nil.
@@ -68,7 +67,7 @@ func (s *modelShard) lookup(id shard.SessionID) *modelRegistration {
 
 func (s *modelShard) addRegistration(id shard.SessionID) *modelRegistration {
 	s.next++
-	r := &modelRegistration{num: s.next, sess: id, acquires: map[string]*modelAcquire{}, live: true}
+	r := &modelRegistration{num: s.next, epoch: s.next, sess: id, acquires: map[string]*modelAcquire{}, live: true}
 	r.affectedAt = map[*modelAcquire]uint64{}
 	s.regs[r.num] = r
 	return r
@@ -90,7 +89,6 @@ func (s *modelShard) useSession(h *nodev1.SessionHeader, id *nodev1.AcquireId) (
 			return nil, sessionEnded()
 		}
 		r = s.register(session)
-		r.epoch = r.num // a tag never has epoch 0
 		if e != nil {
 			r.firstIncompleteSeq = max(e.firstIncompleteSeq, e.highestSeq+1)
 		}
@@ -106,10 +104,10 @@ func (s *modelShard) releaseUnregistered(id shard.SessionID) *nodev1.Response {
 	return reject(codes.FailedPrecondition, reason.TokenNotCurrent)
 }
 
-// serveTags responds to the Renew of a KeepAlive (T5).
-func (w *sim) serveTags(n *modelNode, q *nodev1.Renew) {
-	a := &nodev1.Renewed{SessionId: q.SessionId, Number: q.Number, Unchanged: make([]byte, (len(q.Known)+7)/8)}
-	for i, k := range q.Known {
+// serveRenew responds to the Renew of a KeepAlive (T5).
+func (w *sim) serveRenew(n *modelNode, q *nodev1.Renew) {
+	a := &nodev1.Renewed{Number: q.Number, Unchanged: make([]byte, (len(q.Tags)+7)/8)}
+	for i, k := range q.Tags {
 		s := w.shards[k.Shard-1]
 		if s.leader != n.id {
 			a.LeaderHints = append(a.LeaderHints, w.hint(s))

@@ -78,14 +78,14 @@ func TestQueuedPollHasTag(t *testing.T) {
 	w, mv := newCluster(2)
 	holder, c := w.openUnary(t), w.openUnary(t)
 	h := holder.acquireIn(1)[0]
-	poll := func() *unaryHold {
+	poll := func() *clientHold {
 		t.Helper()
 		request := &lockv1.AcquireRequest{SessionId: c.token, Name: h.name, Seq: 1, Poll: true, WaitMs: new(uint64(1))}
 		r := success[lockv1.AcquireResponse](t, w.do(t, request))
 		if !r.Queued {
 			t.Fatalf("got %v, want it queued", r)
 		}
-		c.holds[1] = &unaryHold{seq: 1, name: h.name, tag: r.Tag}
+		c.holds[1] = &clientHold{seq: 1, name: h.name, tag: r.Tag}
 		return c.holds[1]
 	}
 	wait := poll()
@@ -202,7 +202,7 @@ func TestRetryReplacesWaitingCall(t *testing.T) {
 	w.checkNoLeaks(t)
 }
 
-// A gateway has no state for a session from the moment of its last response, however the call ends.
+// A gateway has no state for a session after its last response, however the call ends.
 func TestCallsLeaveNothingBehind(t *testing.T) {
 	wait := func(poll bool) func(*unaryClient) any {
 		return func(c *unaryClient) any {
@@ -249,27 +249,13 @@ func TestCallsLeaveNothingBehind(t *testing.T) {
 					w.down(w.nodes[0])
 				}
 				w.await(t, call)
-				w.checkNoLeaks(t)
 				w.run(route.MaxBackoff) // the timers that all calls share are not stopped
+				w.checkNoLeaks(t)
 				if s := w.core.Stats(); s.Timers != s.Nodes || len(w.results[call]) != 1 {
 					t.Errorf("%d timers and %d responses, want the %d health checks and one response",
 						s.Timers, len(w.results[call]), s.Nodes)
 				}
 			})
-		}
-	}
-}
-
-func TestSessionCount(t *testing.T) {
-	var c sessionCount
-	for now := Time(0); now < 3*sessionCountPeriod; now += sessionCountPeriod {
-		for range 5 {
-			c.add(now)
-		}
-	}
-	for i, want := range []int{5, 5, 0} {
-		if got := c.estimate(Time(2+i) * sessionCountPeriod); got != want {
-			t.Errorf("%d periods after the last renewal: got %d sessions, want %d", i, got, want)
 		}
 	}
 }
