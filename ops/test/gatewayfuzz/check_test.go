@@ -12,7 +12,6 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	"google.golang.org/grpc/codes"
 )
 
 type hold struct {
@@ -74,20 +73,21 @@ func (w *world) checkRead(response any, cl *call) {
 	}
 }
 
-func (w *world) checkResult(r *core.CallResult) {
-	cl := w.calls[r.Call]
-	if cl.done || (r.Response == nil) == (r.Failure == nil) {
-		w.t.Fatalf("%T got a second or an invalid result: %+v", cl.request, *r)
+// checkResult handles the final response of a call.
+func (w *world) checkResult(cl *call, response any, f *lockv1.Failure) {
+	if cl.done || (response == nil) == (f == nil) {
+		w.t.Fatalf("%T got a second or an invalid result: %v, %v", cl.request, response, f)
 	}
-	if cause := reason.Of(r.Failure); cause == reason.Internal || cause == reason.Unimplemented ||
+	if cause := reason.Of(f); cause == reason.Internal || cause == reason.Unimplemented ||
 		cause == reason.InvalidField {
-		w.t.Fatalf("%T: %v", cl.request, r.Failure)
+		w.t.Fatalf("%T: %v", cl.request, f)
 	}
-	if cl.done = true; strings.HasSuffix(r.Failure.GetDetail().GetLimitName(), "calls") {
-		w.checkRejection(cl, "gateway_"+r.Failure.Detail.LimitName)
+	cl.done, cl.failure = true, f
+	if limit := f.GetDetail().GetLimitName(); strings.HasSuffix(limit, "calls") || strings.HasSuffix(limit, "ops") {
+		w.checkRejection(cl, "gateway_"+limit)
 	}
 	if cl.then != nil {
-		cl.then(r.Response, cl)
+		cl.then(response, cl)
 	}
 }
 
@@ -115,98 +115,13 @@ func outlives(request any) bool {
 	return false
 }
 
-func (w *world) checkFrame(f *core.StreamSend) {
-	st := w.streams[f.Stream]
-	if st.ended {
-		w.t.Fatalf("stream %d got a frame after its end: %+v", st.id, *f)
-	}
-	for _, e := range f.Events {
-		w.checkEvent(st, e)
-	}
-	if !f.End {
-		return
-	}
-	if st.ended = true; st.c.stream == st {
-		st.c.stream = nil
-	}
-	if f.Failure == nil && !st.closing && st.pending() {
-		w.t.Fatalf("stream %d ended with OK before its operations: %v, %v", st.id, st.acquires, st.upkeep)
-	}
-}
-
-func (w *world) checkEvent(st *stream, event *lockv1.SessionEvent) {
-	switch e := event.Event.(type) {
-	case *lockv1.SessionEvent_Opened:
-		st.sess.token = e.Opened.SessionId
-	case *lockv1.SessionEvent_Waiting:
-		st.sess.learn(e.Waiting.Shard, e.Waiting.Registration, 0)
-	case *lockv1.SessionEvent_Inventory:
-		st.sess.learn(e.Inventory.Shard, e.Inventory.Registration, e.Inventory.Epoch)
-	case *lockv1.SessionEvent_RegistrationEnded:
-		st.sess.known[e.RegistrationEnded.Shard-1] = nil
-	case *lockv1.SessionEvent_Granted:
-		a := w.acquireEnded(st, e.Granted.Seq, event)
-		st.sess.learn(e.Granted.Shard, e.Granted.Registration, e.Granted.Epoch)
-		w.granted(a, e.Granted.Token, a.sentAt+millis(e.Granted.LeaseMs))
-	case *lockv1.SessionEvent_Ended:
-		a := w.acquireEnded(st, e.Ended.Seq, event)
-		if e.Ended.Reason == nodev1.EndReason_END_REASON_BUSY ||
-			codes.Code(e.Ended.Failure.GetCode()) == codes.ResourceExhausted {
-			w.void(a)
-		}
-	case *lockv1.SessionEvent_Cancelled:
-		seq := e.Cancelled.Seq
-		if w.upkeepEnded(st, upkeepKey{"cancel", seq}); e.Cancelled.Failure == nil {
-			if w.void(w.acquires[seq-1]); st.acquires[seq] {
-				st.acquires[seq] = false
-			}
-		}
-	case *lockv1.SessionEvent_Released:
-		if w.upkeepEnded(st, upkeepKey{"release", e.Released.Seq}); e.Released.Failure == nil {
-			w.void(w.acquires[e.Released.Seq-1])
-		}
-	case *lockv1.SessionEvent_Fast:
-		w.upkeepEnded(st, upkeepKey{"fast", 0})
-	}
-}
-
-func (s *session) learn(shard uint32, registration, epoch uint64) {
-	s.known[shard-1] = &nodev1.ListedTag{Shard: shard, Registration: registration, Epoch: epoch}
-}
-
-func (w *world) acquireEnded(st *stream, seq uint64, e *lockv1.SessionEvent) *acquire {
-	if _, ok := st.acquires[seq]; !ok {
-		w.t.Fatalf("stream %d got a second result: %v", st.id, e)
-	}
-	delete(st.acquires, seq)
-	return w.acquires[seq-1]
-}
-
-func (w *world) upkeepEnded(st *stream, key upkeepKey) {
-	if st.upkeep[key]--; st.upkeep[key] < 0 {
-		w.t.Fatalf("stream %d got a second result for %v", st.id, key)
-	} else if st.upkeep[key] == 0 {
-		delete(st.upkeep, key)
-	}
-}
-
-// pending reports whether the stream still awaits the result of an operation.
-func (st *stream) pending() bool {
-	for _, required := range st.acquires {
-		if required {
-			return true
-		}
-	}
-	return len(st.upkeep) > 0
-}
-
 func (w *world) checkRequest(q *nodev1.Request) {
 	if q.Account == "" {
 		w.t.Fatalf("%v has no account", q)
 	}
+	header := cmp.Or(q.GetAcquire().GetHeader(), q.GetRelease().GetHeader(), q.GetCancel().GetHeader())
 	for _, c := range w.clients {
-		client := cmp.Or(q.GetRegister().GetClient(), q.GetAcquire().GetHeader().GetClient())
-		if client == c.name && q.Account != c.account() {
+		if header.GetClient() == c.name && q.Account != c.account() {
 			w.t.Fatalf("%v is not charged to %s", q, c.account())
 		}
 	}
@@ -230,25 +145,42 @@ func (w *world) checkBounds() {
 			w.t.Fatalf("out of bounds: %+v", s)
 		}
 	}
-	streams, acquires := 0, 0
+	open := map[string]int{}
 	for _, st := range w.streams {
 		if !st.ended {
-			streams, acquires = streams+1, acquires+len(st.acquires)
+			open["streams"]++
 		}
 	}
-	if streams != used["gateway_streams"] || w.openCalls() > used["gateway_calls"]+used["gateway_upkeep_calls"] ||
-		acquires < used["gateway_ops"] && !w.anyClosing() {
-		w.t.Fatalf("%d streams, %d calls and %d acquires are charged as %v", streams, w.openCalls(), acquires, used)
+	for _, cl := range w.calls {
+		if !cl.done {
+			open[cl.resource()]++
+		}
+	}
+	for _, resource := range []string{"streams", "ops", "upkeep_ops"} {
+		if open[resource] != used["gateway_"+resource] {
+			w.t.Fatalf("%v are charged as %v", open, used)
+		}
+	}
+	// These charges can outlive their calls.
+	if open["calls"] > used["gateway_calls"]+used["gateway_upkeep_calls"] ||
+		open["fast_ops"] > used["gateway_fast_ops"]+used["gateway_upkeep_fast_ops"] {
+		w.t.Fatalf("%v are charged as %v", open, used)
 	}
 }
 
-func (w *world) anyClosing() bool {
-	for _, st := range w.streams {
-		if st.closing && !st.ended {
-			return true
+// resource returns the kind of resource to which the call must be charged.
+func (cl *call) resource() string {
+	if cl.stream != nil {
+		switch cl.request.(type) {
+		case *lockv1.AcquireRequest:
+			return "ops"
+		case *lockv1.ReleaseRequest, *lockv1.CancelRequest:
+			return "upkeep_ops"
+		case *lockv1.FastOp:
+			return "fast_ops"
 		}
 	}
-	return false
+	return "calls"
 }
 
 func (w *world) openCalls() (n int) {
@@ -263,7 +195,7 @@ func (w *world) openCalls() (n int) {
 // busy reports whether a client awaits a response, or the gateway has work left.
 func (w *world) busy() bool {
 	for _, st := range w.streams {
-		if !st.ended && (st.closing || st.pending()) {
+		if st.halfClosed && !st.ended {
 			return true
 		}
 	}
@@ -293,8 +225,7 @@ func (w *world) finish() {
 		}
 	}
 	for _, st := range w.streams {
-		st.ended = true
-		w.step(core.Input{Kind: core.StreamClosed, Stream: st.id})
+		w.closeStream(st)
 	}
 	for range 2 { // the last retry of a background cancel can start a backoff
 		w.now += time.Hour

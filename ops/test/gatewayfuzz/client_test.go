@@ -17,7 +17,8 @@ import (
 
 const ttlMS, waitMS = 4000, 1000
 
-// client is one process of a tenant. It uses a stream or unary calls, and opens a new session when it needs one.
+// client is one process of a tenant. It opens a new session when it needs one. Unless it is unary, it sends on a stream
+// all calls that a stream can carry.
 type client struct {
 	name   string
 	caller string
@@ -45,12 +46,9 @@ func (c *client) account() string {
 }
 
 type session struct {
-	token     string // empty until it is open
-	streamGen uint64
-	renewals  uint64
-	known     [2]*nodev1.ListedTag // by shard
-	acquires  []*acquire
-	ended     bool // a close or revocation was sent
+	token    string // empty until it is open
+	acquires []*acquire
+	ended    bool // a close or revocation was sent
 }
 
 // acquire is what a client knows about an acquire. Its ID serves as seq, request ID and value.
@@ -62,9 +60,9 @@ type acquire struct {
 	waitMS    uint64
 	poll      bool
 	oneShot   bool   // the gateway generates the request ID
-	numbered  bool   // a unary acquire with a seq
+	numbered  bool   // it has a seq
 	answered  bool   // the watermark may pass it
-	tag       string // the latest of a unary hold or wait
+	tag       string // the latest of its hold or wait
 	forced    bool   // another caller has tried to end the hold
 	sentAt    time.Duration
 	sends     int
@@ -79,80 +77,31 @@ type acquire struct {
 
 func (a *acquire) requestID() string { return fmt.Sprintf("%032x", a.id) }
 
-type stream struct {
-	id    core.StreamID
-	c     *client
-	sess  *session
-	ended bool
-	// closing is set after Close or a half-close, which end the stream.
-	closing bool
-	// acquires has the seqs without a final event. The value is false if a cancel has made that event optional.
-	acquires map[uint64]bool
-	// upkeep counts the cancels, releases and fast operations without a response.
-	upkeep map[upkeepKey]int
-}
-
-type upkeepKey struct {
-	kind string
-	seq  uint64
-}
-
 var overQuota = &lockv1.Failure{
 	Code: int32(codes.ResourceExhausted), Detail: &lockv1.ErrorDetail{Reason: reason.QuotaExceeded},
 }
 
-// ready opens or resumes the client's session if necessary, and reports whether it can be used.
+// ready opens the client's session and its stream if necessary, and reports whether they can be used.
 func (w *world) ready(c *client) bool {
 	if c.sess == nil {
 		c.sess = new(session)
 	}
-	s := c.sess
-	if c.unary {
-		if s.token == "" {
-			w.call(c, &lockv1.OpenSessionRequest{Client: c.name, TtlMs: new(uint64(ttlMS))}, func(r any, _ *call) {
-				s.token = cmp.Or(s.token, r.(*lockv1.OpenSessionResponse).SessionId)
-			})
-			w.deliver()
+	if !c.unary {
+		if c.stream == nil {
+			w.connect(c)
 		}
-		return s.token != ""
+		return c.stream != nil
 	}
-	if c.stream == nil {
-		w.connect(c)
+	if c.sess.token == "" {
+		w.openSession(c)
 	}
-	return c.stream != nil && !c.stream.closing
+	return c.sess.token != ""
 }
 
-// connect opens a stream. An earlier one of the client stays open.
-func (w *world) connect(c *client) {
-	s := c.sess
-	st := &stream{id: core.StreamID(len(w.streams)), c: c, sess: s,
-		acquires: map[uint64]bool{}, upkeep: map[upkeepKey]int{}}
-	w.streams, c.stream = append(w.streams, st), st
-	w.step(core.Input{Kind: core.StreamOpened, Stream: st.id, Caller: c.caller, Owner: c.owner})
-	if s.streamGen++; s.token == "" {
-		open := &lockv1.OpenOp{Client: c.name, TtlMs: new(uint64(ttlMS))}
-		w.send(st, nil, &lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: open}})
-	} else {
-		resume := &lockv1.ResumeOp{SessionId: s.token, StreamGen: s.streamGen}
-		w.send(st, nil, &lockv1.SessionOp{Op: &lockv1.SessionOp_Resume{Resume: resume}}, s.renewOp())
-	}
-}
-
-// send sends a frame. rejection is the middleware's verdict on its first operation.
-func (w *world) send(st *stream, rejection *lockv1.Failure, ops ...*lockv1.SessionOp) {
-	w.step(core.Input{Kind: core.StreamFrame, Stream: st.id, Rejections: []*lockv1.Failure{rejection, nil},
-		Frame: &lockv1.SessionRequest{EchoMs: uint64(w.now.Milliseconds()), Ops: ops}})
-}
-
-func (s *session) renewOp() *lockv1.SessionOp {
-	s.renewals++
-	r := &lockv1.RenewOp{Number: s.renewals}
-	for _, k := range s.known {
-		if k != nil {
-			r.Known = append(r.Known, k)
-		}
-	}
-	return &lockv1.SessionOp{Op: &lockv1.SessionOp_Renew{Renew: r}}
+func (w *world) openSession(c *client) {
+	w.call(c, &lockv1.OpenSessionRequest{Client: c.name, TtlMs: new(uint64(ttlMS))}, func(r any, _ *call) {
+		c.sess.token = r.(*lockv1.OpenSessionResponse).SessionId
+	})
 }
 
 func (w *world) acquire(c *client, x arg) {
@@ -162,9 +111,9 @@ func (w *world) acquire(c *client, x arg) {
 		a.mode = lockv1.Mode_MODE_SHARED
 	}
 	variant := x.take(4)
-	a.oneShot, a.poll = c.unary && variant == 1, variant == 2
+	a.oneShot, a.poll = c.unary && variant == 1, variant == 2 || !c.unary && variant == 1
 	rejection := x.quota()
-	a.numbered = c.unary && !a.oneShot && x.take(4) != 3
+	a.numbered = !a.oneShot && x.take(4) != 3
 	w.acquires, c.sess.acquires = append(w.acquires, a), append(c.sess.acquires, a)
 	w.sendAcquire(c, a, rejection)
 }
@@ -175,19 +124,17 @@ func (w *world) sendAcquire(c *client, a *acquire, rejection *lockv1.Failure) {
 	}
 	a.sends, a.voidSince = a.sends+1, 0
 	value := strconv.FormatUint(a.id, 10)
-	if !c.unary {
-		c.stream.acquires[a.id] = true
-		w.send(c.stream, rejection, &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{
-			Seq: a.id, Name: a.name, Mode: a.mode, WaitMs: &a.waitMS, Value: value, Resent: a.sends > 1,
-		}}})
-		return
-	}
 	req := &lockv1.AcquireRequest{SessionId: a.sess.token, Name: a.name, Mode: a.mode, WaitMs: &a.waitMS, Poll: a.poll,
-		Value: value}
-	req.RequestId, req.Seq, req.FirstIncompleteSeq = a.unaryID()
+		Value: value, FirstAttempt: a.sends == 1}
+	req.RequestId, req.Seq, req.FirstIncompleteSeq = a.identify()
 	w.start(c, core.Input{Request: req, GeneratedID: a.oneShot, OverQuota: rejection}, func(r any, cl *call) {
 		resp, _ := r.(*lockv1.AcquireResponse)
 		a.answered = a.answered || resp != nil
+		refused := resp != nil && !resp.Granted && !resp.Queued ||
+			codes.Code(cl.failure.GetCode()) == codes.ResourceExhausted
+		if refused && a.sends == 1 && !a.oneShot { // a result says nothing about the other attempts
+			w.void(a)
+		}
 		if resp.GetQueued() { // a request ID whose hold has expired is new to the session's next registration
 			a.token, a.leaseEnd = 0, 0
 		}
@@ -206,19 +153,9 @@ func (w *world) giveUp(c *client, a *acquire, x arg) {
 	a.givenUp = true
 	var req any
 	switch {
-	case !c.unary && release:
-		c.stream.upkeep[upkeepKey{"release", a.id}]++
-		w.send(c.stream, x.quota(), &lockv1.SessionOp{Op: &lockv1.SessionOp_Release{
-			Release: &lockv1.ReleaseOp{Seq: a.id, Name: a.name, Token: a.token}}})
-		return
-	case !c.unary:
-		c.stream.upkeep[upkeepKey{"cancel", a.id}]++
-		w.send(c.stream, x.quota(), &lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{
-			Cancel: &lockv1.CancelOp{Seq: a.id, Name: a.name}}})
-		return
 	case release && x.take(2) == 0:
 		r := &lockv1.ReleaseRequest{SessionId: a.sess.token, Name: a.name, Token: a.token}
-		r.RequestId, r.Seq, r.FirstIncompleteSeq = a.unaryID()
+		r.RequestId, r.Seq, r.FirstIncompleteSeq = a.identify()
 		req = r
 	case release:
 		req = &lockv1.ReleaseRequest{Name: a.name, Token: a.token}
@@ -230,7 +167,7 @@ func (w *world) giveUp(c *client, a *acquire, x arg) {
 		return
 	default:
 		r := &lockv1.CancelRequest{SessionId: a.sess.token, Name: a.name}
-		r.RequestId, r.Seq, r.FirstIncompleteSeq = a.unaryID()
+		r.RequestId, r.Seq, r.FirstIncompleteSeq = a.identify()
 		req = r
 	}
 	w.start(c, core.Input{Request: req, OverQuota: x.quota()}, func(r any, _ *call) {
@@ -251,14 +188,6 @@ func (w *world) forceRelease(c *client, a *acquire, x arg) {
 	w.call(c, req, func(any, *call) { w.ended(a.name, token) })
 }
 
-func (w *world) renew(c *client, x arg) {
-	if c.unary {
-		w.keepAlive(c, x)
-	} else {
-		w.send(c.stream, x.quota(), c.sess.renewOp())
-	}
-}
-
 // endSession closes or revokes the client's session. The client may keep using it.
 func (w *world) endSession(c *client, x arg) {
 	s := c.sess
@@ -268,15 +197,12 @@ func (w *world) endSession(c *client, x arg) {
 			holds = append(holds, hold{a.name, a.token})
 		}
 	}
-	switch s.ended = true; {
-	case x.take(2) == 1:
+	s.ended = true
+	if x.take(2) == 1 {
 		id, _ := w.tokens.Verify(s.token)
 		w.call(c, &lockv1.RevokeSessionRequest{Id: hex.EncodeToString(id.Session[:]), Reason: "test"}, nil)
-	case c.unary:
+	} else {
 		w.closeSession(c, holds, &x)
-	default:
-		c.stream.closing = true
-		w.send(c.stream, nil, &lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{}}})
 	}
 	if x.take(2) == 0 {
 		c.sess, c.stream = nil, nil
@@ -298,7 +224,7 @@ func (w *world) read(c *client, x arg) {
 		if c.unary {
 			w.call(c, &lockv1.CheckTokenRequest{Name: name, Token: 1}, nil)
 		} else {
-			w.send(c.stream, nil, &lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}})
+			w.call(c, &lockv1.KeepAliveRequest{}, nil)
 		}
 	}
 }
@@ -307,9 +233,7 @@ func (w *world) useFastTier(c *client, x arg) {
 	name, verb := names[x.take(4)], fast.Acquire+fast.Verb(x.take(4))
 	switch {
 	case !c.unary:
-		c.stream.upkeep[upkeepKey{"fast", 0}]++
-		w.send(c.stream, nil, &lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{
-			Fast: &lockv1.FastOp{Verb: verb, Name: name, Token: uint64(1 + x.take(2))}}})
+		w.call(c, &lockv1.FastOp{Verb: verb, Name: name, Token: uint64(1 + x.take(2))}, nil)
 	case verb == fast.Acquire:
 		w.start(c, core.Input{GeneratedID: x.take(2) == 1, Request: &lockv1.AcquireRequest{Name: name,
 			Tier: lockv1.Tier_TIER_FAST, RequestId: fmt.Sprintf("%032x", w.steps), WaitMs: new(uint64(waitMS))}}, nil)
@@ -320,21 +244,20 @@ func (w *world) useFastTier(c *client, x arg) {
 	}
 }
 
-// disconnect abandons the client's oldest call, or ends or replaces its stream.
+// disconnect abandons the client's oldest unary call, or ends or replaces its stream.
 func (w *world) disconnect(c *client, x arg) {
 	switch st, variant := c.stream, x.take(4); {
 	case c.unary || variant == 0:
 		for id, cl := range w.calls {
-			if cl.c == c && !cl.done {
+			if cl.c == c && cl.stream == nil && !cl.done {
 				w.step(core.Input{Kind: core.CallDisconnected, Call: core.CallID(id)})
 				return
 			}
 		}
 	case variant == 1:
-		st.ended, c.stream = true, nil
-		w.step(core.Input{Kind: core.StreamClosed, Stream: st.id})
+		w.closeStream(st)
 	case variant == 2:
-		c.stream = nil
+		st.halfClosed, c.stream = true, nil
 		w.step(core.Input{Kind: core.StreamHalfClosed, Stream: st.id})
 	default:
 		w.connect(c)

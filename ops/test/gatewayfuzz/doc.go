@@ -6,7 +6,7 @@
 // them. Afterwards the faults end, and time passes until the gateway is idle. The fuzzer checks that:
 //
 //   - nothing panics, and no worker fails;
-//   - each call and each operation of a surviving stream gets exactly one final response;
+//   - each call gets exactly one final response, unless its stream ends first;
 //   - no two clients are entitled to conflicting holds at once, and no two grants of a lock have the same token;
 //   - no read shows the hold of an acquire that was rejected, cancelled, released or abandoned;
 //   - no KeepAlive renews a hold that has ended or a tag of another session, or reports an entitled hold as lost;

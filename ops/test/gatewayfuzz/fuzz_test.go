@@ -26,7 +26,7 @@ func mustJSON(v any) []byte {
 }
 
 func FuzzGateway(f *testing.F) {
-	for _, input := range append(randomInputs(8, seedActions), unaryInputs(4, seedActions)...) {
+	for _, input := range append(randomInputs(8, seedActions), sessionInputs(4, seedActions)...) {
 		f.Add(input)
 	}
 	f.Fuzz(func(t *testing.T, input []byte) { run(t, input[:min(len(input), maxActions*actionBytes)]) })
@@ -34,21 +34,21 @@ func FuzzGateway(f *testing.F) {
 
 // TestRandomInputs runs long, fixed inputs, and checks that they reach the states of interest.
 func TestRandomInputs(t *testing.T) {
-	var steps, grants, rejections, migrations int
+	var steps, grants, rejections, migrations, earlyReplies, hints int
 	results := map[renewalResult]int{}
-	for i, input := range append(randomInputs(300, maxActions), unaryInputs(300, maxActions)...) {
+	for i, input := range append(randomInputs(300, maxActions), sessionInputs(300, maxActions)...) {
 		t.Run(strconv.Itoa(i), func(t *testing.T) {
 			w := run(t, input)
 			steps, grants, rejections = steps+w.steps, grants+w.grants, rejections+w.rejections
-			migrations += int(w.migration.id)
+			migrations, earlyReplies, hints = migrations+int(w.migration.id), earlyReplies+w.earlyReplies, hints+w.hints
 			for result, n := range w.results {
 				results[result] += n
 			}
 		})
 	}
 	t.Logf("%d steps of the core, %d grants, %d rejected calls, %d migrations", steps, grants, rejections, migrations)
-	t.Logf("renewals: %v", results)
-	if min(grants, rejections, migrations) == 0 || len(results) != renewalResults {
+	t.Logf("%d replies with more, %d hints, renewals: %v", earlyReplies, hints, results)
+	if min(grants, rejections, migrations, earlyReplies, hints) == 0 || len(results) != renewalResults {
 		t.Error("the inputs no longer reach all of these")
 	}
 }
@@ -62,14 +62,14 @@ func randomInputs(n, actions int) [][]byte {
 	return inputs
 }
 
-// unaryInputs is like randomInputs, but has only two clients, both unary, which renew instead of reading or using the
-// fast tier. Their sessions then get enough actions for tags to change.
-func unaryInputs(n, actions int) [][]byte {
+// sessionInputs is like randomInputs, but has only one client of each transport, which renew instead of reading or
+// using the fast tier. Their sessions then get enough actions for tags to change.
+func sessionInputs(n, actions int) [][]byte {
 	inputs := randomInputs(n, actions)
 	for _, input := range inputs {
 		for i := 0; i < len(input); i += actionBytes {
 			x := arg(input[i])
-			kind, client := x.take(32), []int{1, 5}[x.take(2)]
+			kind, client := x.take(32), []int{0, 5}[x.take(2)]
 			if kind >= 15 && kind <= 17 {
 				kind = 14
 			}
@@ -99,15 +99,17 @@ type world struct {
 	tags     []string     // all that any session has received
 	results  map[renewalResult]int
 
-	steps, grants, rejections, undelivered int
+	steps, grants, rejections, undelivered, earlyReplies, hints int
 }
 
 type call struct {
 	c       *client
+	stream  *stream // nil for a unary call
 	request any
 	sentAt  time.Duration
 	step    int
 	done    bool
+	failure *lockv1.Failure
 	then    func(response any, cl *call) // may be nil
 }
 
@@ -117,7 +119,7 @@ func run(t *testing.T, input []byte) *world {
 	w.migration = migration{w: w, owner: 1}
 	w.core = core.New(core.Config{
 		Tokens: &w.tokens, Random: rand.NewPCG(1, 2).Uint64,
-		Limits: core.Limits{Streams: 5, StreamOps: 4, Ops: 4, Calls: 4},
+		Limits: core.Limits{Sessions: 10, Ops: 4, Calls: 4},
 	})
 	w.nodes = []*node{newNode(w, 1), newNode(w, 2)}
 	w.repair()
@@ -174,7 +176,7 @@ func (w *world) actAsClient(kind int, c *client, x arg) {
 			w.forceRelease(c, a, x)
 		}
 	case kind < 15:
-		w.renew(c, x)
+		w.keepAlive(c, x)
 	case kind < 17:
 		w.read(c, x)
 	case kind == 17:
@@ -243,8 +245,8 @@ func (w *world) step(in core.Input) {
 	for i := range w.out.Streams {
 		w.checkFrame(&w.out.Streams[i])
 	}
-	for i := range w.out.Results {
-		w.checkResult(&w.out.Results[i])
+	for _, r := range w.out.Results {
+		w.checkResult(w.calls[r.Call], r.Response, r.Failure)
 	}
 	w.out.Reset()
 	for _, n := range dropped {
@@ -263,10 +265,17 @@ func (w *world) queue(n *node, f core.NodeSend) {
 	}
 }
 
-// start starts a unary call. then gets its response, or nil if it fails.
+// start starts a call, on the client's stream if possible. then gets each response, or nil if the call fails.
 func (w *world) start(c *client, in core.Input, then func(response any, cl *call)) {
-	in.Kind, in.Call, in.Caller, in.Owner = core.CallStarted, core.CallID(len(w.calls)), c.caller, c.owner
-	w.calls = append(w.calls, &call{c: c, request: in.Request, sentAt: w.now, step: w.steps + 1, then: then})
+	id := uint64(len(w.calls))
+	cl := &call{c: c, request: in.Request, sentAt: w.now, step: w.steps + 1, then: then}
+	w.calls = append(w.calls, cl)
+	if call := streamCall(in.Request); call != nil && c.stream != nil {
+		cl.stream, call.Id = c.stream, id
+		w.send(c.stream, call, in.OverQuota)
+		return
+	}
+	in.Kind, in.Call, in.Caller, in.Owner = core.CallStarted, core.CallID(id), c.caller, c.owner
 	w.step(in)
 }
 

@@ -8,7 +8,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-// This file renews and closes unary sessions.
+// This file renews and closes sessions.
 
 // renewalResult is a way in which a KeepAlive reports on a hold.
 type renewalResult string
@@ -24,8 +24,8 @@ const (
 	renewalResults = 6
 )
 
-// unaryID returns the fields that identify the acquire in a unary call.
-func (a *acquire) unaryID() (requestID string, seq, firstIncompleteSeq uint64) {
+// identify returns the fields that identify the acquire in a call.
+func (a *acquire) identify() (requestID string, seq, firstIncompleteSeq uint64) {
 	if !a.numbered {
 		return a.requestID(), 0, 0
 	}
@@ -71,7 +71,7 @@ func (w *world) keepAlive(c *client, x arg) {
 		}
 		if useTags {
 			tagged = append(tagged, listed{a, a.token, a.tag})
-			_, seq, _ := a.unaryID()
+			_, seq, _ := a.identify()
 			req.Tags[a.tag] += seq
 		}
 		if useNames && a.token != 0 {
@@ -128,7 +128,7 @@ func (w *world) checkTags(s *session, req *lockv1.KeepAliveRequest, resp *lockv1
 
 // applyTagResult follows H5 and H6, except that an affected hold waits for a later KeepAlive to name it.
 func (w *world) applyTagResult(h listed, resp *lockv1.KeepAliveResponse, cl *call) {
-	_, seq, _ := h.a.unaryID()
+	_, seq, _ := h.a.identify()
 	i := slices.IndexFunc(resp.ChangedTags, func(c *lockv1.ChangedTag) bool { return c.Tag == h.tag })
 	switch {
 	case slices.Contains(resp.RenewedTags, h.tag):
