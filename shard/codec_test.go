@@ -10,9 +10,8 @@ import (
 func sampleBatch() Batch {
 	id, rid := AcquireID{Seq: 300}, AcquireID{RequestID: [16]byte{1, 2}}
 	return Batch{Time: 5, WallMS: -3, Commands: []Command{
-		{Kind: KindRegister, Session: SessionID{9}, Client: "c", TTL: 1e10, StreamGen: 2, FirstIncompleteSeq: 4},
 		{
-			Kind: KindAcquire, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Acquire: id, Name: "n",
+			Kind: KindAcquire, Registration: 1, FirstIncompleteSeq: 3, Acquire: id, Name: "n",
 			Mode: Counted, Permits: 2, Limit: 3, Wait: 4, LockDelay: 5, MinHold: 6, Value: "v",
 		},
 		{
@@ -23,17 +22,17 @@ func sampleBatch() Batch {
 		{Kind: KindRelease, Session: SessionID{8}, Client: "u", TTL: 1e10, Acquire: id, Name: "n", Token: 2},
 		{Kind: KindSetLimit, Name: "n", Limit: 4},
 		{Kind: KindWaitTimeout, Registration: 1, Acquire: rid, Name: "n"},
-		{Kind: KindCancel, Registration: 1, StreamGen: 1, FirstIncompleteSeq: 1, Acquire: rid, Name: "n"},
+		{Kind: KindCancel, Registration: 1, FirstIncompleteSeq: 1, Acquire: rid, Name: "n"},
 		{
-			Kind: KindRelease, Registration: 1, StreamGen: 1, FirstIncompleteSeq: 1, Acquire: id, Name: "n",
+			Kind: KindRelease, Registration: 1, FirstIncompleteSeq: 1, Acquire: id, Name: "n",
 			Token: 1 << 52,
 		},
 		{Kind: KindExpire, Registration: 1, Epoch: 2, Term: 3},
 		{
-			Kind: KindClose, Registration: 1, StreamGen: 2, FirstIncompleteSeq: 3, Reason: ReasonRevoked, Actor: "op",
+			Kind: KindClose, Registration: 1, FirstIncompleteSeq: 3, Reason: ReasonRevoked, Actor: "op",
 			Comment: "gone",
 		},
-		{Kind: KindClose, Session: SessionID{1}, Client: "c", TTL: 2, StreamGen: 3, Reason: ReasonClosed},
+		{Kind: KindClose, Session: SessionID{1}, Client: "c", TTL: 2, Reason: ReasonClosed},
 		{Kind: KindDropIdle, Registration: 1},
 		{Kind: KindEndLockDelay, Name: "n", Token: 7},
 		{Kind: KindForceRelease, Name: "n", Token: 7, Actor: "op", Comment: "stuck"},

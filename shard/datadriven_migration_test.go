@@ -12,25 +12,16 @@ import (
 
 // This file implements the migration directives of TestDataDriven.
 
-type scenarioShard struct {
-	rig  *rig
-	regs map[string]Registration
-}
-
 func shardName(id ID) string { return string(rune('a' + id - 1)) }
 
 func shardID(name string) ID { return ID(name[0]-'a') + 1 }
 
 func (s *scenario) switchShard(name string) {
-	x := s.shards[name]
-	if x == nil {
-		x = &scenarioShard{
-			&rig{t: s.t, m: New(Config{ID: shardID(name), Owns: []Selector{{Prefix: name + "/", HashLast: maxHash}}}),
-				time: 100e9}, map[string]Registration{},
-		}
-		s.shards[name] = x
+	if s.shards[name] == nil {
+		m := New(Config{ID: shardID(name), Owns: []Selector{{Prefix: name + "/", HashLast: maxHash}}})
+		s.shards[name] = &rig{t: s.t, m: m, time: 100e9}
 	}
-	s.rig, s.regs = x.rig, x.regs
+	s.rig = s.shards[name]
 }
 
 // parseMigration parses a command such as "freeze 1/2 to=b prefix=jobs/".
@@ -61,9 +52,7 @@ func (s *scenario) parseMigration(f []string) (Command, bool) {
 		case "lease":
 			client, left, _ := strings.Cut(v, ":")
 			d, _ := time.ParseDuration(left)
-			l := SpanLease{Remaining: int64(d)}
-			copy(l.Session[:], client)
-			h.Leases = append(h.Leases, l)
+			h.Leases = append(h.Leases, SpanLease{sessionOf(client), int64(d)})
 		}
 	}
 	return Command{Kind: kind, Migration: h}, true
@@ -120,7 +109,7 @@ func (s *scenario) transfer(t *testing.T, d *datadriven.TestData, out *strings.B
 	if d.HasArg("chunks") {
 		d.ScanArgs(t, "chunks", &limit)
 	}
-	x := s.shards[from].rig.m.Export(parseSpanID(d.CmdArgs[0].Key))
+	x := s.shards[from].m.Export(parseSpanID(d.CmdArgs[0].Key))
 	if x == nil {
 		fmt.Fprintf(out, "not frozen at %s\n", from)
 		return

@@ -16,8 +16,8 @@ import (
 //	time DURATION          advance leader time
 //	due                    apply the due timer commands
 //	describe NAME          print a lock
-//	inventory C            print the holds and waits of client C
-//	events C since=N       print epoch events
+//	acquires C             print the holds and waits of client C
+//	losses C               print the recorded losses of client C
 //	tombstone C            print how C's last registration ended
 //	restart                replace the machine with a restored snapshot
 //	acquire-many PREFIX client=C first=N count=N
@@ -28,7 +28,7 @@ import (
 //
 // Commands, with the key=value options that parse and parseMigration accept:
 //
-//	register|expire|close|drop-idle C
+//	expire|close|drop-idle C
 //	acquire|cancel|release C NAME
 //	release|force-release|end-lock-delay NAME token=T
 //	set-limit NAME limit=N
@@ -36,20 +36,34 @@ import (
 //	freeze M/N to=S prefix=P [lease=C:DURATION]
 //	purge|unfreeze M/N to=S
 //	reject M/N from=S
+//
+// A client's command names its session, unless it has the option registration=N.
 func TestDataDriven(t *testing.T) {
 	datadriven.Walk(t, "testdata/scenarios", func(t *testing.T, path string) {
-		s := &scenario{rig: newRig(t), regs: map[string]Registration{}, shards: map[string]*scenarioShard{}}
+		s := &scenario{rig: newRig(t), shards: map[string]*rig{}}
 		s.m = New(Config{ID: 1, Floor: 1, Owns: []Selector{{Excluded: []string{"b/", "c/"}, HashLast: maxHash}}})
-		s.shards["a"] = &scenarioShard{s.rig, s.regs}
+		s.shards["a"] = s.rig
 		datadriven.RunTest(t, path, s.directive)
 	})
 }
 
 type scenario struct {
 	*rig
-	regs    map[string]Registration
-	clients []string
-	shards  map[string]*scenarioShard
+	shards map[string]*rig
+}
+
+func sessionOf(client string) (id SessionID) {
+	copy(id[:], client)
+	return id
+}
+
+// registration returns a client's live registration, or else its last one.
+func (s *scenario) registration(client string) Registration {
+	if v, ok := s.m.Lookup(sessionOf(client)); ok {
+		return v.Registration
+	}
+	e, _ := s.m.Ended(sessionOf(client))
+	return e.Registration
 }
 
 func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
@@ -80,38 +94,26 @@ func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
 		s.run(&out, c)
 	case "describe":
 		s.describe(&out, s.m.Describe(arg(0)))
-	case "inventory":
-		epoch, holds, waits, ok := s.m.Inventory(s.regs[arg(0)])
+	case "acquires":
+		v, ok := s.m.Lookup(sessionOf(arg(0)))
 		if !ok {
 			return "not registered\n"
 		}
-		fmt.Fprintf(&out, "epoch %d\n", epoch)
+		fmt.Fprintf(&out, "registration %d, epoch %d, %d incoming\n", v.Registration, v.Epoch, v.Incoming)
+		holds, waits := listAcquires(s.m, v.Registration)
 		for _, h := range holds {
-			fmt.Fprintf(&out, "holds %s (%s) token %d%s\n", h.Name, showID(h.Acquire), h.Token,
-				map[bool]string{true: ", incoming"}[h.Incoming])
+			fmt.Fprintf(&out, "holds %s (%s) token %d\n", h.name, showID(h.id), h.token)
 		}
 		for _, w := range waits {
-			fmt.Fprintf(&out, "waits %s (%s)\n", w.Name, showID(w.Acquire))
+			fmt.Fprintf(&out, "waits %s (%s)\n", w.name, showID(w.id))
 		}
-	case "events":
-		var since uint64
-		d.ScanArgs(t, "since", &since)
-		epoch, events, dropped, _ := s.m.Events(s.regs[arg(0)], since)
-		fmt.Fprintf(&out, "epoch %d dropped %t\n", epoch, dropped)
-		for _, e := range events {
-			if e.Change != ChangeLost {
-				fmt.Fprintf(&out, "%d: %s\n", e.Epoch, showChange(Event{
-					Kind: EventMoved + EventKind(e.Change) - 1, Selector: e.Selector, Shard: e.Shard,
-				}))
-				continue
-			}
-			fmt.Fprintf(&out, "%d: lost %s (%s) token %d: %s%s\n",
-				e.Epoch, e.Name, showID(e.Acquire), e.Token, showReason(e.Reason), showAudit(e.Actor, e.Comment))
+	case "losses":
+		for _, l := range s.m.regs.At(s.m.regBySession[sessionOf(arg(0))]).losses {
+			fmt.Fprintf(&out, "%s token %d: %s%s\n",
+				l.name, l.token, showReason(l.reason), showAudit(l.actor, l.comment))
 		}
 	case "tombstone":
-		id := SessionID{}
-		copy(id[:], arg(0))
-		e, ok := s.m.Ended(id)
+		e, ok := s.m.Ended(sessionOf(arg(0)))
 		if !ok {
 			return "no tombstone\n"
 		}
@@ -127,8 +129,8 @@ func (s *scenario) directive(t *testing.T, d *datadriven.TestData) string {
 		var c []Command
 		for i := first; i < first+count; i++ {
 			c = append(c, Command{
-				Kind: KindAcquire, Registration: s.regs[client], Acquire: AcquireID{Seq: uint64(i)},
-				Name: fmt.Sprintf("%s%d", arg(0), i), Mode: Exclusive,
+				Kind: KindAcquire, Session: sessionOf(client), Client: client, TTL: 10e9,
+				Acquire: AcquireID{Seq: uint64(i)}, Name: fmt.Sprintf("%s%d", arg(0), i), Mode: Exclusive,
 			})
 		}
 		n := 0
@@ -175,8 +177,8 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 			c.Acquire.RequestID = [16]byte{byte(n)}
 		case "token":
 			c.Token = Token(n)
-		case "stream-gen":
-			c.StreamGen = n
+		case "registration":
+			c.Registration = Registration(n)
 		case "first-incomplete-seq":
 			c.FirstIncompleteSeq = n
 		case "permits":
@@ -208,7 +210,7 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 		}
 	}
 	kinds := map[string]Kind{
-		"register": KindRegister, "acquire": KindAcquire, "cancel": KindCancel, "release": KindRelease,
+		"acquire": KindAcquire, "cancel": KindCancel, "release": KindRelease,
 		"expire": KindExpire, "close": KindClose, "drop-idle": KindDropIdle, "end-lock-delay": KindEndLockDelay,
 		"force-release": KindForceRelease, "set-limit": KindSetLimit,
 	}
@@ -221,13 +223,11 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 		return c
 	}
 	client := words[0]
-	if c.Kind == KindRegister {
-		c.Client, c.TTL = client, 10e9
-		copy(c.Session[:], client)
-		s.clients = append(s.clients, client)
-		return c
+	if c.Kind == KindExpire || c.Kind == KindDropIdle {
+		c.Registration = s.registration(client)
+	} else if c.Registration == 0 {
+		c.Session, c.Client, c.TTL = sessionOf(client), client, 10e9
 	}
-	c.Registration = s.regs[client]
 	if len(words) > 1 {
 		c.Name = words[1]
 	}
@@ -246,11 +246,12 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 }
 
 func (s *scenario) run(out *strings.Builder, c []Command) {
+	var labels []string
+	for _, x := range c {
+		labels = append(labels, s.command(x))
+	}
 	for i, r := range s.apply(c...) {
-		if c[i].Kind == KindRegister && r.Status == StatusOK {
-			s.regs[c[i].Client] = r.Registration
-		}
-		fmt.Fprintf(out, "%s: %s\n", s.command(c[i]), showResult(c[i].Kind, r))
+		fmt.Fprintf(out, "%s: %s\n", labels[i], showResult(r))
 	}
 	for _, e := range s.out.Events {
 		client := strings.TrimRight(string(e.Session[:]), "\x00")
@@ -272,10 +273,8 @@ func (s *scenario) run(out *strings.Builder, c []Command) {
 }
 
 func (s *scenario) client(r Registration) string {
-	for _, w := range s.clients {
-		if s.regs[w] == r {
-			return w
-		}
+	if v, ok := s.m.Get(r); ok {
+		return v.Client
 	}
 	return fmt.Sprintf("registration-%d", r)
 }
@@ -285,7 +284,7 @@ func (s *scenario) command(c Command) string {
 		return showMigration(c)
 	}
 	name := map[Kind]string{
-		KindRegister: "register", KindAcquire: "acquire", KindWaitTimeout: "wait-timeout", KindCancel: "cancel",
+		KindAcquire: "acquire", KindWaitTimeout: "wait-timeout", KindCancel: "cancel",
 		KindRelease: "release", KindExpire: "expire", KindClose: "close", KindDropIdle: "drop-idle",
 		KindEndLockDelay: "end-lock-delay", KindForceRelease: "force-release", KindSetLimit: "set-limit",
 	}[c.Kind]
@@ -347,9 +346,9 @@ func showReason(r Reason) string {
 	}[r]
 }
 
-func showResult(k Kind, r Result) string {
+func showResult(r Result) string {
 	s := [...]string{
-		"ok", "no registration", "old stream generation", "stale", "mismatch", "not owner", "token not current",
+		"ok", "no registration", "", "stale", "mismatch", "not owner", "token not current",
 		"mode conflict", "permit limit mismatch",
 		"limit", "no effect", "invalid", "session ended", "not the holder",
 		"frozen", "moved", "wrong generation", "no such migration", "overlap",
@@ -360,16 +359,9 @@ func showResult(k Kind, r Result) string {
 	if r.Migration != nil {
 		return s + showSpan(r)
 	}
-	for _, id := range r.MigrationTargets {
-		s += ", to be closed at " + shardName(id)
-	}
 	switch {
-	case k == KindRegister && r.Status == StatusOK:
-		s += fmt.Sprintf(", registration %d", r.Registration)
 	case r.Status == StatusSessionEnded:
 		s += ": " + showReason(r.Reason) + showAudit(r.Actor, r.Comment)
-	case r.Status == StatusOldStreamGen:
-		s += fmt.Sprintf(", current %d", r.StreamGen)
 	case r.State == AcquireGranted:
 		s = fmt.Sprintf("granted, token %d", r.Token)
 	case r.State == AcquireWaiting:

@@ -19,17 +19,17 @@ func TestCachedResultsRejectNothing(t *testing.T) {
 			for n := uint64(1); n < 30*fewResults; n += 4 {
 				r.mustHold(id(n), "x")
 				for _, c := range []Command{
-					unary(KindRelease, id(n), "x"),
-					unary(KindAcquire, id(n+1), "busy"),
-					unary(KindCancel, id(n+2), "unseen"),
+					bySession(KindRelease, id(n), "x"),
+					bySession(KindAcquire, id(n+1), "busy"),
+					bySession(KindCancel, id(n+2), "unseen"),
 					pollOf(id(n+3), "busy"),
-					unary(KindCancel, id(n+3), "busy"),
+					bySession(KindCancel, id(n+3), "busy"),
 				} {
 					c.FirstIncompleteSeq = 1
 					if res := r.do(c); res.Status != StatusOK {
 						t.Fatalf("%+v: got %+v", c, res)
 					}
-					cached := r.m.regs.At(r.m.regBySession[unarySession]).numResults
+					cached := r.m.regs.At(r.m.regBySession[testSession]).numResults
 					if n := cached[bySeqList] + cached[byRequestList]; n > fewResults {
 						t.Fatalf("%+v: %d results are cached, want at most %d", c, n, fewResults)
 					}
@@ -44,15 +44,15 @@ func TestEvictedSeqStaysStale(t *testing.T) {
 	release := r.occupy("x")
 	const last = 3 * fewResults
 	for seq := uint64(1); seq <= last; seq++ {
-		r.do(unary(KindAcquire, numbered(seq), "x"))
+		r.do(bySession(KindAcquire, numbered(seq), "x"))
 	}
 	for n := range uint64(last) { // these evict only each other
-		r.do(unary(KindAcquire, requestID(n), "x"))
+		r.do(bySession(KindAcquire, requestID(n), "x"))
 	}
 	r.do(release)
 	r.reload(t)
 	for seq := uint64(1); seq <= last; seq++ {
-		res := r.do(unary(KindAcquire, numbered(seq), "x"))
+		res := r.do(bySession(KindAcquire, numbered(seq), "x"))
 		if evicted := seq <= last-fewResults; evicted != (res.Status == StatusStaleSeq) ||
 			!evicted && res.Reason != ReasonBusy {
 			t.Errorf("duplicate of seq %d: got %+v", seq, res)
@@ -66,12 +66,12 @@ func TestEvictionIsIndependentOfGC(t *testing.T) {
 	lazy.m.gcBudget = gcBudget{}
 	for _, r := range []*rig{eager, lazy} {
 		for seq := range uint64(fewResults) {
-			r.do(unary(KindCancel, numbered(100+seq), "x"))
+			r.do(bySession(KindCancel, numbered(100+seq), "x"))
 		}
 		r.time += LeaderTime(defaultRetention.Results)
 		r.apply()
 		for seq := range uint64(fewResults) {
-			r.do(unary(KindCancel, numbered(2+seq), "x"))
+			r.do(bySession(KindCancel, numbered(2+seq), "x"))
 		}
 		r.mustHold(numbered(1), "x")
 	}

@@ -9,7 +9,7 @@ import (
 // Invariant 15, for the commands that end one hold.
 func TestLossRaisesEpoch(t *testing.T) {
 	byID := func(kind Kind, id AcquireID) func(Token) Command {
-		return func(Token) Command { return unary(kind, id, "x") }
+		return func(Token) Command { return bySession(kind, id, "x") }
 	}
 	for name, tc := range map[string]struct {
 		id     AcquireID
@@ -21,7 +21,7 @@ func TestLossRaisesEpoch(t *testing.T) {
 		"own release by request ID": {requestID(1), byID(KindRelease, requestID(1)), false},
 		"cancel by request ID":      {requestID(1), byID(KindCancel, requestID(1)), true},
 		"own release by token": {numbered(1), func(token Token) Command {
-			c := unary(KindRelease, AcquireID{}, "x")
+			c := bySession(KindRelease, AcquireID{}, "x")
 			c.Token = token
 			return c
 		}, true},
@@ -65,7 +65,7 @@ func (r *rig) requireAffected(tag Result, want ...uint64) {
 }
 
 func TestPurgeRaisesEpoch(t *testing.T) {
-	for _, c := range []Command{unary(KindAcquire, numbered(2), "x/free"), pollOf(numbered(2), "x/busy")} {
+	for _, c := range []Command{bySession(KindAcquire, numbered(2), "x/free"), pollOf(numbered(2), "x/busy")} {
 		p := newPair(t, Limits{})
 		p.src.occupy("x/busy")
 		p.src.mustHold(numbered(1), "stays")
@@ -80,7 +80,7 @@ func TestPurgeRaisesEpoch(t *testing.T) {
 }
 
 func TestAssignmentRaisesEpochs(t *testing.T) {
-	for _, c := range []Command{unary(KindAcquire, numbered(2), "free"), pollOf(numbered(2), "busy")} {
+	for _, c := range []Command{bySession(KindAcquire, numbered(2), "free"), pollOf(numbered(2), "busy")} {
 		r := newRig(t)
 		r.occupy("busy")
 		r.mustHold(numbered(1), "kept")
@@ -128,8 +128,7 @@ func TestCheckDetectsKeptEpoch(t *testing.T) {
 		r.do(pollOf(numbered(1), "busy"))
 		tag := r.mustHold(numbered(2), "x")
 		change(r)
-		g := r.m.regs.Mut(&r.m.cow, r.m.regByNumber[tag.Registration])
-		g.epoch, g.events = tag.Epoch, nil
+		r.m.regs.Mut(&r.m.cow, r.m.regByNumber[tag.Registration]).epoch = tag.Epoch
 		if err := r.m.Check(); err == nil || !strings.Contains(err.Error(), "invariant 15") {
 			t.Errorf("%s: got %v, want a violation of invariant 15", name, err)
 		}
@@ -176,7 +175,7 @@ func TestCauseOfLoss(t *testing.T) {
 	r := newRig(t)
 	check := func(name string, token Token, want Reason, wantActor string) {
 		t.Helper()
-		if got, actor, _ := r.m.CauseOfLoss(unarySession, name, token); got != want || actor != wantActor {
+		if got, actor, _ := r.m.CauseOfLoss(testSession, name, token); got != want || actor != wantActor {
 			t.Errorf("%s: got reason %d by %q, want %d by %q", name, got, actor, want, wantActor)
 		}
 	}

@@ -46,7 +46,7 @@ func newHistory(t testing.TB, seed int64) *history {
 	if rng.Intn(2) == 0 {
 		l = Limits{
 			Registrations: 4, WaitersPerName: 3, WaitsPerRegistration: 4, HoldsPerRegistration: 6,
-			ContendedPerRegistration: 5, ResultsPerRegistration: 4, EventsPerRegistration: 2, Tombstones: 3,
+			ContendedPerRegistration: 5, ResultsPerRegistration: 4, LossesPerRegistration: 2, Tombstones: 3,
 			Holds: 12, Waits: 5, ValueBytes: 12, ValueBytesPerRegistration: 8,
 		}
 		l.ResultsPerRegistration -= uint32(rng.Intn(3))
@@ -92,29 +92,26 @@ func (h *history) id() AcquireID {
 	return AcquireID{Seq: 1 + uint64(h.rng.Int63n(int64(h.seq+1)))}
 }
 
-// Sessions 1 to streamSessions register explicitly. The others, up to numSessions, have only unary commands.
-const streamSessions, numSessions = 4, 7
+const numSessions = 7
 
-// command returns a duplicate or a new command. Half of the unary ones name their session.
+// command returns a duplicate or a new command. About half of those from clients name their session.
 func (h *history) command() Command {
 	r := h.rng
 	if r.Intn(8) == 0 && len(h.old) > 0 {
 		return pick(h, h.old)
 	}
 	c := h.commandOfRegistration()
-	if !slices.Contains([]Kind{KindAcquire, KindCancel, KindRelease, KindClose}, c.Kind) || c.Registration == 0 {
+	if !slices.Contains([]Kind{KindAcquire, KindCancel, KindRelease, KindClose}, c.Kind) ||
+		c.Registration == 0 && c.Kind == KindRelease {
 		return c
 	}
 	v, live := h.rep[0].Get(c.Registration)
-	if !live && r.Intn(3) == 0 {
-		v.Session = SessionID{byte(1 + streamSessions + r.Intn(numSessions-streamSessions))}
+	if c.Registration == 0 || !live && r.Intn(3) > 0 {
+		v.Session = SessionID{byte(1 + r.Intn(numSessions))}
 	}
-	if v.Session[0] > streamSessions {
-		c.StreamGen = 0
-	}
-	c.Poll = c.Kind == KindAcquire && c.StreamGen == 0 && (c.Poll || r.Intn(3) == 0)
-	if v.Session[0] != 0 && c.StreamGen == 0 && (!live || r.Intn(2) == 0) {
-		c.Registration, c.Session, c.Client, c.TTL = 0, v.Session, "unary", 1e10
+	c.Poll = c.Kind == KindAcquire && (c.Poll || r.Intn(3) == 0)
+	if v.Session[0] != 0 && (!live || r.Intn(2) == 0) {
+		c.Registration, c.Session, c.Client, c.TTL = 0, v.Session, fmt.Sprintf("c%d", r.Intn(9)), 1e10
 	}
 	return c
 }
@@ -126,22 +123,16 @@ func (h *history) commandOfRegistration() Command {
 		reg = pick(h, h.regs[len(h.regs)-5:])
 	}
 	act := Command{Registration: reg}
-	if r.Intn(3) == 0 {
-		act.StreamGen = uint64(r.Intn(4))
-	} else if v, ok := h.rep[0].Get(reg); ok {
-		act.StreamGen = v.StreamGen
-	}
 	if r.Intn(10) == 0 && h.seq > 4 {
 		act.FirstIncompleteSeq = h.seq - uint64(r.Intn(4))
 	}
 	c := act
 	c.Name = pick(h, h.names)
-	switch n := r.Intn(100); {
-	case n < 8 || reg == 0:
-		return Command{
-			Kind: KindRegister, Session: SessionID{byte(1 + r.Intn(streamSessions))},
-			Client: fmt.Sprintf("c%d", r.Intn(9)), TTL: 1e10, StreamGen: act.StreamGen,
-		}
+	n := r.Intn(100)
+	if n < 8 || reg == 0 { // an acquire of a random session
+		c.Registration, n = 0, 0
+	}
+	switch {
 	case n < 55:
 		c.Kind, c.Acquire, c.Mode = KindAcquire, h.id(), Mode(1+r.Intn(3))
 		if r.Intn(3) > 0 { // favour one mode per name, so that queues form
@@ -168,7 +159,7 @@ func (h *history) commandOfRegistration() Command {
 		}
 		if r.Intn(5) == 0 && len(h.old) > 0 { // reuse an acquire ID with different parameters
 			if o := pick(h, h.old); o.Kind == KindAcquire {
-				o.Registration, o.StreamGen = c.Registration, c.StreamGen
+				o.Registration = c.Registration
 				o.Session, o.Client, o.TTL = SessionID{}, "", 0
 				switch r.Intn(6) {
 				case 4:
@@ -193,9 +184,9 @@ func (h *history) commandOfRegistration() Command {
 		c.Kind, c.Acquire = KindCancel, h.id()
 	case n < 80:
 		c.Kind, c.Token = KindRelease, pick(h, h.tokens)
-		if _, holds, _, ok := h.rep[0].Inventory(reg); ok && len(holds) > 0 && r.Intn(4) > 0 {
+		if holds, _ := listAcquires(h.rep[0], reg); len(holds) > 0 && r.Intn(4) > 0 {
 			x := pick(h, holds)
-			c.Name, c.Token, c.Acquire = x.Name, x.Token, x.Acquire
+			c.Name, c.Token, c.Acquire = x.name, x.token, x.id
 		} else if reg != 0 && r.Intn(2) == 0 {
 			c.Acquire = h.id()
 		}
@@ -398,30 +389,16 @@ func (h *history) compareReads() {
 		if v != w {
 			t.Fatalf("registration\n got %+v\nwant %+v", v, w)
 		}
-		_, holds, waits, _ := m.Inventory(v.Registration)
+		holds, waits := listAcquires(m, v.Registration)
 		if len(holds) != w.Holds || len(waits) != w.Waits {
-			t.Fatalf("registration %d: inventory size differs from the model", v.Registration)
+			t.Fatalf("registration %d: the lists differ from the model", v.Registration)
 		}
 		for i, x := range waits {
-			if r.order[i].id != x.Acquire || r.order[i].name != x.Name {
+			if r.order[i].id != x.id || r.order[i].name != x.name {
 				t.Fatalf("waits of %d are out of order", v.Registration)
 			}
 		}
-		since := h.cfg.Floor + uint64(h.rng.Intn(5))
-		_, ev, dropped, _ := m.Events(v.Registration, since)
-		want := slices.DeleteFunc(slices.Clone(r.events), func(e EpochEvent) bool { return e.Epoch <= since })
-		h.compareTagReads(m, r, since, want)
-		if k := int(h.cfg.Limits.EventsPerRegistration); len(want) > k {
-			if !dropped {
-				t.Fatal("dropped events are not reported")
-			}
-			want = want[len(want)-k:]
-		} else if dropped {
-			t.Fatal("events are reported as dropped")
-		}
-		if len(ev) != len(want) || len(ev) > 0 && !reflect.DeepEqual(ev, want) {
-			t.Fatalf("events\n got %+v\nwant %+v", ev, want)
-		}
+		h.compareTagReads(m, r, h.cfg.Floor+uint64(h.rng.Intn(5)))
 		return true
 	})
 	if n != len(mo.regs) {
@@ -429,11 +406,20 @@ func (h *history) compareReads() {
 	}
 }
 
-// compareTagReads checks the queries that renew a tag. events are those of the registration after the tag's epoch.
-func (h *history) compareTagReads(m *Machine, r *mReg, epoch uint64, events []EpochEvent) {
+// compareTagReads checks the queries that renew a tag with the given epoch.
+func (h *history) compareTagReads(m *Machine, r *mReg, epoch uint64) {
 	var want []uint64
-	for _, e := range events {
-		want = append(want, e.Acquire.Seq)
+	var recorded []lossRec
+	for i, l := range r.losses {
+		if l.epoch > epoch {
+			want = append(want, l.seq)
+		}
+		if len(r.losses)-i <= int(h.cfg.Limits.LossesPerRegistration) {
+			recorded = append(recorded, l.lossRec)
+		}
+	}
+	if got := m.regs.At(m.regByNumber[r.view.Registration]).losses; !slices.Equal(got, recorded) {
+		h.t.Fatalf("losses\n got %+v\nwant %+v", got, recorded)
 	}
 	slices.Sort(want)
 	want = slices.Compact(want)

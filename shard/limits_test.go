@@ -27,7 +27,8 @@ func TestRetentionBoundsTTL(t *testing.T) {
 	r := newRig(t)
 	r.m.limits.Retention.Redirects = time.Minute
 	for ttl, want := range map[time.Duration]Status{time.Minute: StatusOK, time.Minute + 1: StatusInvalid} {
-		c := Command{Kind: KindRegister, Session: SessionID{1}, Client: "ann", TTL: int64(ttl)}
+		c := bySession(KindCancel, numbered(1), "x")
+		c.TTL = int64(ttl)
 		if got := r.apply(c)[0].Status; got != want {
 			t.Errorf("TTL %v: got status %v, want %v", ttl, got, want)
 		}

@@ -187,18 +187,19 @@ func (s *testShard) restart() {
 	s.open = nil
 }
 
-// register makes sure that the session is registered at the shard, unless it has
-// ended there.
-func (s *testShard) register(id SessionID) bool {
-	if s.regs[id] != 0 {
-		return true
+// setSender makes a command name the session's live registration, or else the session, as a leader does.
+func (s *testShard) setSender(c *Command, id SessionID) {
+	if c.Registration = s.regs[id]; c.Registration == 0 {
+		c.Session, c.Client, c.TTL = id, s.w.client(id), modelTTL
 	}
-	c := Command{Kind: KindRegister, Session: id, Client: s.w.client(id), TTL: modelTTL, StreamGen: 1}
-	r := s.apply(c, func(Result) {})
-	if r.Status == StatusOK {
-		s.regs[id] = r.Registration
+}
+
+// checkEnded reports whether a command was rejected because its session has ended, and if so checks that it may be.
+func (s *testShard) checkEnded(c Command, r Result) bool {
+	if r.Status == StatusSessionEnded {
+		requireResult(s.w.t, c.NamesSession() && (s.closed[c.Session] != ReasonNone || c.Acquire.Seq == 0), c, r)
 	}
-	return r.Status == StatusOK
+	return r.Status == StatusSessionEnded
 }
 
 // checkRedirect reports whether the name is frozen or not owned, and if so checks the result's status.
@@ -214,7 +215,7 @@ func (s *testShard) checkRedirect(c Command, r Result) bool {
 	return false
 }
 
-// acquireIDFor returns a request ID for every fourth seq, to cover unary acquires.
+// acquireIDFor returns a request ID for every fourth seq.
 func acquireIDFor(seq uint64) AcquireID {
 	if seq%4 != 0 {
 		return AcquireID{Seq: seq}
@@ -260,7 +261,7 @@ func (w *world) firstIncompleteSeq(id SessionID) uint64 {
 func (w *world) acquire() {
 	id, name := w.sessions[w.rng.Intn(len(w.sessions))], w.names[w.rng.Intn(len(w.names))]
 	w.seq++
-	c := Command{Kind: KindAcquire, Acquire: acquireIDFor(w.seq), Name: name, Mode: Exclusive, StreamGen: 1}
+	c := Command{Kind: KindAcquire, Acquire: acquireIDFor(w.seq), Name: name, Mode: Exclusive}
 	if w.rng.Intn(4) == 0 {
 		c.Mode = Shared
 	}
@@ -277,7 +278,7 @@ func (w *world) acquire() {
 		c.Value = fmt.Sprint("value ", w.seq)
 	}
 	if w.seq%5 == 0 && c.Acquire.Seq != 0 {
-		c.Poll, c.StreamGen = true, 0
+		c.Poll = true
 	}
 	w.sent = append(w.sent, sentAcquire{id, c})
 	w.sendAcquire(id, c)
@@ -289,16 +290,13 @@ func (w *world) sendAcquire(id SessionID, c Command) {
 	if w.rng.Intn(8) == 0 {
 		s = w.shards[w.rng.Intn(len(w.shards))]
 	}
-	if !s.register(id) {
-		return
-	}
-	c.Registration = s.regs[id]
+	s.setSender(&c, id)
 	seq := seqOf(c.Acquire)
 	if seq == w.seq && w.rng.Intn(5) == 0 {
 		c.FirstIncompleteSeq = w.firstIncompleteSeq(id)
 	}
 	r := s.apply(c, func(r Result) {
-		if s.checkRedirect(c, r) {
+		if s.checkRedirect(c, r) || s.checkEnded(c, r) {
 			return
 		}
 		p, now := s.locks[c.Name], int64(s.time)
@@ -349,18 +347,14 @@ func (w *world) releaseOrCancel() {
 	}
 	a := w.sent[w.rng.Intn(len(w.sent))]
 	s := w.owner(a.cmd.Name)
-	if !s.register(a.session) {
-		return
-	}
 	seq := seqOf(a.cmd.Acquire)
-	c := Command{
-		Kind: KindCancel, Registration: s.regs[a.session], Acquire: a.cmd.Acquire, Name: a.cmd.Name, StreamGen: 1,
-	}
+	c := Command{Kind: KindCancel, Acquire: a.cmd.Acquire, Name: a.cmd.Name}
+	s.setSender(&c, a.session)
 	if w.rng.Intn(2) == 0 {
 		c.Kind = KindRelease
 	}
 	s.apply(c, func(r Result) {
-		if s.checkRedirect(c, r) {
+		if s.checkRedirect(c, r) || s.checkEnded(c, r) {
 			return
 		}
 		p, now := s.locks[c.Name], int64(s.time)
@@ -424,7 +418,7 @@ func (w *world) closeAll() {
 			if s.regs[id] == 0 || !w.closed[id] {
 				continue
 			}
-			c := Command{Kind: KindClose, Registration: s.regs[id], StreamGen: 1}
+			c := Command{Kind: KindClose, Registration: s.regs[id]}
 			s.apply(c, func(r Result) {
 				requireResult(w.t, r.Status == StatusOK, c, r)
 				s.closed[id] = ReasonClosed
@@ -434,7 +428,7 @@ func (w *world) closeAll() {
 						func(a acquireModel) bool {
 							return a.session == id && a.endedAt == 0
 						}) {
-						requireResult(w.t, slices.Contains(r.MigrationTargets, f.peer), c, r)
+						requireResult(w.t, slices.Contains(s.rep[0].FrozenTo(c.Registration), f.peer), c, r)
 					}
 				}
 				s.endSession(id, ReasonClosed)
@@ -565,11 +559,8 @@ func TestRandomMigrations(t *testing.T) {
 		n = 20
 	}
 	total := map[string]int{}
-	seeds := []int64{3645, 32} // the first has failed, and the second covers "spared by an expiry"
 	for i := range n {
-		seeds = append(seeds, int64(i+1))
-	}
-	for _, seed := range seeds {
+		seed := int64(i + 1)
 		if *seedFlag != 0 {
 			seed = *seedFlag
 		}

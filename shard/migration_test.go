@@ -315,7 +315,7 @@ func TestImportOverGarbage(t *testing.T) {
 	}
 }
 
-// TestRegistrationsMove checks MigrationTargets at the source, and that the destination emits EventRegistered
+// TestRegistrationsMove checks MovedTo and FrozenTo at the source, and that the destination emits EventRegistered
 // only for registrations that the import creates.
 func TestRegistrationsMove(t *testing.T) {
 	p := newPair(t, Limits{})
@@ -325,7 +325,7 @@ func TestRegistrationsMove(t *testing.T) {
 	p.src.acquireMany(bob, 2, 2, 0)
 	where := func(want ...ID) {
 		t.Helper()
-		if got := p.src.m.MigrationTargets(ann); !slices.Equal(got, want) {
+		if got := append(p.src.m.MovedTo(ann), p.src.m.FrozenTo(ann)...); !slices.Equal(got, want) {
 			t.Fatalf("got migration targets %v, want %v", got, want)
 		}
 	}
@@ -400,9 +400,9 @@ func TestCloseDuringMigration(t *testing.T) {
 	x := p.src.m.Export(1, 1)
 	defer x.Close()
 	read, _ := x.Next(1000)
-	if res := p.src.apply(Command{Kind: KindClose, Registration: ann})[0]; !slices.Equal(res.MigrationTargets,
-		[]ID{2}) {
-		t.Fatalf("%+v", res)
+	p.src.apply(Command{Kind: KindClose, Registration: ann})
+	if got := p.src.m.FrozenTo(ann); !slices.Equal(got, []ID{2}) {
+		t.Fatalf("the closed registration has frozen acquires for %v, want shard 2", got)
 	}
 	p.dst.apply(Command{Kind: KindClose, Registration: p.dst.register(1)})
 	if r := p.dst.step(KindImport, *read.Migration); r.Migration.SpanState != SpanImported {

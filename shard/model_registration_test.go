@@ -45,13 +45,9 @@ func (m *model) register(c Command, res *Result) *mReg {
 	}
 	r := &mReg{acqs: map[AcquireID]*mAcq{}}
 	if e := m.ended(c.Session); e != nil {
-		deduplicated := c.StreamGen != 0 || c.Acquire.Seq != 0 || c.Kind == KindClose
+		deduplicated := c.Acquire.Seq != 0 || c.Kind == KindClose
 		if e.Reason == ReasonClosed || e.Reason == ReasonRevoked || e.Reason == ReasonExpired && !deduplicated {
 			*res = e.rejection()
-			return nil
-		}
-		if c.StreamGen != 0 && c.StreamGen < e.StreamGen {
-			*res = Result{Status: StatusOldStreamGen, StreamGen: e.StreamGen}
 			return nil
 		}
 		if e.Reason == ReasonExpired && c.Acquire.Seq != 0 && c.Acquire.Seq < e.firstIncompleteSeq {
@@ -67,7 +63,6 @@ func (m *model) register(c Command, res *Result) *mReg {
 	}
 	r.view = RegistrationView{
 		Session: c.Session, Client: c.Client, TTL: c.TTL, Registration: Registration(m.reg), Epoch: m.firstEpoch,
-		StreamGen: c.StreamGen,
 	}
 	m.reg++
 	m.regs[r.view.Registration] = r
@@ -79,11 +74,10 @@ func (m *model) register(c Command, res *Result) *mReg {
 
 // sender returns the registration of a command, or fills res and returns nil.
 func (m *model) sender(c Command, res *Result) *mReg {
-	foreign := c.Kind != KindClose && !m.owns.Contains(c.Name)
 	switch r := m.regs[c.Registration]; {
 	case r != nil:
 		return r
-	case foreign && (namesSession(c) || c.Kind == KindRelease || c.Kind == KindCancel):
+	case namesSession(c) && c.Kind != KindClose && !m.owns.Contains(c.Name):
 		res.Status = StatusNotOwner
 	case namesSession(c):
 		return m.register(c, res)
@@ -99,11 +93,6 @@ func (m *model) useRegistration(c Command, res *Result) *mReg {
 		return nil
 	}
 	defer m.reportRegistration(r, res)
-	if c.StreamGen != 0 && c.StreamGen < r.view.StreamGen {
-		res.Status = StatusOldStreamGen
-		return nil
-	}
-	r.view.StreamGen = max(r.view.StreamGen, c.StreamGen)
 	r.firstIncompleteSeq = max(r.firstIncompleteSeq, c.FirstIncompleteSeq)
 	r.highestSeq = max(r.highestSeq, c.Acquire.Seq)
 	r.lastUsed = m.time
@@ -112,7 +101,7 @@ func (m *model) useRegistration(c Command, res *Result) *mReg {
 }
 
 func (m *model) reportRegistration(r *mReg, res *Result) {
-	res.Registration, res.Epoch, res.StreamGen = r.view.Registration, r.view.Epoch, r.view.StreamGen
+	res.Registration, res.Epoch = r.view.Registration, r.view.Epoch
 }
 
 func (r *mReg) isStale(id AcquireID) bool { return id.Seq != 0 && id.Seq < r.firstIncompleteSeq }
@@ -166,19 +155,17 @@ func (m *model) cacheResult(a *mAcq) {
 }
 
 func (m *model) end(r *mReg, reason Reason, by Command) int {
+	holds := r.holds()
 	m.events = append(m.events, Event{
 		Kind: EventRegistrationEnded, Session: r.view.Session, Registration: r.view.Registration, Epoch: r.view.Epoch,
-		Reason: reason, Actor: by.Actor, Comment: by.Comment, Client: r.view.Client,
+		Reason: reason, LosesHolds: len(holds) > 0 && reason != ReasonClosed,
 	})
-	holds := r.holds()
 	m.ends = slices.DeleteFunc(m.ends, func(e mTombstone) bool { return e.Session == r.view.Session })
 	e := mTombstone{EndedView: EndedView{
 		Session: r.view.Session, Registration: r.view.Registration, At: LeaderTime(m.time), Reason: reason,
-		StreamGen: r.view.StreamGen, Actor: by.Actor, Comment: by.Comment,
+		Actor: by.Actor, Comment: by.Comment,
 	}}
-	if r.view.StreamGen == 0 {
-		e.firstIncompleteSeq = max(r.firstIncompleteSeq, r.highestSeq+1)
-	}
+	e.firstIncompleteSeq = max(r.firstIncompleteSeq, r.highestSeq+1)
 	m.ends = append(m.ends, e)
 	if len(m.ends) > int(m.limits.Tombstones) {
 		m.ends = m.ends[1:]

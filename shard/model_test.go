@@ -53,9 +53,15 @@ type mReg struct {
 	firstIncompleteSeq uint64
 	highestSeq         uint64
 	lastUsed           int64
-	events             []EpochEvent
+	losses             []mLoss
 	acqs               map[AcquireID]*mAcq
 	order              []*mAcq
+}
+
+// mLoss is a hold whose end raised its registration's epoch.
+type mLoss struct {
+	lossRec
+	epoch, seq uint64
 }
 
 type mAcq struct {
@@ -143,11 +149,6 @@ func (m *model) command(c Command) (res Result) {
 	m.clean()
 	defer m.clean()
 	switch c.Kind {
-	case KindRegister:
-		if r := m.register(c, &res); r != nil {
-			c.Registration = r.view.Registration
-			m.useRegistration(c, &res)
-		}
 	case KindAcquire:
 		m.acquire(c, &res)
 	case KindWaitTimeout:
@@ -405,7 +406,7 @@ func (m *model) emit(k EventKind, a *mAcq, reason Reason) {
 		Acquire: a.id, Name: a.name, Reason: reason,
 	}
 	if k == EventLost {
-		e.Client = a.reg.view.Client
+		e.LosesHolds = reason != ReasonCancelled
 	}
 	if k == EventGranted {
 		e.MinHold, e.Client = a.request.MinHold, a.reg.view.Client
@@ -471,13 +472,9 @@ func (m *model) endAcquire(a *mAcq, reason Reason, notify bool) *mLock {
 		if reason == ReasonForced {
 			by = m.lastForce
 		}
-		a.reg.events = append(a.reg.events, EpochEvent{
-			Epoch: v.Epoch, Name: a.name, Token: a.token, Acquire: a.id, Reason: reason, Actor: by.Actor,
-			Comment: by.Comment,
-		})
+		loss := lossRec{a.name, a.token, reason, by.Actor, by.Comment}
+		a.reg.losses = append(a.reg.losses, mLoss{loss, v.Epoch, a.id.Seq})
 		m.emit(EventLost, a, reason)
-		last := &m.events[len(m.events)-1]
-		last.Actor, last.Comment = by.Actor, by.Comment
 	}
 	if a.state == AcquireGranted {
 		m.startDelay(l, a, reason)
@@ -554,7 +551,7 @@ func (m *model) cancel(c Command, res *Result) {
 		res.Status = StatusRequestMismatch
 	case a.state == AcquireGranted:
 		res.NumEnded = 1
-		m.grantWaiters(m.endAcquire(a, ReasonCancelled, c.StreamGen != r.view.StreamGen || c.Acquire.Seq == 0))
+		m.grantWaiters(m.endAcquire(a, ReasonCancelled, c.Acquire.Seq == 0))
 	case a.state == AcquireWaiting:
 		m.endWait(a, ReasonCancelled)
 	}
@@ -610,11 +607,7 @@ func (m *model) release(c Command, res *Result) {
 	case a.name != c.Name:
 		res.Status = StatusRequestMismatch
 	case a.state == AcquireGranted && right:
-		if c.StreamGen == r.view.StreamGen {
-			m.grantWaiters(m.endAcquire(a, ReasonReleased, false))
-		} else {
-			m.grantWaiters(m.endAcquire(a, ReasonReleasedByToken, true))
-		}
+		m.grantWaiters(m.endAcquire(a, ReasonReleased, false))
 	case a.state == AcquireEnded && right && a.token != 0 &&
 		(a.reason == ReasonReleased || a.reason == ReasonReleasedByToken || a.reason == ReasonCancelled):
 	default:

@@ -22,12 +22,14 @@ func TestCloseBySession(t *testing.T) {
 	r := newRig(t)
 	r.acquireMany(r.register(0), 0, 3, 0)
 	for i, holds := range []int{3, 0} {
-		c := Command{Kind: KindClose, Session: SessionID{1, byte(i)}, Client: "admin", TTL: MinTTL, StreamGen: 9,
-			Reason: ReasonRevoked}
+		c := Command{
+			Kind: KindClose, Session: SessionID{1, byte(i)}, Client: "admin", TTL: MinTTL, Reason: ReasonRevoked,
+		}
 		if res := r.apply(c)[0]; res.Status != StatusOK || res.NumEnded != holds {
 			t.Errorf("session %d: got %+v, want %d holds ended", i, res, holds)
 		}
-		for _, c.Kind = range []Kind{KindClose, KindRegister} {
+		c.Acquire, c.Name, c.Mode = numbered(9), "x", Exclusive
+		for _, c.Kind = range []Kind{KindClose, KindAcquire, KindCancel, KindRelease} {
 			if res := r.apply(c)[0]; res.Status != StatusSessionEnded || res.Reason != ReasonRevoked {
 				t.Errorf("session %d, command %d after the close: got %+v, want a rejection", i, c.Kind, res)
 			}
@@ -45,7 +47,7 @@ func TestTombstonesOfOthersSurvive(t *testing.T) {
 	r.m.limits.Tombstones = 10
 	expire := func(owner Owner, n uint64) SessionID {
 		id := NewSessionID(owner, n, 0)
-		r.expire(r.apply(Command{Kind: KindRegister, Session: id, Client: "c", TTL: 1e10})[0].Registration)
+		r.expire(r.registerSession(id, "c"))
 		return id
 	}
 	victim := expire(1, 0)

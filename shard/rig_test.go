@@ -3,6 +3,7 @@ package shard
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"testing"
 )
 
@@ -53,10 +54,48 @@ func (r *rig) epoch(reg Registration) uint64 {
 	return v.Epoch
 }
 
+// register returns the registration of session n. It creates one without a command, which would leave an acquire.
 func (r *rig) register(n int) Registration {
 	r.t.Helper()
-	return r.apply(Command{Kind: KindRegister, Session: SessionID{1, byte(n), byte(n >> 8)},
-		Client: fmt.Sprintf("client-%d", n), TTL: 1e10})[0].Registration
+	return r.registerSession(SessionID{1, byte(n), byte(n >> 8)}, fmt.Sprintf("client-%d", n))
+}
+
+func (r *rig) registerSession(s SessionID, client string) Registration {
+	r.t.Helper()
+	r.apply() // advances the leader time
+	var res Result
+	r.m.out = &r.out
+	slot, ok := r.m.register(&Command{Session: s, Client: client, TTL: 1e10}, &res)
+	if !ok {
+		r.t.Fatalf("%+v", res)
+	}
+	return r.m.regs.At(slot).number
+}
+
+// listedAcquire is a hold or, with token 0, a wait.
+type listedAcquire struct {
+	id    AcquireID
+	name  string
+	token Token
+}
+
+// listAcquires returns a registration's holds in token order, and its waits in arrival order.
+func listAcquires(m *Machine, reg Registration) (holds, waits []listedAcquire) {
+	slot, live := m.regByNumber[reg]
+	if !live {
+		return nil, nil
+	}
+	var all []*acqRec
+	m.eachHoldAndWait(m.regs.At(slot), func(a *acqRec) { all = append(all, a) })
+	slices.SortFunc(all, m.compareAcquires)
+	for _, a := range all {
+		if name := string(m.nameOf(m.locks.At(a.lock))); a.state() == acqGranted {
+			holds = append(holds, listedAcquire{m.acquireID(a), name, Token(a.token)})
+		} else {
+			waits = append(waits, listedAcquire{m.acquireID(a), name, 0})
+		}
+	}
+	return holds, waits
 }
 
 // name60 returns names of 60 bytes.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"math/rand"
 	"runtime"
 	"slices"
 	"sync"
@@ -182,39 +183,39 @@ func TestManyNames(t *testing.T) {
 	}
 }
 
-// TestPosition checks that queue positions are exact near the head and upper bounds further back.
+// TestPosition checks the positions of repeated polls in a long queue, while waits leave it at all places.
 func TestPosition(t *testing.T) {
-	r := newRig(t)
-	var regs []Registration
-	for i := range 4 {
-		regs = append(regs, r.register(i))
-	}
-	const n = 1000
-	acquire := func(i int) Result {
-		return r.apply(Command{
-			Kind: KindAcquire, Registration: regs[i%4], Acquire: AcquireID{Seq: uint64(i + 1)}, Name: "x",
-			Mode: Exclusive, Wait: 1e12,
-		})[0]
-	}
-	for i := range n {
-		if res := acquire(i); i > 0 && res.Position != i-1 {
-			t.Fatal(i, res)
+	const waiters = 10_000
+	p := newPair(t, Limits{WaitsPerRegistration: waiters, ContendedPerRegistration: waiters})
+	r, rng := p.src, rand.New(rand.NewSource(1))
+	r.occupy("x")
+	var queue []Command
+	for i := range waiters {
+		queue = append(queue, pollOf(numbered(uint64(i+1)), "x"))
+		if res := r.apply(queue[i])[0]; res.Position != i {
+			t.Fatalf("new wait %d: got %+v", i, res)
 		}
 	}
-	gone := 0
-	for i := 2; i < n; i += 3 {
-		r.apply(Command{Kind: KindCancel, Registration: regs[i%4], Acquire: AcquireID{Seq: uint64(i + 1)}, Name: "x"})
-		gone++
-	}
-	left := 0
-	for i := 1; i < n; i++ {
-		if i%3 == 2 {
-			continue
+	check := func(desc string) {
+		t.Helper()
+		for range waiters / 10 {
+			i := rng.Intn(len(queue))
+			r.apply(bySession(KindCancel, queue[i].Acquire, "x"))
+			queue = slices.Delete(queue, i, i+1)
 		}
-		got := acquire(i)
-		if left <= maxExactPosition && got.Position != left || got.Position < left || got.Position >= n-gone {
-			t.Fatalf("acquire %d: position %d, %d are in front", i, got.Position, left)
+		v, _ := r.m.Lookup(testSession)
+		for i, c := range queue {
+			c.Registration = v.Registration
+			if res, ok := r.m.RepeatedWait(&c); !ok || res.Position != i {
+				t.Fatalf("%s: got position %d, %v; want %d", desc, res.Position, ok, i)
+			}
 		}
-		left++
 	}
+	check("at first")
+	r.reload(t)
+	check("after a restart")
+	p.importPrefix("x")
+	p.handOver()
+	r = p.dst
+	check("after a migration")
 }

@@ -1,6 +1,7 @@
 package shard
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -135,7 +136,7 @@ func (l *loader) record(k recordKind, c *coder) error {
 			return errors.New("record counts do not match the end record")
 		}
 		l.done = true
-		return l.finishMigrations()
+		return cmp.Or(l.checkRegistrationLimits(), l.finishMigrations())
 	case recMigration, recFrozen, recMoved, recStaged, recChunk, recRetained:
 		return l.migrationRecord(k, c)
 	}
@@ -442,9 +443,17 @@ func (l *loader) finishLock(lock uint32) error {
 		}
 	}
 	m.updateDelayTimer(lock)
-	for h := lk.holder; h != none; h = m.acqs.At(h).lnext {
-		if r := m.regs.At(m.acqs.At(h).reg); r.numContended+r.numWaits > m.limits.ContendedPerRegistration {
-			return errors.New("a registration with too many contended holds")
+	return nil
+}
+
+// checkRegistrationLimits validates the totals of the live registrations, once all acquires are loaded.
+func (l *loader) checkRegistrationLimits() error {
+	m := l.m
+	for slot := m.firstReg; slot != none; slot = m.regs.At(slot).next {
+		r := m.regs.At(slot)
+		if r.numContended+r.numWaits > m.limits.ContendedPerRegistration ||
+			r.numWaits > m.limits.WaitsPerRegistration || m.checkValueLimits(r, 0) != limitNone {
+			return errors.New("a registration exceeds a limit")
 		}
 	}
 	return nil

@@ -41,8 +41,8 @@ func (c *Command) validateSender() error {
 	if c.Registration != 0 {
 		return nil
 	}
-	return cmp.Or(require(c.Session != SessionID{}, "session_id", "must be set and not all zero"), ValidateClient(c.Client),
-		inRange("ttl_ms", c.TTL, MinTTL, MaxTTL))
+	return cmp.Or(require(c.Session != SessionID{}, "session_id", "must be set and not all zero"),
+		ValidateClient(c.Client), inRange("ttl_ms", c.TTL, MinTTL, MaxTTL))
 }
 
 func (c *Command) validateAudit() error {

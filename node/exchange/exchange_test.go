@@ -12,12 +12,21 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-func inventoryReply(bytes int) worker.Reply {
-	inv := &lockv1.InventoryEvent{More: true}
-	for n := 0; n < bytes; n += 512 {
-		inv.Holds = append(inv.Holds, &lockv1.InventoryHold{Seq: uint64(n), Name: strings.Repeat("x", 500)})
+func probeReply(bytes int) worker.Reply {
+	p := &nodev1.ProbeResult{Listed: slices.Repeat([]*lockv1.HoldRef{{Name: strings.Repeat("x", 506)}}, bytes/512)}
+	return worker.Reply{Response: &nodev1.Response{Id: 7, Result: &nodev1.Response_Probe{Probe: p}}}
+}
+
+// drain returns all frames of an outbox.
+func drain(o *Outbox) (frames []*nodev1.ExchangeResponse) {
+	for more := true; more; {
+		b := o.Take(false)
+		for f := b.NextFrame(); f != nil; f = b.NextFrame() {
+			frames = append(frames, f)
+		}
+		more = b.More
 	}
-	return worker.Reply{Response: &nodev1.Response{Id: 7, Result: &nodev1.Response_Inventory{Inventory: inv}}}
+	return frames
 }
 
 // A backlogged outbox rejects listings with a retryable error but still accepts small replies.
@@ -25,18 +34,15 @@ func TestBacklogRejectsListings(t *testing.T) {
 	o := NewOutbox(nil)
 	const part = 1 << 20
 	for range 3 * maxBulkBytes / part {
-		_ = o.Put([]worker.Reply{inventoryReply(part)})
+		_ = o.Put([]worker.Reply{probeReply(part)})
 	}
-	lists, rejected := 0, 0
+	lists, rejected := o.deferred.Len(), 0
 	for _, r := range o.queued.replies {
-		switch f := r.Response.Failure; {
-		case f == nil:
-			lists++
-		case f.Detail.Reason == reason.ShardOverloaded && f.Detail.RetryAfterMs > 0 && r.Response.Id == 7:
-			rejected++
-		default:
-			t.Fatalf("rejected with %v", f)
+		d := r.Response.Failure.GetDetail()
+		if d.GetReason() != reason.ShardOverloaded || d.RetryAfterMs == 0 || r.Response.Id != 7 {
+			t.Fatalf("rejected with %v", d)
 		}
+		rejected++
 	}
 	const allowed = maxBulkBytes * 4 / 5
 	if lists*part < allowed-2*part || lists*part > allowed+2*part || rejected == 0 {
@@ -82,57 +88,48 @@ func TestLargeResultsAffectOnlyTheirAccount(t *testing.T) {
 	}
 }
 
-// A client can request the same events with every renewal. They must not exceed the gateway's limit on a frame.
-func TestLargeAcksAffectOnlyTheirAccount(t *testing.T) {
-	event := &lockv1.EpochEvent{Kind: &lockv1.EpochEvent_Lost{Lost: &lockv1.LostHold{Name: strings.Repeat("x", 512)}}}
+// A client can request the same seqs with every renewal. A result that kept its epoch without its seqs would report
+// lost holds as renewed.
+func TestTagResultsBeyondShareAffectAll(t *testing.T) {
+	const flood = 1200
+	affected := slices.Repeat([]uint64{1 << 62}, 8192)
 	o := NewOutbox(nil)
-	for _, account := range append(slices.Repeat([]string{"hostile"}, 1200), "victim") {
-		acks := []*lockv1.RenewAck{{Events: slices.Repeat([]*lockv1.EpochEvent{event}, 128)}}
-		if err := o.Put([]worker.Reply{{Account: account, Renewed: &nodev1.Renewed{Acks: acks}}}); err != nil {
+	for i, account := range append(slices.Repeat([]string{"hostile"}, flood), "victim") {
+		renewed := &nodev1.Renewed{Number: uint64(i), Tags: []*nodev1.TagResult{{Epoch: 2, Affected: affected}}}
+		if err := o.Put([]worker.Reply{{Account: account, Renewed: renewed}}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	var sent []*nodev1.Renewed
-	b := o.Take(false)
-	for f := b.NextFrame(); f != nil; f = b.NextFrame() {
-		if sent = append(sent, f.Renewed...); proto.Size(f) > 2*maxFrameBytes {
-			t.Fatalf("got a frame of %d bytes", proto.Size(f))
+	sent := map[uint64]*nodev1.TagResult{}
+	for _, f := range drain(o) {
+		for _, r := range f.Renewed {
+			sent[r.Number] = r.Tags[0]
 		}
 	}
-	if ack := sent[1199].Acks[0]; !ack.EventsDropped || len(ack.Events) > 0 {
-		t.Error("an ack beyond the account's share has its events")
+	if len(sent) != flood+1 || o.bulk.Used() != 0 {
+		t.Fatalf("%d results were sent, and %d bytes remain charged", len(sent), o.bulk.Used())
 	}
-	if ack := sent[1200].Acks[0]; ack.EventsDropped || len(ack.Events) != 128 || o.bulk.Used() != 0 {
-		t.Errorf("the other account got %d events, and %d bytes remain charged", len(ack.Events), o.bulk.Used())
+	for number, complete := range map[uint64]bool{0: true, flood - 1: false, flood: true} {
+		if r := sent[number]; (len(r.Affected) == len(affected)) != complete || (r.Epoch != 0) != complete {
+			t.Errorf("result %d has %d seqs and epoch %d, want it complete: %v",
+				number, len(r.Affected), r.Epoch, complete)
+		}
 	}
 }
 
-// A result that kept its epoch without its seqs would report lost holds as renewed.
-func TestTagResultsBeyondShareAffectAll(t *testing.T) {
-	const replies = 1200
-	affected := slices.Repeat([]uint64{1 << 62}, 8192)
-	o := NewOutbox(nil)
-	for range replies {
-		renewed := &nodev1.Renewed{Unchanged: []byte{2}, Tags: []*nodev1.TagResult{{Epoch: 2, Affected: affected}}}
-		if err := o.Put([]worker.Reply{{Account: "hostile", Renewed: renewed}}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	var sent []*nodev1.Renewed
-	b := o.Take(false)
-	for f := b.NextFrame(); f != nil; f = b.NextFrame() {
-		sent = append(sent, f.Renewed...)
-	}
-	first, last := sent[0].Tags[0], sent[replies-1].Tags[0]
-	if len(first.Affected) != len(affected) || len(last.Affected) > 0 || last.Epoch != 0 {
-		t.Errorf("got %d seqs in the first result and %d in the last, whose epoch is %d",
-			len(first.Affected), len(last.Affected), last.Epoch)
+func TestLossHintIsSent(t *testing.T) {
+	o, hint := NewOutbox(nil), &nodev1.LossHint{SessionId: []byte{1}}
+	_ = o.Put([]worker.Reply{{Hint: hint}})
+	if frames := drain(o); len(frames) != 1 || !slices.Equal(frames[0].Hints, []*nodev1.LossHint{hint}) {
+		t.Errorf("got %v", frames)
 	}
 }
 
 func TestFrameSizeIsBounded(t *testing.T) {
 	o := NewOutbox(nil)
-	_ = o.Put(slices.Repeat([]worker.Reply{inventoryReply(1 << 20)}, 24))
+	lost := slices.Repeat([]*lockv1.LostHold{{Name: strings.Repeat("x", 512), Comment: strings.Repeat("x", 512)}}, 1024)
+	closed := &nodev1.Response{Result: &nodev1.Response_Close{Close: &nodev1.CloseResult{Lost: lost}}}
+	_ = o.Put(slices.Repeat([]worker.Reply{{Response: closed}}, 24))
 	b, sent := o.Take(false), 0
 	for f := b.NextFrame(); f != nil; f = b.NextFrame() {
 		sent += len(f.Responses)

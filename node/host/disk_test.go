@@ -121,7 +121,7 @@ func TestDiskStall(t *testing.T) {
 	})
 	g := &testGateway{c: c}
 	for _, s := range m.Shards[1:] {
-		g.register(s.Id, 1)
+		g.closeSession(s.Id, 1)
 	}
 	d.resume()
 	c.eventually("the node's health recovers", func() bool {
@@ -161,7 +161,7 @@ func TestPermanentDiskStall(t *testing.T) {
 	})
 	g := &testGateway{c: c}
 	for _, s := range m.Shards[1:] {
-		g.register(s.Id, 1)
+		g.closeSession(s.Id, 1)
 	}
 	if err := n.Kill(); !errors.Is(err, disk.ErrStalled) {
 		t.Errorf("stopped with %v", err)

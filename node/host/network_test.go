@@ -126,7 +126,7 @@ func newProxiedCluster(t *testing.T) (*testCluster, []*faultProxy) {
 
 // fill acquires all names, to enlarge a shard's state.
 // It starts at index first, and returns the index from which to continue if the node stops leading.
-func fill(t *testing.T, leader *Node, id uint32, names []string, first int, reg uint64) int {
+func fill(t *testing.T, leader *Node, id uint32, names []string, first int, header *nodev1.SessionHeader) int {
 	t.Helper()
 	conn, err := grpc.NewClient("passthrough:///"+leader.Address(),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -146,8 +146,7 @@ func fill(t *testing.T, leader *Node, id uint32, names []string, first int, reg 
 			copy(rid, fmt.Sprint(i))
 			f.Requests = append(f.Requests,
 				&nodev1.Request{Id: uint64(i + 1), Shard: id, Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-					Header: &nodev1.SessionHeader{Registration: reg}, Id: &nodev1.AcquireId{RequestId: rid},
-					Name: names[i],
+					Header: header, Id: &nodev1.AcquireId{RequestId: rid}, Name: names[i],
 					Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}}})
 		}
 		if err := s.Send(f); err != nil {
@@ -197,7 +196,6 @@ func TestSnapshotInterrupted(t *testing.T) {
 			}
 			cl.nodes[behind] = nil
 			proxies[behind].to.Store(nil)
-			reg := g.register(1, 1)
 			var names []string
 			for i := range 6000 {
 				names = append(names, fmt.Sprintf("%s/%d", strings.Repeat("x", 200), i))
@@ -209,7 +207,7 @@ func TestSnapshotInterrupted(t *testing.T) {
 					})
 					return leader >= 0
 				})
-				next = fill(t, cl.nodes[leader], 1, names, next, reg)
+				next = fill(t, cl.nodes[leader], 1, names, next, g.header(1))
 			}
 			cl.eventually("the log is compacted beyond the stopped replica", func() bool {
 				for _, r := range cl.nodes[leader].status().Replicas {

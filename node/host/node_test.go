@@ -18,6 +18,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -214,29 +215,28 @@ func exchangeOnce(t *testing.T, n *Node, q *nodev1.Request) *nodev1.Response {
 	}
 }
 
-func (g *testGateway) register(shard uint32, session byte) uint64 {
+func (g *testGateway) header(session byte) *nodev1.SessionHeader {
+	id := [16]byte{session}
+	return &nodev1.SessionHeader{SessionId: id[:], Client: "c", TtlMs: cmp.Or(g.ttlMS, 60_000)}
+}
+
+// closeSession commits a command that needs no lock name.
+func (g *testGateway) closeSession(shard uint32, session byte) {
 	g.c.t.Helper()
-	id := make([]byte, 16)
-	id[0] = session
-	r := g.call(&nodev1.Request{
-		Shard: shard, Op: &nodev1.Request_Register{
-			Register: &nodev1.Register{SessionId: id, Client: "c", TtlMs: cmp.Or(g.ttlMS, 60_000)},
-		},
-	})
-	if r.Failure != nil {
-		g.c.t.Fatal(r.Failure)
+	op := &nodev1.Request_Close{Close: &nodev1.CloseRegistration{Header: g.header(session)}}
+	// An attempt with an unknown outcome may already have closed it.
+	if f := g.call(&nodev1.Request{Shard: shard, Op: op}).Failure; f != nil && reason.Of(f) != reason.SessionEnded {
+		g.c.t.Fatal(f)
 	}
-	return r.GetRegister().Registration
 }
 
 func (g *testGateway) acquire(m *placementv1.Map, session byte, name string) *nodev1.Granted {
 	g.c.t.Helper()
 	shard := shardOf(g.c.t, m, name)
-	reg := g.register(shard, session)
 	rid := make([]byte, 16)
 	copy(rid, name)
 	r := g.call(&nodev1.Request{Shard: shard,
-		Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: &nodev1.SessionHeader{Registration: reg},
+		Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{Header: g.header(session),
 			Id: &nodev1.AcquireId{RequestId: rid}, Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Permits: 1}}})
 	if r.GetAcquire().GetGranted() == nil {
 		g.c.t.Fatalf("acquire of %s: %v", name, r)

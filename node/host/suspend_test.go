@@ -44,7 +44,7 @@ func TestSuspendedHost(t *testing.T) {
 	}
 	old := &nodev1.ExchangeRequest{EchoMs: was,
 		Requests: []*nodev1.Request{{Id: 1, Shard: 1, Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-			Header: &nodev1.SessionHeader{Registration: g.register(1, 1)},
+			Header: g.header(1),
 			Id:     &nodev1.AcquireId{RequestId: make([]byte, 16)}, Name: "late", Mode: lockv1.Mode_MODE_EXCLUSIVE,
 			Permits: 1}}}}}
 	if err := s.Send(&nodev1.ExchangeRequest{EchoMs: was}); err != nil { // accepted

@@ -38,7 +38,7 @@ type arrival struct {
 	charge charge
 }
 
-// classify returns a request's priority. Requests may overtake each other, because the calls of a session have no order.
+// classify returns a request's priority. Requests may overtake each other, because a session's calls have no order.
 func classify(q *nodev1.Request) priority {
 	switch q.GetOp().(type) {
 	case *nodev1.Request_Acquire, *nodev1.Request_Describe, *nodev1.Request_CheckToken:

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
+// Higher priorities go first, but each lower one has a share of every step.
 func TestAdmissionOrder(t *testing.T) {
 	var a admission
 	var labels []string
@@ -31,11 +32,9 @@ func TestAdmissionOrder(t *testing.T) {
 	for _, name := range []string{"b", "c", "d", "e"} {
 		push("cancel", name)
 	}
-	push("acquire", "e")
 	for _, want := range [][]string{
-		{"cancel c", "cancel d", "acquire a", "list 1"},
-		{"cancel e", "acquire e", "acquire b", "list 2"},
-		{"cancel b"},
+		{"cancel b", "cancel c", "acquire a", "list 1"},
+		{"cancel d", "cancel e", "acquire b", "list 2"},
 	} {
 		var got []string
 		a.pop(4, func(q *arrival) { got = append(got, labels[q.Req.Id]) })

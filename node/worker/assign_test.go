@@ -16,6 +16,7 @@ func TestAssignment(t *testing.T) {
 	d.seq++
 	wait := h.send(h.leader(1), d.stream, 1, d.acquireReq(d.seq, h.names[0], 60_000))
 	h.freeze()
+	acks := h.watch()
 	all := slices.Concat(h.owned(1), h.owned(2))
 
 	placed := *h.placed
@@ -44,6 +45,9 @@ func TestAssignment(t *testing.T) {
 	check()
 	if rs := h.responses[wait]; len(rs) == 0 || rs[len(rs)-1].MovedTo != 2 {
 		t.Errorf("waiter got %v, want MOVED to shard 2", rs)
+	}
+	if holder, waiter := acks.hints[h.c.stream], acks.hints[d.stream]; holder != 1 || waiter != 0 {
+		t.Errorf("the holder got %d loss hints and the waiter %d, want 1 and 0", holder, waiter)
 	}
 	e := h.client(2, 60_000)
 	for i, name := range h.names {

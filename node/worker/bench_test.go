@@ -50,12 +50,9 @@ func BenchmarkPairs(b *testing.B) {
 				c := int(r.Stream) - 1
 				if g := r.Response.GetAcquire().GetGranted(); g != nil {
 					id++
-					ins[l.id-1].Requests = append(ins[l.id-1].Requests, Request{Stream: r.Stream,
-						Req: &nodev1.Request{Id: id, Shard: 1, Op: &nodev1.Request_Release{Release: &nodev1.Release{
-							Header: &nodev1.SessionHeader{
-								Registration: cs[c].reg, StreamGen: 1, FirstIncompleteSeq: g.Seq,
-							},
-							Id: &nodev1.AcquireId{Seq: g.Seq}, Name: names[c], Token: g.Token}}}})
+					req := cs[c].releaseReq(cs[c].seq, names[c], g.Token)
+					req.Id, req.Shard, req.GetRelease().Header.FirstIncompleteSeq = id, 1, cs[c].seq
+					ins[l.id-1].Requests = append(ins[l.id-1].Requests, Request{Stream: r.Stream, Req: req})
 				} else if r.Response.GetDone() != nil {
 					pairs++
 					cs[c].seq++
@@ -91,4 +88,30 @@ func BenchmarkPairs(b *testing.B) {
 		}
 		route()
 	}
+}
+
+// BenchmarkRenewTags measures a worker's CPU cost per tag, for sessions with a hold in each of many idle shards.
+func BenchmarkRenewTags(b *testing.B) {
+	const sessions, shards = 300, 64
+	s := newSim(b, 1, 1, shards)
+	n, batch := s.nodes[0], new(nodev1.RenewBatch)
+	for _, id := range s.shards {
+		s.waitLeader(id)
+	}
+	for i := range sessions {
+		c := s.session("c", 600_000)
+		q := &nodev1.Renew{SessionId: c.session[:], Number: 1, ChecksumBelow: shards + 1}
+		for _, c.shard = range s.shards {
+			g := c.mustGrant(s.nameIn(c.shard, i))
+			tag := &nodev1.ListedTag{Shard: g.Shard, Registration: g.Registration, Epoch: g.Epoch, Checksum: c.seq}
+			q.Tags = append(q.Tags, tag)
+		}
+		batch.Renewals = append(batch.Renewals, q)
+	}
+	b.ReportAllocs()
+	for b.Loop() {
+		n.in.Renewals = append(n.in.Renewals, Renewals{Stream: 1, Batch: batch})
+		s.run(200 * milli)
+	}
+	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(n.w.Counters().Renewals), "ns/tag")
 }

@@ -99,7 +99,7 @@ func TestOneAccountCannotFill(t *testing.T) {
 // TestExpensiveReadsAreSpreadOverSteps checks that no step builds more than a few large results, and that the same read
 // of another account does not wait for the others.
 func TestExpensiveReadsAreSpreadOverSteps(t *testing.T) {
-	s := newSim(t, 71, 3, 1)
+	s := newSim(t, 71, 3, 1, func(s *sim) { s.limits.ListedHoldBytes = 1 << 20 })
 	n := s.waitLeader(1)
 	c := s.client(1, 600_000)
 	const holds, flood = 1000, 50
@@ -113,10 +113,10 @@ func TestExpensiveReadsAreSpreadOverSteps(t *testing.T) {
 	watch := describeReq("large")
 	watch.GetDescribe().Version, watch.GetDescribe().WaitMs = s.do(1, 1, watch).GetDescribe().Version, 100
 	for name, read := range map[string]*nodev1.Request{
-		"describe":  describeReq("large"),
-		"watch":     watch,
-		"list":      {Op: &nodev1.Request_List{List: &nodev1.List{}}},
-		"inventory": {Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg}}},
+		"describe": describeReq("large"),
+		"watch":    watch,
+		"list":     {Op: &nodev1.Request_List{List: &nodev1.List{}}},
+		"probe":    {Op: &nodev1.Request_Probe{Probe: &nodev1.Probe{SessionId: c.session[:], ListHolds: true}}},
 	} {
 		var ids []uint64
 		for range flood {

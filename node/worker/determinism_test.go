@@ -58,7 +58,7 @@ func traceTo(h io.Writer) func(*simNode, *Input, *Output) {
 			}
 		}
 		for _, r := range o.Replies {
-			for _, m := range []proto.Message{r.Response, r.Renewed, r.Push} {
+			for _, m := range []proto.Message{r.Response, r.Renewed, r.Hint} {
 				b, _ := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 				fmt.Fprint(h, r.Stream, b)
 			}

@@ -4,12 +4,10 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/node/raftgroup"
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// In an active shard, stream renewals share one ReadIndex round per raft heartbeat. A unary renewal starts a round
-// immediately.
+// In an active shard, tags share one ReadIndex round per raft heartbeat. A probe starts a round immediately.
 func TestRenewalsShareHeartbeats(t *testing.T) {
 	s := newSim(t, 31, 3, 1)
 	n := s.waitLeader(1)
@@ -55,51 +53,7 @@ func TestRenewalsShareHeartbeats(t *testing.T) {
 		id := u.probe(n, "")
 		s.run(10 * milli)
 		if len(s.responses[id]) == 0 || s.responses[id][0].Failure != nil {
-			t.Fatal("a unary caller's renewal waited")
-		}
-		s.run(37 * milli)
-	}
-}
-
-// Batchable inventories share one ReadIndex round per raft heartbeat. Other inventories start a round
-// immediately.
-func TestBatchableInventoriesShareHeartbeats(t *testing.T) {
-	s := newSim(t, 34, 3, 1)
-	n := s.waitLeader(1)
-	c := s.client(1, 10_000)
-	c.mustAcquire(s.nameIn(1, 0))
-	respondedAt := map[uint64]Time{}
-	s.trace = func(from *simNode, _ *Input, out *Output) {
-		for _, r := range out.Replies {
-			if r.Response.GetInventory() != nil {
-				respondedAt[r.Response.Id] = s.now
-			}
-		}
-	}
-	request := func(batchable bool) uint64 {
-		return s.send(n, c.stream, 1, &nodev1.Request{
-			Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{Registration: c.reg, Batchable: batchable}},
-		})
-	}
-	rounds, sentAt := n.w.Counters().ReadIndexRounds, map[uint64]Time{}
-	const load = 4 * second
-	for end := s.now + load; s.now < end; s.run(10 * milli) {
-		sentAt[request(true)] = s.now
-	}
-	if got := n.w.Counters().ReadIndexRounds - rounds; got > uint64(load/(200*milli))+1 {
-		t.Errorf("%d rounds in 4 s for %d inventories, want at most one per heartbeat", got, len(sentAt))
-	}
-	s.run(250 * milli)
-	for id, at := range sentAt {
-		if took := respondedAt[id] - at; respondedAt[id] == 0 || took > 250*milli {
-			t.Fatalf("an inventory took %d ms, want at most 250", took/milli)
-		}
-	}
-	for range 10 {
-		id := request(false)
-		s.run(10 * milli)
-		if respondedAt[id] == 0 {
-			t.Fatal("a non-batchable inventory was delayed")
+			t.Fatal("a probe waited")
 		}
 		s.run(37 * milli)
 	}

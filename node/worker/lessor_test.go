@@ -3,7 +3,6 @@ package worker
 import (
 	"testing"
 
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
@@ -101,7 +100,7 @@ func TestOldLeaseCheckpoint(t *testing.T) {
 	}
 }
 
-// The SDK applies a registration's earlier acks to holds that join it later, so a new leader must honour them even if
+// Clients apply a tag's earlier renewals to holds that get the tag later, so a new leader must honour them even if
 // the registration is empty.
 func TestNewLeaderHonoursEmptyLease(t *testing.T) {
 	s := newSim(t, 29, 3, 1)
@@ -113,20 +112,6 @@ func TestNewLeaderHonoursEmptyLease(t *testing.T) {
 	n.crash()
 	if left := s.waitLeader(1).w.byShard[1].left(c); s.now+left < sent+20*second {
 		t.Errorf("the lease ends %d ms after the renewal was sent, TTL 20000", (s.now+left-sent)/milli)
-	}
-}
-
-// The ack of an abbreviated renewal refers to positions in a list, so the node must not substitute another list.
-func TestUnknownRenewalListIsIgnored(t *testing.T) {
-	e := new(env)
-	e.cfg.setDefaults()
-	table := newRenewalTable(e)
-	session := make([]byte, len(shard.SessionID{}))
-	table.cache(table.begin(1, &nodev1.Renew{SessionId: session, ListId: 1, Known: []*nodev1.ListedTag{{}}}))
-	for id, want := range map[uint64]bool{1: true, 2: false} {
-		if got := table.begin(1, &nodev1.Renew{SessionId: session, ListId: id}) != nil; got != want {
-			t.Errorf("list %d: accepted %v, want %v", id, got, want)
-		}
 	}
 }
 
@@ -206,27 +191,8 @@ func TestExpireAgain(t *testing.T) {
 		t.Fatal("expired too early for this test")
 	}
 	s.until(500*milli, "the expiry", func() bool { return !c.live() })
-	if acks.lost[c.stream] != 1 {
-		t.Errorf("session was notified of %d losses, want 1", acks.lost[c.stream])
-	}
-}
-
-// Renewals from a superseded stream have no effect.
-func TestNewStreamGen(t *testing.T) {
-	s := newSim(t, 26, 3, 1)
-	s.waitLeader(1)
-	acks := s.watch()
-	c := s.client(1, 2_000)
-	c.mustAcquire(s.nameIn(1, 2)) // an empty registration does not expire
-	resumed := *c
-	resumed.stream, resumed.streamGen = c.stream+1000, 2
-	resumed.register()
-	for range 30 {
-		c.renew()
-		s.run(100 * milli)
-	}
-	if acks.covered[c.stream] != 0 || c.live() {
-		t.Fatal("an older stream kept the session alive")
+	if got := acks.hints[c.stream]; got != 2 {
+		t.Errorf("got %d loss hints, want one for the forced release and one for the expiry", got)
 	}
 }
 

@@ -30,10 +30,6 @@ func TestMigration(t *testing.T) {
 		t.Fatalf("unexpected result: %+v", m.last)
 	}
 	s.checkOwnership()
-	// The import has already registered the session at the destination.
-	d := s.client(2, 60_000)
-	d.session = b.session
-	d.register()
 	moved := 0
 	for name, token := range tokens {
 		rs := s.responses[waits[name]]
@@ -141,21 +137,16 @@ func testMigrationToSlowShard(t *testing.T, remote bool, minSpans, maxSpans uint
 	s.checkReplicas()
 }
 
-// A registration that a migration has emptied must expire rather than go idle, so that a client that missed
-// the migration is notified. Other empty registrations go idle.
-func TestEmptiedSourceRegistrationExpires(t *testing.T) {
+// A migration loses no hold, so it causes no loss hint, and the registration that it has emptied goes idle.
+func TestEmptiedSourceRegistrationGoesIdle(t *testing.T) {
 	h := newMigrationFixture(t, 59, 2_000)
-	empty, pushes := h.client(1, 2_000), h.watch()
+	acks := h.watch()
 	h.finish(second)
 	if v, ok := h.leader(1).w.Machine(1).Lookup(h.c.session); !ok || v.NeedsLease() {
 		t.Fatalf("source registration after the migration: %+v, live=%v; want live and empty", v, ok)
 	}
-	h.run(3 * second)
-	if h.c.live() || !pushes.ended[h.c.stream] {
-		t.Errorf("emptied registration: live=%v, notified=%v; want false, true", h.c.live(), pushes.ended[h.c.stream])
-	}
-	if !empty.live() {
-		t.Error("a registration that was always empty expired, want it idle")
+	if h.run(3 * second); !h.c.live() || len(acks.hints) > 0 {
+		t.Errorf("live: %v, loss hints: %v; want true and none", h.c.live(), acks.hints)
 	}
 }
 

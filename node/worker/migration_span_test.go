@@ -75,7 +75,7 @@ func (h *migrationFixture) request(req *nodev1.Request) *nodev1.Response {
 	return h.responses[id][0]
 }
 
-// Requests for frozen names and lists fail with FROZEN. Inventories still list those names, and other names are served
+// Requests for frozen names and lists fail with FROZEN. Probes still list those names, and other names are served
 // normally.
 func TestWhileFrozen(t *testing.T) {
 	h := newMigrationFixture(t, 51, 60_000)
@@ -98,11 +98,9 @@ func TestWhileFrozen(t *testing.T) {
 			}
 		}
 	}
-	inv := h.request(
-		&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{
-			Registration: h.c.reg}}}).GetInventory()
-	if len(inv.GetHolds()) != len(h.names) || len(inv.MovedToShards) != 0 {
-		t.Errorf("unexpected result: %v", inv)
+	p := h.c.readProbe(&nodev1.Probe{ListHolds: true})
+	if len(p.GetListed()) != len(h.names) || len(p.MovedTo) != 0 {
+		t.Errorf("unexpected result: %v", p)
 	}
 	if r := h.request(
 		&nodev1.Request{Op: &nodev1.Request_List{List: &nodev1.List{}}}); r.GetFailure().GetDetail().GetReason() !=
@@ -112,19 +110,17 @@ func TestWhileFrozen(t *testing.T) {
 	if len(h.frozen()) == 0 {
 		t.Fatal("the span was unfrozen before the checks finished")
 	}
-	r := h.request(&nodev1.Request{
-		Op: &nodev1.Request_Close{Close: &nodev1.CloseRegistration{Registration: h.c.reg, StreamGen: h.c.streamGen}},
-	})
-	if e := r.GetClose().GetMovedToShards(); len(e) != 1 || e[0] != 2 {
-		t.Errorf("close: %v", r)
+	h.request(h.c.closeReq(lockv1.LostReason_LOST_REASON_CLOSED, "", ""))
+	if p := h.c.readProbe(&nodev1.Probe{}); p.GetRegistration() != 0 || !slices.Equal(p.GetFrozenTo(), []uint32{2}) {
+		t.Errorf("after the close: got %v, want the destination of the frozen holds", p)
 	}
 	h.stepNet.lose = nil
 	h.finish(5 * second)
 	h.checkOwnership()
 }
 
-// A waiter's registration expires at the source after the destination has imported the wait. The waiter must
-// get MOVED rather than an end of its wait.
+// A waiter's registration expires at the source after the destination has imported the wait. The gateway's
+// repeat must reach that wait, instead of ending it as stale.
 func TestWaitOutlivesItsRegistration(t *testing.T) {
 	h := newMigrationFixture(t, 57, 60_000)
 	b := h.client(1, 2_000)
@@ -134,18 +130,19 @@ func TestWaitOutlivesItsRegistration(t *testing.T) {
 		return resp != nil && st.Step.Kind != shard.KindBeginMigration
 	}
 	h.until(10*second, "the end of the registration", func() bool { h.act(); return len(h.responses[wait]) > 1 })
-	again := h.send(h.leader(1), b.stream, 1, b.acquireReq(b.seq, h.names[0], 60_000))
-	h.run(100 * milli)
-	if len(h.frozen()) == 0 {
-		t.Fatal("the name is not frozen")
+	again := b.acquireReq(b.seq, h.names[0], 60_000)
+	ended, r := h.responses[wait][1].GetAcquire().GetEnded(), b.do(again)
+	if ended.GetReason() != nodev1.EndReason_END_REASON_REGISTRATION_ENDED || reason.Of(r.Failure) != reason.Frozen {
+		t.Errorf("the waiter got %v, and its repeat %v", h.responses[wait], r)
 	}
-	for _, rs := range [][]*nodev1.Response{h.responses[wait][1:], h.responses[again]} {
-		if len(rs) != 1 || rs[0].GetFailure().GetDetail().GetReason() != reason.Moved || rs[0].MovedTo != 2 {
-			t.Errorf("waiter got %v, want MOVED to shard 2", rs)
-		}
-	}
+	b.shard = 2
+	b.readProbe(&nodev1.Probe{Renewal: nodev1.ProbeRenewal_PROBE_RENEWAL_ALWAYS}) // the source has no lease left
 	h.stepNet.lose = nil
 	h.finish(5 * second)
+	if r := h.do(1, b.stream, again); r.MovedTo != 2 {
+		t.Errorf("after the migration, the source returned %v", r)
+	}
+	b.mustWait(again)
 	h.checkHeldAt(2)
 }
 
@@ -332,16 +329,6 @@ func TestMigrationPreservesLeases(t *testing.T) {
 	}
 }
 
-// A registration that a migration has emptied expires, whereas one that was always empty goes idle.
-func TestEmptiedRegistrationExpires(t *testing.T) {
-	h := newMigrationFixture(t, 58, 5_000)
-	unused := h.client(1, 5_000)
-	h.finish(2 * second)
-	if h.run(6 * second); h.c.live() || !unused.live() {
-		t.Errorf("emptied registration live: %v, unused registration live: %v", h.c.live(), unused.live())
-	}
-}
-
 // The destination keeps an incoming hold while the source renews it, and afterwards for the time that was left there,
 // even if the source's leader fails before the activation (W15).
 func TestIncomingHoldsOutliveTheirLease(t *testing.T) {
@@ -377,79 +364,47 @@ func TestIncomingHoldsOutliveTheirLease(t *testing.T) {
 	}
 }
 
-// An expiry at the destination ends a session's own hold there, and tells the client where its incoming holds are.
-// Until then, acks report no orphans for them.
+// An expiry at the destination ends a session's own hold there, and spares its incoming holds.
 func TestExpiryBesideIncomingHolds(t *testing.T) {
 	h := newMigrationFixture(t, 57, 60_000)
 	h.stepNet.lose = func(st *Call, resp *CallResult) bool {
 		return resp != nil && st.Step.Kind != shard.KindBeginMigration
 	}
-	there := h.client(2, 2_000)
-	there.session, there.seq, there.streamGen = h.c.session, 100, h.c.streamGen
+	there := h.session(h.c.name, 2_000)
+	there.shard, there.session, there.seq = 2, h.c.session, 100
 	there.register()
 	there.mustAcquire(h.nameIn(2, 0))
 	h.until(second, "the import", func() bool { h.act(); return len(h.incoming()) > 0 })
-	var ack *lockv1.RenewAck
-	var ended *lockv1.RegistrationEndedEvent
-	h.onReply = func(_ *simNode, r Reply) {
-		if e := r.Push.GetRegistrationEnded(); e.GetRegistration() == there.reg {
-			ended = e
-		}
-		if acks := r.Renewed.GetAcks(); len(acks) > 0 {
-			ack = acks[0]
-		}
-	}
-	n := h.leader(2)
-	n.in.Renewals = append(n.in.Renewals, Renewals{Stream: there.stream, Batch: &nodev1.RenewBatch{
-		Renewals: []*nodev1.Renew{{SessionId: there.session[:], Number: 1, StreamGen: there.streamGen,
-			Known: []*nodev1.ListedTag{{Shard: 2, Registration: there.reg, Epoch: there.epoch, Checksum: there.seq}}}},
-	}})
-	h.until(3*second, "the expiry", func() bool { return ended != nil })
-	if ack == nil || ack.ChecksumDiff != 0 || !slices.Equal(ended.MovedToShards, []uint32{2}) {
-		t.Errorf("ack %v, end of the registration %v", ack, ended)
+	n, acks := h.leader(2), h.watch()
+	h.until(3*second, "the expiry", func() bool { return !there.live() })
+	if got := acks.hints[there.stream]; got != 1 {
+		t.Errorf("got %d loss hints, want 1", got)
 	}
 	if got := n.w.byShard[2].m.Stats().Holds; got != uint64(len(h.names)) {
 		t.Errorf("%d holds are left, want the %d incoming ones", got, len(h.names))
 	}
 }
 
-// After a purge, but not after a freeze or an unfreeze, renewal acks demand a resync until the client has read its
-// inventory (W18).
-func TestMigrationEventsRequireResync(t *testing.T) {
+// A purge changes the tag, but a freeze or an unfreeze does not (W18).
+func TestPurgeChangesTag(t *testing.T) {
 	h := newMigrationFixture(t, 49, 60_000)
-	var last *lockv1.RenewAck
-	h.onReply = func(_ *simNode, r Reply) {
-		for _, c := range r.Renewed.GetAcks() {
-			if c.Shard == 1 && r.Renewed.Number == h.c.number {
-				last = c
-			}
-		}
-	}
-	renew := func(when string, flagged bool) {
+	renew := func(when string, affected []uint64) {
 		t.Helper()
-		last = nil
-		h.c.renew()
-		h.until(500*milli, "the acknowledgement", func() bool { return last != nil })
-		if last.EventsDropped != flagged || last.Inventory != nil && (!flagged || last.Inventory.Epoch != last.Epoch) {
-			t.Errorf("%s: %v", when, last)
+		o := h.c.renewTag(tagOf(&nodev1.Granted{Registration: h.c.reg, Epoch: h.c.epoch}))
+		if o.renewed != (affected == nil) || !slices.Equal(o.result.GetAffected(), affected) {
+			t.Errorf("%s: got %+v, want %v affected", when, o, affected)
 		}
-		h.c.epoch = h.request(
-			&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{
-				Registration: h.c.reg}}}).GetInventory().GetEpoch()
+		h.c.epoch = max(h.c.epoch, o.result.GetEpoch())
 	}
-	renew("at first", false)
+	renew("at first", nil)
 	h.freeze()
-	renew("frozen", false)
+	renew("frozen", nil)
 	h.until(2*second, "the names are served again", func() bool { return len(h.frozen()) == 0 })
-	renew("unfrozen", false)
+	renew("unfrozen", nil)
 	h.stepNet.lose = nil
 	h.finish(10 * second)
-	renew("moved", true)
-	if inv := last.Inventory; inv == nil || inv.Delta != nil || len(inv.Holds) > 0 ||
-		!slices.Equal(inv.MovedToShards, []uint32{2}) {
-		t.Errorf("the ack has the inventory %v, want a full one without holds that names shard 2", inv)
-	}
-	renew("moved, after an inventory", false)
+	renew("moved", []uint64{1, 2, 3, 4, 5})
+	renew("with the next tag", nil)
 }
 
 // A large shard migrates in several spans, each frozen only briefly, and lists complete between them.

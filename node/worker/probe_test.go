@@ -19,19 +19,19 @@ func (c *client) probe(n *simNode, name string) uint64 {
 	return c.s.send(n, c.stream, c.shard, &nodev1.Request{Op: &nodev1.Request_Probe{Probe: q}})
 }
 
-func (u *unaryClient) probe(q *nodev1.Probe) *nodev1.ProbeResult {
+func (u *client) readProbe(q *nodev1.Probe) *nodev1.ProbeResult {
 	u.s.t.Helper()
 	q.SessionId = u.session[:]
 	return u.do(&nodev1.Request{Op: &nodev1.Request_Probe{Probe: q}}).GetProbe()
 }
 
-// A hold is reported as lost even if its epoch event has been evicted.
+// A hold is reported as lost even if the record of its loss has been evicted.
 func TestProbeReportsLosses(t *testing.T) {
-	s := newSim(t, 31, 3, 1, func(s *sim) { s.shardLimits.EventsPerRegistration = 1 })
-	u := s.unary("u", 60_000)
+	s := newSim(t, 31, 3, 1, func(s *sim) { s.shardLimits.LossesPerRegistration = 1 })
+	u := s.session("u", 60_000)
 	var holds []*lockv1.HoldRef
 	for _, name := range []string{"evicted", "forced", "held"} {
-		holds = append(holds, &lockv1.HoldRef{Name: name, Token: u.mustAcquire(name).Token})
+		holds = append(holds, &lockv1.HoldRef{Name: name, Token: u.mustGrant(name).Token})
 	}
 	s.forceRelease("evicted")
 	s.forceRelease("forced")
@@ -40,7 +40,7 @@ func TestProbeReportsLosses(t *testing.T) {
 		{State: lockv1.HoldState_HOLD_STATE_LOST, Reason: lostReason(shard.ReasonForced), Actor: "op", Comment: "test"},
 		{State: lockv1.HoldState_HOLD_STATE_HELD},
 	}
-	p := u.probe(&nodev1.Probe{Holds: holds, ListHolds: true})
+	p := u.readProbe(&nodev1.Probe{Holds: holds, ListHolds: true})
 	if !slices.EqualFunc(p.Named, want, func(a, b *nodev1.ProbedHold) bool { return proto.Equal(a, b) }) {
 		t.Errorf("got %v, want %v", p.Named, want)
 	}
@@ -51,9 +51,9 @@ func TestProbeReportsLosses(t *testing.T) {
 
 func TestProbeRenewsOnlyAsAsked(t *testing.T) {
 	s := newSim(t, 31, 3, 1)
-	u := s.unary("u", 10_000)
-	a := &lockv1.HoldRef{Name: "a", Token: u.mustAcquire("a").Token}
-	b := &lockv1.HoldRef{Name: "b", Token: u.mustAcquire("b").Token}
+	u := s.session("u", 10_000)
+	a := &lockv1.HoldRef{Name: "a", Token: u.mustGrant("a").Token}
+	b := &lockv1.HoldRef{Name: "b", Token: u.mustGrant("b").Token}
 	for _, step := range []struct {
 		probe *nodev1.Probe
 		want  Time
@@ -66,7 +66,7 @@ func TestProbeRenewsOnlyAsAsked(t *testing.T) {
 		{&nodev1.Probe{Renewal: nodev1.ProbeRenewal_PROBE_RENEWAL_ALWAYS, AgeMs: 1000}, 9 * second},
 	} {
 		s.run(2 * second)
-		promised := Time(u.probe(step.probe).LeaseMs) * milli
+		promised := Time(u.readProbe(step.probe).LeaseMs) * milli
 		if !about(promised, step.want) || !about(u.left(), step.want) {
 			t.Errorf("%v: %v promised and %v left, want %v", step.probe, promised, u.left(), step.want)
 		}

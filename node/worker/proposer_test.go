@@ -59,9 +59,7 @@ func TestFlowControl(t *testing.T) {
 		c.seq++
 		ids = append(ids, s.send(n, c.stream, 1, c.acquireReq(c.seq, s.nameIn(1, 2), 0)))
 	}
-	rel := s.send(n, c.stream, 1, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
-		Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: 1}, Id: &nodev1.AcquireId{Seq: 1}, Name: name,
-		Token: token}}})
+	rel := s.send(n, c.stream, 1, c.releaseReq(1, name, token))
 	s.run(second)
 	rejected := 0
 	for _, id := range ids {
@@ -110,8 +108,10 @@ func TestEnqueueOnlyAcquiresAreBatched(t *testing.T) {
 
 	before := proposals()
 	var ids []uint64
-	for range 40 {
+	for range 20 {
 		ids = append(ids, request(30_000))
+		s.run(milli)
+		ids = append(ids, s.send(n, c.stream, 1, c.nextPoll(name)))
 		s.run(milli)
 	}
 	s.run(10 * milli)
@@ -138,9 +138,7 @@ func TestEnqueueOnlyAcquiresAreBatched(t *testing.T) {
 	token := holder.mustAcquire(other)
 	name = other
 	s.run(100 * milli)
-	s.send(n, holder.stream, 1, &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{
-		Header: &nodev1.SessionHeader{Registration: holder.reg, StreamGen: holder.streamGen},
-		Id:     &nodev1.AcquireId{Seq: holder.seq}, Name: other, Token: token}}})
+	s.send(n, holder.stream, 1, holder.releaseReq(holder.seq, other, token))
 	s.run(1)
 	id, sent := request(30_000), s.now
 	s.until(second, "the grant", func() bool { return len(s.responses[id]) > 0 })

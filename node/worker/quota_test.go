@@ -91,7 +91,7 @@ func TestNameOverLimit(t *testing.T) {
 		d.LimitValue != 1 || d.RetryAfterMs < 20 || d.RetryAfterMs > 1000 {
 		t.Fatalf("unexpected result: %v", rejected)
 	}
-	if r := c.acquire("hot", 60_000); r.GetAcquire().GetWaiting() == nil {
+	if r := c.do(c.nextPoll("hot")); r.GetAcquire().GetWaiting() == nil {
 		t.Errorf("a queueing acquire was starved by try-locks: %v", r)
 	}
 	if r := c.acquire("hot", 60_000); r.Failure == nil {
@@ -120,6 +120,11 @@ func TestNameCountsAndTTL(t *testing.T) {
 		w.setQuotas(nameQuota("a*", q))
 		if r := c.acquire("a", 60_000); r.Failure.GetDetail().GetLimitName() != limit {
 			t.Errorf("got %v, want the limit %s", r, limit)
+		}
+		poll := c.nextPoll("a")
+		poll.GetAcquire().WaitMs = 0
+		if r := c.do(poll); r.Failure.GetDetail().GetLimitName() != limit {
+			t.Errorf("poll: got %v, want the limit %s", r, limit)
 		}
 		c.mustAcquire("other " + limit)
 	}
@@ -171,12 +176,6 @@ func TestOverQuotaSparesHoldsAndWaits(t *testing.T) {
 	token, held := c.mustAcquire("a"), c.seq
 	c.acquire("a", 60_000)
 	waits := c.seq
-	header := &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.streamGen}
-	cancel := func(seq uint64) *nodev1.Request {
-		return &nodev1.Request{Op: &nodev1.Request_Cancel{
-			Cancel: &nodev1.Cancel{Header: header, Id: &nodev1.AcquireId{Seq: seq}, Name: "a"},
-		}}
-	}
 	release := func(token uint64) *nodev1.Request {
 		return &nodev1.Request{Op: &nodev1.Request_Release{Release: &nodev1.Release{Name: "a", Token: token}}}
 	}
@@ -185,33 +184,34 @@ func TestOverQuotaSparesHoldsAndWaits(t *testing.T) {
 		desc     string
 		req      *nodev1.Request
 		rejected bool
+		proposed bool
 	}{
-		{"new acquire", c.acquireReq(99, "a", 60_000), true},
-		{"resent hold", c.acquireReq(held, "a", 0), false},
-		{"resent wait", c.acquireReq(waits, "a", 60_000), false},
-		{"cancel of an unknown acquire", cancel(99), true},
-		{"cancel of a wait", cancel(waits), false},
-		{"release with a wrong token", release(token + 1), true},
-		{"release of a hold", release(token), false},
-		{"repeated release", release(token), true},
+		{"new acquire", c.acquireReq(99, "a", 60_000), true, false},
+		{"resent hold", c.acquireReq(held, "a", 0), false, true},
+		{"resent wait", c.acquireReq(waits, "a", 60_000), false, false},
+		{"cancel of an unknown acquire", c.cancel(99, "a"), true, false},
+		{"cancel of a wait", c.cancel(waits, "a"), false, true},
+		{"release with a wrong token", release(token + 1), true, false},
+		{"release of a hold", release(token), false, true},
+		{"repeated release", release(token), true, false},
 	} {
 		before := n.w.Counters().Commands
 		step.req.OverQuota = over
 		r := s.do(1, c.stream, step.req)
 		proposed := n.w.Counters().Commands > before
-		if (reason.Of(r.Failure) == reason.QuotaExceeded) != step.rejected || proposed == step.rejected {
+		if (reason.Of(r.Failure) == reason.QuotaExceeded) != step.rejected || proposed != step.proposed {
 			t.Errorf("%s: got %v, proposed: %v", step.desc, r, proposed)
 		}
 	}
 
-	// The retry of a unary acquire arrives while the first attempt is not applied yet.
-	unary := func(f *lockv1.Failure) *nodev1.Request {
+	// The retry of an acquire with a request ID arrives while the first attempt is not applied yet.
+	withID := func(f *lockv1.Failure) *nodev1.Request {
 		q := c.acquireReq(0, "b", 0)
 		q.GetAcquire().Id, q.OverQuota = &nodev1.AcquireId{RequestId: []byte("0123456789abcdef")}, f
 		return q
 	}
-	s.send(n, c.stream, 1, unary(nil))
-	if r := s.do(1, c.stream, unary(over)); r.GetAcquire().GetGranted() == nil {
+	s.send(n, c.stream, 1, withID(nil))
+	if r := s.do(1, c.stream, withID(over)); r.GetAcquire().GetGranted() == nil {
 		t.Errorf("retry of an acquire in flight: got %v", r)
 	}
 }
@@ -221,10 +221,9 @@ func TestOneClientCannotFillRegistrations(t *testing.T) {
 	s := newSim(t, 4, 3, 1, func(s *sim) { s.shardLimits.Registrations = 20 })
 	s.waitLeader(1)
 	register := func(identity, client string, n uint64) string {
-		id := shard.NewSessionID(shard.OwnerOf(identity), n, 0)
-		return s.do(1, 1, &nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
-			SessionId: id[:], Client: client, TtlMs: 600_000, StreamGen: 1, HasState: true,
-		}}}).Failure.GetDetail().GetLimitName()
+		c := s.session(client, 600_000)
+		c.session = shard.NewSessionID(shard.OwnerOf(identity), n, 0)
+		return c.do(c.next("x")).Failure.GetDetail().GetLimitName()
 	}
 	for n := uint64(1); n <= 20; n++ {
 		want := ""
@@ -248,37 +247,37 @@ func TestOneClientCannotFillRegistrations(t *testing.T) {
 func TestMaxTTLAppliesToFirstAcquire(t *testing.T) {
 	s := newSim(t, 4, 3, 1)
 	s.waitLeader(1).w.setQuotas(nameQuota("x", &placementv1.Quota{MaxTtlMs: new(uint32(10_000))}))
-	long := s.unary("long", 10_001)
+	long := s.session("long", 10_001)
 	if r := long.do(long.next("x")); r.Failure.GetDetail().GetLimitName() != "name_max_ttl" {
 		t.Errorf("got %v, want the limit name_max_ttl", r)
 	}
-	s.unary("short", 10_000).mustAcquire("x")
+	s.session("short", 10_000).mustAcquire("x")
 }
 
 func TestFirstCommandsCannotFillRegistrations(t *testing.T) {
 	s := newSim(t, 4, 3, 1, func(s *sim) { s.shardLimits.Registrations = 20 })
-	first := s.unary("greedy", 600_000)
+	first := s.session("greedy", 600_000)
 	first.mustAcquire("first")
 	for i := range 15 {
-		s.unary("greedy", 600_000).mustAcquire(fmt.Sprint(i))
+		s.session("greedy", 600_000).mustAcquire(fmt.Sprint(i))
 	}
-	late := s.unary("greedy", 600_000)
+	late := s.session("greedy", 600_000)
 	for _, q := range []*nodev1.Request{late.next("late"), late.cancel(2, "late")} {
 		if r := late.do(q); r.Failure.GetDetail().GetLimitName() != "share_registrations" {
 			t.Errorf("%v: got %v, want the limit share_registrations", q, r)
 		}
 	}
 	first.mustAcquire("second")
-	s.unary("other", 600_000).mustAcquire("other")
+	s.session("other", 600_000).mustAcquire("other")
 }
 
 // The exemption for the retry of an acquire in flight must not extend to other sessions that use the same request ID.
 func TestPendingFirstAcquireExemptsOnlyItsSession(t *testing.T) {
 	s := newSim(t, 4, 3, 1)
 	n := s.waitLeader(1)
-	owner, registered := s.unary("owner", 10_000), s.unary("registered", 10_000)
+	owner, registered := s.session("owner", 10_000), s.session("registered", 10_000)
 	registered.mustAcquire("other")
-	send := func(u *unaryClient, over *lockv1.Failure) uint64 {
+	send := func(u *client, over *lockv1.Failure) uint64 {
 		q := u.next("x")
 		q.OverQuota, q.GetAcquire().Mode = over, lockv1.Mode_MODE_SHARED
 		q.GetAcquire().Id = &nodev1.AcquireId{RequestId: []byte("0123456789abcdef")}
@@ -286,7 +285,7 @@ func TestPendingFirstAcquireExemptsOnlyItsSession(t *testing.T) {
 	}
 	over := quota.Exceeded(quota.Subject{Scope: quota.Client, Name: "c"}, quota.Limits{Rate: 1}, quota.Rate, 1)
 	send(owner, nil)
-	others := []uint64{send(registered, over), send(s.unary("new", 10_000), over)}
+	others := []uint64{send(registered, over), send(s.session("new", 10_000), over)}
 	retry := send(owner, over)
 	s.run(second)
 	if r := s.responses[retry][0]; r.GetAcquire().GetGranted() == nil {

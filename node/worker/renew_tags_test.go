@@ -5,7 +5,6 @@ import (
 	"slices"
 	"testing"
 
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -23,17 +22,17 @@ func (o *tagOutcome) gone() bool { return !o.renewed && o.result != nil && o.res
 
 // tagOf returns a renewal of a grant's tag.
 func tagOf(g *nodev1.Granted) *nodev1.Renew {
-	return &nodev1.Renew{Known: []*nodev1.ListedTag{{Shard: 1, Registration: g.Registration, Epoch: g.Epoch}}}
+	return &nodev1.Renew{Tags: []*nodev1.ListedTag{{Shard: 1, Registration: g.Registration, Epoch: g.Epoch}}}
 }
 
 // withSum adds the checksum of the seqs below a bound to a renewal of one tag.
 func withSum(q *nodev1.Renew, sum, below uint64) *nodev1.Renew {
-	q.Known[0].Checksum, q.ChecksumBelow = sum, below
+	q.Tags[0].Checksum, q.ChecksumBelow = sum, below
 	return q
 }
 
 // sendTag gives the renewal of one tag to a node. The outcome is filled in while the cluster runs.
-func (u *unaryClient) sendTag(n *simNode, q *nodev1.Renew) *tagOutcome {
+func (u *client) sendTag(n *simNode, q *nodev1.Renew) *tagOutcome {
 	u.s.nextID++
 	q.SessionId, q.Account, q.Number = u.session[:], u.name, u.s.nextID
 	batch := &nodev1.RenewBatch{Renewals: []*nodev1.Renew{q}}
@@ -54,7 +53,7 @@ func (u *unaryClient) sendTag(n *simNode, q *nodev1.Renew) *tagOutcome {
 	return o
 }
 
-func (u *unaryClient) renewTag(q *nodev1.Renew) *tagOutcome {
+func (u *client) renewTag(q *nodev1.Renew) *tagOutcome {
 	u.s.t.Helper()
 	o := u.sendTag(u.s.waitLeader(1), q)
 	u.s.until(second, "the result of a tag", o.known)
@@ -62,7 +61,7 @@ func (u *unaryClient) renewTag(q *nodev1.Renew) *tagOutcome {
 }
 
 // orphans renews a current tag and returns the sorted seqs that the leader has listed.
-func (u *unaryClient) orphans(q *nodev1.Renew) (seqs []uint64) {
+func (u *client) orphans(q *nodev1.Renew) (seqs []uint64) {
 	u.s.t.Helper()
 	o := u.renewTag(q)
 	if !o.renewed {
@@ -101,12 +100,12 @@ func (s *sim) stickDisks(stuck bool) {
 
 func TestTagIsRenewedOrChanged(t *testing.T) {
 	s := newSim(t, 80, 3, 1)
-	u := s.unary("u", 10_000)
-	g := u.mustAcquire("kept")
+	u := s.session("u", 10_000)
+	g := u.mustGrant("kept")
 	if !about(Time(g.LeaseMs)*milli, 10*second) {
 		t.Errorf("the first grant has a lease of %d ms", g.LeaseMs)
 	}
-	lost := u.mustAcquire("lost")
+	u.mustGrant("lost")
 	s.run(3 * second)
 	if o := u.renewTag(tagOf(g)); !o.renewed || o.result != nil || !about(u.left(), 10*second) {
 		t.Errorf("current tag: got %+v and a lease of %v", o, u.left())
@@ -114,7 +113,7 @@ func TestTagIsRenewedOrChanged(t *testing.T) {
 	s.forceRelease("lost")
 	s.run(3 * second)
 	o := u.renewTag(tagOf(g))
-	if o.renewed || o.result.Epoch != g.Epoch+1 || !slices.Equal(o.result.Affected, []uint64{lost.Seq}) ||
+	if o.renewed || o.result.Epoch != g.Epoch+1 || !slices.Equal(o.result.Affected, []uint64{u.seq}) ||
 		!about(u.left(), 10*second) {
 		t.Errorf("old tag: got %+v and a lease of %v", o, u.left())
 	}
@@ -128,14 +127,14 @@ func TestTagIsRenewedOrChanged(t *testing.T) {
 // result.
 func TestChangedTagBeyondShareAffectsAll(t *testing.T) {
 	s := newSim(t, 80, 3, 1)
-	u := s.unary("u", 10_000)
-	g := u.mustAcquire("kept")
-	u.mustAcquire("lost")
+	u := s.session("u", 10_000)
+	g := u.mustGrant("kept")
+	u.mustGrant("lost")
 	s.forceRelease("lost")
 	leader := s.waitLeader(1)
 	flood := new(nodev1.Renew)
 	for range leader.w.cfg.Limits.AckDetailBytes / (visitBytes * maxAffected) {
-		flood.Known = append(flood.Known, &nodev1.ListedTag{Shard: 1, Registration: g.Registration})
+		flood.Tags = append(flood.Tags, &nodev1.ListedTag{Shard: 1, Registration: g.Registration})
 	}
 	u.sendTag(leader, flood)
 	if o := u.renewTag(tagOf(g)); !o.gone() {
@@ -149,9 +148,9 @@ func TestChangedTagBeyondShareAffectsAll(t *testing.T) {
 
 func TestTagOfAnotherSession(t *testing.T) {
 	s := newSim(t, 81, 3, 1)
-	owner, other := s.unary("owner", 10_000), s.unary("other", 10_000)
-	g := owner.mustAcquire("x")
-	other.mustAcquire("y")
+	owner, other := s.session("owner", 10_000), s.session("other", 10_000)
+	g := owner.mustGrant("x")
+	other.mustGrant("y")
 	s.run(3 * second)
 	if o := other.renewTag(tagOf(g)); !o.gone() || owner.left() > 7*second || other.left() > 7*second {
 		t.Errorf("got %+v and leases of %v and %v, want nothing renewed", o, owner.left(), other.left())
@@ -161,10 +160,10 @@ func TestTagOfAnotherSession(t *testing.T) {
 // The successor starts with the epoch that the ended registration had.
 func TestTagOfEndedRegistration(t *testing.T) {
 	s := newSim(t, 82, 3, 1)
-	u := s.unary("u", 2_000)
-	old := u.mustAcquire("x")
+	u := s.session("u", 2_000)
+	old := u.mustGrant("x")
 	s.run(3 * second)
-	next := u.mustAcquire("x")
+	next := u.mustGrant("x")
 	if next.Registration == old.Registration || next.Epoch != old.Epoch {
 		t.Fatalf("got %v after %v, want a new registration with an equal epoch", next, old)
 	}
@@ -178,7 +177,7 @@ func TestTagOfEndedRegistration(t *testing.T) {
 func TestTagsAtLeaderThatIsNotReady(t *testing.T) {
 	s := newSim(t, 83, 3, 1)
 	s.waitLeader(1)
-	owner, victim, thief := s.unary("owner", 10_000), s.unary("victim", 10_000), s.unary("thief", 10_000)
+	owner, victim, thief := s.session("owner", 10_000), s.session("victim", 10_000), s.session("thief", 10_000)
 	ids := []uint64{owner.send(s.leader(1), owner.next("x")), victim.send(s.leader(1), victim.next("y"))}
 	s.until(second, "the grants", func() bool { return len(s.responses[ids[1]]) > 0 })
 	own, foreign := s.responses[ids[0]][0].GetAcquire().GetGranted(), s.responses[ids[1]][0].GetAcquire().GetGranted()
@@ -210,8 +209,8 @@ func TestDeposedLeaderReportsNoTag(t *testing.T) {
 	old.pause()
 	s.partition(old.id)
 	s.net = nil
-	u := s.unary("u", 60_000)
-	o := u.sendTag(old, tagOf(u.mustAcquire("x")))
+	u := s.session("u", 60_000)
+	o := u.sendTag(old, tagOf(u.mustGrant("x")))
 	old.resume()
 	if s.run(2 * milli); !old.w.byShard[1].readyLeader() {
 		t.Fatal("the leader stepped down too early for this test")
@@ -224,8 +223,8 @@ func TestDeposedLeaderReportsNoTag(t *testing.T) {
 func TestAgeShortensRenewal(t *testing.T) {
 	for _, deferred := range []bool{false, true} {
 		s := newSim(t, 85, 3, 1)
-		u := s.unary("u", 10_000)
-		q := tagOf(u.mustAcquire("x"))
+		u := s.session("u", 10_000)
+		q := tagOf(u.mustGrant("x"))
 		q.AgeMs = 2000
 		s.run(5 * second)
 		n := s.leader(1)
@@ -252,8 +251,8 @@ func TestAgeShortensRenewal(t *testing.T) {
 
 func TestTagGetsNoResultDuringExpiry(t *testing.T) {
 	s := newSim(t, 86, 3, 1)
-	n, u := s.waitLeader(1), s.unary("u", 2_000)
-	g := u.mustAcquire("x")
+	n, u := s.waitLeader(1), s.session("u", 2_000)
+	g := u.mustGrant("x")
 	s.run(1900 * milli)
 	for _, n := range s.nodes {
 		n.syncTime = 600 * milli // a round needs no write, so it overtakes the expiry
@@ -276,10 +275,10 @@ func TestTagGetsNoResultDuringExpiry(t *testing.T) {
 }
 
 // newOrphanSim returns a session with holds whose seqs are 1 to holds, and one of their grants.
-func newOrphanSim(t *testing.T, holds int) (*unaryClient, *nodev1.Granted) {
+func newOrphanSim(t *testing.T, holds int) (*client, *nodev1.Granted) {
 	s := newSim(t, 87, 3, 1)
-	u := s.unary("u", 600_000)
-	g := u.mustAcquire("1")
+	u := s.session("u", 600_000)
+	g := u.mustGrant("1")
 	for i := 2; i <= holds; i++ {
 		u.send(s.leader(1), u.next(fmt.Sprint(i)))
 	}

@@ -3,14 +3,17 @@ package worker
 import (
 	"testing"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/shard"
 )
 
 // newWaitSim returns a session that does not wait yet, and the release of the lock "x", which another session holds.
-func newWaitSim(t *testing.T) (u *unaryClient, release *nodev1.Request) {
+func newWaitSim(t *testing.T) (u *client, release *nodev1.Request) {
 	s := newSim(t, 90, 3, 1)
-	q := &nodev1.Release{Name: "x", Token: s.unary("holder", 600_000).mustAcquire("x").Token}
-	return s.unary("waiter", 10_000), &nodev1.Request{Op: &nodev1.Request_Release{Release: q}}
+	q := &nodev1.Release{Name: "x", Token: s.session("holder", 600_000).mustGrant("x").Token}
+	return s.session("waiter", 10_000), &nodev1.Request{Op: &nodev1.Request_Release{Release: q}}
 }
 
 // grantOf waits for the grant that follows or replaces the first response to a request, and returns its lease.
@@ -32,7 +35,7 @@ func TestFirstAcquireTakesOneEntry(t *testing.T) {
 	s := newSim(t, 90, 3, 1)
 	w := s.waitLeader(1).w
 	before := w.Machine(1).Applied()
-	s.unary("u", 10_000).mustAcquire("x")
+	s.session("u", 10_000).mustGrant("x")
 	if entries := w.Machine(1).Applied() - before; entries != 1 {
 		t.Errorf("got %d entries, want 1", entries)
 	}
@@ -57,6 +60,64 @@ func TestRepeatedWaitProposesNothing(t *testing.T) {
 	s.run(100 * milli)
 	u.do(release)
 	s.grantOf(id)
+}
+
+func TestRepeatedWaitHasCurrentPosition(t *testing.T) {
+	u, _ := newWaitSim(t)
+	u.mustWait(u.nextPoll("x"))
+	u.mustWait(u.nextPoll("x"))
+	poll := u.nextPoll("x")
+	first := u.mustWait(poll)
+	u.do(u.cancel(2, "x"))
+	if again := u.mustWait(poll); first.Position != 2 || again.Position != 1 {
+		t.Errorf("got the positions %d and %d, want 2 and 1", first.Position, again.Position)
+	}
+}
+
+// Once a session is registered, its commands carry neither its ID nor its client name into the log.
+func TestEntriesNameRegistration(t *testing.T) {
+	s := newSim(t, 90, 1, 1)
+	c := s.client(1, 10_000)
+	var commands []shard.Command
+	s.trace = func(_ *simNode, _ *Input, out *Output) {
+		for _, a := range out.Appends {
+			for _, e := range a.Entries {
+				b, _ := shard.DecodeBatch(e.GetData())
+				commands = append(commands, b.Commands...)
+			}
+		}
+	}
+	c.release(1, "x", c.mustAcquire("x"))
+	if len(commands) != 2 || commands[0].NamesSession() || commands[1].NamesSession() {
+		t.Errorf("got %+v, want two commands of the registration", commands)
+	}
+}
+
+// The registration that the leader chose can end before the command applies. The gateway's repeat then learns why.
+func TestCommandAfterRevocation(t *testing.T) {
+	for actor, want := range map[string]string{"ann": "ann", "": "an admin"} {
+		s := newSim(t, 90, 3, 1)
+		c := s.client(1, 10_000)
+		c.send(s.leader(1), c.closeReq(lockv1.LostReason_LOST_REASON_REVOKED, actor, "stuck"))
+		acquire := c.next("x")
+		if r := c.do(acquire); reason.Of(r.Failure) != reason.NoRegistration {
+			t.Errorf("first attempt: got %v", r)
+		}
+		for _, q := range []*nodev1.Request{acquire, c.cancel(1, "x"), c.releaseReq(1, "x", 1)} {
+			d := c.do(q).Failure.GetDetail()
+			if d.GetReason() != reason.SessionEnded || d.Actor != want || d.Comment != "stuck" {
+				t.Errorf("%v: got %v, want a revocation by %q", q, d, want)
+			}
+		}
+	}
+}
+
+func TestClosedSessionHasNoActor(t *testing.T) {
+	c := newSim(t, 90, 1, 1).client(1, 10_000)
+	c.do(c.closeReq(lockv1.LostReason_LOST_REASON_CLOSED, "ann", "done"))
+	if d := c.do(c.next("x")).Failure.GetDetail(); d.GetReason() != reason.SessionEnded || d.Actor+d.Comment != "" {
+		t.Errorf("got %v, want the end of the session without an actor", d)
+	}
 }
 
 func TestRepeatedWaitNeedsQuorum(t *testing.T) {
@@ -88,7 +149,7 @@ func TestWaitThatEndsDuringItsRepeatIsProposed(t *testing.T) {
 func TestRepeatedWaitCountsLeaseFromArrival(t *testing.T) {
 	u, release := newWaitSim(t)
 	s, n, poll := u.s, u.s.leader(1), u.nextPoll("x")
-	u.mustAcquire("held") // so that the repeat does not move the deadline
+	u.mustGrant("held") // so that the repeat does not move the deadline
 	u.mustWait(poll)
 	s.run(3 * second)
 	for _, n := range s.nodes {
@@ -113,7 +174,7 @@ func TestWaitRenewsOnlyRegistrationWithoutHolds(t *testing.T) {
 		for holds, want := range map[bool]Time{false: 10 * second, true: 4 * second} {
 			u, _ := newWaitSim(t)
 			if holds {
-				u.mustAcquire("held")
+				u.mustGrant("held")
 			}
 			poll := u.nextPoll("x")
 			poll.GetAcquire().Id = id
@@ -147,13 +208,13 @@ func TestWaitRenewsNothingAfterLeaseCheckpoint(t *testing.T) {
 }
 
 // An empty registration does not expire, which would be final for a session with request IDs.
-func TestEmptyUnaryRegistrationGoesIdle(t *testing.T) {
+func TestEmptyRegistrationGoesIdle(t *testing.T) {
 	s := newSim(t, 91, 3, 1)
-	u := s.unary("u", 2_000)
-	first := u.mustAcquire("x")
-	u.do(u.cancel(first.Seq, "x"))
+	u := s.session("u", 2_000)
+	first := u.mustGrant("x")
+	u.do(u.cancel(u.seq, "x"))
 	s.run(5 * second)
-	g := u.mustAcquire("x")
+	g := u.mustGrant("x")
 	if g.Registration != first.Registration || !about(Time(g.LeaseMs)*milli, 2*second) {
 		t.Errorf("got %v after %v, want the same registration with a new lease", g, first)
 	}

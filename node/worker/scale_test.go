@@ -1,10 +1,8 @@
 package worker
 
 import (
-	"encoding/binary"
 	"testing"
 
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -13,7 +11,6 @@ import (
 func (s *sim) registerMany(id shard.ID, n int, ttlMS uint64) {
 	s.t.Helper()
 	lead := s.waitLeader(id)
-	const stream = 1 << 40
 	await := func(ids []uint64) []*nodev1.Response {
 		all := make([]*nodev1.Response, len(ids))
 		s.until(30*second, "the responses", func() bool {
@@ -31,18 +28,8 @@ func (s *sim) registerMany(id shard.ID, n int, ttlMS uint64) {
 		part := min(left, 4096)
 		ids := make([]uint64, part)
 		for i := range ids {
-			var session [16]byte
-			binary.BigEndian.PutUint64(session[:], uint64(left-i))
-			ids[i] = s.send(lead, stream, id, &nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
-				SessionId: session[:], Client: "count", TtlMs: ttlMS, StreamGen: 1}}})
-		}
-		registered := await(ids)
-		for i := range ids {
-			ids[i] = s.send(lead, stream, id, &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-				Header: &nodev1.SessionHeader{
-					Registration: registered[i].GetRegister().GetRegistration(), StreamGen: 1,
-				},
-				Id: &nodev1.AcquireId{Seq: 1}, Name: s.nameIn(id, left-i), Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
+			c := s.session("count", ttlMS)
+			ids[i] = s.send(lead, 1<<40, id, c.next(s.nameIn(id, left-i)))
 		}
 		for _, r := range await(ids) {
 			if r.GetAcquire().GetGranted() == nil {

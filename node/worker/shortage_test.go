@@ -4,7 +4,6 @@ import (
 	"slices"
 	"testing"
 
-	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -41,8 +40,8 @@ func TestMemoryShortage(t *testing.T) {
 func TestShortageAppliesToFirstAcquire(t *testing.T) {
 	s := newSim(t, 4, 3, 1)
 	n := s.waitLeader(1)
-	leaker, other := s.unary("leaker", 10_000), s.unary("other", 10_000)
-	check := func(u *unaryClient, want string) {
+	leaker, other := s.session("leaker", 10_000), s.session("other", 10_000)
+	check := func(u *client, want string) {
 		t.Helper()
 		if r := u.do(u.next(s.nameIn(1, int(u.stream)))); reason.Of(r.Failure) != want {
 			t.Errorf("%s: got %v, want reason %q", u.name, r, want)
@@ -96,10 +95,7 @@ func TestMemoryShortageRejectsOnlyCancelsThatAddState(t *testing.T) {
 		seq  uint64
 		want string
 	}{{c.seq + 1, reason.MemoryLow}, {c.seq, ""}, {c.seq, ""}} {
-		r := s.do(1, c.stream, &nodev1.Request{Op: &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{
-			Header: &nodev1.SessionHeader{Registration: c.reg, StreamGen: c.streamGen},
-			Id:     &nodev1.AcquireId{Seq: step.seq}, Name: "a",
-		}}})
+		r := c.do(c.cancel(step.seq, "a"))
 		if reason.Of(r.Failure) != step.want {
 			t.Errorf("cancel of seq %d: got %v, want reason %q", step.seq, r.Failure, step.want)
 		}

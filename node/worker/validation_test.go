@@ -16,7 +16,7 @@ import (
 func TestInvalidRequests(t *testing.T) {
 	s := newSim(t, 32, 1, 1)
 	n := s.waitLeader(1)
-	c := s.client(1, 60_000)
+	c := s.session("c", 60_000)
 	withHeader := func(h *nodev1.SessionHeader) *nodev1.Request {
 		q := c.acquireReq(1, "x", 0)
 		q.GetAcquire().Header = h
@@ -28,16 +28,12 @@ func TestInvalidRequests(t *testing.T) {
 		c.acquireReq(1, "", 0),
 		c.acquireReq(1, "a\x00b", 0),
 		c.acquireReq(1, "x", 1<<60),
-		{
-			Op: &nodev1.Request_Register{
-				Register: &nodev1.Register{SessionId: []byte("short"), Client: "c", TtlMs: 10_000},
-			},
-		},
-		{Op: &nodev1.Request_Register{Register: &nodev1.Register{SessionId: c.session[:], Client: "c", TtlMs: 1}}},
-		{Op: &nodev1.Request_Register{Register: &nodev1.Register{SessionId: c.session[:], TtlMs: 10_000}}},
+		{Op: &nodev1.Request_Close{Close: &nodev1.CloseRegistration{}}},
 		{Op: &nodev1.Request_Release{Release: &nodev1.Release{Name: "x", Id: &nodev1.AcquireId{Seq: 1}}}},
 		{Op: &nodev1.Request_ForceRelease{ForceRelease: &nodev1.ForceRelease{
 			Name: "x", Reason: strings.Repeat("x", shard.MaxText+1)}}},
+		withHeader(nil),
+		withHeader(&nodev1.SessionHeader{SessionId: make([]byte, 16), Client: "c", TtlMs: 10_000}),
 		withHeader(&nodev1.SessionHeader{SessionId: []byte("short"), Client: "c", TtlMs: 10_000}),
 		withHeader(&nodev1.SessionHeader{SessionId: c.session[:], Client: "c", TtlMs: 1}),
 		withHeader(&nodev1.SessionHeader{SessionId: c.session[:], TtlMs: 10_000}),

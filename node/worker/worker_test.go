@@ -16,7 +16,7 @@ func TestElectionAndFirstGrant(t *testing.T) {
 			name := s.nameIn(id, 1)
 			resp := c.acquire(name, 0)
 			g := resp.GetAcquire().GetGranted()
-			if g == nil || g.Seq != 1 || g.Registration != c.reg || g.Shard != uint32(id) {
+			if g == nil || g.Registration != c.reg || g.Shard != uint32(id) {
 				t.Fatalf("%d nodes: %v", nodes, resp)
 			}
 			if g.LeaseMs > 10_000 || g.LeaseMs < 9_000 {
@@ -159,7 +159,7 @@ func TestExpiry(t *testing.T) {
 	if took := s.now - last; took < 3*second || took > 3500*milli {
 		t.Fatalf("expired after %d ms, TTL 3000", took/milli)
 	}
-	if !acks.ended[dead.stream] {
+	if acks.hints[dead.stream] != 1 {
 		t.Error("the session was not notified of its expiry")
 	}
 	s.run(20 * milli)
@@ -218,7 +218,7 @@ func TestDeposedLeader(t *testing.T) {
 		s.run(500 * milli)
 	}
 	if !c.live() {
-		t.Fatal("the deposed leader ended a session that was renewed hints")
+		t.Fatal("the deposed leader ended a session that was renewed")
 	}
 	if r := c.release(1, name, token); r.GetDone() == nil {
 		t.Fatalf("release: %v", r)
@@ -308,7 +308,7 @@ func TestRestartOfAll(t *testing.T) {
 	}
 }
 
-// TestLocate also tests inventories, lists and reads of names owned by another shard.
+// TestLocate also tests lists and reads of names owned by another shard.
 func TestLocate(t *testing.T) {
 	s := newSim(t, 14, 3, 3)
 	for _, id := range s.shards {
@@ -333,12 +333,6 @@ func TestLocate(t *testing.T) {
 	}
 	if found != 1 || hints != 6 {
 		t.Fatalf("got %d locations and %d leader hints, want 1 and 6", found, hints)
-	}
-	inv := s.do(1, 1,
-		&nodev1.Request{Op: &nodev1.Request_Inventory{Inventory: &nodev1.Inventory{
-			Registration: c.reg}}}).GetInventory()
-	if len(inv.GetHolds()) != 1 {
-		t.Fatalf("inventory %v", inv)
 	}
 	ls := s.do(1, 1, &nodev1.Request{Op: &nodev1.Request_List{List: &nodev1.List{Prefix: "job/"}}}).GetList()
 	if len(ls.GetLocks()) != 1 || ls.More {

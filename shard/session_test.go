@@ -6,31 +6,31 @@ import (
 	"testing"
 )
 
-// unary returns a command of one session that names the session instead of a registration.
-func unary(kind Kind, id AcquireID, name string) Command {
-	c := Command{Kind: kind, Session: unarySession, Client: "unary", TTL: 1e10, Acquire: id, Name: name}
+// bySession returns a command of one session that names the session instead of a registration.
+func bySession(kind Kind, id AcquireID, name string) Command {
+	c := Command{Kind: kind, Session: testSession, Client: "session", TTL: 1e10, Acquire: id, Name: name}
 	if kind == KindAcquire {
 		c.Mode = Exclusive
 	}
 	return c
 }
 
-var unarySession = SessionID{7}
+var testSession = SessionID{7}
 
 func numbered(seq uint64) AcquireID { return AcquireID{Seq: seq} }
 
 func requestID(n uint64) AcquireID { return AcquireID{RequestID: [16]byte{1, byte(n)}} }
 
 func pollOf(id AcquireID, name string) Command {
-	c := unary(KindAcquire, id, name)
+	c := bySession(KindAcquire, id, name)
 	c.Poll, c.Wait = true, 1e9
 	return c
 }
 
-// mustHold applies an acquire of unarySession that must be granted.
+// mustHold applies an acquire of testSession that must be granted.
 func (r *rig) mustHold(id AcquireID, name string) Result {
 	r.t.Helper()
-	res := r.do(unary(KindAcquire, id, name))
+	res := r.do(bySession(KindAcquire, id, name))
 	if res.State != AcquireGranted {
 		r.t.Fatalf("acquire of %s: got %+v, want a grant", name, res)
 	}
@@ -62,8 +62,8 @@ func (p pair) handOver(leases ...SpanLease) {
 func TestFirstAcquireRegisters(t *testing.T) {
 	r := newRig(t)
 	first := r.mustHold(numbered(1), "x")
-	v, ok := r.m.Lookup(unarySession)
-	if !ok || v.Client != "unary" || v.TTL != 1e10 || v.Holds != 1 || r.m.Applied() != 1 {
+	v, ok := r.m.Lookup(testSession)
+	if !ok || v.Client != "session" || v.TTL != 1e10 || v.Holds != 1 || r.m.Applied() != 1 {
 		t.Fatalf("got %+v after %d entries, want a registration with a hold after one", v, r.m.Applied())
 	}
 	if first.Registration != v.Registration || first.Epoch != v.Epoch || !first.Activated {
@@ -82,7 +82,7 @@ func TestRedirectedCommandDoesNotRegister(t *testing.T) {
 	check := func(r *rig, want Status) {
 		t.Helper()
 		for _, kind := range []Kind{KindAcquire, KindCancel, KindRelease} {
-			if res := r.do(unary(kind, numbered(1), "x")); res.Status != want || r.m.Stats().Registrations != 0 {
+			if res := r.do(bySession(kind, numbered(1), "x")); res.Status != want || r.m.Stats().Registrations != 0 {
 				t.Errorf("kind %d: got status %d and %+v, want status %d and no registration",
 					kind, res.Status, r.m.Stats(), want)
 			}
@@ -101,7 +101,8 @@ func TestLiveAcquireIsFoundBelowWatermark(t *testing.T) {
 	r := newRig(t)
 	r.occupy("busy")
 	token := r.mustHold(numbered(1), "x").Token
-	hold, wait, unseen := unary(KindAcquire, numbered(1), "x"), pollOf(numbered(2), "busy"), pollOf(numbered(3), "y")
+	hold := bySession(KindAcquire, numbered(1), "x")
+	wait, unseen := pollOf(numbered(2), "busy"), pollOf(numbered(3), "y")
 	r.do(wait)
 	hold.FirstIncompleteSeq = 4
 	if res := r.do(hold); res.State != AcquireGranted || res.Token != token {
@@ -113,7 +114,7 @@ func TestLiveAcquireIsFoundBelowWatermark(t *testing.T) {
 	if res := r.do(unseen); res.Status != StatusStaleSeq {
 		t.Errorf("unknown seq: got %+v, want it stale", res)
 	}
-	r.do(unary(KindCancel, wait.Acquire, wait.Name))
+	r.do(bySession(KindCancel, wait.Acquire, wait.Name))
 	if res := r.do(wait); res.Status != StatusStaleSeq {
 		t.Errorf("cancelled wait: got %+v, want it stale", res)
 	}
@@ -124,22 +125,23 @@ func TestAcquireAfterExpiry(t *testing.T) {
 	r := newRig(t)
 	r.mustHold(requestID(1), "r")
 	old := r.mustHold(numbered(5), "x").Registration
-	r.do(unary(KindCancel, numbered(7), "x"))
+	r.do(bySession(KindCancel, numbered(7), "x"))
 	r.reload(t)
 	r.expire(old)
 	r.reload(t)
 	for _, id := range []AcquireID{requestID(1), requestID(2)} {
-		if res := r.do(unary(KindAcquire, id, "r")); res.Status != StatusSessionEnded || res.Reason != ReasonExpired {
+		res := r.do(bySession(KindAcquire, id, "r"))
+		if res.Status != StatusSessionEnded || res.Reason != ReasonExpired {
 			t.Errorf("request ID: got %+v, want the session ended", res)
 		}
 	}
 	for range 2 { // the second round follows the end of a registration that has seen only old seqs
 		for _, seq := range []uint64{7, 6, 5} {
-			if res := r.do(unary(KindAcquire, numbered(seq), "x")); res.Status != StatusStaleSeq {
+			if res := r.do(bySession(KindAcquire, numbered(seq), "x")); res.Status != StatusStaleSeq {
 				t.Errorf("seq %d: got %+v, want it stale", seq, res)
 			}
 		}
-		if v, ok := r.m.Lookup(unarySession); ok {
+		if v, ok := r.m.Lookup(testSession); ok {
 			r.expire(v.Registration)
 		}
 	}
@@ -148,7 +150,7 @@ func TestAcquireAfterExpiry(t *testing.T) {
 		t.Errorf("got registration %d after %d", next, old)
 	}
 	r.do(Command{Kind: KindClose, Registration: next})
-	if res := r.do(unary(KindAcquire, numbered(9), "x")); res.Status != StatusSessionEnded {
+	if res := r.do(bySession(KindAcquire, numbered(9), "x")); res.Status != StatusSessionEnded {
 		t.Errorf("after a close: got %+v, want the session ended", res)
 	}
 }
@@ -158,9 +160,9 @@ func TestExpiryRemembersImportedSeqs(t *testing.T) {
 	p.src.mustHold(numbered(5), "x")
 	p.importPrefix("x")
 	p.handOver()
-	v, _ := p.dst.m.Lookup(unarySession)
+	v, _ := p.dst.m.Lookup(testSession)
 	p.dst.expire(v.Registration)
-	if res := p.dst.do(unary(KindAcquire, numbered(5), "x")); res.Status != StatusStaleSeq {
+	if res := p.dst.do(bySession(KindAcquire, numbered(5), "x")); res.Status != StatusStaleSeq {
 		t.Errorf("got %+v, want it stale", res)
 	}
 }
@@ -170,10 +172,10 @@ func TestReleaseWithoutRegistration(t *testing.T) {
 	foreign := r.occupy("x").Token
 	check := func(desc string, id AcquireID, token Token, want Status) {
 		t.Helper()
-		c := unary(KindRelease, id, "x")
+		c := bySession(KindRelease, id, "x")
 		c.Token, c.FirstIncompleteSeq = token, 3
 		res := r.do(c)
-		if _, registered := r.m.Lookup(unarySession); res.Status != want || registered {
+		if _, registered := r.m.Lookup(testSession); res.Status != want || registered {
 			t.Errorf("%s: got status %d, registered %v; want status %d", desc, res.Status, registered, want)
 		}
 		if !r.m.CheckToken("x", foreign) {
@@ -186,7 +188,7 @@ func TestReleaseWithoutRegistration(t *testing.T) {
 	check("foreign token", AcquireID{}, foreign, StatusNotHolder)
 
 	r.mustHold(numbered(2), "y")
-	idle := r.do(unary(KindRelease, numbered(2), "y")).Registration
+	idle := r.do(bySession(KindRelease, numbered(2), "y")).Registration
 	r.time += LeaderTime(defaultRetention.Idle)
 	r.do(Command{Kind: KindDropIdle, Registration: idle})
 	check("after an idle timeout", numbered(2), foreign+1, StatusOK)
@@ -249,10 +251,10 @@ func TestRepeatedWait(t *testing.T) {
 			t.Errorf("got %+v, %v; want %+v", got, ok, want)
 		}
 	}
-	extending, shared, streamed := acquire(requestID(2), "x", true), waits[1], waits[1]
-	shared.Mode, streamed.StreamGen = Shared, 1
+	extending, shared := acquire(requestID(2), "x", true), waits[1]
+	shared.Mode = Shared
 	r.do(extending)
-	for _, c := range []Command{extending, shared, streamed, acquire(numbered(1), "y", false)} {
+	for _, c := range []Command{extending, shared, acquire(numbered(1), "y", false)} {
 		if _, ok := r.m.RepeatedWait(&c); ok {
 			t.Errorf("%+v needs an entry, but was served as a read", c)
 		}
@@ -272,12 +274,12 @@ func TestHoldOfSessionClosedAtDestination(t *testing.T) {
 		if !closeFirst {
 			p.importPrefix("x")
 		}
-		p.dst.do(unary(KindClose, AcquireID{}, ""))
+		p.dst.do(bySession(KindClose, AcquireID{}, ""))
 		if closeFirst {
 			p.importPrefix("x")
 		}
 		p.dst.time += 60e9
-		p.handOver(SpanLease{unarySession, left})
+		p.handOver(SpanLease{testSession, left})
 		p.dst.reload(t)
 		p.dst.time += left - 1
 		if token := p.dst.occupy("x").Token; token != 0 {
