@@ -32,6 +32,8 @@ type availability struct {
 	inc     []uint64
 	// lateUntil has, by pair of processes, the arrival time of the last frame that took longer than maxDelay.
 	lateUntil map[[2]int]Time
+	// starvedUntil has, by process, the end of its latest step that took longer than maxDelay.
+	starvedUntil map[int]Time
 	// The values of network.changes and ownershipChecker.changes at the latest sample.
 	networkChanges, ownershipChanges int
 }
@@ -46,6 +48,8 @@ type environment struct {
 	running []bool
 	// voting has the nodes whose disks and workers work.
 	voting servers
+	// stalled has the gateways with a connection to a node that carries nothing, although probes may pass.
+	stalled servers
 	// full has the nodes that are low on disk space.
 	full servers
 	// unrecovered has the recovered shards whose survivors have not received the map with the recovery, and the
@@ -58,7 +62,7 @@ type environment struct {
 }
 
 func newAvailability(w *World) *availability {
-	return &availability{w: w, log: []*environment{{}}, lateUntil: map[[2]int]Time{}}
+	return &availability{w: w, log: []*environment{{}}, lateUntil: map[[2]int]Time{}, starvedUntil: map[int]Time{}}
 }
 
 // addServer gives a node or a standalone gateway its element of the type servers.
@@ -75,6 +79,13 @@ func (a *availability) late(from, to *proc, d Time) {
 	}
 }
 
+// starve records that a step of a process takes the time d. If that exceeds maxDelay, the process counts as paused.
+func (a *availability) starve(p *proc, d Time) {
+	if d > maxDelay {
+		a.starvedUntil[p.id] = max(a.starvedUntil[p.id], a.w.now+d)
+	}
+}
+
 // sample appends the current environment to the log, unless it equals the last entry.
 func (a *availability) sample() {
 	w, last := a.w, a.log[len(a.log)-1]
@@ -85,7 +96,7 @@ func (a *availability) sample() {
 			a.inc = append(a.inc, p.inc)
 		}
 		// A process that has restarted since the previous sample counts as down in this one.
-		a.running = append(a.running, p.up && !p.paused && p.inc == a.inc[p.id])
+		a.running = append(a.running, p.up && !p.paused && p.inc == a.inc[p.id] && w.now >= a.starvedUntil[p.id])
 		a.inc[p.id] = p.inc
 	}
 	changed := !slices.Equal(a.running, last.running)
@@ -112,6 +123,12 @@ func (a *availability) sample() {
 			e.full |= n.p.server
 		}
 	}
+	e.stalled = 0
+	for _, g := range w.gws {
+		if g.hasStalledConn() {
+			e.stalled |= g.p.server
+		}
+	}
 	e.unrecovered = nil
 	for _, s := range e.placement.GetShards() {
 		r, d := s.Replicas[0], w.faults.disaster
@@ -127,7 +144,8 @@ func (a *availability) sample() {
 			e.generations = append(e.generations, g.generation)
 		}
 	}
-	if changed || e.placement != last.placement || e.voting != last.voting || e.full != last.full {
+	if changed || e.placement != last.placement || e.voting != last.voting || e.full != last.full ||
+		e.stalled != last.stalled {
 		a.log = append(a.log, new(e))
 	}
 }
@@ -139,6 +157,7 @@ func (a *availability) currentLinks() []servers {
 	for _, p := range w.procs {
 		for _, s := range a.servers {
 			if a.running[p.id] && a.running[s.id] && !w.net.isCut(p.id, s.id) && !w.net.isCut(s.id, p.id) &&
+				!w.net.dropsLarge(p, s) &&
 				w.net.addedLatency(p, s)+w.net.addedLatency(s, p) <= maxDelay {
 				reach[p.id] |= s.server
 			}

@@ -81,8 +81,8 @@ func (fc *finalChecker) checkShutdown() {
 	}
 	w.workloadStopped = true
 	for _, c := range w.Clients {
-		if c.unarySession != nil {
-			c.unarySession.releaseAll()
+		if c.curlSession != nil {
+			c.curlSession.releaseAll()
 		}
 		for _, s := range c.openSessions {
 			for _, g := range slices.Clone(s.list) {
@@ -102,8 +102,8 @@ func (fc *finalChecker) checkShutdown() {
 	}
 	var sessions []*Session
 	for _, c := range w.Clients {
-		if c.unarySession != nil {
-			c.unarySession.close()
+		if c.curlSession != nil {
+			c.curlSession.close()
 		}
 		for _, s := range slices.Clone(c.openSessions) {
 			sessions = append(sessions, s)

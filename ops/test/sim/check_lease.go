@@ -3,6 +3,8 @@ package sim
 import (
 	"fmt"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -24,26 +26,52 @@ func (w *World) checkLease(session shard.SessionID, name string, token uint64, p
 	}
 }
 
-// observeEnd records whether the shard that serves the lock no longer has the hold.
-func (h *unaryHold) observeEnd() {
-	if m := h.u.w.currentState(h.u.w.shardOf(h.req.Name)); m != nil && h.endedBy == 0 {
-		place, _ := m.Locate(h.req.Name)
-		if place == shard.LocationLocal && !m.CheckToken(h.req.Name, shard.Token(h.token)) {
-			h.endedBy = h.u.c.p.local()
+// maxCheckedGrants exempts the large sessions of the scale scenarios from checkLease, which visits every shard for
+// each grant and renewal.
+const maxCheckedGrants = 64
+
+// checkLease verifies the hold's current deadline.
+func (g *Grant) checkLease() {
+	s := g.s
+	if !g.actsAsHolder || s.inc != s.c.p.inc || g.deadline() <= s.c.p.local() {
+		return
+	}
+	ttl := s.core.TTL()
+	s.w.checkNotEnded(s.Name, heldToken{g.Req.Name, g.Token}, g.endedBy, g.deadline()+core.Margin(ttl, driftPPM)-ttl)
+	s.w.checkLease(s.id, g.Req.Name, g.Token, g.deadline()-s.c.p.local())
+}
+
+// observeRenewal counts a KeepAlive that is being sent, and records the holds that it must not renew.
+func (s *Session) observeRenewal(r *lockv1.KeepAliveRequest) {
+	s.w.stats.KeepAlives++
+	s.w.stats.NamedHolds += uint64(len(r.Holds))
+	if len(s.list) > maxCheckedGrants {
+		return
+	}
+	for _, g := range s.list {
+		if g.actsAsHolder && g.endedBy == 0 && s.w.hasEnded(heldToken{g.Req.Name, g.Token}) {
+			g.endedBy = s.c.p.local()
 		}
 	}
 }
 
-// checkExtension verifies the lease that a grant or a KeepAlive gives to a unary hold. Both times are on the client's
-// clock.
-func (h *unaryHold) checkExtension(sent, until Time) {
-	u := h.u
-	if h.endedBy != 0 && h.endedBy <= sent {
-		u.w.violate("P7", fmt.Sprintf("a KeepAlive of %s renewed %s (token %d), which had ended before it was sent",
-			u.Name, h.req.Name, h.token))
+// hasEnded reports whether the shard that serves a lock is known not to have the hold.
+func (w *World) hasEnded(h heldToken) bool {
+	m := w.currentState(w.shardOf(h.name))
+	if m == nil {
+		return false
 	}
-	id, _ := u.w.codec.Verify(u.id)
-	u.w.checkLease(id.Session, h.req.Name, h.token, until-u.c.p.local())
+	place, _ := m.Locate(h.name)
+	return place == shard.LocationLocal && !m.CheckToken(h.name, shard.Token(h.token))
+}
+
+// checkNotEnded verifies that a hold was not renewed by a request that was sent after its end. endedBy is 0 if no end
+// was seen. Both times are on the client's clock.
+func (w *World) checkNotEnded(session string, h heldToken, endedBy, sent Time) {
+	if endedBy != 0 && endedBy <= sent && !w.rolledBack(h.name) {
+		w.violate("P7", fmt.Sprintf("a KeepAlive of %s renewed %s (token %d), which had ended before it was sent",
+			session, h.name, h.token))
+	}
 }
 
 // currentState returns the state machine of a shard's leader. It returns nil if there is no leader or another

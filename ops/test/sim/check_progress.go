@@ -17,8 +17,6 @@ const (
 	electionTime = 3 * second
 	// minCallTime is the least time without an interruption that a call gets to complete.
 	minCallTime = 10 * second
-	// searchPause is the longest time between the SDK's failovers for a shard that no gateway has reached.
-	searchPause = 30 * second
 )
 
 // Exception is a reason for which P12 permits the loss of a hold.
@@ -45,17 +43,18 @@ type progressChecker struct {
 	w *World
 	// adminCalls has the time of the latest forced release of each lock and revocation of each session.
 	adminCalls map[string]Time
+	dead       map[shard.SessionID]*deadSession
 }
 
 // subject is a hold or a call.
 type subject struct {
 	c       *Client
 	session string
-	stream  *Session // nil for a unary session
+	sdk     *Session // nil for other callers
 	ttl     Time
 	name    string // "" for a call that concerns every shard
 	isCall  bool
-	// roams is set for a unary session that does not stay at the endpoint that works, as behind a load balancer.
+	// roams is set for a session that does not stay at the endpoint that works, as behind a load balancer.
 	roams bool
 	// needsSpace is set for an acquire, which a leader rejects while its disk is nearly full.
 	needsSpace bool
@@ -73,8 +72,8 @@ type interruptions struct {
 	events   []string
 }
 
-// enabled is false in the scale scenarios, whose subject is overload (P11).
-func (pc *progressChecker) enabled() bool { return !pc.w.cfg.NoHistory && pc.w.cfg.CPUCost == 0 }
+// enabled is false in the large scenarios, which allow no loss at all.
+func (pc *progressChecker) enabled() bool { return !pc.w.cfg.NoHistory }
 
 func (pc *progressChecker) observe(e *history.Event) {
 	if e.Kind == history.Invoke && (e.Op == history.ForceRelease || e.Op == history.Revoke) {
@@ -86,15 +85,21 @@ func (pc *progressChecker) observe(e *history.Event) {
 func (w *World) roundTrip() Time { return 6*(w.cfg.Latency+w.cfg.Jitter) + w.maxWANRTT() }
 
 // recoveryTime bounds the interruption that a failure causes, if it leaves the given number of endpoints unusable.
-func (pc *progressChecker) recoveryTime(ttl Time, unusable int) Time {
-	return max(electionTime, ttl/3) + Time(unusable)*ttl/10 + 3*pc.w.roundTrip()
+func (pc *progressChecker) recoveryTime(s *subject, unusable int) Time {
+	return max(electionTime, s.ttl/3) + pc.searchTime(s, unusable)
+}
+
+// searchTime is the part of recoveryTime in which the client finds a usable endpoint. The SDK's renewals try a quarter
+// of the others at a time.
+func (pc *progressChecker) searchTime(s *subject, unusable int) Time {
+	if atOnce := (len(s.c.gws) + 2) / 4; s.sdk != nil && !s.isCall && atOnce > 1 {
+		unusable = (unusable + atOnce - 1) / atOnce
+	}
+	return Time(unusable)*s.ttl/9 + 3*pc.w.roundTrip()
 }
 
 // slack is the time that a lease has left when a renewal is due, less the client's margin.
 func (pc *progressChecker) slack(ttl Time) Time {
-	if pc.w.cfg.OverQuota > 0 {
-		return ttl * 53 / 100 // a renewal that is over quota waits for a tenth of the TTL
-	}
 	return ttl * 63 / 100
 }
 
@@ -111,7 +116,7 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 		coveredUntil = max(coveredUntil, end)
 	}
 	// An earlier failure matters if its recovery time extends into the period.
-	log := a.since(from - pc.recoveryTime(s.ttl, len(s.c.gws)))
+	log := a.since(from - pc.recoveryTime(s, len(s.c.gws)))
 	for i, e := range log {
 		until := pc.w.now
 		if i+1 < len(log) {
@@ -127,11 +132,6 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 			peer = shard.ID(m.FromShard+m.ToShard) - owner
 			concerned = append(concerned, peer)
 		}
-		for _, g := range s.c.gws { // a stream cannot tell that another endpoint has a newer map
-			if s.isCall && s.stream != nil && s.stream.cur != nil && s.stream.cur.c.b == g.p {
-				concerned = append(concerned, a.route(e, g, s.name))
-			}
-		}
 		if s.name == "" {
 			for _, o := range e.placement.Shards[1:] {
 				concerned = append(concerned, shard.ID(o.Id))
@@ -143,14 +143,14 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 			}
 		}
 		unusable := pc.unusableEndpoints(e, s, r.shards)
-		recovery := pc.recoveryTime(s.ttl, unusable%len(s.c.gws))
+		recovery := pc.recoveryTime(s, unusable%len(s.c.gws))
 		r.unusable = max(r.unusable, unusable%len(s.c.gws))
 		stopped := s.c.p.id < len(e.running) && !e.running[s.c.p.id]
 		switch {
 		case unusable == len(s.c.gws) || peer != 0 && !pc.shardsConnected(e, owner, peer) ||
 			s.needsSpace && slices.ContainsFunc(r.shards, func(id shard.ID) bool { return a.lacksSpace(e, id) }):
 			if i+1 < len(log) {
-				recovery = pc.recoveryTime(s.ttl, pc.unusableEndpoints(log[i+1], s, r.shards)%len(s.c.gws))
+				recovery = pc.recoveryTime(s, pc.unusableEndpoints(log[i+1], s, r.shards)%len(s.c.gws))
 			}
 			cover(e.at-sampleInterval-maxDelay-pc.w.roundTrip(), until+recovery) // with the renewal in flight
 			if until+recovery > from {
@@ -159,6 +159,9 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 				r.events = append(r.events, fmt.Sprintf("no quorum from %v to %v", e.at, until))
 			}
 		case i > 0 && pc.failed(log[i-1], e, s.c, r.shards):
+			if s.sdk != nil && pc.onlyEndpointsFailed(log[i-1], e, s, r.shards) {
+				recovery = pc.searchTime(s, max(unusable, 1))
+			}
 			cover(e.at-sampleInterval, e.at+recovery)
 			r.events = append(r.events, fmt.Sprintf("failed at %v: %s", e.at, a.describe(e, s.c)))
 		}
@@ -169,32 +172,27 @@ func (pc *progressChecker) measure(s *subject, from, to Time) (r interruptions) 
 
 // unusableEndpoints counts the client's endpoints that it does not reach, or that lack a quorum of one of the shards.
 func (pc *progressChecker) unusableEndpoints(e *environment, s *subject, shards []shard.ID) (n int) {
-	a := pc.w.availability
 	for _, g := range s.c.gws {
-		lacksQuorum := func(id shard.ID) bool { return !a.reachesQuorum(e, g.p, id) }
-		if a.reachOf(e, s.c.p)&g.p.server == 0 || slices.ContainsFunc(shards, lacksQuorum) ||
-			s.isCall && lacksQuorum(a.route(e, g, s.name)) {
+		if !pc.usable(e, s, g, shards) {
 			n++
 		}
 	}
 	return n
 }
 
-// backingOff reports whether a stream session's gateway was cut off from one of the shards at or after the given time,
-// after a period in which all endpoints were. The SDK then tries only one endpoint per searchPause.
-func (pc *progressChecker) backingOff(s *subject, shards []shard.ID, since Time) bool {
-	a, now, session := pc.w.availability, pc.w.now, s.stream
-	if session == nil || session.cur == nil {
-		return false
-	}
-	cutOff := func(e *environment) bool {
-		return slices.ContainsFunc(shards, func(id shard.ID) bool {
-			return !a.reachesQuorum(e, session.cur.c.b, id) ||
-				session.leftAt > since && !a.reachesQuorum(e, session.left, id)
-		})
-	}
-	return slices.ContainsFunc(a.since(since), cutOff) &&
-		pc.measure(s, now-Time(len(s.c.gws))*searchPause, now).outage > 0
+func (pc *progressChecker) usable(e *environment, s *subject, g *gateway, shards []shard.ID) bool {
+	a := pc.w.availability
+	lacksQuorum := func(id shard.ID) bool { return !a.reachesQuorum(e, g.p, id) }
+	return a.reachOf(e, s.c.p)&^e.stalled&g.p.server != 0 && !slices.ContainsFunc(shards, lacksQuorum) &&
+		!(s.isCall && lacksQuorum(a.route(e, g, s.name)))
+}
+
+// onlyEndpointsFailed reports whether the failures between two environments leave the shards and the endpoints that are
+// still usable as they were. They then need neither an election nor a relay.
+func (pc *progressChecker) onlyEndpointsFailed(before, e *environment, s *subject, shards []shard.ID) bool {
+	usable := *s.c
+	usable.gws = slices.DeleteFunc(slices.Clone(s.c.gws), func(g *gateway) bool { return !pc.usable(e, s, g, shards) })
+	return !pc.failed(before, e, &usable, shards)
 }
 
 // shardsConnected reports whether every node that could lead one of two shards reaches a quorum of the other.
@@ -225,11 +223,11 @@ func (pc *progressChecker) failed(before, e *environment, c *Client, shards []sh
 		}
 		return peers&^a.reachOf(e, p) != 0
 	}
-	disks := replicas
+	disks, stalled := replicas, endpoints&e.stalled
 	if before != nil {
-		disks &= before.voting
+		disks, stalled = disks&before.voting, stalled&^before.stalled
 	}
-	return disks&^e.voting != 0 || lost(c.p, endpoints) || slices.ContainsFunc(a.servers, func(p *proc) bool {
+	return disks&^e.voting|stalled != 0 || lost(c.p, endpoints) || slices.ContainsFunc(a.servers, func(p *proc) bool {
 		return p.server&(endpoints|replicas) != 0 && lost(p, replicas)
 	})
 }
@@ -247,9 +245,9 @@ func (pc *progressChecker) judgeLoss(s subject, heldFor Time) {
 	_, revoked := pc.adminCalls[s.session]
 	forcedAt, forced := pc.adminCalls[s.name]
 	var why Exception
-	// A grant that arrives late has only the rest of its lease, and its first renewal may take a tenth of the TTL.
-	slack := min(pc.slack(s.ttl), heldFor-s.ttl/10)
-	if s.stream == nil && heldFor < s.ttl*9/10 { // H5 asks for that renewal only when 60% of the TTL is left
+	// A grant that arrives late has only the rest of its lease, and its first renewal may take a ninth of the TTL.
+	slack := min(pc.slack(s.ttl), heldFor-s.ttl/9)
+	if heldFor < s.ttl*9/10 { // H5 asks for that renewal only when 60% of the TTL is left
 		slack = min(slack, s.ttl*6/10)
 	}
 	switch exhausted := r.total > 0 && r.total >= slack; {
@@ -257,9 +255,9 @@ func (pc *progressChecker) judgeLoss(s subject, heldFor Time) {
 		why = EndedByAdmin
 	case exhausted && r.paused:
 		why = PausedClient
-	case exhausted && r.outage > 0 || pc.backingOff(&s, r.shards, w.now):
+	case exhausted && r.outage > 0:
 		why = NoQuorum
-	case pc.tooShort(s.ttl) || (r.degraded || r.total > 0) && pc.recoveryTime(s.ttl, 1) >= pc.slack(s.ttl):
+	case pc.tooShort(s.ttl) || (r.degraded || r.total > 0) && pc.recoveryTime(&s, 1) >= pc.slack(s.ttl):
 		why = ShortTTL
 	case exhausted:
 		why = RepeatedFailures
@@ -300,13 +298,13 @@ func (pc *progressChecker) countSurvivor(s subject, heldFor Time) {
 }
 
 // watchCall reports a violation if a call is still pending after a TTL, and at least minCallTime, without an
-// interruption. wait is the time for which the call may block, which starts again if the SDK has to requeue it.
+// interruption. wait is the time for which the call may block.
 func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending func() bool) {
 	w := pc.w
 	if !pc.enabled() {
 		return
 	}
-	s.isCall, s.needsSpace = true, what == "acquire" || what == "wait"
+	s.isCall, s.needsSpace = true, what == "acquire"
 	w.stats.WatchedCalls++
 	limit, inc, counted := wait+max(s.ttl, minCallTime), s.c.p.inc, false
 	var check func()
@@ -319,7 +317,7 @@ func (pc *progressChecker) watchCall(s subject, what string, wait Time, pending 
 			w.stats.SlowCalls++
 		}
 		r := pc.measure(&s, w.now-limit, w.now)
-		if r.total > 0 || pc.tooShort(s.ttl) || pc.backingOff(&s, r.shards, w.now-wait-electionTime) {
+		if r.total > 0 || pc.tooShort(s.ttl) {
 			w.after(second, check)
 			return
 		}
@@ -368,8 +366,8 @@ func (pc *progressChecker) explain(s *subject, r *interruptions) string {
 	for _, id := range r.shards {
 		parts = append(parts, fmt.Sprintf("shard %d is led by node%d", id, w.Leader(id)))
 	}
-	if s.stream != nil && s.stream.cur != nil {
-		parts = append(parts, "the stream ends at "+s.stream.cur.c.b.name)
+	if s.sdk != nil && s.sdk.current() != nil {
+		parts = append(parts, "the preferred gateway is "+s.sdk.current().c.b.name)
 	}
 	for _, g := range s.c.gws {
 		if g.generation != w.maps.newest.Generation {
@@ -381,9 +379,9 @@ func (pc *progressChecker) explain(s *subject, r *interruptions) string {
 }
 
 func (s *Session) subject(name string) subject {
-	return subject{c: s.c, session: s.Name, stream: s, ttl: s.core.TTL(), name: name}
+	return subject{c: s.c, session: s.Name, sdk: s, ttl: s.core.TTL(), name: name}
 }
 
-func (u *unarySession) subject(name string) subject {
+func (u *curlSession) subject(name string) subject {
 	return subject{c: u.c, session: u.Name, ttl: u.ttl, name: name, roams: u.roams}
 }

@@ -55,7 +55,7 @@ func (rc regionChecker) run() {
 		a, b := w.AddClientIn(region), w.AddClientIn(region)
 		a.scripted, b.scripted = true, true
 		a.Open(5 * second)
-		b.openUnary(5 * second)
+		b.openCurl(5 * second)
 		rc.probeLocalNames(a, w.now+duration, maxLatency)
 		rc.probeLocalNames(b, w.now+duration, maxLatency)
 	}
@@ -66,27 +66,27 @@ func (rc regionChecker) run() {
 // grant takes longer than maxLatency.
 func (rc regionChecker) probeLocalNames(c *Client, until, maxLatency Time) {
 	w := rc.w
-	if w.now >= until || c.Session == nil && c.unarySession == nil {
+	if w.now >= until || c.Session == nil && c.curlSession == nil {
 		return
 	}
-	if o, name := rc.localName(c); name != "" && (c.unarySession == nil || c.unarySession.id != "") {
+	if o, name := rc.localName(c); name != "" && (c.curlSession == nil || c.curlSession.id != "") {
 		limit, sentAt, satisfied := maxLatency, w.now, false
-		q := core.Request{Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: second}
+		q := Request{Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: second}
 		granted := func() {
 			satisfied = true
 			w.stats.MaxLocalGrant = max(w.stats.MaxLocalGrant, w.now-sentAt)
 		}
 		var session string
-		if c.unarySession == nil {
+		if c.curlSession == nil {
 			session = c.Session.Name
 			q.Wait = Wait
 			c.Session.Acquire(q).onGranted = func(g *Grant) { granted(); g.Release() }
 		} else {
-			session = c.unarySession.Name
+			session = c.curlSession.Name
 			limit += second
-			c.unarySession.timeoutSlack = limit
-			h := c.unarySession.acquire(q, true)
-			h.onGranted = func(h *unaryHold) { granted(); h.release() }
+			c.curlSession.timeoutSlack = limit
+			h := c.curlSession.acquire(q, true)
+			h.onGranted = func(h *curlHold) { granted(); h.release() }
 			// If the client cancels the acquire before half of its wait time, its connection broke. The
 			// missing grant is then not a violation.
 			w.after(q.Wait/2, func() { satisfied = satisfied || h.cancelCall != 0 })

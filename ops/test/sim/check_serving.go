@@ -67,7 +67,7 @@ func (fc *finalChecker) probe(s *Session, id shard.ID, onServed func()) bool {
 		poll()
 		return true
 	}
-	g := s.Acquire(core.Request{Name: name, Wait: 48 * hour})
+	g := s.Acquire(Request{Name: name, Wait: 48 * hour})
 	g.onGranted = func(g *Grant) {
 		onServed()
 		g.Release()

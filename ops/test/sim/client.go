@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	gwcore "github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/ops/test/history"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/core"
@@ -18,76 +19,61 @@ type Client struct {
 	Index int // identifies the client in the history; never reused
 	// gws are the client's endpoints: the gateways of its region.
 	gws []*gateway
-	// Session is the current stream session. It is nil between Close and the next Open.
+	// Session is the current session of the SDK. It is nil between Close and the next Open.
 	Session      *Session
 	sessions     int
-	openSessions []*Session // stream sessions that have not ended
-	unarySession *unarySession
+	openSessions []*Session // sessions of the SDK that have not ended
+	curlSession  *curlSession
 	dead         bool
 	describing   bool // see describeUntilAnswered
 	scripted     bool // does not run the random workload
 	reserved     bool // in use by a scripted multi-step fault (fault_composite.go)
 }
 
-// Session is a stream session. It drives sdk/core on virtual time, in place of package sdk.
+// Session is a session of the Go SDK. It drives sdk/core on virtual time, in place of package sdk.
 type Session struct {
-	c       *Client
-	w       *World
-	Name    string // also the client name reported to the service
-	id      shard.SessionID
-	inc     uint64
-	core    *core.Session
-	out     core.Output
-	streams map[core.StreamID]*clientStream
-	cur     *clientStream
-	left    *proc // the gateway of the previous stream
-	leftAt  Time
-	grants  map[core.ID]*Grant
+	c     *Client
+	w     *World
+	Name  string // also the client name reported to the service
+	id    shard.SessionID
+	inc   uint64
+	core  *core.Session
+	out   core.Output
+	dials int
+	// streams is in the order of the dials.
+	streams []*clientStream
 	list    []*Grant // unfinished acquires, in request order
-	leases  map[core.Registration]*renewedLease
 	// openAcquires has the acquires that the service has not reported as completed, by seq.
-	openAcquires map[uint64]*ledgerEntry
-	resent       map[uint64]bool
-	// waits maps the seq of each queued acquire to the registration in which it waits.
-	waits        map[uint64]core.Registration
-	checkedBelow uint64 // the first incomplete seq at the last checkAbandonedWaits
+	openAcquires map[uint64]*sentAcquire
 	wakeAt       Time
-	flushing     bool
 	closed       bool
 	closeCall    uint64
-	received     map[heldToken]bool       // the grants that have reached the application
-	fastCalls    map[uint64]func(ok bool) // by FastOp.id
+	received     map[heldToken]bool // the grants that have reached the application
 }
 
-// renewedLease is the deadline, on the client's clock, to which renewals have extended the holds of one
-// registration.
-type renewedLease struct {
-	deadline Time
-	// lapsedBelow bounds the seqs that may have been waiting when a renewal was acknowledged only after the deadline.
-	lapsedBelow uint64
-}
+// renewedLease is the deadline, on the client's clock, to which renewals have extended the holds with one tag.
+type renewedLease struct{ deadline Time }
 
 type clientStream struct {
 	s       *Session
 	c       *conn
 	id      core.StreamID
-	pending []*lockv1.SessionOp
-	echo    uint64
+	gateway int // as in core.Dial
+	up      bool
+	pending []*lockv1.Call
+	calls   map[uint64]*lockv1.Call // sent, and without a final reply
 }
 
-// Open opens a stream session and makes it the client's current session.
+// Open opens a session and makes it the client's current session.
 func (c *Client) Open(ttl Time) *Session {
 	w := c.w
 	c.sessions++
 	s := &Session{
 		c: c, w: w, inc: c.p.inc, Name: fmt.Sprintf("c%d.%d", c.Index, c.sessions),
-		streams: map[core.StreamID]*clientStream{}, grants: map[core.ID]*Grant{},
-		leases: map[core.Registration]*renewedLease{}, openAcquires: map[uint64]*ledgerEntry{},
-		resent: map[uint64]bool{}, waits: map[uint64]core.Registration{}, fastCalls: map[uint64]func(bool){},
-		received: map[heldToken]bool{},
+		openAcquires: map[uint64]*sentAcquire{}, received: map[heldToken]bool{},
 	}
 	s.core = core.New(core.Config{
-		Client: s.Name, TTL: ttl, DriftPPM: 21_000, Endpoints: len(c.gws),
+		Client: s.Name, TTL: ttl, DriftPPM: driftPPM, Endpoints: len(c.gws),
 		First: w.rng.IntN(len(c.gws)), RetryBase: 25 * ms, RetryMax: 2 * second, Rand: w.rng.Uint64,
 	}, c.p.local())
 	c.Session = s
@@ -95,8 +81,29 @@ func (c *Client) Open(ttl Time) *Session {
 	w.record(history.Event{
 		Kind: history.SessionOpened, Client: c.Index, Node: -1, Session: s.Name, TTL: history.Time(ttl),
 	})
-	s.do(func(now core.Time) { s.core.Tick(now, &s.out) })
+	s.tick()
 	return s
+}
+
+// driftPPM covers clocks that are each off by 1%.
+const driftPPM = 21_000
+
+// current returns the newest connected stream to the preferred gateway, or nil.
+func (s *Session) current() *clientStream {
+	for _, st := range slices.Backward(s.streams) {
+		if st.up && st.gateway == s.core.Gateway() {
+			return st
+		}
+	}
+	return nil
+}
+
+// stream returns a stream that has not ended, or nil.
+func (s *Session) stream(id core.StreamID) *clientStream {
+	if i := slices.IndexFunc(s.streams, func(st *clientStream) bool { return st.id == id }); i >= 0 {
+		return s.streams[i]
+	}
+	return nil
 }
 
 func (s *Session) do(step func(now core.Time)) {
@@ -107,52 +114,33 @@ func (s *Session) do(step func(now core.Time)) {
 // dispatch executes the core's output in the same order as package sdk.
 func (s *Session) dispatch() {
 	w, out := s.w, &s.out
-	for _, m := range out.Moves {
-		if g := s.grants[m.ID]; g != nil {
-			g.grantedUntil, g.lease = m.Deadline, s.leaseOf(m.Registration)
-		}
-	}
-	for _, c := range out.Extensions {
-		l := s.leaseOf(c.Registration)
-		if l.deadline != 0 && l.deadline <= s.c.p.local() {
-			for seq := range s.waits {
-				l.lapsedBelow = max(l.lapsedBelow, seq+1)
-			}
-		}
-		l.deadline = c.Deadline
-	}
 	for i := range out.Results {
 		s.handleResult(&out.Results[i])
+	}
+	for _, e := range out.Extensions {
+		leaseOf(e.Lease).deadline = e.Deadline
 	}
 	if len(out.Extensions) > 0 && len(s.list) <= maxCheckedGrants {
 		for _, g := range s.list {
 			g.checkLease()
 		}
 	}
-	s.checkAbandonedWaits()
-	for _, r := range out.Ended {
-		delete(s.leases, r)
+	for _, d := range out.Dial {
+		st := &clientStream{s: s, id: d.Stream, gateway: d.Gateway, calls: map[uint64]*lockv1.Call{}}
+		s.dials++
+		s.streams = append(s.streams, st)
+		st.c = w.dial(sessionConn, s.c.p, s.c.gws[d.Endpoint].p, st)
+	}
+	for _, send := range out.Sends {
+		if st := s.stream(send.Stream); st != nil {
+			st.push(send.Call)
+		}
 	}
 	for _, id := range out.Drop {
-		if st := s.streams[id]; st != nil {
+		if st := s.stream(id); st != nil {
 			st.c.close(st, nil)
 			s.forget(st)
 		}
-	}
-	if st := s.streams[out.Stream]; st != nil {
-		s.cur = st
-		if len(out.Ops) > 0 {
-			for _, op := range out.Ops {
-				s.trackOp(op)
-			}
-			st.pending = append(st.pending, out.Ops...)
-			s.scheduleFlush()
-		}
-	}
-	for _, d := range out.Dial {
-		st := &clientStream{s: s, id: d.Stream}
-		s.streams[d.Stream] = st
-		st.c = w.dial(sessionConn, s.c.p, s.c.gws[d.Endpoint].p, st)
 	}
 	if out.Closed && !s.closed {
 		s.ended()
@@ -164,23 +152,15 @@ func (s *Session) dispatch() {
 	}
 }
 
-func (s *Session) leaseOf(r core.Registration) *renewedLease {
-	c := s.leases[r]
-	if c == nil {
-		c = &renewedLease{}
-		s.leases[r] = c
+func leaseOf(l *core.Lease) *renewedLease {
+	if l.Owner == nil {
+		l.Owner = new(renewedLease)
 	}
-	return c
+	return l.Owner.(*renewedLease)
 }
 
 func (s *Session) forget(st *clientStream) {
-	delete(s.streams, st.id)
-	if s.cur == st {
-		s.cur, s.left, s.leftAt = nil, st.c.b, s.w.now
-		for _, entry := range s.openAcquires {
-			entry.leftBy = s
-		}
-	}
+	s.streams = slices.DeleteFunc(s.streams, func(other *clientStream) bool { return other == st })
 }
 
 type sessionWake struct{ *Session }
@@ -213,66 +193,76 @@ func (s *Session) tick() {
 	}
 }
 
-// scheduleFlush sends the pending operations after a short delay, which models the batching of the SDK's
-// writer.
-func (s *Session) scheduleFlush() {
-	if s.flushing {
-		return
+// push sends a call after a short delay, which models the batching of the SDK's writer.
+func (st *clientStream) push(call *lockv1.Call) {
+	s := st.s
+	st.calls[call.Id] = call
+	s.trackCall(call)
+	if r := call.GetKeepAlive(); r != nil {
+		s.observeRenewal(r)
 	}
-	s.flushing = true
-	s.c.p.later(s.w.upTo(200*us), func() {
-		s.flushing = false
-		if st := s.cur; st != nil && len(st.pending) > 0 {
-			f := &lockv1.SessionRequest{
-				EchoMs: st.echo, FirstIncompleteSeq: s.core.FirstIncompleteSeq(), Ops: st.pending,
-			}
-			st.pending = nil
-			if s.w.tracing() {
-				s.w.note(s.c.p, fmt.Sprintf("%s stream %d: sends %v", s.Name, st.id, f.Ops))
-			}
-			if s.w.cfg.Encode {
-				f = clone(f)
-			}
-			st.c.send(st, f)
+	st.pending = append(st.pending, call)
+	if len(st.pending) == 1 {
+		s.c.p.later(s.w.upTo(200*us), st.flush)
+	}
+}
+
+func (st *clientStream) flush() {
+	s, calls := st.s, st.pending
+	st.pending = nil
+	if s.w.tracing() {
+		s.w.note(s.c.p, fmt.Sprintf("%s stream %d to %s: sends %v", s.Name, st.id, st.c.b.name, calls))
+	}
+	for batch := range slices.Chunk(calls, gwcore.MaxFrameCalls) {
+		f := &lockv1.SessionRequest{Calls: batch}
+		if s.w.cfg.Encode {
+			f = clone(f)
 		}
-	})
+		st.c.send(st, f)
+	}
 }
 
 func (st *clientStream) connected(*conn) {
-	s := st.s
-	if s.streams[st.id] == st { // even if the session has ended, so that the core drops the stream
+	if s := st.s; s.stream(st.id) != nil {
+		st.up = true
 		s.do(func(now core.Time) { s.core.Connected(now, st.id, &s.out) })
 	}
 }
 
 func (st *clientStream) received(_ *conn, body any) {
 	s := st.s
-	if s.streams[st.id] != st || s.closed {
+	if s.stream(st.id) == nil || s.closed {
 		return
 	}
 	f := body.(*lockv1.SessionResponse)
-	st.echo = max(st.echo, f.ServerTimeMs)
-	for _, e := range f.Events {
-		s.trackEvent(e)
-		s.w.coverEvent(e)
-		if e := e.GetFast(); e != nil {
-			s.handleFastEvent(e)
+	for _, r := range f.Replies {
+		call := st.calls[r.Id]
+		if call == nil {
+			s.w.violate("gateway", "a reply to a call that is not open: "+r.String())
 		}
-		if opened := e.GetOpened(); opened != nil {
+		if !r.More {
+			delete(st.calls, r.Id)
+		}
+		s.trackReply(call, r)
+		s.w.coverReply(r)
+		if opened := r.GetOpen(); opened != nil {
 			id, _ := s.w.codec.Verify(opened.SessionId)
 			s.id = id.Session
 		}
 	}
-	if s.w.tracing() && len(f.Events) > 0 {
-		s.w.note(s.c.p, fmt.Sprintf("%s stream %d: receives %v", s.Name, st.id, f.Events))
+	if s.w.tracing() {
+		s.w.note(s.c.p, fmt.Sprintf("%s stream %d: receives %v", s.Name, st.id, f))
 	}
 	s.do(func(now core.Time) { s.core.Frame(now, st.id, f, &s.out) })
 }
 
 func (st *clientStream) ended(_ *conn, f *lockv1.Failure) {
 	s := st.s
-	if s.streams[st.id] != st {
+	if s.stream(st.id) == nil {
 		return
+	}
+	if s.w.tracing() {
+		s.w.note(s.c.p, fmt.Sprintf("%s stream %d to %s: ended: %v", s.Name, st.id, st.c.b.name, f))
 	}
 	s.forget(st)
 	if f == endOK {
@@ -332,12 +322,13 @@ func (c *Client) Kill(hostDown bool) {
 	}
 	c.w.note(c.p, "killed")
 	for _, s := range c.openSessions {
+		c.w.progress.watchExpiry(s)
 		for _, g := range s.list {
 			g.endBelief()
 		}
 	}
-	if c.unarySession != nil {
-		c.unarySession.killed()
+	if c.curlSession != nil {
+		c.curlSession.killed()
 	}
 	name := ""
 	if c.Session != nil {
@@ -355,13 +346,3 @@ func (c *Client) Kill(hostDown bool) {
 // Pause and Resume stop and continue the client's process, like SIGSTOP and SIGCONT.
 func (c *Client) Pause()  { c.p.pause(false) }
 func (c *Client) Resume() { c.p.resume() }
-
-// maxCheckedGrants exempts the large sessions of the scale scenarios from checkLease, which visits every shard for
-// each grant and renewal.
-const maxCheckedGrants = 64
-
-func (g *Grant) checkLease() {
-	if p := g.s.c.p; g.actsAsHolder && g.s.inc == p.inc && g.deadline() > p.local() {
-		g.s.w.checkLease(g.s.id, g.Req.Name, g.Token, g.deadline()-p.local())
-	}
-}

@@ -159,7 +159,7 @@ func (c *Client) ReleaseByToken(name string, h *lockv1.Holder) {
 	req := &lockv1.ReleaseRequest{Name: name, Token: h.Token}
 	w.releasedByToken[heldToken{name, h.Token}] = true
 	for _, holder := range w.Clients {
-		if u := holder.unarySession; u != nil && u.Name == h.Client && w.rng.IntN(2) == 0 {
+		if u := holder.curlSession; u != nil && u.Name == h.Client && w.rng.IntN(2) == 0 {
 			req.SessionId = u.id
 		}
 	}

@@ -38,7 +38,7 @@ func (c *Client) randomFastOp(l *Load) {
 	sentAt := c.p.local()
 	granted := func(lease Time) {
 		w.stats.FastGrants++
-		h.until = sentAt + lease - core.Margin(lease, 21_000)
+		h.until = sentAt + lease - core.Margin(lease, driftPPM)
 		w.fast.granted(h)
 		h.renewUntil(w.now + w.exp(l.HoldFor))
 	}
@@ -75,7 +75,7 @@ func (h *fastHold) renewUntil(end Time) {
 				h.until = 0
 				c.w.stats.FastLosses++
 			} else if h.believed() {
-				h.until = max(h.until, sentAt+h.ttl-core.Margin(h.ttl, 21_000))
+				h.until = max(h.until, sentAt+h.ttl-core.Margin(h.ttl, driftPPM))
 			}
 		})
 		h.renewUntil(end)
@@ -95,21 +95,8 @@ func (h *fastHold) send(verb fast.Verb, done func(ok bool)) {
 				done(f == nil)
 			}
 		})
-	} else if s := c.Session; s != nil && s.cur != nil && s.cur.id == s.core.ReadyStream() {
-		id := c.w.newCall()
-		s.fastCalls[id] = done
-		s.cur.pending = append(s.cur.pending, &lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{
-			Fast: &lockv1.FastOp{Id: id, Verb: verb, Name: h.name, Token: h.token, TtlMs: ttlMS}}})
-		s.scheduleFlush()
-	}
-}
-
-func (s *Session) handleFastEvent(e *lockv1.FastResult) {
-	done := s.fastCalls[e.Id]
-	delete(s.fastCalls, e.Id)
-	if done == nil {
-		s.w.violate("fast", "a second response to one operation: "+e.String())
-	} else if e.Failure == nil {
-		done(e.Ok)
+	} else if s := c.Session; s != nil && s.current() != nil {
+		op := &lockv1.FastOp{Verb: verb, Name: h.name, Token: h.token, TtlMs: ttlMS}
+		s.do(func(now core.Time) { s.core.Fast(now, core.FastRequest{Owner: done, Op: op}, &s.out) })
 	}
 }

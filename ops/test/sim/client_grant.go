@@ -22,12 +22,20 @@ const (
 	Done
 )
 
+// Request is like core.Request, but the application cancels the acquire after Wait. With 0, it does not queue.
+type Request struct {
+	Name, Value                       string
+	Mode                              lockv1.Mode
+	Permits, Limit                    uint32
+	Wait, LockDelay, MaxHold, MinHold Time
+}
+
 // Grant tracks one acquire and the resulting hold.
 type Grant struct {
 	s            *Session
-	id           core.ID
+	acquire      *core.Acquire
 	call         uint64
-	Req          core.Request
+	Req          Request
 	State        GrantState
 	Queued       bool // the service reported the acquire as waiting
 	Token        uint64
@@ -35,18 +43,15 @@ type Grant struct {
 	Lost         core.LostReason // 0 unless the hold was lost
 	relCall      uint64
 	seq          uint64
-	requeuedBit  uint64
-	invokedAt    Time // in world time
 	grantedAt    Time // in world time
 	grantedUntil Time
 	maxHoldAt    Time
 	lease        *renewedLease
+	endedBy      Time // when the hold was first seen to have ended in its shard, on the client's clock; or 0
 	// actsAsHolder is set while the application considers itself the lock's holder.
 	actsAsHolder bool
 	// overLimit is set once a limit of the shard has rejected the acquire, which the SDK then retries.
 	overLimit bool
-	// restarts counts the rejections by an overloaded shard that made the SDK queue the acquire again.
-	restarts int
 	// onGranted, if set, is called when the application receives the grant.
 	onGranted func(*Grant)
 	// onEnded, if set, is called when the state becomes Done.
@@ -56,47 +61,50 @@ type Grant struct {
 func modeOf(m lockv1.Mode) history.Mode { return history.Mode(m) }
 
 // Acquire starts an acquire and returns the Grant that tracks it. The default mode is exclusive.
-func (s *Session) Acquire(req core.Request) *Grant {
+func (s *Session) Acquire(req Request) *Grant {
 	if req.Mode == 0 {
 		req.Mode = lockv1.Mode_MODE_EXCLUSIVE
 	}
 	w := s.w
-	g := &Grant{s: s, Req: req, call: w.newCall(), invokedAt: w.now}
+	g := &Grant{s: s, Req: req, call: w.newCall()}
 	e := history.Event{
 		Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Acquire,
 		Call: g.call, Session: s.Name, Name: req.Name, Mode: modeOf(req.Mode),
-		Permits: req.Permits, Limit: req.Limit, WaitFor: history.Time(req.Wait),
+		Permits: req.Permits, Limit: req.Limit,
 		MinHold: history.Time(req.MinHold), Value: req.Value,
+	}
+	if req.Wait > 0 {
+		e.WaitFor = history.Time(Wait) // the service does not know of the timeout
 	}
 	w.record(e)
 	w.stats.Ops++
 	s.list = append(s.list, g)
 	s.do(func(now core.Time) {
-		// Register the grant before dispatch, because the core may produce a result immediately.
-		req.NoSuspect = len(s.list)%4 != 0 // one in four holds gets the SDK's early warning of lease loss
-		g.id = s.core.Acquire(now, req, &s.out)
-		s.grants[g.id] = g
+		g.acquire = s.core.Acquire(now, core.Request{
+			Owner: g, Name: req.Name, Value: req.Value, Mode: req.Mode, Permits: req.Permits, Limit: req.Limit,
+			Wait: req.Wait > 0, LockDelay: req.LockDelay, MaxHold: req.MaxHold, MinHold: req.MinHold,
+			Warn: len(s.list)%4 == 0,
+		}, &s.out)
 	})
 	w.progress.watchCall(s.subject(req.Name), "acquire", 0, func() bool { return g.pending() && !g.Queued })
-	g.watchTimeout()
+	if req.Wait > 0 && req.Wait < Wait {
+		s.c.p.later(req.Wait, g.Cancel)
+	}
 	return g
 }
 
 func (g *Grant) pending() bool { return g.State == Pending && !g.s.closed && !g.overLimit }
 
-// watchTimeout requires a bounded wait to end, unless a rejection makes the SDK start it again.
-func (g *Grant) watchTimeout() {
-	if n := g.restarts; g.Req.Wait > 0 && g.Req.Wait < Wait {
-		g.s.w.progress.watchCall(g.s.subject(g.Req.Name), "wait", g.Req.Wait, func() bool {
-			return g.pending() && g.restarts == n
-		})
-	}
-}
-
 // handleResult applies a result from the SDK core to its Grant and records it in the history.
 func (s *Session) handleResult(r *core.Result) {
-	g := s.grants[r.ID]
-	if g == nil {
+	if done, ok := r.Owner.(func(ok bool)); ok {
+		if r.Failure == nil && !r.Ambiguous {
+			done(r.Fast.Ok)
+		}
+		return
+	}
+	g, _ := r.Owner.(*Grant)
+	if g == nil || g.State == Done {
 		return
 	}
 	switch r.Kind {
@@ -107,11 +115,8 @@ func (s *Session) handleResult(r *core.Result) {
 			return
 		}
 		g.seq, g.grantedAt = r.Seq, s.w.now
-		if g.grantedAt-g.invokedAt-g.Req.Wait > s.w.cfg.ShardLimits.Retention.WithDefaults().Results*99/100 {
-			g.requeuedBit = requeuedSeqBit // the shard may have forgotten the wait's timeout before a resend
-		}
 		g.State, g.Token, g.grantedUntil, g.maxHoldAt = Held, r.Token, r.Deadline, r.MaxHoldAt
-		g.lease = s.leaseOf(r.Registration)
+		g.lease = leaseOf(r.Lease)
 		s.received[heldToken{g.Req.Name, r.Token}] = true
 		g.finish(history.OK)
 		s.w.stats.Grants++
@@ -123,12 +128,17 @@ func (s *Session) handleResult(r *core.Result) {
 				}
 			})
 		}
-	case core.ResultFailed:
+	case core.ResultMoved:
+		g.grantedUntil, g.lease = r.Deadline, leaseOf(r.Lease)
+		if len(s.list) <= maxCheckedGrants {
+			g.checkLease()
+		}
+	case core.ResultBusy, core.ResultFailed:
 		o := history.Rejected
 		switch {
-		case r.Reason == nodev1.EndReason_END_REASON_BUSY || r.Reason == nodev1.EndReason_END_REASON_WAIT_TIMEOUT:
+		case r.Kind == core.ResultBusy:
 			o = history.Busy
-		case r.Reason == nodev1.EndReason_END_REASON_REGISTRATION_ENDED:
+		case s.closeCall != 0 || s.out.Closed:
 			o = history.Lost
 		}
 		s.w.stats.Failed[o]++
@@ -138,10 +148,6 @@ func (s *Session) handleResult(r *core.Result) {
 		if g.overLimit = g.overLimit || isShardLimit(r.Failure); g.Queued && isShardLimit(r.Failure) {
 			g.recordWaiting(0) // the wait has ended, and the limit prevents another
 		}
-		if g.Queued && r.Failure.GetDetail().GetReason() == reason.ShardOverloaded {
-			g.restarts++
-			g.watchTimeout()
-		}
 	case core.ResultQueued:
 		if !g.Queued {
 			g.watchWait()
@@ -150,12 +156,12 @@ func (s *Session) handleResult(r *core.Result) {
 		s.w.stats.Queued++
 		g.recordWaiting(r.Seq)
 	case core.ResultLost:
-		g.Lost = r.Lost
-		s.w.stats.LostBy[r.Lost]++
-		if r.Lost == core.LostExpired {
+		g.Lost = r.Loss.Reason
+		s.w.stats.LostBy[g.Lost]++
+		if g.Lost == core.LostExpired {
 			s.w.progress.checkExpired(s, heldToken{g.Req.Name, g.Token})
 		}
-		if r.Lost == core.LostDeadline || r.Lost == core.LostExpired || r.Lost == core.LostSession {
+		if g.Lost == core.LostDeadline || g.Lost == core.LostExpired || g.Lost == core.LostSession {
 			g.lapse()
 		}
 		g.endBelief()
@@ -189,7 +195,7 @@ func (g *Grant) finish(o history.Outcome) {
 	g.s.w.record(history.Event{
 		Kind: history.Return, Client: g.s.c.Index, Node: -1, Op: history.Acquire, Call: g.call,
 		Session: g.s.Name, Name: g.Req.Name, Mode: modeOf(g.Req.Mode), Permits: g.Req.Permits,
-		Limit: g.Req.Limit, Token: g.Token, Outcome: o, Seq: g.seq | g.requeuedBit,
+		Limit: g.Req.Limit, Token: g.Token, Outcome: o, Seq: g.seq,
 	})
 }
 
@@ -207,7 +213,6 @@ func (g *Grant) markDone() {
 	}
 	g.State = Done
 	s := g.s
-	delete(s.grants, g.id)
 	if i := slices.Index(s.list, g); i >= 0 {
 		s.list = slices.Delete(s.list, i, i+1)
 	}
@@ -284,7 +289,7 @@ func (b grantDeadline) fire(inc uint64) {
 		if g.maxHoldAt != 0 && p.local() >= g.maxHoldAt {
 			cause = core.LostMaxHold
 		}
-		g.s.do(func(now core.Time) { g.s.core.MarkLost(now, g.id, cause, &g.s.out) })
+		g.s.do(func(now core.Time) { g.s.core.MarkLost(now, g.acquire, cause, &g.s.out) })
 	}
 }
 
@@ -300,8 +305,8 @@ func (g *Grant) Release() {
 	if !g.actsAsHolder {
 		// The lease expired locally, but the service may still have the hold.
 		s.do(func(now core.Time) {
-			s.core.MarkLost(now, g.id, core.LostDeadline, &s.out)
-			s.core.Release(now, g.id, &s.out)
+			s.core.MarkLost(now, g.acquire, core.LostDeadline, &s.out)
+			s.core.Release(now, g.acquire, &s.out)
 		})
 		return
 	}
@@ -313,7 +318,7 @@ func (g *Grant) Release() {
 		Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Release, Call: g.relCall, Session: s.Name,
 		Name: g.Req.Name, Token: g.Token,
 	})
-	s.do(func(now core.Time) { s.core.Release(now, g.id, &s.out) })
+	s.do(func(now core.Time) { s.core.Release(now, g.acquire, &s.out) })
 	s.w.progress.watchCall(s.subject(g.Req.Name), "release", 0,
 		func() bool { return g.State == Releasing && !s.closed })
 }
@@ -331,9 +336,8 @@ func (g *Grant) Cancel() {
 		Kind: history.Invoke, Client: s.c.Index, Node: -1, Op: history.Cancel, Call: s.w.newCall(), Of: g.call,
 		Session: s.Name, Name: g.Req.Name,
 	})
-	id := g.id
 	g.markDone()
-	s.do(func(now core.Time) { s.core.Cancel(now, id, &s.out) })
+	s.do(func(now core.Time) { s.core.Cancel(now, g.acquire, &s.out) })
 }
 
 // isShardLimit reports whether f is a rejection by a limit on a shard's state, or by a client's share of one.

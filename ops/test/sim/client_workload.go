@@ -5,7 +5,6 @@ import (
 
 	"github.com/mortise-lock/mortise/ops/test/history"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/sdk/core"
 )
 
 // lockName is a lock of the workload and the mode in which it is acquired.
@@ -38,9 +37,9 @@ func (w *World) randomName() lockName {
 	return w.names[min(w.rng.IntN(len(w.names)), w.rng.IntN(len(w.names)))]
 }
 
-func (w *World) randomRequest(l *Load) core.Request {
+func (w *World) randomRequest(l *Load) Request {
 	n := w.randomName()
-	r := core.Request{Name: n.name, Mode: n.kind}
+	r := Request{Name: n.name, Mode: n.kind}
 	switch n.kind {
 	case lockv1.Mode_MODE_SHARED:
 		if w.rng.IntN(3) == 0 {
@@ -105,7 +104,7 @@ func (c *Client) randomOp(l *Load) {
 	}
 	switch x := w.rng.Float64(); {
 	case x < l.Unary:
-		c.randomUnaryOp(l)
+		c.randomCurlOp(l)
 	case x < l.Unary+l.Describe:
 		c.describeUntilAnswered(w.randomName().name)
 	case x < l.Unary+l.Describe+l.Admin:
@@ -230,25 +229,25 @@ func (c *Client) recordDescribe(call uint64, sentAt Time, name string, r *lockv1
 	c.w.checkHolders(name, sentAt, r.Holders)
 }
 
-func (c *Client) randomUnaryOp(l *Load) {
+func (c *Client) randomCurlOp(l *Load) {
 	w := c.w
-	u := c.unarySession
+	u := c.curlSession
 	switch {
 	case u == nil:
-		u = c.openUnary(w.randomTTL(l))
-		u.roams, u.numbered = w.rng.IntN(2) == 0, w.rng.IntN(3) > 0
+		u = c.openCurl(w.randomTTL(l))
+		u.roams = w.rng.IntN(2) == 0
 	case u.id == "" || len(u.holds) >= 4:
 	case w.chance(l.Reopen):
 		u.close()
 	default:
 		r := w.randomRequest(l)
 		r.Wait = min(r.Wait, 3*second)
-		ownID, polls := u.numbered || w.rng.IntN(2) > 0, 0
+		ownID, polls := w.rng.IntN(2) > 0, 0
 		if ownID && w.rng.IntN(3) == 0 {
 			polls = 1 + w.rng.IntN(4)
 		}
 		h := u.request(r, ownID, polls)
-		h.onGranted = func(h *unaryHold) {
+		h.onGranted = func(h *curlHold) {
 			hold := w.exp(l.HoldFor)
 			if w.chance(l.LongHold) {
 				hold += 2 * u.ttl

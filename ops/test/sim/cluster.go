@@ -144,3 +144,16 @@ func (w *World) nameIn(prefix string, id shard.ID, k int) string {
 func (w *World) neighbour(name string) string {
 	return cmp.Or(w.nameIn(name+"/kept", w.shardOf(name), 0), name+"/kept")
 }
+
+// term returns the shard's highest Raft term on any running node.
+func (w *World) term(id shard.ID) uint64 {
+	k := uint64(0)
+	for _, n := range w.nodes {
+		if n.running() {
+			if st, ok := n.loopOf(id).w.Status(id); ok {
+				k = max(k, st.Term)
+			}
+		}
+	}
+	return k
+}

@@ -146,10 +146,12 @@ type Stats struct {
 	// WatchedCalls counts the calls that P12 was applied to, and SurvivingHolds the holds that were kept for a TTL
 	// after a failure.
 	WatchedCalls, SurvivingHolds uint64
-	RepeatedHeartbeats           uint64
-	Failed                       [8]uint64
-	LostBy                       [16]uint64
-	Faults                       [numFaults]uint64
+	// WatchedExpiries counts the holds of dead clients that P4 was applied to.
+	WatchedExpiries    uint64
+	RepeatedHeartbeats uint64
+	Failed             [8]uint64
+	LostBy             [16]uint64
+	Faults             [numFaults]uint64
 	// Paths counts the rare paths of coverage.go.
 	Paths [numPaths]uint64
 }
@@ -165,6 +167,7 @@ func (s *Stats) add(o *Stats) {
 		{&s.MapChanges, &o.MapChanges}, {&s.Operators, &o.Operators}, {&s.NamedHolds, &o.NamedHolds},
 		{&s.SlowCalls, &o.SlowCalls},
 		{&s.WatchedCalls, &o.WatchedCalls}, {&s.SurvivingHolds, &o.SurvivingHolds},
+		{&s.WatchedExpiries, &o.WatchedExpiries},
 		{&s.RepeatedHeartbeats, &o.RepeatedHeartbeats},
 		{&s.FastGrants, &o.FastGrants}, {&s.FastLosses, &o.FastLosses},
 	} {

@@ -13,13 +13,12 @@ type path uint8
 
 const (
 	pathReleaseByToken path = path(shard.NumDiscards) + iota
-	pathMultiPartInventory
 	pathMultiChunkImport
 	pathImportOverLimit
 	pathAbortedSpan
 	pathAcquireOverLimit
 	pathPartialRevocation
-	pathOrphanCancelled
+	pathOrphanReported
 	pathRecovery
 	pathSourceRecovery
 	pathDestinationRecovery
@@ -45,17 +44,16 @@ var pathNames = [numPaths]string{
 	shard.DiscardExpiredTombstone: "tombstone expired",
 	shard.DiscardEvictedRedirect:  "redirect evicted",
 	shard.DiscardEvictedTombstone: "tombstone evicted",
-	shard.DiscardEvictedEvent:     "epoch event evicted",
+	shard.DiscardEvictedLoss:      "loss record evicted",
 	shard.DiscardEvictedResult:    "cached result evicted",
 
-	pathReleaseByToken:     "release by token",
-	pathMultiPartInventory: "inventory in several parts",
-	pathMultiChunkImport:   "import in several chunks",
-	pathImportOverLimit:    "import refused by a limit",
-	pathAbortedSpan:        "span aborted",
-	pathAcquireOverLimit:   "acquire refused by a limit",
-	pathPartialRevocation:  "partial revocation",
-	pathOrphanCancelled:    "listed orphan cancelled",
+	pathReleaseByToken:    "release by token",
+	pathMultiChunkImport:  "import in several chunks",
+	pathImportOverLimit:   "import refused by a limit",
+	pathAbortedSpan:       "span aborted",
+	pathAcquireOverLimit:  "acquire refused by a limit",
+	pathPartialRevocation: "partial revocation",
+	pathOrphanReported:    "orphan reported",
 
 	pathRecovery:             "recovery outside a migration",
 	pathSourceRecovery:       "recovery of a source",
@@ -91,12 +89,12 @@ func (w *World) coverImport(s *worker.Call, d *worker.CallResult) {
 	}
 }
 
-// coverEvent counts an event that a stream session receives.
-func (w *World) coverEvent(e *lockv1.SessionEvent) {
+// coverReply counts a reply that the SDK receives.
+func (w *World) coverReply(r *lockv1.Reply) {
 	switch {
-	case e.GetInventory().GetMore():
-		w.cover(pathMultiPartInventory)
-	case reason.Of(e.GetEnded().GetFailure()) == reason.LimitReached:
+	case len(r.GetKeepAlive().GetOrphans()) > 0:
+		w.cover(pathOrphanReported)
+	case reason.Of(r.GetFailure()) == reason.LimitReached:
 		w.cover(pathAcquireOverLimit)
 	}
 }

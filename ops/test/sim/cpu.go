@@ -45,6 +45,7 @@ func (c *cpu) spend(p *proc, cost Time, finish, wake func()) {
 	cost = Time(float64(cost) * p.w.cfg.CPUCost)
 	c.busy, c.woken = true, false
 	c.used += cost
+	p.w.availability.starve(p, cost)
 	p.later(cost, func() {
 		c.busy = false
 		if c.woken {
@@ -64,7 +65,7 @@ func workerStepCost(in *worker.Input, out *worker.Output, before, after worker.C
 		bytes += proto.Size(r.Batch)
 	}
 	for _, r := range out.Replies {
-		bytes += proto.Size(r.Response) + proto.Size(r.Renewed) + proto.Size(r.Push)
+		bytes += proto.Size(r.Response) + proto.Size(r.Renewed) + proto.Size(r.Hint)
 	}
 	return costStep + costByte*Time(bytes) +
 		costRaftMessage*Time(len(in.Messages)+len(out.Messages)) +
@@ -78,7 +79,7 @@ func workerStepCost(in *worker.Input, out *worker.Output, before, after worker.C
 func gatewayStepCost(in []gwcore.Input, out *gwcore.Output) Time {
 	ops, requests, bytes := 0, 0, 0
 	for i := range in {
-		ops += len(in[i].Frame.GetOps())
+		ops += len(in[i].Frame.GetCalls())
 		bytes += proto.Size(in[i].Frame) + proto.Size(in[i].Response)
 	}
 	for _, s := range out.Nodes {
@@ -86,7 +87,7 @@ func gatewayStepCost(in []gwcore.Input, out *gwcore.Output) Time {
 		bytes += encodedSize(s.Requests) + encodedSize(s.Renew)
 	}
 	for _, s := range out.Streams {
-		bytes += encodedSize(s.Events)
+		bytes += encodedSize(s.Replies)
 	}
 	frames := len(in) + len(out.Nodes) + len(out.Streams) + len(out.Results)
 	return costStep + costByte*Time(bytes) + costGatewayFrame*Time(frames) +

@@ -108,7 +108,7 @@ func TestReleaseWakesOne(t *testing.T) {
 		replies := uint64(0)
 		w.onFrame = func(frame any) { // renewal acks do not count: they depend on the number of sessions
 			f, _ := frame.(*nodev1.ExchangeResponse)
-			replies += uint64(len(f.GetResponses()) + len(f.GetPushes()))
+			replies += uint64(len(f.GetResponses()) + len(f.GetHints()))
 		}
 		holder.Release()
 		if !w.Until(2*second, func() bool { return first.State == Held }) {

@@ -8,19 +8,6 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// term returns the shard's highest Raft term on any running node.
-func (w *World) term(id shard.ID) uint64 {
-	k := uint64(0)
-	for _, n := range w.nodes {
-		if n.running() {
-			if st, ok := n.loopOf(id).w.Status(id); ok {
-				k = max(k, st.Term)
-			}
-		}
-	}
-	return k
-}
-
 // TestOneWayCuts checks that a shard keeps serving and its term stabilizes under asymmetric partitions,
 // including the loss of all of the leader's inbound or outbound traffic.
 func TestOneWayCuts(t *testing.T) {

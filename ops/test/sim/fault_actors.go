@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/sdk/core"
 )
 
 // maxActors is the number of actors. An actor is a client with a short TTL that runs no random workload and is
@@ -35,7 +34,7 @@ func (in *injector) pickActors(k int) []*Client {
 			c.Open(second * Time(1+in.w.rng.IntN(3)))
 			continue // usable once it has connected
 		}
-		if c.Session.cur != nil {
+		if c.Session.current() != nil {
 			free = append(free, c)
 		}
 	}
@@ -58,8 +57,8 @@ func (in *injector) freshName() string {
 
 func freshName(k int) string { return fmt.Sprint(freshPrefix, k) }
 
-func exclusive(name string, wait Time) core.Request {
-	return core.Request{Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: wait}
+func exclusive(name string, wait Time) Request {
+	return Request{Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: wait}
 }
 
 // acquireAs makes client c acquire a lock and hold it for the given time. If the grant arrives during the
@@ -86,7 +85,7 @@ func (in *injector) withContendedLock(f func(g *Grant)) bool {
 		return false
 	}
 	c, rival := cs[0], cs[1]
-	if len(cs) > 2 && rival.Session.cur.c.b == c.Session.cur.c.b {
+	if len(cs) > 2 && rival.Session.current().c.b == c.Session.current().c.b {
 		rival = cs[2] // prefer a rival on a different gateway
 	}
 	name := in.freshName()

@@ -173,9 +173,9 @@ func (in *injector) expireMigratedWaiter(faultArgs) bool {
 // dies.
 func (in *injector) idleAcquire(faultArgs) bool {
 	w := in.w
-	cs, name, other := in.pickActors(2), in.freshName(), in.freshName()
+	cs, name := in.pickActors(2), in.freshName()
 	id := w.shardOf(name)
-	if len(cs) < 2 || w.shardOf(other) == id {
+	if len(cs) < 2 {
 		return false
 	}
 	c, rival, ttl, dies := cs[0], cs[1], cs[0].Session.core.TTL(), w.rng.IntN(3) == 0
@@ -195,8 +195,6 @@ func (in *injector) idleAcquire(faultArgs) bool {
 		}
 	}
 	in.acquireAs(c, name, ms, func(*Grant) {
-		// Use another shard too, because the registration that a session used last never becomes idle.
-		in.acquireAs(c, other, ms, nil)
 		w.after(2*ttl, func() {
 			if in.phase == nil {
 				return
@@ -221,10 +219,10 @@ func (in *injector) idleAcquire(faultArgs) bool {
 func (in *injector) isolateHolder(faultArgs) bool {
 	return in.withContendedLock(func(g *Grant) {
 		c, l := g.s.c, in.w.leader(in.w.shardOf(g.Req.Name))
-		if l == nil || g.s.cur == nil {
+		if l == nil || g.s.current() == nil {
 			return
 		}
-		gw := g.s.cur.c.b
+		gw := g.s.current().c.b
 		if gw.node >= 0 && gw != l.p && in.w.cfg.Nodes/in.w.cfg.Regions < 5 {
 			return // the leader and the gateway's node could form a quorum
 		}
@@ -327,7 +325,7 @@ func (in *injector) lateAcquire(faultArgs) bool {
 	name := in.freshName()
 	c.reserve(d + 20*second)
 	if in.w.rng.IntN(3) == 0 {
-		in.lateUnaryAcquire(c, name, d)
+		in.lateCurlAcquire(c, name, d)
 	} else {
 		in.lateStreamAcquire(c, name, d)
 	}
@@ -351,21 +349,20 @@ func (in *injector) delayToNodes(p *proc, d, duration Time) {
 }
 
 func (in *injector) lateStreamAcquire(c *Client, name string, d Time) {
-	// Hold another lock in the shard first. That registers the session and keeps its deduplication watermark
-	// (first incomplete seq) from advancing. Otherwise the watermark alone would reject the late acquire.
+	// Hold another lock in the shard first. The late acquire then finds a registration that is being renewed.
 	first := c.Session.Acquire(exclusive(in.w.neighbour(name), 0))
 	first.onGranted = func(g *Grant) {
 		s := g.s
 		c.p.later(d+10*second, g.Release)
-		if s.cur == nil || s.closed || in.phase == nil {
+		if s.current() == nil || s.closed || in.phase == nil {
 			return
 		}
-		st := s.cur
+		st := s.current()
 		transit := 5*ms + in.w.cfg.Latency + in.w.cfg.Jitter + in.w.cfg.StepTime + in.w.upTo(20*ms)
 		in.delayToNodes(st.c.b, d, transit+50*ms)
 		g2 := s.Acquire(exclusive(name, []Time{0, 60 * second}[in.w.rng.IntN(2)]))
 		c.p.later(transit, func() {
-			if s.cur == st {
+			if s.current() == st {
 				st.c.abort()
 				g2.Cancel()
 			}
@@ -373,16 +370,16 @@ func (in *injector) lateStreamAcquire(c *Client, name string, d Time) {
 	}
 }
 
-func (in *injector) lateUnaryAcquire(c *Client, name string, d Time) {
-	u := c.unarySession
+func (in *injector) lateCurlAcquire(c *Client, name string, d Time) {
+	u := c.curlSession
 	if u == nil || u.id == "" || !u.live() {
 		if u == nil {
-			c.openUnary(20 * second)
+			c.openCurl(20 * second)
 		}
 		return
 	}
 	kept := u.acquire(exclusive(in.w.neighbour(name), 0), true)
-	kept.onGranted = func(k *unaryHold) {
+	kept.onGranted = func(k *curlHold) {
 		c.p.later(d+10*second, k.release)
 		if in.phase == nil {
 			return
@@ -390,7 +387,7 @@ func (in *injector) lateUnaryAcquire(c *Client, name string, d Time) {
 		transit := 5*ms + in.w.cfg.Latency + in.w.cfg.Jitter + in.w.cfg.StepTime + in.w.upTo(20*ms)
 		in.delayToNodes(u.gateway().p, d, transit+50*ms)
 		h := u.acquire(exclusive(name, 0), true)
-		h.onGranted = func(h *unaryHold) { h.release() }
+		h.onGranted = func(h *curlHold) { h.release() }
 		c.p.later(transit, func() {
 			if slices.Contains(u.holds, h) && h.token == 0 && u.live() { // no response yet
 				h.done = true

@@ -14,8 +14,8 @@ func (in *injector) failLink(f faultArgs) bool {
 	a, b := f.node.p, pick(w, w.nodes).p
 	switch w.rng.IntN(3) {
 	case 0:
-		if c := pick(w, w.Clients); c.Session != nil && c.Session.cur != nil {
-			a, b = c.p, c.Session.cur.c.b
+		if c := pick(w, w.Clients); c.Session != nil && c.Session.current() != nil {
+			a, b = c.p, c.Session.current().c.b
 		}
 	case 1:
 		b = pick(w, w.gws).p
@@ -32,8 +32,7 @@ func (in *injector) breakLink(kind Fault, a, b *proc) bool {
 	if w.rng.IntN(2) == 0 {
 		a, b = b, a
 	}
-	ttl := slices.Max(w.cfg.Load.TTLs)
-	duration := w.between(ttl, 3*ttl)
+	duration := in.lastingDuration()
 	what := "cut"
 	switch kind {
 	case FaultLinkCut:
@@ -47,6 +46,87 @@ func (in *injector) breakLink(kind Fault, a, b *proc) bool {
 		what = "delay of " + d.String()
 	}
 	w.note(a, what+" to "+b.name+" for "+duration.String())
+	return true
+}
+
+// lastingDuration returns the duration of a fault that outlasts a lease.
+func (in *injector) lastingDuration() Time {
+	ttl := slices.Max(in.w.cfg.Load.TTLs)
+	return in.w.between(ttl, 3*ttl)
+}
+
+// stallConnection stalls one direction of a gateway's connection to a node or a client. The link keeps working.
+func (in *injector) stallConnection(faultArgs) bool {
+	w := in.w
+	g := pick(w, w.gws).p
+	conns := slices.DeleteFunc(slices.Clone(g.conns), func(c *conn) bool {
+		return c.a == c.b || c.dialer.out.stalled || c.listener.out.stalled || c.kind == sessionConn != (c.b == g)
+	})
+	if len(conns) == 0 {
+		return false
+	}
+	c, duration := pick(w, conns), in.lastingDuration()
+	w.note(c.a, "one connection to "+c.b.name+" stalls for "+duration.String())
+	in.undoAfter(duration, c.ends()[w.rng.IntN(2)].out.stall())
+	if c.kind == sessionConn {
+		w.availability.late(c.a, c.b, maxDelay+sampleInterval) // P12 counts one failure, and then a working link
+	}
+	return true
+}
+
+// dropLargePackets impairs a node's links to one or all of the other nodes.
+func (in *injector) dropLargePackets(f faultArgs) bool {
+	w, peers, duration := in.w, in.w.nodes, in.lastingDuration()
+	if w.rng.IntN(2) == 0 {
+		peers = []*node{pick(w, peers)}
+	}
+	for _, n := range peers {
+		if n != f.node {
+			w.note(f.node.p, "large packets to "+n.p.name+" are lost for "+duration.String())
+			in.undoAfter(duration, w.DropLarge(f.node.p.id, n.p.id))
+		}
+	}
+	return true
+}
+
+// loseGatewayZone silences a run of neighbouring standalone gateways, up to all but one.
+func (in *injector) loseGatewayZone(faultArgs) bool {
+	w := in.w
+	if w.cfg.Embedded || len(w.gws) < 2 {
+		return false
+	}
+	var zone []int
+	first, duration := w.rng.IntN(len(w.gws)), in.lastingDuration()
+	for i := range 1 + w.rng.IntN(len(w.gws)-1) {
+		p := w.gws[(first+i)%len(w.gws)].p
+		w.note(p, "its zone is cut off for "+duration.String())
+		zone = append(zone, p.id)
+	}
+	in.undoAfter(duration, w.Cut(zone...))
+	return true
+}
+
+// divideShards splits the nodes and the standalone gateways into two sides, which clients both reach. With more nodes
+// than replicas, each endpoint then reaches only some of the shards.
+func (in *injector) divideShards(faultArgs) bool {
+	w := in.w
+	if w.cfg.Embedded || len(w.gws) < 2 {
+		return false
+	}
+	var sides [2][]*proc
+	for i, k := range w.rng.Perm(len(w.nodes)) {
+		sides[i%2] = append(sides[i%2], w.nodes[k].p)
+	}
+	for i, k := range w.rng.Perm(len(w.gws)) {
+		sides[i%2] = append(sides[i%2], w.gws[k].p)
+	}
+	duration := in.lastingDuration()
+	for _, a := range sides[0] {
+		w.note(a, "cut off from the other side for "+duration.String())
+		for _, b := range sides[1] {
+			in.undoAfter(duration, w.CutLink(a.id, b.id))
+		}
+	}
 	return true
 }
 
@@ -64,8 +144,7 @@ func (in *injector) bridgePartition(faultArgs) bool {
 	for _, i := range w.rng.Perm(len(w.gws))[:1+w.rng.IntN(len(w.gws)-1)] {
 		side = append(side, w.gws[i].p)
 	}
-	ttl := slices.Max(w.cfg.Load.TTLs)
-	duration := w.between(ttl, 3*ttl)
+	duration := in.lastingDuration()
 	for _, p := range side {
 		w.note(p, "cut off from the other side for "+duration.String())
 		for _, n := range w.nodes {

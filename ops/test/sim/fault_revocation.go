@@ -9,9 +9,9 @@ import (
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// revokePartially revokes a holder's session in a shard that it no longer renews, but not in the shard of its hold. The
-// holder misses the notification. In half of the cases the lock then migrates to the shard that has recorded the
-// revocation, which must not grant it to the waiter while the holder's lease lasts.
+// revokePartially revokes a holder's session in a shard that it no longer renews, but not in the shard of its hold. In
+// half of the cases the lock then migrates to the shard that has recorded the revocation, which
+// must not grant it to the waiter while the holder's lease lasts.
 func (in *injector) revokePartially(faultArgs) bool {
 	w := in.w
 	return in.withContendedLock(func(g *Grant) {
@@ -27,11 +27,6 @@ func (in *injector) revokePartially(faultArgs) bool {
 		if name := w.nameIn(g.Req.Name+"/there", to, 0); name != "" {
 			in.acquireAs(s.c, name, ms, nil)
 		}
-		w.after(ttl, func() {
-			if s.cur != nil {
-				s.cur.c.abort() // the next stream does not learn of the registration that is no longer renewed
-			}
-		})
 		w.after(2*ttl, func() { in.revokeExceptIn(g, from, to) })
 	})
 }
@@ -39,11 +34,11 @@ func (in *injector) revokePartially(faultArgs) bool {
 func (in *injector) revokeExceptIn(g *Grant, from, to shard.ID) {
 	w, s := in.w, g.s
 	l, admins := w.leader(from), in.pickActors(1)
-	if in.phase == nil || l == nil || l == w.leader(to) || s.cur == nil || len(admins) == 0 {
+	if in.phase == nil || l == nil || l == w.leader(to) || s.current() == nil || len(admins) == 0 {
 		return
 	}
 	gateways := slices.DeleteFunc(slices.Clone(admins[0].gws), func(x *gateway) bool {
-		return x.p == l.p || x.p == s.cur.c.b
+		return x.p == l.p || x.p == s.current().c.b
 	})
 	if len(gateways) == 0 {
 		return

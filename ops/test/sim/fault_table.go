@@ -71,6 +71,10 @@ const (
 	FaultLinkOneWay
 	FaultLinkSlow
 	FaultBridgedPartition
+	FaultStalledConnection
+	FaultLargePackets
+	FaultGatewayZone
+	FaultDividedShards
 	FaultLinkInMigration
 	FaultWorkerStall
 	FaultPartialRevocation
@@ -178,6 +182,10 @@ var faultTable = [numFaults]struct {
 	FaultLinkOneWay:           {"lasting one-way link cut", needsNothing, (*injector).failLink},
 	FaultLinkSlow:             {"lasting link delay", needsNothing, (*injector).failLink},
 	FaultBridgedPartition:     {"lasting partition with a bridging gateway", needsNothing, (*injector).bridgePartition},
+	FaultStalledConnection:    {"lasting stall of one connection", needsNothing, (*injector).stallConnection},
+	FaultLargePackets:         {"lasting loss of large packets", needsNothing, (*injector).dropLargePackets},
+	FaultGatewayZone:          {"lasting loss of a zone of gateways", needsNothing, (*injector).loseGatewayZone},
+	FaultDividedShards:        {"lasting partition that divides the shards", needsNothing, (*injector).divideShards},
 	FaultLinkInMigration:      {"lasting link fault at a migration step", needsDriver, (*injector).failLinkInMigration},
 	FaultWorkerStall:          {"worker stall", needsNothing, (*injector).stallWorker},
 	FaultPartialRevocation:    {"migration after a partial revocation", needsDriver, (*injector).revokePartially},

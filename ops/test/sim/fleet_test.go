@@ -61,8 +61,8 @@ func (f *fleet) offer(rate int, duration Time) (counts loadgen.Counts, goodput i
 	w := f.w
 	w.onFrame = func(frame any) {
 		response, _ := frame.(*lockv1.SessionResponse)
-		for _, e := range response.GetEvents() {
-			if codes.Code(e.GetEnded().GetFailure().GetCode()) == codes.ResourceExhausted {
+		for _, r := range response.GetReplies() {
+			if codes.Code(r.GetFailure().GetCode()) == codes.ResourceExhausted {
 				counts.Rejections++
 			}
 		}
@@ -78,7 +78,6 @@ func (f *fleet) offer(rate int, duration Time) (counts loadgen.Counts, goodput i
 		counts.Offered++
 		g := f.acquire(pairTimeout)
 		g.onGranted, g.onEnded = (*Grant).Release, ended
-		w.after(pairTimeout, g.Cancel)
 	}
 	goodput = int(float64(counts.Completed) / duration.Seconds())
 	node, gateway := f.cpuUsed()

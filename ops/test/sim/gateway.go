@@ -192,8 +192,8 @@ func (g *gateway) toClient(s *gwcore.StreamSend) {
 	if st == nil {
 		return
 	}
-	f := &lockv1.SessionResponse{ServerTimeMs: s.Time, Events: s.Events}
-	s.Events = nil // the frame now owns the slice
+	f := &lockv1.SessionResponse{Replies: s.Replies, Renew: s.Renew}
+	s.Replies = nil // the frame now owns the slice
 	if g.w.cfg.Encode {
 		f = clone(f)
 	}
@@ -235,18 +235,18 @@ func (st *gwStream) connected(*conn) {}
 func (st *gwStream) received(_ *conn, body any) {
 	if st.g.streams[st.id] == st {
 		f := body.(*lockv1.SessionRequest)
-		st.g.post(gwcore.Input{Kind: gwcore.StreamFrame, Stream: st.id, Frame: f, Rejections: st.g.overQuota(f.Ops)})
+		st.g.post(gwcore.Input{Kind: gwcore.StreamFrame, Stream: st.id, Frame: f, Rejections: st.g.overQuota(f.Calls)})
 	}
 }
 
-// overQuota stands in for the quota middleware. It rejects operations at random, which must break no promise.
-func (g *gateway) overQuota(ops []*lockv1.SessionOp) []*lockv1.Failure {
+// overQuota stands in for the quota middleware. It rejects calls at random, which must break no promise.
+func (g *gateway) overQuota(calls []*lockv1.Call) []*lockv1.Failure {
 	if g.w.cfg.OverQuota == 0 {
 		return nil
 	}
-	rejections := make([]*lockv1.Failure, len(ops))
-	for i, op := range ops {
-		limited := op.GetAcquire() != nil || op.GetCancel() != nil || op.GetRelease() != nil || op.GetRenew() != nil
+	rejections := make([]*lockv1.Failure, len(calls))
+	for i, c := range calls {
+		limited := c.GetAcquire() != nil || c.GetCancel() != nil || c.GetRelease() != nil || c.GetKeepAlive() != nil
 		if limited && g.w.rng.Float64() < g.w.cfg.OverQuota {
 			rejections[i] = quota.Exceeded(quota.Subject{Scope: quota.Client}, quota.Limits{}, quota.Rate, 20*ms)
 		}

@@ -7,7 +7,6 @@ import (
 	gwcore "github.com/mortise-lock/mortise/gateway/core"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/relay/paths"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -49,6 +48,16 @@ func (g *gateway) syncNodeConns(m *placementv1.Map) {
 	}
 }
 
+// hasStalledConn reports whether a fault that probes do not show can block one of the gateway's streams to the nodes.
+func (g *gateway) hasStalledConn() bool {
+	for _, nc := range g.nodes {
+		if nc.c.dialer.out.stalled || nc.c.listener.out.stalled || g.w.net.dropsLarge(g.p, nc.n.p) {
+			return true
+		}
+	}
+	return false
+}
+
 func (nc *nodeConn) dial() {
 	g := nc.g
 	if nc.removed {
@@ -72,10 +81,9 @@ func (nc *nodeConn) dial() {
 	})
 }
 
-// pathChanged reports a node's new path to the core, and moves the stream there.
-func (g *gateway) pathChanged(node uint64, from, to paths.Path) {
-	g.post(gwcore.Input{Kind: gwcore.NodePath, Node: node, Path: to})
-	if nc := g.nodes[node]; nc != nil && from.Via != to.Via {
+// pathChanged moves the stream to a node onto its new path.
+func (g *gateway) pathChanged(node, _ uint64) {
+	if nc := g.nodes[node]; nc != nil {
 		nc.backoff = 50 * ms
 		nc.c.close(nc, nil)
 		nc.disconnected()

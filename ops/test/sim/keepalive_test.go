@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	gwcore "github.com/mortise-lock/mortise/gateway/core"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -65,16 +66,27 @@ func TestGatewayCancelChangesTag(t *testing.T) {
 	}
 }
 
-// holdAll acquires the locks, and waits for the grants.
-func holdAll(t *testing.T, u *unarySession, names ...string) (holds []*unaryHold) {
+// curlLock acquires a lock, and waits for the grant.
+func curlLock(t *testing.T, u *curlSession, name string) *curlHold {
 	t.Helper()
 	u.w.Until(5*second, func() bool { return u.id != "" })
+	h := u.acquire(exclusive(name, 0), true)
+	h.onGranted = func(*curlHold) {}
+	if !u.w.Until(5*second, func() bool { return h.actsAsHolder }) {
+		t.Fatalf("%s was not granted: %v", name, u.w.problems)
+	}
+	return h
+}
+
+// holdAll acquires the locks one after the other.
+func holdAll(t *testing.T, s *Session, names ...string) (holds []*Grant) {
+	t.Helper()
 	for _, name := range names {
-		h := u.acquire(exclusive(name, 0), true)
-		h.onGranted = func(*unaryHold) {}
-		if holds = append(holds, h); !u.w.Until(5*second, func() bool { return h.actsAsHolder }) {
-			t.Fatalf("%s was not granted: %v", name, u.w.problems)
+		g := s.w.Lock(s, exclusive(name, 0), 5*second)
+		if !g.Protected() {
+			t.Fatalf("%s was not granted: %v", name, s.w.problems)
 		}
+		holds = append(holds, g)
 	}
 	return holds
 }
@@ -85,38 +97,47 @@ func (w *World) hasHolder(name string) bool {
 
 // A copy of a finished Acquire arrives after its lock has migrated to a shard that has not seen the watermark. It is
 // granted again, in a registration that the client renews for another hold.
-func TestLateUnaryAcquireIsCancelled(t *testing.T) {
+func TestLateAcquireIsCancelled(t *testing.T) {
 	for _, busy := range []bool{false, true} {
 		w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true})
-		u := w.AddClient().openUnary(10 * second)
-		name := w.NameIn(1, 0)
-		holds := holdAll(t, u, w.NameIn(2, 0), name)
-		holds[1].release()
-		w.Run(u.ttl)
+		const ttl = 10 * second
+		s, name := w.AddClient().Open(ttl), w.NameIn(1, 0)
+		holds := holdAll(t, s, w.NameIn(2, 0), name)
+		holds[1].Release()
+		w.Run(ttl)
 		w.merge(1, 2)
-		w.Run(u.ttl)
+		w.Run(ttl)
 		w.expectMerged(t, 1)
 
-		u.c.unary(u.gateway(), holds[1].req, 0, func(any, *lockv1.Failure) {})
+		s.repeatAcquire(holds[1])
 		if !w.Until(second, func() bool { return w.hasHolder(name) }) {
 			t.Fatal("the copy was not granted")
 		}
 		if busy {
-			takeShortLocks(u, "a")
-			takeShortLocks(u, "b")
+			takeShortLocks(s, "a")
+			takeShortLocks(s, "b")
 		}
-		if w.Run(u.ttl); w.hasHolder(name) || !holds[0].actsAsHolder {
+		if w.Run(ttl); w.hasHolder(name) || !holds[0].Protected() {
 			t.Errorf("busy %v: after a TTL, orphan held: %v, other lock held: %v; %v",
-				busy, w.hasHolder(name), holds[0].actsAsHolder, w.problems)
+				busy, w.hasHolder(name), holds[0].Protected(), w.problems)
 		}
 	}
 }
 
+// repeatAcquire sends a copy of the acquire of an exclusive lock, like a gateway that was cut off.
+func (s *Session) repeatAcquire(g *Grant) {
+	token := s.w.codec.Mint(gwcore.Identity{
+		Cluster: s.w.initialMap.ClusterId, Session: s.id, TTL: s.core.TTL(), Client: s.Name,
+	})
+	r := &lockv1.AcquireRequest{SessionId: token, Name: g.Req.Name, Seq: g.seq, FirstIncompleteSeq: g.seq}
+	s.c.unary(s.c.gws[0], r, 0, func(any, *lockv1.Failure) {})
+}
+
 // takeShortLocks makes a session acquire and release a lock again and again.
-func takeShortLocks(u *unarySession, name string) {
-	u.acquire(exclusive(name, second), true).onGranted = func(h *unaryHold) {
-		h.release()
-		u.w.after(10*ms, func() { takeShortLocks(u, name) })
+func takeShortLocks(s *Session, name string) {
+	s.Acquire(exclusive(name, Wait)).onGranted = func(g *Grant) {
+		g.Release()
+		s.w.after(10*ms, func() { takeShortLocks(s, name) })
 	}
 }
 
@@ -128,7 +149,7 @@ func TestPausedGatewayDoesNotExtendLease(t *testing.T) {
 			w := scenario(t, Config{Seed: 1, Gateways: 1})
 			c, g := w.AddClient(), w.gws[0]
 			if kind == "unary" {
-				holdAll(t, c.openUnary(ttl), "x")
+				curlLock(t, c.openCurl(ttl), "x")
 			} else {
 				w.Lock(c.Open(ttl), exclusive("x", 0), 5*second)
 			}
@@ -152,7 +173,7 @@ func TestLeaseSurvivesPausedGateway(t *testing.T) {
 	const ttl = 6 * second
 	for phase := Time(0); phase < ttl/3; phase += ttl / 30 {
 		w := scenario(t, Config{Seed: 1, Gateways: 1})
-		h := holdAll(t, w.AddClient().openUnary(ttl), "unary")[0]
+		h := curlLock(t, w.AddClient().openCurl(ttl), "unary")
 		g := w.Lock(w.AddClient().Open(ttl), exclusive("stream", 0), 5*second)
 		w.Run(ttl + phase)
 		w.gws[0].p.pause(false)
@@ -165,10 +186,10 @@ func TestLeaseSurvivesPausedGateway(t *testing.T) {
 }
 
 // Each shard in turn has no quorum for three TTLs.
-func TestUnaryHoldsSurviveShardWithoutQuorum(t *testing.T) {
+func TestHoldsSurviveShardWithoutQuorum(t *testing.T) {
 	for _, down := range []shard.ID{1, 2} {
 		w := scenario(t, Config{Seed: 1, Nodes: 6, Replicas: 3, Shards: 2})
-		holds := holdAll(t, w.AddClient().openUnary(6*second), w.NameIn(down, 0), w.NameIn(3-down, 0))
+		holds := holdAll(t, w.AddClient().Open(6*second), w.NameIn(down, 0), w.NameIn(3-down, 0))
 		for _, a := range w.nodes {
 			for _, b := range w.nodes {
 				if a != b && a.loopOf(3-down).w.Machine(3-down) == nil {
@@ -176,9 +197,9 @@ func TestUnaryHoldsSurviveShardWithoutQuorum(t *testing.T) {
 				}
 			}
 		}
-		if w.Run(18 * second); holds[0].actsAsHolder || !holds[1].actsAsHolder {
+		if w.Run(18 * second); holds[0].Protected() || !holds[1].Protected() {
 			t.Errorf("shard %d down: held there: %v, held in the other: %v; %v",
-				down, holds[0].actsAsHolder, holds[1].actsAsHolder, w.problems)
+				down, holds[0].Protected(), holds[1].Protected(), w.problems)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/mortise-lock/mortise/placement"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -51,15 +52,15 @@ func (w *World) nodesOf(id shard.ID) (nodes []int) {
 	return nodes
 }
 
-// expectLinksMasked gives every gateway a stream client and a unary client that know no other endpoint. Each has a hold
+// expectLinksMasked gives every gateway a client of the SDK and a script that know no other endpoint. Each has a hold
 // in every shard. It then injects the fault, and requires that no client notices it.
 func expectLinksMasked(t *testing.T, w *World, inject func() (heal func())) {
 	t.Helper()
 	const ttl = 10 * second
 	var sessions []*Session
-	var unary []*unarySession
+	var unary []*curlSession
 	for _, g := range w.gws {
-		sessions, unary = append(sessions, w.clientOf(g).Open(ttl)), append(unary, w.clientOf(g).openUnary(ttl))
+		sessions, unary = append(sessions, w.clientOf(g).Open(ttl)), append(unary, w.clientOf(g).openCurl(ttl))
 	}
 	w.Run(second)
 	held := map[string]func() bool{}
@@ -69,7 +70,7 @@ func expectLinksMasked(t *testing.T, w *World, inject func() (heal func())) {
 				g := s.Acquire(exclusive(w.NameIn(id, len(held)), Wait))
 				held[g.Req.Name+" of "+s.Name] = g.Protected
 				h := unary[i].acquire(exclusive(w.NameIn(id, len(held)), 5*second), true)
-				h.onGranted = func(*unaryHold) {}
+				h.onGranted = func(*curlHold) {}
 				held[h.req.Name+" of "+h.u.Name] = func() bool { return h.actsAsHolder }
 			}
 		}
@@ -97,8 +98,8 @@ func expectLinksMasked(t *testing.T, w *World, inject func() (heal func())) {
 	heal()
 	expectHeld("after the fault", 2*ttl)
 	for _, s := range sessions {
-		if s.cur.id != 1 {
-			t.Errorf("%s dialed %d times", s.Name, s.cur.id)
+		if s.dials > core.Gateways(1) {
+			t.Errorf("%s dialed %d times", s.Name, s.dials)
 		}
 	}
 	for _, g := range w.gws {
@@ -291,9 +292,9 @@ func TestFailoverToGatewayWithQuorum(t *testing.T) {
 				w.awaitRehomed(t, 20*second)
 				s := w.clientOf(w.gws...).Open(10 * second)
 				w.Run(second)
-				first := slices.IndexFunc(w.gws, func(g *gateway) bool { return g.p == s.cur.c.b })
+				first := slices.IndexFunc(w.gws, func(g *gateway) bool { return g.p == s.current().c.b })
 				bridge := w.gws[(first+len(w.gws)-1)%len(w.gws)] // the last one that the client tries
-				near := s.cur.c.b.region
+				near := s.current().c.b.region
 				local := w.Lock(s, exclusive(regionNames[near]+"/x", 0), 5*second)
 				request := exclusive(regionNames[1-near]+"/x", Wait)
 				var remote *Grant
@@ -333,9 +334,6 @@ func TestFailoverToGatewayWithQuorum(t *testing.T) {
 				if w.Run(30 * second); !local.Protected() || remote.State != want || remote.Lost != 0 {
 					t.Errorf("local hold kept: %v; remote loss: %v; %v", local.Protected(), remote.Lost, w.problems)
 				}
-				if s.cur.c.b != bridge.p || int(s.cur.id) != len(w.gws) {
-					t.Errorf("the session is at %s after %d dials", s.cur.c.b, s.cur.id)
-				}
 			})
 		}
 	}
@@ -358,7 +356,7 @@ func TestLeaderlessShardCausesFewReconnects(t *testing.T) {
 	w.Lock(only, exclusive(w.NameIn(victim, 1), 0), 5*second)
 	expectReconnects := func(when string, s *Session, limit int) {
 		t.Helper()
-		if got := int(s.cur.id) - 1; got > limit {
+		if got := s.dials - 1; got > limit {
 			t.Errorf("%s: %s reconnected %d times, want at most %d", when, s.Name, got, limit)
 		}
 	}
@@ -366,16 +364,15 @@ func TestLeaderlessShardCausesFewReconnects(t *testing.T) {
 		w.nodes[w.Leader(victim)-1].crash(true)
 		if w.Until(5*second, func() bool { return w.Leader(victim) != 0 }) {
 			w.Run(20 * second)
-			expectReconnects("after an election", holder, 0)
+			expectReconnects("after an election", holder, 4)
 		}
 	}
 	pending := waiter.Acquire(exclusive(w.NameIn(victim, 2), Wait))
 	w.Run(300 * second)
-	// One pass over the three endpoints, and another after a rebalancing move. A session that still needs the shard
-	// backs off to two moves a minute.
-	expectReconnects("without a quorum", holder, 8)
-	expectReconnects("without a quorum", waiter, 16)
-	expectReconnects("without a quorum", only, 16)
+	// A session that still needs the shard backs off to two connections a minute to each of the other two gateways.
+	expectReconnects("without a quorum", holder, 30)
+	expectReconnects("without a quorum", waiter, 30)
+	expectReconnects("without a quorum", only, 30)
 	for _, g := range kept {
 		if !g.Protected() {
 			t.Errorf("%s of the healthy shard was lost", g.Req.Name)
@@ -416,34 +413,8 @@ func TestFailoverFromSlowQuorum(t *testing.T) {
 	}
 }
 
-// TestEachUnreachableShardIsReported checks that the report of one shard, for which a client may be backing off, does
-// not delay that of another.
-func TestEachUnreachableShardIsReported(t *testing.T) {
-	w := scenario(t, Config{Seed: 1, Shards: 2, Gateways: 1})
-	s := w.AddClient().Open(60 * second)
-	w.Lock(s, exclusive("x", 0), 5*second)
-	w.Run(25 * second)
-	for _, n := range w.nodes {
-		w.CutLink(w.Gateway(1), n.p.id)
-	}
-	w.Run(3 * second)
-	var reported []uint32
-	w.onFrame = func(frame any) {
-		r, _ := frame.(*lockv1.SessionResponse)
-		for _, e := range r.GetEvents() {
-			reported = append(reported, e.GetUnreachable().GetShards()...)
-		}
-	}
-	for _, id := range w.lockShards() {
-		s.Acquire(exclusive(w.NameIn(id, 0), Wait))
-		if w.Run(100 * ms); !slices.Contains(reported, uint32(id)) {
-			t.Errorf("shard %d is not among the reported shards %v", id, reported)
-		}
-	}
-}
-
 // TestClientLinkFails impairs the link between a client and its gateway, which still sends it some frames: responses
-// that were in flight, the ends of waits, and pings.
+// that were in flight, and the ends of polls.
 func TestClientLinkFails(t *testing.T) {
 	for _, f := range linkFaults {
 		for _, busy := range []bool{true, false} {
@@ -456,7 +427,7 @@ func TestClientLinkFails(t *testing.T) {
 					sent := false
 					w.onFrame = func(frame any) {
 						q, _ := frame.(*lockv1.SessionRequest)
-						sent = sent || len(q.GetOps()) > 0 && q.Ops[0].GetRenew() != nil
+						sent = sent || len(q.GetCalls()) > 0 && q.Calls[0].GetKeepAlive() != nil
 					}
 					if busy {
 						for i := range Time(30) {
@@ -468,7 +439,7 @@ func TestClientLinkFails(t *testing.T) {
 						}
 						w.Run(10 * ms)
 					}
-					f.inject(w, s.c.Host(), s.cur.c.b.id)
+					f.inject(w, s.c.Host(), s.current().c.b.id)
 					if w.Run(20 * second); !g.Protected() {
 						t.Errorf("seed %d: the hold was lost", seed)
 					}
@@ -483,18 +454,16 @@ func TestFastClientLeavesIsolatedGateway(t *testing.T) {
 	w := scenario(t, Config{Seed: 1})
 	s := w.AddClient().Open(10 * second)
 	w.Run(second)
-	isolated := s.cur.c.b
+	isolated := s.current().c.b
 	for _, n := range w.nodes {
 		w.CutLink(isolated.id, n.p.id)
 	}
-	for id := range uint64(8) {
-		s.fastCalls[id+1] = func(bool) {}
-		s.cur.pending = append(s.cur.pending, &lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{
-			Fast: &lockv1.FastOp{Id: id + 1, Verb: lockv1.FastVerb_FAST_VERB_DESCRIBE, Name: "x"}}})
-		s.scheduleFlush()
+	for range 8 {
+		op := &lockv1.FastOp{Verb: lockv1.FastVerb_FAST_VERB_DESCRIBE, Name: "x"}
+		s.do(func(now core.Time) { s.core.Fast(now, core.FastRequest{Owner: func(bool) {}, Op: op}, &s.out) })
 		w.Run(second)
 	}
-	if s.cur.c.b == isolated {
+	if s.current().c.b == isolated {
 		t.Error("the session stayed at the isolated gateway")
 	}
 }

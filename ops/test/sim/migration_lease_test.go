@@ -160,7 +160,7 @@ func TestMergeAfterPartialRevocation(t *testing.T) {
 	w.Lock(s, exclusive(w.NameIn(1, 0), 0), 5*second).Release()
 	id := sessionOf(w, admin, w.Lock(s, exclusive(w.NameIn(2, 0), 0), 5*second))
 	w.Run(12 * second)
-	s.cur.c.abort() // the new stream does not list shard 1, so it misses the revocation there
+	s.current().c.abort() // the new stream does not list shard 1, so it misses the revocation there
 	w.Run(12 * second)
 	for n := 1; n <= 3; n++ {
 		if n != 1 {
@@ -203,7 +203,7 @@ func TestMigrationStallOutlastsRetention(t *testing.T) {
 			w := scenario(t, Config{
 				Seed: 401, Regions: 2, Driver: true, ShardLimits: shard.Limits{Retention: retention},
 			})
-			unary := holdAll(t, w.AddClientIn(0).openUnary(ttl), name)[0]
+			unary := curlLock(t, w.AddClientIn(0).openCurl(ttl), name)
 			var queue []*Grant
 			for i := range 3 {
 				queue = append(queue, w.Lock(w.AddClientIn(i%2).Open(ttl), exclusive(name, Wait), 500*ms))
@@ -224,7 +224,7 @@ func TestMigrationStallOutlastsRetention(t *testing.T) {
 				w.Run(ttl)
 				w.Restart(leader)
 				for _, g := range queue {
-					g.s.cur.c.abort()
+					g.s.current().c.abort()
 				}
 			}
 			if place, _ := w.currentState(w.shardOf(name)).Locate(name); place == shard.LocationLocal {

@@ -5,13 +5,12 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/placement"
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
 
-// TestMigrationListsOnlyMovedHolds moves one of a session's 1,000 holds, and then resumes the session.
-func TestMigrationListsOnlyMovedHolds(t *testing.T) {
+// TestMigrationNamesOnlyMovedHolds moves one of a session's 1,000 holds, and then breaks its stream.
+func TestMigrationNamesOnlyMovedHolds(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true, NoHistory: true})
 	s := w.AddClient().Open(10 * second)
 	var grants []*Grant
@@ -19,26 +18,15 @@ func TestMigrationListsOnlyMovedHolds(t *testing.T) {
 		grants = append(grants, s.Acquire(exclusive(fmt.Sprint("job/", i), Wait)))
 	}
 	w.Run(10 * second)
-	listed := 0
-	count := func(e *lockv1.InventoryEvent) { listed += len(e.GetHolds()) + len(e.GetDelta().GetScope()) }
-	w.onFrame = func(frame any) {
-		response, _ := frame.(*lockv1.SessionResponse)
-		for _, e := range response.GetEvents() {
-			count(e.GetInventory())
-			for _, ack := range e.GetRenewed().GetAcks() {
-				count(ack.Inventory)
-			}
-		}
-	}
 	from := w.shardOf("job/0")
 	w.propose(&placementv1.BeginMigrationCommand{FromShard: uint32(from), ToShard: uint32(3 - from),
 		Names: placement.EncodeSelectors(selectName("job/0")),
 		Kind:  placementv1.MigrationKind_MIGRATION_KIND_ISOLATE, Reason: "test", Actor: "test", StartedUnixMs: 1}, nil)
 	w.Run(20 * second)
-	s.cur.c.abort()
+	s.current().c.abort()
 	w.Run(70 * second)
-	if w.shardOf("job/0") == from || listed == 0 || listed > 10 {
-		t.Errorf("moved from shard %d to %d; inventories had %d entries", from, w.shardOf("job/0"), listed)
+	if named := w.stats.NamedHolds; w.shardOf("job/0") == from || named == 0 || named > 3 {
+		t.Errorf("moved from shard %d to %d; %d holds were named", from, w.shardOf("job/0"), named)
 	}
 	for _, g := range grants {
 		if !g.Protected() {

@@ -11,7 +11,7 @@ import (
 	"github.com/mortise-lock/mortise/sdk/core"
 )
 
-func withMinHold(name string, wait, minHold Time) core.Request {
+func withMinHold(name string, wait, minHold Time) Request {
 	r := exclusive(name, wait)
 	r.MinHold = minHold
 	return r

@@ -1,6 +1,10 @@
 package sim
 
-import "slices"
+import (
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+)
 
 // network models latency and partitions between hosts. As with TCP, frames sent into a partition are buffered
 // and delivered in order after it heals, unless the stream times out first.
@@ -9,6 +13,8 @@ type network struct {
 	cut     [][]int16 // [from][to]: number of active partitions
 	slow    [][]Time  // [from][to]: additional latency
 	blocked []*pipe   // pipes blocked by a partition
+	// narrow counts, by ordered pair of hosts, the faults that drop the packets above maxPacket.
+	narrow  map[[2]int]int
 	wan     [maxRegions][maxRegions]wanLink
 	wanCuts int // number of active partitions over all WAN links
 	changes int // counts the changes of partitions and added latencies
@@ -39,6 +45,27 @@ func (n *network) cutOneWay(from, to int, delta int16) {
 	if delta < 0 && !n.isCut(from, to) {
 		n.release(func(p *pipe) bool { return p.from.id == from && p.to.id == to })
 	}
+}
+
+// maxPacket is the size of the largest frame that passes a link that drops large packets.
+const maxPacket = 1400
+
+// dropsLarge reports whether large packets are lost between two hosts.
+func (n *network) dropsLarge(a, b *proc) bool {
+	return len(n.narrow) > 0 && n.narrow[[2]int{a.id, b.id}] > 0
+}
+
+// frameSize returns the encoded size of a frame.
+func frameSize(body any) (size int) {
+	switch f := body.(type) {
+	case proto.Message:
+		size = proto.Size(f)
+	case *raftBatch:
+		for _, m := range f.msgs {
+			size += proto.Size(m.Msg)
+		}
+	}
+	return size
 }
 
 // isolate adds (delta = 1) or removes (delta = -1) a two-way partition between a host and all others.
@@ -96,6 +123,7 @@ type pipe struct {
 	armed     bool
 	gen       uint64 // incremented by purge to invalidate scheduled deliveries
 	blocked   bool
+	stalled   bool // it delivers nothing, and does not time out
 	blockedAt Time // time at which a partition blocked the pipe
 	sink      func(body any)
 	// broken is called when the pipe has been blocked for longer than timeout.
@@ -127,7 +155,11 @@ func (p *pipe) fire(gen uint64) {
 			p.w.q.push(at, p, gen)
 			return
 		}
-		if p.w.net.isCut(p.from.id, p.to.id) {
+		if p.stalled {
+			return
+		}
+		if p.w.net.isCut(p.from.id, p.to.id) ||
+			p.w.net.dropsLarge(p.from, p.to) && frameSize(p.queue[p.head].body) > maxPacket {
 			if !p.blocked {
 				p.blocked, p.blockedAt = true, p.w.now
 				p.w.net.blocked = append(p.w.net.blocked, p)
@@ -142,6 +174,17 @@ func (p *pipe) fire(gen uint64) {
 		}
 	}
 	p.queue, p.head, p.armed = p.queue[:0], 0, false
+}
+
+// stall blocks the pipe until resume is called, like a proxy that acknowledges data without passing it on.
+func (p *pipe) stall() (resume func()) {
+	p.stalled = true
+	return func() {
+		p.stalled = false
+		if p.armed {
+			p.w.q.push(p.w.now, p, p.gen)
+		}
+	}
 }
 
 // purge drops all frames in flight, so that the frames of a new connection do not queue behind them.

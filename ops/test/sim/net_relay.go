@@ -14,7 +14,7 @@ type router struct {
 }
 
 // newRouter returns a router that runs until the process exits.
-func newRouter(p *proc, onChange func(node uint64, from, to paths.Path)) *router {
+func newRouter(p *proc, onChange func(node, via uint64)) *router {
 	r := &router{p: p, table: paths.New(onChange)}
 	p.later(p.w.upTo(paths.ProbeInterval), r.tick)
 	return r
@@ -35,7 +35,7 @@ func (r *router) node(id uint64) *node { return r.p.w.byID[worker.NodeID(id)] }
 func (r *router) isLocal(id uint64) bool { return r.node(id) != nil && r.node(id).p == r.p }
 
 // relayTo returns the node through which calls to n are sent, or nil.
-func (r *router) relayTo(n *node) *node { return r.node(r.table.Path(uint64(n.id)).Via) }
+func (r *router) relayTo(n *node) *node { return r.node(r.table.Via(uint64(n.id))) }
 
 func (r *router) tick() {
 	for _, probe := range r.table.Tick() {

@@ -99,6 +99,7 @@ func (s *nodeStream) received(_ *conn, body any) {
 		s.fail(err)
 		return
 	}
+	n.w.progress.observeRequests(f)
 	if f.Ping != 0 {
 		s.outbox.PutPong(f.Ping)
 		s.flush(false)

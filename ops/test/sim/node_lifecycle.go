@@ -11,7 +11,6 @@ import (
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/placement/planner"
-	"github.com/mortise-lock/mortise/placement/relay/paths"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
 )
@@ -47,8 +46,8 @@ func (w *World) newNode(region int) *node {
 }
 
 // pathChanged moves the Raft streams to a node onto its new path.
-func (n *node) pathChanged(id uint64, from, to paths.Path) {
-	if o := n.w.byID[worker.NodeID(id)]; o != nil && from.Via != to.Via {
+func (n *node) pathChanged(id, _ uint64) {
+	if o := n.w.byID[worker.NodeID(id)]; o != nil {
 		for _, l := range n.links[o.idx] {
 			l.broken()
 			l.dial()

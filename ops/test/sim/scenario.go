@@ -4,13 +4,12 @@ import (
 	"fmt"
 
 	"github.com/mortise-lock/mortise/ops/test/history"
-	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/shard"
 )
 
 // This file has the API for scripted scenarios. Nodes and gateways are numbered from 1.
 
-// Wait is a core.Request.Wait that never times out within a run.
+// Wait is a Request.Wait that never times out within a run.
 const Wait = 48 * hour
 
 // Start waits until every shard has a leader.
@@ -83,6 +82,25 @@ func (w *World) CutLink(a, b int) (heal func()) {
 	return func() { out(); in() }
 }
 
+// DropLarge drops the packets above 1,400 bytes between two hosts until heal is called. As with TCP, such a frame also
+// blocks the later ones of its stream.
+func (w *World) DropLarge(a, b int) (heal func()) {
+	n := &w.net
+	if n.narrow == nil {
+		n.narrow = map[[2]int]int{}
+	}
+	add := func(delta int) {
+		n.changes++
+		n.narrow[[2]int{a, b}] += delta
+		n.narrow[[2]int{b, a}] += delta
+	}
+	add(1)
+	return func() {
+		add(-1)
+		n.release(func(p *pipe) bool { return p.from.id == a && p.to.id == b || p.from.id == b && p.to.id == a })
+	}
+}
+
 // Slow adds a latency of d to frames sent from one host to another until heal is called.
 func (w *World) Slow(from, to int, d Time) (heal func()) {
 	add := func(d Time) {
@@ -106,7 +124,7 @@ func (w *World) StartGateway(n int) {
 }
 
 // Lock starts an acquire and runs the world until it is granted or fails, for at most d.
-func (w *World) Lock(s *Session, req core.Request, d Time) *Grant {
+func (w *World) Lock(s *Session, req Request, d Time) *Grant {
 	g := s.Acquire(req)
 	w.Until(d, func() bool { return g.State != Pending })
 	return g

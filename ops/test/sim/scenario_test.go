@@ -35,10 +35,10 @@ func TestDeadWaiter(t *testing.T) {
 		w := scenario(t, Config{Seed: 1})
 		a, b, c := w.AddClient(), w.AddClient(), w.AddClient()
 		holds := w.Lock(a.Open(20*second), exclusive("x", 0), 5*second)
-		req := core.Request{Name: "x", Mode: mode, Wait: Wait}
+		req := Request{Name: "x", Mode: mode, Wait: Wait}
 		if mode == lockv1.Mode_MODE_COUNTED {
 			req.Name, req.Permits, req.Limit = "y", 1, 1
-			holds = w.Lock(a.Session, core.Request{Name: "y", Mode: mode, Permits: 1, Limit: 1}, 5*second)
+			holds = w.Lock(a.Session, Request{Name: "y", Mode: mode, Permits: 1, Limit: 1}, 5*second)
 		}
 		dead := w.Lock(b.Open(3*second), req, second)
 		b.Pause()
@@ -252,12 +252,12 @@ func TestRejectionAfterGrant(t *testing.T) {
 func TestRetryAfterUnavailable(t *testing.T) {
 	w := scenario(t, Config{Seed: 60, Gateways: 2})
 	a := w.AddClient()
-	u := a.openUnary(10 * second)
+	u := a.openCurl(10 * second)
 	u.gw = 0
 	w.Run(second)
 	heal := w.CutOneWay(w.Gateway(1), w.Node(w.Leader(1)))
-	h := u.acquire(core.Request{Name: "x", Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: second}, true)
-	h.onGranted = func(*unaryHold) {}
+	h := u.acquire(Request{Name: "x", Mode: lockv1.Mode_MODE_EXCLUSIVE, Wait: second}, true)
+	h.onGranted = func(*curlHold) {}
 	w.Until(30*second, func() bool { return h.token != 0 || h.done })
 	heal()
 	w.Run(15 * second)

@@ -57,7 +57,7 @@ func reducedLimits(c *Config) (groups []string) {
 	l := &c.ShardLimits
 	for name, reduced := range map[string]bool{
 		"short retention": l.Retention.Idle > 0,
-		"few records":     l.EventsPerRegistration+l.Tombstones+l.MovedSpans > 0,
+		"few records":     l.LossesPerRegistration+l.Tombstones+l.MovedSpans > 0,
 		"small messages":  l.ChunkBytes > 0,
 		"small tables":    l.HoldsPerRegistration+l.ResultsPerRegistration+l.Holds+l.Registrations > 0,
 	} {
@@ -171,6 +171,7 @@ func TestSeeds(t *testing.T) {
 		sum.Spans[shard.SpanRejected], sum.MaxFreeze, sum.MaxLocalGrant)
 	fmt.Printf("sim: %d fast grants, %d extends that found the hold gone\n", sum.FastGrants, sum.FastLosses)
 	fmt.Printf("sim: %d heartbeats repeated\n", sum.RepeatedHeartbeats)
+	fmt.Printf("sim: P4: %d holds of dead clients judged\n", sum.WatchedExpiries)
 	fmt.Printf("sim: P12: %d calls judged, %d of them slow; %d holds survived a failure; losses by exception",
 		sum.WatchedCalls, sum.SlowCalls, sum.SurvivingHolds)
 	for e, k := range sum.ExcusedLosses {

@@ -152,6 +152,12 @@ func Swarm(seed uint64) Config {
 	if lost := rand.New(rand.NewPCG(seed, 0x6c6f7374)); c.Driver && lost.IntN(5) == 0 {
 		swarmDisasters(lost, &c)
 	}
+	if many := rand.New(rand.NewPCG(seed, 0x6d616e79)); !c.Embedded && c.Regions == 0 && many.IntN(8) == 0 {
+		c.Gateways = 6 + many.IntN(9)
+	}
+	if slow := rand.New(rand.NewPCG(seed, 0x637075)); slow.IntN(8) == 0 {
+		c.CPUCost = float64(int(1) << slow.IntN(8))
+	}
 	swarmLimits(&c)
 	return c
 }

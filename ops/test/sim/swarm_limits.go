@@ -24,10 +24,9 @@ func swarmLimits(c *Config) {
 		}
 	}
 	if r.IntN(3) == 0 {
-		l.EventsPerRegistration, l.Tombstones, l.MovedSpans = maybe(1, 3), maybe(1, 16), maybe(1, 4)
+		l.LossesPerRegistration, l.Tombstones, l.MovedSpans = maybe(1, 3), maybe(1, 16), maybe(1, 4)
 	}
 	if r.IntN(3) == 0 {
-		c.Limits.InventoryBytes, c.Limits.AckInventory = 40+r.IntN(100), int(maybe(1, 3))
 		// Each chunk takes a round trip, and a span of one lock must still be imported before the source gives up.
 		l.ChunkBytes = uint32(128 + r.IntN(512) + 64*int((c.Latency+c.Jitter+c.Sync)/ms))
 	}

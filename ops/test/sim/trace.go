@@ -86,8 +86,8 @@ func (l *loop) trace(out *worker.Output) {
 		switch {
 		case r.Response != nil && w.cfg.Trace != nil:
 			line("stream %d: %v", r.Stream, r.Response)
-		case r.Push != nil:
-			line("stream %d: %v", r.Stream, r.Push)
+		case r.Hint != nil:
+			line("stream %d: %v", r.Stream, r.Hint)
 		}
 	}
 	if out.Fatal != nil {

@@ -99,7 +99,8 @@ func New(cfg Config) *World {
 		w: w, proposals: map[worker.NodeID][]placement.Command{}, dropStepResults: map[shard.ID]bool{},
 	}
 	w.final = &finalChecker{w: w}
-	w.availability, w.progress = newAvailability(w), &progressChecker{w: w, adminCalls: map[string]Time{}}
+	w.availability = newAvailability(w)
+	w.progress = &progressChecker{w: w, adminCalls: map[string]Time{}, dead: map[shard.SessionID]*deadSession{}}
 	w.net.w = w
 	w.net.initWAN()
 	w.trace = cfg.Trace

@@ -7,46 +7,38 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
-	"github.com/mortise-lock/mortise/sdk/core"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
 )
 
-// unarySession models a client without the SDK, which makes unary calls and tracks its lease deadlines
-// itself.
-type unarySession struct {
+// curlSession models a script that makes unary calls with request IDs, and renews with only its session ID.
+type curlSession struct {
 	c       *Client
 	w       *World
 	Name    string
 	id      string // session token; "" until opened
 	ttl     Time
 	inc     uint64
-	holds   []*unaryHold
+	holds   []*curlHold
 	ended   bool
 	gw      int
-	renewal unaryRenewal
-	// numbered is set if the session numbers its acquires, like an SDK. Otherwise they have request IDs, as with curl.
-	numbered bool
-	lastSeq  uint64
-	ending   []*unaryHold // the acquires whose Release or Cancel is being retried
-	// interval is the time between regular renewals. It is a third of the TTL, unless a test changes it.
-	interval Time
-	roams    bool // sends each KeepAlive to the next gateway
+	renewal curlRenewal
+	ending  []*curlHold // the acquires whose Release or Cancel is being retried
+	roams   bool        // sends each KeepAlive to the next gateway
 	// timeoutSlack is added to an acquire's wait to form the call's timeout. If 0, it is random for each
 	// call.
 	timeoutSlack Time
 }
 
-// unaryHold tracks one unary acquire and the resulting hold.
-type unaryHold struct {
-	u    *unarySession
+// curlHold tracks one unary acquire and the resulting hold.
+type curlHold struct {
+	u    *curlSession
 	req  *lockv1.AcquireRequest
 	call uint64
 	// cancelCall is the history's call ID of the Cancel, or 0.
 	cancelCall   uint64
 	wait         Time
 	tries        int
-	tag          string // from the latest response; "" until the acquire is granted or queued
 	token        uint64
 	until        Time // lease deadline, on the client's clock
 	grantedAt    Time // in world time
@@ -58,26 +50,25 @@ type unaryHold struct {
 	done         bool // released or cancelled; later responses are ignored
 	cleaningUp   bool // a Release or Cancel is being retried
 	overLimit    bool // a limit of the shard has rejected that call
-	onGranted    func(*unaryHold)
+	onGranted    func(*curlHold)
 	ledgerEntry  *ledgerEntry
 }
 
-func (u *unarySession) live() bool { return !u.ended && u.c.p.inc == u.inc && !u.c.dead }
+func (u *curlSession) live() bool { return !u.ended && u.c.p.inc == u.inc && !u.c.dead }
 
 // gateway returns the current endpoint. Callers increment gw to fail over.
-func (u *unarySession) gateway() *gateway { return u.c.gws[u.gw%len(u.c.gws)] }
+func (u *curlSession) gateway() *gateway { return u.c.gws[u.gw%len(u.c.gws)] }
 
-// openUnary opens a numbered unary session, retrying until it succeeds.
-func (c *Client) openUnary(ttl Time) *unarySession {
+// openCurl opens a session, retrying until it succeeds.
+func (c *Client) openCurl(ttl Time) *curlSession {
 	w := c.w
-	u := &unarySession{c: c, w: w, ttl: ttl, interval: ttl / 3, inc: c.p.inc,
-		gw: w.rng.IntN(len(c.gws)), numbered: true}
-	c.unarySession = u
+	u := &curlSession{c: c, w: w, ttl: ttl, inc: c.p.inc, gw: w.rng.IntN(len(c.gws))}
+	c.curlSession = u
 	u.open()
 	return u
 }
 
-func (u *unarySession) open() {
+func (u *curlSession) open() {
 	// An attempt without a response may have opened a session too, so each gets its own name.
 	u.c.sessions++
 	u.Name = fmt.Sprintf("u%d.%d", u.c.Index, u.c.sessions)
@@ -90,7 +81,7 @@ func (u *unarySession) open() {
 			return
 		}
 		if r, ok := resp.(*lockv1.OpenSessionResponse); ok && f == nil {
-			u.id, u.renewal = r.SessionId, unaryRenewal{gateway: u.gw, started: sent, received: map[string]bool{}}
+			u.id, u.renewal = r.SessionId, curlRenewal{gateway: u.gw, started: sent}
 			u.tick()
 			return
 		}
@@ -110,42 +101,27 @@ func leaseDeadline(sent Time, leaseForMS uint64) Time {
 	return sent + lease - lease*21/1000 - 20*ms
 }
 
-func (u *unarySession) drop(h *unaryHold) {
+func (u *curlSession) drop(h *curlHold) {
 	if i := slices.Index(u.holds, h); i >= 0 {
 		u.holds = slices.Delete(u.holds, i, i+1)
 	}
 }
 
-// firstIncompleteSeq returns the watermark (H8), or 0 if the session is not numbered.
-func (u *unarySession) firstIncompleteSeq() uint64 {
-	if !u.numbered {
-		return 0
-	}
-	if i := slices.IndexFunc(u.holds, func(h *unaryHold) bool { return h.tag == "" }); i >= 0 {
-		return u.holds[i].req.Seq
-	}
-	return u.lastSeq + 1
-}
+// hasID reports whether the client has chosen the acquire's request ID, and so can retry or cancel it.
+func (h *curlHold) hasID() bool { return h.req.RequestId != "" }
 
-// hasID reports whether the client has chosen the acquire's seq or request ID, and so can retry or cancel it.
-func (h *unaryHold) hasID() bool { return h.req.Seq != 0 || h.req.RequestId != "" }
-
-// acquire starts an acquire. With ownID, the client chooses its seq or request ID and may retry after an ambiguous
-// failure.
-func (u *unarySession) acquire(req core.Request, ownID bool) *unaryHold {
+// acquire starts an acquire. With ownID, the client chooses its request ID and may retry after an ambiguous failure.
+func (u *curlSession) acquire(req Request, ownID bool) *curlHold {
 	return u.request(req, ownID, 0)
 }
 
-// request is like [unarySession.acquire], but polls for the grant up to the given number of times. With 0
+// request is like [curlSession.acquire], but polls for the grant up to the given number of times. With 0
 // polls, it waits in a single call.
-func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHold {
+func (u *curlSession) request(req Request, ownID bool, polls int) *curlHold {
 	w := u.w
 	r := &lockv1.AcquireRequest{SessionId: u.id, Name: req.Name, Mode: req.Mode, Poll: polls > 0,
 		Value: req.Value, MinHoldMs: new(uint64(req.MinHold / ms))}
-	if ownID && u.numbered {
-		u.lastSeq++
-		r.Seq = u.lastSeq
-	} else if ownID {
+	if ownID {
 		r.RequestId = w.newRequestID()
 	}
 	if req.Mode == lockv1.Mode_MODE_COUNTED {
@@ -155,11 +131,12 @@ func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHo
 		ms := uint64(req.Wait / ms)
 		r.WaitMs = &ms
 	}
-	h := &unaryHold{u: u, req: r, call: w.newCall(), wait: req.Wait, polls: polls}
+	h := &curlHold{u: u, req: r, call: w.newCall(), wait: req.Wait, polls: polls}
 	if r.Poll {
 		req.Wait = Wait
 	}
 	h.ledgerEntry = w.trackAcquire(u.Name, req.Name, h.call)
+	h.ledgerEntry.requestID = true
 	u.holds = append(u.holds, h)
 	w.stats.Ops++
 	w.stats.Unary++
@@ -173,7 +150,7 @@ func (u *unarySession) request(req core.Request, ownID bool, polls int) *unaryHo
 	return h
 }
 
-func (h *unaryHold) sendAcquire() {
+func (h *curlHold) sendAcquire() {
 	u := h.u
 	sent := u.c.p.local()
 	h.tries++
@@ -181,7 +158,7 @@ func (h *unaryHold) sendAcquire() {
 	r := &lockv1.AcquireRequest{
 		SessionId: h.req.SessionId, Name: h.req.Name, Mode: h.req.Mode, Permits: h.req.Permits,
 		Limit: h.req.Limit, WaitMs: h.req.WaitMs, RequestId: h.req.RequestId, Poll: h.req.Poll,
-		Value: h.req.Value, MinHoldMs: h.req.MinHoldMs, Seq: h.req.Seq, FirstIncompleteSeq: u.firstIncompleteSeq(),
+		Value: h.req.Value, MinHoldMs: h.req.MinHoldMs,
 	}
 	slack := u.timeoutSlack
 	if slack == 0 {
@@ -190,22 +167,19 @@ func (h *unaryHold) sendAcquire() {
 	u.c.unary(u.gateway(), r, h.wait+slack, func(resp any, f *lockv1.Failure) { h.handleResponse(sent, resp, f) })
 }
 
-func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
+func (h *curlHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 	u := h.u
 	if !u.live() || h.done {
 		return
 	}
 	if r, ok := resp.(*lockv1.AcquireResponse); ok && f == nil {
-		if r.Tag != "" {
-			h.setTag(r.Tag)
-		}
 		if r.Queued {
 			h.queued()
 			return
 		}
 		if !r.Granted {
 			h.finish(history.Busy)
-			h.markCompleted()
+			u.w.complete(h.ledgerEntry, h.call)
 			u.drop(h)
 			return
 		}
@@ -225,7 +199,7 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 				Session: u.Name, Name: h.req.Name, Mode: modeOf(h.req.Mode),
 				Permits: h.req.GetPermits(), Limit: h.req.GetLimit(), Token: h.token,
 			})
-			u.w.q.push(u.c.p.at(h.until), unaryDeadline{h}, u.inc)
+			u.w.q.push(u.c.p.at(h.until), curlDeadline{h}, u.inc)
 			u.renewEarly(h)
 		}
 		h.checkExtension(sent, h.until)
@@ -235,7 +209,7 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 		return
 	}
 	if u.w.tracing() {
-		u.w.note(u.c.p, fmt.Sprintf("call %d with seq %d or request ID %q: %v", h.call, h.req.Seq, h.req.RequestId, f))
+		u.w.note(u.c.p, fmt.Sprintf("call %d with request ID %q: %v", h.call, h.req.RequestId, f))
 	}
 	switch cause := f.GetDetail().GetReason(); {
 	case cause == reason.SessionEnded:
@@ -274,15 +248,11 @@ func (h *unaryHold) handleResponse(sent Time, resp any, f *lockv1.Failure) {
 
 // queued handles a poll response that reports the acquire as waiting. It polls again, sometimes too late, or
 // abandons the acquire. The service times out a wait with a request ID.
-func (h *unaryHold) queued() {
+func (h *curlHold) queued() {
 	u := h.u
 	h.tries--
 	if h.polls--; h.polls > 0 {
-		longest := 2 * u.ttl
-		if u.numbered { // the renewals would keep a grant that the client is slow to collect
-			longest = u.ttl / 2
-		}
-		u.c.p.later(u.w.upTo(u.w.upTo(longest)), func() {
+		u.c.p.later(u.w.upTo(u.w.upTo(2*u.ttl)), func() {
 			if u.live() && !h.done {
 				h.sendAcquire()
 			}
@@ -291,7 +261,7 @@ func (h *unaryHold) queued() {
 	}
 	h.finish(history.OutcomeUnknown)
 	u.drop(h)
-	if h.tries > 0 || u.numbered { // a poll that got no response may still collect the grant
+	if h.tries > 0 { // a poll that got no response may still collect the grant
 		h.cancel(0)
 	}
 }
@@ -299,7 +269,7 @@ func (h *unaryHold) queued() {
 // hang models a client that deadlocks on itself: it requests a lock that it already holds and stops sending
 // KeepAlives. The waiting call's connection stays open. The service must let the hold expire rather than
 // treat that call as a renewal.
-func (h *unaryHold) hang() {
+func (h *curlHold) hang() {
 	u := h.u
 	if u.live() && h.actsAsHolder {
 		wait := u.acquire(exclusive(h.req.Name, hour), true)
@@ -312,7 +282,7 @@ func (h *unaryHold) hang() {
 
 // disconnectOnceLost ends a hung client's waiting call once its hold is gone, because the call would then
 // legitimately keep the session alive. It polls for ten minutes, since the call may reach the gateway late.
-func (h *unaryHold) disconnectOnceLost(g *gateway, wait *lockv1.AcquireRequest, sinceLost Time) {
+func (h *curlHold) disconnectOnceLost(g *gateway, wait *lockv1.AcquireRequest, sinceLost Time) {
 	w := h.u.w
 	held := slices.ContainsFunc(w.lockShards(), func(id shard.ID) bool {
 		n := w.leader(id)
@@ -322,7 +292,7 @@ func (h *unaryHold) disconnectOnceLost(g *gateway, wait *lockv1.AcquireRequest, 
 		sinceLost += second
 		for _, c := range g.calls {
 			q, ok := c.req.(*lockv1.AcquireRequest)
-			if ok && q.SessionId == wait.SessionId && q.Seq == wait.Seq && q.RequestId == wait.RequestId {
+			if ok && q.SessionId == wait.SessionId && q.RequestId == wait.RequestId {
 				g.callerDisconnected(c.call)
 				return
 			}
@@ -333,7 +303,7 @@ func (h *unaryHold) disconnectOnceLost(g *gateway, wait *lockv1.AcquireRequest, 
 	}
 }
 
-func (h *unaryHold) finish(o history.Outcome) {
+func (h *curlHold) finish(o history.Outcome) {
 	u := h.u
 	u.w.record(history.Event{
 		Kind: history.Return, Client: u.c.Index, Node: -1, Op: history.Acquire,
@@ -343,7 +313,7 @@ func (h *unaryHold) finish(o history.Outcome) {
 }
 
 // cancel cancels an acquire with an ambiguous outcome, with retries, so that it leaves no hold.
-func (h *unaryHold) cancel(tries int) {
+func (h *curlHold) cancel(tries int) {
 	u := h.u
 	if !u.live() {
 		return
@@ -359,8 +329,7 @@ func (h *unaryHold) cancel(tries int) {
 		h.watchCleanup("cancel")
 		h.ledgerEntry.resent = true
 	}
-	req := &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId,
-		Seq: h.req.Seq, FirstIncompleteSeq: u.firstIncompleteSeq()}
+	req := &lockv1.CancelRequest{SessionId: u.id, Name: h.req.Name, RequestId: h.req.RequestId}
 	u.c.unary(h.cleanupGateway(tries), req, 3*second, func(resp any, f *lockv1.Failure) {
 		h.overLimit = h.overLimit || isShardLimit(f)
 		if f == nil || tries > 50 {
@@ -369,7 +338,7 @@ func (h *unaryHold) cancel(tries int) {
 		if f == nil && !u.c.dead {
 			e.Kind, e.Call, e.Outcome = history.Return, h.cancelCall, history.OK
 			u.w.record(e)
-			h.markCompleted()
+			u.w.complete(h.ledgerEntry, h.call)
 		}
 		if !u.live() || f == nil {
 			return
@@ -382,7 +351,7 @@ func (h *unaryHold) cancel(tries int) {
 	})
 }
 
-func (h *unaryHold) endBelief() {
+func (h *curlHold) endBelief() {
 	if !h.actsAsHolder {
 		return
 	}
@@ -394,10 +363,10 @@ func (h *unaryHold) endBelief() {
 	})
 }
 
-type unaryDeadline struct{ *unaryHold }
+type curlDeadline struct{ *curlHold }
 
-func (b unaryDeadline) fire(inc uint64) {
-	h := b.unaryHold
+func (b curlDeadline) fire(inc uint64) {
+	h := b.curlHold
 	p := h.u.c.p
 	if !h.actsAsHolder || p.inc != inc {
 		return
@@ -411,7 +380,7 @@ func (b unaryDeadline) fire(inc uint64) {
 }
 
 // lapse ends a hold that the application still wants, and judges the loss.
-func (h *unaryHold) lapse() {
+func (h *curlHold) lapse() {
 	if h.actsAsHolder && !h.stale {
 		h.u.w.progress.judgeLoss(h.u.subject(h.req.Name), h.u.w.now-h.grantedAt)
 	}
@@ -419,7 +388,7 @@ func (h *unaryHold) lapse() {
 }
 
 // release releases the hold, retrying after ambiguous failures.
-func (h *unaryHold) release() {
+func (h *curlHold) release() {
 	u := h.u
 	if h.done {
 		return
@@ -438,7 +407,7 @@ func (h *unaryHold) release() {
 }
 
 // cleanupGateway returns the endpoint for an attempt at the hold's Release or Cancel.
-func (h *unaryHold) cleanupGateway(tries int) *gateway {
+func (h *curlHold) cleanupGateway(tries int) *gateway {
 	if tries == 0 {
 		h.endpoint = h.u.gw
 	}
@@ -446,25 +415,24 @@ func (h *unaryHold) cleanupGateway(tries int) *gateway {
 }
 
 // watchCleanup checks that the hold's Release or Cancel gets a final response. It may time out at all other endpoints.
-func (h *unaryHold) watchCleanup(what string) {
+func (h *curlHold) watchCleanup(what string) {
 	h.cleaningUp, h.u.ending = true, append(h.u.ending, h)
 	pending := func() bool { return h.cleaningUp && !h.overLimit && h.u.live() }
 	h.u.w.progress.watchCall(h.u.subject(h.req.Name), what, Time(len(h.u.c.gws)-1)*3500*ms, pending)
 }
 
 // cleanedUp records that the hold's Release or Cancel is no longer retried.
-func (h *unaryHold) cleanedUp() {
+func (h *curlHold) cleanedUp() {
 	h.cleaningUp = false
-	h.u.ending = slices.DeleteFunc(h.u.ending, func(other *unaryHold) bool { return other == h })
+	h.u.ending = slices.DeleteFunc(h.u.ending, func(other *curlHold) bool { return other == h })
 }
 
-func (h *unaryHold) sendRelease(call uint64, tries int) {
+func (h *curlHold) sendRelease(call uint64, tries int) {
 	u := h.u
 	if !u.live() {
 		return
 	}
-	req := &lockv1.ReleaseRequest{SessionId: u.id, Name: h.req.Name, Token: h.token, RequestId: h.req.RequestId,
-		Seq: h.req.Seq, FirstIncompleteSeq: u.firstIncompleteSeq()}
+	req := &lockv1.ReleaseRequest{SessionId: u.id, Name: h.req.Name, Token: h.token, RequestId: h.req.RequestId}
 	u.c.unary(h.cleanupGateway(tries), req, 3*second, func(resp any, f *lockv1.Failure) {
 		if !u.live() {
 			return
@@ -481,7 +449,7 @@ func (h *unaryHold) sendRelease(call uint64, tries int) {
 		case f == nil:
 			ret.Outcome = history.OK
 			u.w.record(ret)
-			h.markCompleted()
+			u.w.complete(h.ledgerEntry, h.call)
 		case cause == reason.SessionEnded || cause == reason.TokenNotCurrent || cause == reason.HoldEnded:
 			ret.Outcome = history.Lost
 			u.w.record(ret)
@@ -497,7 +465,7 @@ func (h *unaryHold) sendRelease(call uint64, tries int) {
 }
 
 // end ends the session on the client side: it stops renewing and relying on its holds.
-func (u *unarySession) end() {
+func (u *curlSession) end() {
 	if u.ended {
 		return
 	}
@@ -507,12 +475,12 @@ func (u *unarySession) end() {
 	}
 	u.holds = nil
 	u.w.record(history.Event{Kind: history.SessionOver, Client: u.c.Index, Node: -1, Session: u.Name})
-	if u.c.unarySession == u {
-		u.c.unarySession = nil
+	if u.c.curlSession == u {
+		u.c.curlSession = nil
 	}
 }
 
-func (u *unarySession) killed() {
+func (u *curlSession) killed() {
 	for _, h := range u.holds {
 		h.endBelief()
 	}
@@ -520,11 +488,11 @@ func (u *unarySession) killed() {
 }
 
 // close ends the session on the client side and sends CloseSession to the service.
-func (u *unarySession) close() {
+func (u *curlSession) close() {
 	if u.ended {
 		return
 	}
-	q := u.closeRequest()
+	q := &lockv1.CloseSessionRequest{SessionId: u.id}
 	call := u.w.newCall()
 	u.w.record(history.Event{
 		Kind: history.Invoke, Client: u.c.Index, Node: -1, Op: history.CloseSession, Call: call, Session: u.Name,
@@ -535,7 +503,7 @@ func (u *unarySession) close() {
 	}
 }
 
-func (u *unarySession) sendClose(q *lockv1.CloseSessionRequest, call uint64, tries int) {
+func (u *curlSession) sendClose(q *lockv1.CloseSessionRequest, call uint64, tries int) {
 	u.c.unary(u.gateway(), q, 3*second, func(resp any, f *lockv1.Failure) {
 		if u.c.dead {
 			return
@@ -555,7 +523,7 @@ func (u *unarySession) sendClose(q *lockv1.CloseSessionRequest, call uint64, tri
 }
 
 // releaseAll releases or cancels all of the session's acquires.
-func (u *unarySession) releaseAll() {
+func (u *curlSession) releaseAll() {
 	for _, h := range slices.Clone(u.holds) {
 		switch {
 		case h.token != 0:

@@ -1,0 +1,115 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	"github.com/mortise-lock/mortise/shard"
+)
+
+// This file checks P4, also while faults are active.
+
+const (
+	// expiryDelay bounds the time from a lease's deadline until its expiry has been applied, without network latency.
+	expiryDelay = 2 * second
+	// maxTransit bounds the time in which a dead client's last request reaches a node: the timeouts of two blocked
+	// streams, and the gateway's retries.
+	maxTransit = 50 * second
+)
+
+// deadSession is a session whose client has died.
+type deadSession struct {
+	name string
+	id   shard.SessionID
+	ttl  Time
+	// diedAt is the time of death, and heardAt that of the latest request that has reached a node within maxTransit.
+	diedAt, heardAt Time
+}
+
+// watchExpiry requires the holds of a session to end, now that its client has died.
+func (pc *progressChecker) watchExpiry(s *Session) {
+	if !pc.enabled() {
+		return
+	}
+	d := &deadSession{name: s.Name, id: s.id, ttl: s.core.TTL(), diedAt: pc.w.now, heardAt: pc.w.now}
+	pc.dead[s.id] = d
+	for _, g := range s.list {
+		if g.State == Held {
+			pc.w.stats.WatchedExpiries++
+			pc.checkExpiry(d, heldToken{g.Req.Name, g.Token}, 0, 0)
+		}
+	}
+}
+
+// observeRequests records the requests of dead sessions that reach a node.
+func (pc *progressChecker) observeRequests(f *nodev1.ExchangeRequest) {
+	if len(pc.dead) == 0 {
+		return
+	}
+	heard := func(id []byte) {
+		if len(id) == len(shard.SessionID{}) {
+			if d := pc.dead[shard.SessionID(id)]; d != nil && pc.w.now < d.diedAt+maxTransit {
+				d.heardAt = pc.w.now
+			}
+		}
+	}
+	for _, r := range f.Renew.GetRenewals() {
+		heard(r.SessionId)
+	}
+	for _, r := range f.Requests {
+		heard(r.GetProbe().GetSessionId())
+		heard(r.GetAcquire().GetHeader().GetSessionId())
+	}
+}
+
+// checkExpiry polls a dead session's hold. It must end one TTL after the session's last request if its shard keeps a
+// leader with a working quorum. If only the quorum works throughout, a new leader may grant another TTL.
+//
+// The leader at the previous poll has been in the given term since leaderSince.
+func (pc *progressChecker) checkExpiry(d *deadSession, hold heldToken, term uint64, leaderSince Time) {
+	w, id := pc.w, pc.w.shardOf(hold.name)
+	if w.hasEnded(hold) || w.rolledBack(hold.name) {
+		return
+	}
+	leader := w.leader(id)
+	if leader == nil || w.term(id) != term {
+		term, leaderSince = w.term(id), w.now
+	}
+	lease := d.ttl*103/100 + expiryDelay + 3*w.roundTrip()
+	limit, required := 2*lease+2*electionTime, servers(0)
+	if w.now-leaderSince > lease {
+		limit, required = lease, leader.p.server
+	}
+	if from := w.now - limit; from > d.heardAt && w.currentState(id) != nil && pc.keptQuorum(hold.name, required, from) {
+		w.violate("P4", fmt.Sprintf("shard %d still has the hold of %s (token %d) by %s (TTL %v), whose client died at %v "+
+			"and was last heard at %v", id, hold.name, hold.token, d.name, d.ttl, d.diedAt, d.heardAt))
+		return
+	}
+	w.after(second/2, func() { pc.checkExpiry(d, hold, term, leaderSince) })
+}
+
+// keptQuorum reports whether a name has stayed in one shard since the given time, of which one majority has worked
+// throughout. That majority must include the required servers.
+func (pc *progressChecker) keptQuorum(name string, required servers, from Time) bool {
+	a, id := pc.w.availability, pc.w.shardOf(name)
+	a.sample()
+	log := a.since(from)
+	always := *log[len(log)-1]
+	always.reach = slices.Clone(always.reach)
+	for _, e := range log {
+		if owner, frozen := e.owner(name); owner != id || frozen || a.replicas(e, id) != a.replicas(&always, id) ||
+			slices.Contains(e.unrecovered, id) {
+			return false
+		}
+		always.voting &= e.voting
+		for _, p := range a.servers {
+			if p.id < len(always.reach) {
+				always.reach[p.id] &= a.reachOf(e, p)
+			}
+		}
+	}
+	return slices.ContainsFunc(a.servers, func(p *proc) bool {
+		return required&^p.server == 0 && always.voting&p.server != 0 && a.reachesQuorum(&always, p, id)
+	})
+}
