@@ -12,12 +12,11 @@ import (
 const unknownSeq = 1 << 63
 
 // seqTracker intercepts a session's streams to learn the seq of each acquire, which the FIFO check needs and
-// the SDK does not expose. A session has at most one acquire per name, so a name's latest seq is that of the
+// the SDK does not expose. A session has at most one acquire per name, so a name's highest seq is that of the
 // current acquire.
 type seqTracker struct {
 	mu      sync.Mutex
-	name    map[uint64]string // lock name by seq
-	waits   map[string]uint64 // seq of the latest Waiting event, by lock name
+	waits   map[string]uint64 // the highest seq that was reported as queued, by lock name
 	granted map[granted]uint64
 }
 
@@ -27,7 +26,7 @@ type granted struct {
 }
 
 func newSeqTracker() *seqTracker {
-	return &seqTracker{name: map[uint64]string{}, waits: map[string]uint64{}, granted: map[granted]uint64{}}
+	return &seqTracker{waits: map[string]uint64{}, granted: map[granted]uint64{}}
 }
 
 // option installs the tracker on a client's connections.
@@ -35,7 +34,7 @@ func (s *seqTracker) option() grpc.DialOption {
 	return grpc.WithChainStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn,
 		method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 		st, err := open(ctx, d, cc, method, opts...)
-		return trackedStream{st, s}, err
+		return trackedStream{st, s, map[uint64]*lockv1.AcquireRequest{}}, err
 	})
 }
 
@@ -58,15 +57,16 @@ func (s *seqTracker) ofGrant(name string, token uint64) uint64 {
 
 type trackedStream struct {
 	grpc.ClientStream
-	s *seqTracker
+	s        *seqTracker
+	acquires map[uint64]*lockv1.AcquireRequest // the open ones, by call ID; guarded by s.mu
 }
 
 func (o trackedStream) SendMsg(m any) error {
-	if q, ok := m.(*lockv1.SessionRequest); ok {
+	if frame, ok := m.(*lockv1.SessionRequest); ok {
 		o.s.mu.Lock()
-		for _, op := range q.Ops {
-			if a := op.GetAcquire(); a != nil {
-				o.s.name[a.Seq] = a.Name
+		for _, call := range frame.Calls {
+			if a := call.GetAcquire(); a != nil {
+				o.acquires[call.Id] = a
 			}
 		}
 		o.s.mu.Unlock()
@@ -76,22 +76,21 @@ func (o trackedStream) SendMsg(m any) error {
 
 func (o trackedStream) RecvMsg(m any) error {
 	err := o.ClientStream.RecvMsg(m)
-	q, ok := m.(*lockv1.SessionResponse)
+	frame, ok := m.(*lockv1.SessionResponse)
 	if err != nil || !ok {
 		return err
 	}
 	o.s.mu.Lock()
 	defer o.s.mu.Unlock()
-	for _, e := range q.Events {
-		switch e := e.Event.(type) {
-		case *lockv1.SessionEvent_Waiting:
-			o.s.waits[o.s.name[e.Waiting.Seq]] = e.Waiting.Seq
-		case *lockv1.SessionEvent_Granted:
-			o.s.granted[granted{o.s.name[e.Granted.Seq], e.Granted.Token}] = e.Granted.Seq
-		case *lockv1.SessionEvent_Inventory:
-			for _, h := range e.Inventory.Holds {
-				o.s.granted[granted{h.Name, h.Token}] = h.Seq
-			}
+	for _, reply := range frame.Replies {
+		switch a, r := o.acquires[reply.Id], reply.GetAcquire(); {
+		case r.GetQueued(): // the reply to an earlier acquire can arrive later, on another stream
+			o.s.waits[a.Name] = max(o.s.waits[a.Name], a.Seq)
+		case r.GetGranted():
+			o.s.granted[granted{a.Name, r.Token}] = a.Seq
+		}
+		if !reply.More {
+			delete(o.acquires, reply.Id)
 		}
 	}
 	return nil

@@ -23,7 +23,7 @@ func (v *verifier) checkRestart(all []*recovered) error {
 		return err
 	}
 	v.restarts++
-	s := &probeSession{v: v, c: c, registered: map[shard.ID]uint64{}}
+	s := &probeSession{v: v, c: c}
 	for id := range all[0].states {
 		if id == 0 {
 			continue
@@ -36,13 +36,7 @@ func (v *verifier) checkRestart(all []*recovered) error {
 		if err := v.checkShard(m); err != nil {
 			return fmt.Errorf("shard %d: %w", id, err)
 		}
-		if s.registered[id], err = c.submit(id, &nodev1.Request{Op: &nodev1.Request_Register{Register: &nodev1.Register{
-			SessionId: bytes.Repeat([]byte{1}, 16), Client: "probe", TtlMs: 60_000, StreamGen: 1}}}); err != nil {
-			return err
-		}
-	}
-	if err := c.awaitResponses(); err != nil {
-		return err
+		s.shards = append(s.shards, id)
 	}
 	if err := s.acquireAll(); err != nil {
 		return err
@@ -55,10 +49,10 @@ func (v *verifier) checkRestart(all []*recovered) error {
 
 // probeSession tries to acquire every held lock and one free lock per shard.
 type probeSession struct {
-	v          *verifier
-	c          *restarted
-	registered map[shard.ID]uint64 // ID of the Register request
-	seq        uint64
+	v      *verifier
+	c      *restarted
+	shards []shard.ID
+	seq    uint64
 }
 
 func (s *probeSession) acquireAll() error {
@@ -68,7 +62,7 @@ func (s *probeSession) acquireAll() error {
 		held bool
 	}
 	all := map[uint64]request{}
-	for id := range s.registered {
+	for _, id := range s.shards {
 		m, err := s.c.leader(id).machine(id)
 		if err != nil {
 			return err
@@ -117,11 +111,7 @@ func (s *probeSession) acquireAll() error {
 
 func (s *probeSession) acquire(id shard.ID, name string) (uint64, error) {
 	s.seq++
-	reg := s.c.responses[s.registered[id]].GetRegister().GetRegistration()
-	if reg == 0 {
-		return 0, fmt.Errorf("registration in shard %d failed: %v", id, s.c.responses[s.registered[id]])
-	}
+	header := &nodev1.SessionHeader{SessionId: bytes.Repeat([]byte{1}, 16), Client: "probe", TtlMs: 60_000}
 	return s.c.submit(id, &nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-		Header: &nodev1.SessionHeader{Registration: reg, StreamGen: 1}, Id: &nodev1.AcquireId{Seq: s.seq}, Name: name,
-		Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
+		Header: header, Id: &nodev1.AcquireId{Seq: s.seq}, Name: name, Mode: lockv1.Mode_MODE_EXCLUSIVE}}})
 }

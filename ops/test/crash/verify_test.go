@@ -106,21 +106,10 @@ func (v *verifier) checkShard(m *shard.Machine) error {
 // checkNextToken applies an acquire to m and verifies the fencing token that it is granted.
 func (v *verifier) checkNextToken(m *shard.Machine) error {
 	var out shard.ApplyResult
-	name := unusedName(m)
-	b := shard.Batch{
-		Time: m.Time(), Commands: []shard.Command{
-			{Kind: shard.KindRegister, Session: shard.SessionID{1}, Client: "next", TTL: int64(time.Minute)},
-		},
-	}
-	if err := m.Apply(m.Applied()+1, m.AppliedTerm(), b.AppendTo(nil), &out); err != nil {
-		return err
-	}
-	b.Commands = []shard.Command{
-		{
-			Kind: shard.KindAcquire, Registration: out.Results[0].Registration, Acquire: shard.AcquireID{Seq: 1},
-			Name: name, Mode: shard.Exclusive,
-		},
-	}
+	b := shard.Batch{Time: m.Time(), Commands: []shard.Command{{
+		Kind: shard.KindAcquire, Session: shard.SessionID{1}, Client: "next", TTL: int64(time.Minute),
+		Acquire: shard.AcquireID{Seq: 1}, Name: unusedName(m), Mode: shard.Exclusive,
+	}}}
 	if err := m.Apply(m.Applied()+1, m.AppliedTerm(), b.AppendTo(nil), &out); err != nil {
 		return err
 	}

@@ -128,7 +128,7 @@ type Event struct {
 	Outcome Outcome
 	// Of is set only for a Cancel. It is the call ID of the acquire being cancelled.
 	Of uint64
-	// Seq is the acquire's sequence number in its stream session, in Waiting and Return events; 0 if unknown.
+	// Seq is the acquire's sequence number in its session, in Waiting and Return events; 0 if unknown.
 	// It changes when the SDK resubmits the acquire, which forfeits its queue position. A non-zero Seq also
 	// tells the checker that the client is an SDK, which retries acquires and releases abandoned holds.
 	Seq uint64
