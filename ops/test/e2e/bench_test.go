@@ -151,8 +151,12 @@ func TestBench(t *testing.T) {
 		c.Restart(c.Servers...)
 		c.Leaders() // waits for the elections
 		b.Signal(syscall.SIGINT)
-		if out := b.wait(t, 130); out.Lost != 10 || out.Elections < shards {
+		out := b.wait(t, 130)
+		if out.Lost != 10 || out.Elections < shards {
 			t.Errorf("%d locks lost and %d elections, want 10 and at least %d", out.Lost, out.Elections, shards)
+		}
+		if last := out.Phases[len(out.Phases)-1]; last.LostByDeadline != 10 {
+			t.Errorf("got %+v, want 10 losses by the clients' deadline", last.Counts)
 		}
 	})
 }

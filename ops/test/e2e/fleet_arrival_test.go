@@ -26,7 +26,7 @@ func TestFleetStartAtOnce(t *testing.T) {
 	f.fill(t, arrivals(10_000))
 	f.checkNoLoss(t, f.offer(t, "idle", 0, fleetDuration(5*time.Minute)))
 
-	// All clients lose their locks and search for a gateway. Their handshakes must not keep the cluster overloaded.
+	// All clients lose their locks and try all gateways. Their handshakes must not keep the cluster overloaded.
 	f.Signal(syscall.SIGSTOP, f.nodes...)
 	time.Sleep(2 * f.cfg.TTL)
 	f.Signal(syscall.SIGCONT, f.nodes...)
@@ -52,13 +52,14 @@ func TestFleetReconnectAtOnce(t *testing.T) {
 	f.checkGatewayRestart(t, gateway, fleetDuration(time.Minute))
 }
 
-// TestFleetNewcomers starts more clients than three nodes with 0.11 cores each can serve. The newcomers may wait or be
-// rejected, but the established clients must lose nothing (P11).
+// TestFleetNewcomers starts more clients than three nodes with 0.11 cores each can serve. They have the session limit
+// that docs/operate/sizing.md recommends. The newcomers may wait or be rejected, but no client may lose a lock (P11).
 func TestFleetNewcomers(t *testing.T) {
-	f := startFleetCluster(t, 3)
+	const cores, sessionsPerCore = 0.11, 5000
+	f := startFleetClusterWith(t, 3, fmt.Sprintf("limits: {sessions: %.0f}\n", cores*sessionsPerCore))
 	f.fill(t, arrivals(200))
 	for _, n := range f.nodes {
-		limitCPU(t, n.Proc, 0.11)
+		limitCPU(t, n.Proc, cores)
 	}
 	f.checkNoLoss(t, f.offer(t, "limited", 0, f.cfg.TTL))
 
@@ -80,10 +81,10 @@ func TestFleetNewcomers(t *testing.T) {
 	arrived, err := newcomers.Fill(ctx)
 	f.report(t, "newcomers", arrived, err)
 	if arrived.Lost > 0 {
-		t.Errorf("the newcomers lost %d locks after obtaining them", arrived.Lost)
+		t.Errorf("the newcomers lost locks after obtaining them: %v", arrived)
 	}
 	// The servers' counts would include the newcomers' locks, so only the clients are asked.
 	if r := f.offer(t, "established", 0, f.cfg.TTL); r.Held != f.cfg.Locks {
-		t.Errorf("the established clients hold %d of %d locks", r.Held, f.cfg.Locks)
+		t.Errorf("the established clients must hold %d locks: %v", f.cfg.Locks, r)
 	}
 }

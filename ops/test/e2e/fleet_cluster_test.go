@@ -42,7 +42,13 @@ type fleetCluster struct {
 	allowedExpiries  int // registrations of clients that the test killed
 }
 
+// startFleetCluster starts nodes with default settings.
 func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluster {
+	return startFleetClusterWith(t, nodes, "", initArgs...)
+}
+
+// startFleetClusterWith adds the YAML in config to the settings of each node.
+func startFleetClusterWith(t *testing.T, nodes int, config string, initArgs ...string) *fleetCluster {
 	if !*fleetFlag {
 		t.Skip("needs the whole machine: run make fleet")
 	}
@@ -56,7 +62,7 @@ func startFleetCluster(t *testing.T, nodes int, initArgs ...string) *fleetCluste
 	}
 	specs := cluster.NodeSpecs(nodes)
 	for i := range specs {
-		specs[i].ExtraConfig = "pprof_listen: " + cluster.FreeAddr(t) + "\n"
+		specs[i].ExtraConfig = "pprof_listen: " + cluster.FreeAddr(t) + "\n" + config
 	}
 	f.nodes = f.AddNodes(specs...)
 	f.Launch(f.nodes...)
@@ -161,7 +167,8 @@ func (f *fleetCluster) report(t *testing.T, name string, r loadgen.Result, err e
 func (f *fleetCluster) checkNoLoss(t *testing.T, r loadgen.Result) {
 	t.Helper()
 	if r.Lost > 0 || r.Held != f.cfg.Locks {
-		t.Errorf("the clients lost %d locks and hold %d of %d", r.Lost, r.Held, f.cfg.Locks)
+		t.Errorf("the clients hold %d of %d locks, and lost %d: %d by their deadline and %d by expiry",
+			r.Held, f.cfg.Locks, r.Lost, r.LostByDeadline, r.LostByExpiry)
 		t.Fatalf("the servers count %d expiries and %d unplanned leader changes",
 			f.sum(t, "mortise_node_expired_total"), f.unplannedLeaderChanges(t))
 	}

@@ -43,8 +43,7 @@ func TestFleetThreeNodes(t *testing.T) {
 			figure(t, "every shard served %v after the pause", took)
 			time.Sleep(time.Minute - took - f.cfg.TTL) // the cluster must recover under load
 		})
-		// The clients still renew their sessions, so a hold that they consider lost will not expire. They
-		// must release it.
+		// A hold that its client considers lost is renewed with the others in its shard, unless the client ends it.
 		f.WaitHolds(t, r.Held)
 		f.checkRecovered(t, rate/2)
 	})
