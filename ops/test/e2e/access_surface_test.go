@@ -43,7 +43,7 @@ var (
 	}
 	// unnamed lists the operations that name no lock and are open to tenants. They must not reveal a foreign prefix.
 	unnamed = []string{
-		"OpenSession", "KeepAlive", "CloseSession", "OpenOp", "ResumeOp", "RenewOp", "InventoryOp", "CloseOp",
+		"OpenSession", "KeepAlive", "CloseSession", "Attach",
 		"ListStrictOnly", "GetMap", "Loads", "ListPins", "GetUsage",
 	}
 )
@@ -58,8 +58,8 @@ type attacker struct {
 	bearer string
 	// fields are the values of the request's fields, by name.
 	fields map[string]any
-	// session and stream are the tokens of a unary and a stream session.
-	session, stream string
+	// session is a session token.
+	session string
 	// reason is that of the expected rejection.
 	reason string
 
@@ -131,37 +131,30 @@ func (a *attacker) invoke(t *testing.T, m protoreflect.MethodDescriptor) (proto.
 	return resp, s.RecvMsg(resp)
 }
 
-// streamOp sends an operation on a resumed session stream, and returns the events up to the first failure.
-func (a *attacker) streamOp(t *testing.T, op *lockv1.SessionOp, streamGen uint64) (events string, _ error) {
+// streamCall makes a call on a stream of a's session, and returns the replies up to the first failure.
+func (a *attacker) streamCall(t *testing.T, call *lockv1.Call) (replies string, _ error) {
 	s, err := lockv1.NewLockServiceClient(a.conn).Session(a.context(t))
 	if err != nil {
 		return "", err
 	}
-	ops := []*lockv1.SessionOp{
-		{Op: &lockv1.SessionOp_Resume{Resume: &lockv1.ResumeOp{SessionId: a.stream, StreamGen: streamGen}}},
-		{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: 1}}},
-		op,
+	frame := frameOf(attachCall(a.session))
+	if call.GetOpen() != nil {
+		frame = frameOf(call)
+	} else if call.GetAttach() == nil {
+		frame.Calls = append(frame.Calls, call)
 	}
-	if op.GetOpen() != nil {
-		ops = ops[2:]
-	} else if op.GetResume() != nil || op.GetRenew() != nil {
-		ops = ops[:2]
-	}
-	_, _ = s.Send(&lockv1.SessionRequest{Ops: ops}), s.CloseSend() // Recv returns the error
+	_, _ = s.Send(frame), s.CloseSend() // Recv returns the error
 	for {
 		frame, err := s.Recv()
 		if errors.Is(err, io.EOF) {
-			return events, nil
+			return replies, nil
 		} else if err != nil {
-			return events, err
+			return replies, err
 		}
-		events += frame.String()
-		for _, e := range frame.Events {
-			for _, v := range e.ProtoReflect().Range {
-				e, ok := v.Message().Interface().(interface{ GetFailure() *lockv1.Failure })
-				if ok && e.GetFailure() != nil {
-					return events, e.GetFailure().Err()
-				}
+		replies += frame.String()
+		for _, r := range frame.Replies {
+			if f := r.GetFailure(); f != nil {
+				return replies, f.Err()
 			}
 		}
 	}
@@ -219,36 +212,35 @@ func methodsOf(s protoreflect.ServiceDescriptor) (methods []protoreflect.MethodD
 	return methods
 }
 
-// streamOps returns an operation of every kind, and of every verb if the kind has verbs. Close is last.
-func (a *attacker) streamOps() (ops []*lockv1.SessionOp) {
-	kinds := new(lockv1.SessionOp).ProtoReflect().Descriptor().Fields()
-	for i := range kinds.Len() {
-		op := new(lockv1.SessionOp)
-		m := op.ProtoReflect().Mutable(kinds.Get(i)).Message()
-		a.fill(m)
-		verb := m.Descriptor().Fields().ByName("verb")
-		for j := 1; verb != nil && j < verb.Enum().Values().Len(); j++ {
-			m.Set(verb, protoreflect.ValueOfEnum(verb.Enum().Values().Get(j).Number()))
-			ops = slices.Insert(ops, 0, proto.CloneOf(op))
-		}
-		if op.GetClose() != nil {
-			ops = append(ops, op)
-		} else if verb == nil {
-			ops = slices.Insert(ops, 0, op)
-		}
-	}
-	return ops
+// callKinds is the oneof of the calls of a stream.
+func callKinds() protoreflect.OneofDescriptor {
+	return new(lockv1.Call).ProtoReflect().Descriptor().Oneofs().ByName("request")
 }
 
-// openStreamSession returns the token of a new stream session, and closes its stream.
-func openStreamSession(t *testing.T, client lockv1.LockServiceClient) string {
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	s := must(client.Session(ctx))(t)
-	_ = s.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{
-		{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "c"}}},
-	}}) // Recv returns the error
-	return must(s.Recv())(t).Events[0].GetOpened().GetSessionId()
+// streamCalls returns a call of every kind, and of every verb if the kind has verbs.
+func (a *attacker) streamCalls() (calls []*lockv1.Call) {
+	kinds := callKinds().Fields()
+	for i := range kinds.Len() {
+		call := new(lockv1.Call)
+		m := call.ProtoReflect().Mutable(kinds.Get(i)).Message()
+		a.fill(m)
+		fields := m.Descriptor().Fields()
+		for _, name := range []protoreflect.Name{"session_id", "request_id"} { // a stream rejects them as invalid
+			if f := fields.ByName(name); f != nil {
+				m.Clear(f)
+			}
+		}
+		verb := fields.ByName("verb")
+		if verb == nil {
+			calls = append(calls, call)
+			continue
+		}
+		for j := 1; j < verb.Enum().Values().Len(); j++ {
+			m.Set(verb, protoreflect.ValueOfEnum(verb.Enum().Values().Get(j).Number()))
+			calls = append(calls, proto.CloneOf(call))
+		}
+	}
+	return calls
 }
 
 func openUnarySession(t *testing.T, client lockv1.LockServiceClient) string {
@@ -256,7 +248,7 @@ func openUnarySession(t *testing.T, client lockv1.LockServiceClient) string {
 	return must(client.OpenSession(t.Context(), req))(t).SessionId
 }
 
-// attackSurface tries every RPC, stream operation and HTTP route against a lock of the identity ledger.
+// attackSurface tries every RPC, call of a stream and HTTP route against a lock of the identity ledger.
 func (c *tenantCluster) attackSurface(t *testing.T) {
 	const name = "ledger/victim"
 	ledger, payouts := c.locks(ledgerCert), c.locks("payouts")
@@ -286,10 +278,10 @@ func (c *tenantCluster) attackSurface(t *testing.T) {
 	for _, a := range attackers {
 		a.conn = must(rpc.DialGateway(c.GRPC, a.tls))(t)
 		defer a.conn.Close()
-		a.fields, a.session, a.stream = fields, victim, openStreamSession(t, ledger)
+		a.fields, a.session = fields, victim
 		ownSession := func() {
 			if a.reason == reason.AccessDenied {
-				a.session, a.stream = openUnarySession(t, payouts), openStreamSession(t, payouts)
+				a.session = openUnarySession(t, payouts)
 			}
 		}
 		skip := func(req protoreflect.MessageDescriptor) bool {
@@ -325,12 +317,12 @@ func (c *tenantCluster) attackSurface(t *testing.T) {
 				tried[1] += 2
 			}
 		}
-		ownSession()
-		for i, op := range a.streamOps() {
-			if op.GetOpen() == nil || a.reason != reason.SessionForeign {
-				kind := op.ProtoReflect().WhichOneof(op.ProtoReflect().Descriptor().Oneofs().Get(0)).Message().Name()
-				events, err := a.streamOp(t, op, uint64(i+2))
-				a.judge(t, "stream", string(kind), reasonOf(err), fmt.Sprint(events, err))
+		for _, call := range a.streamCalls() {
+			if call.GetOpen() == nil || a.reason != reason.SessionForeign {
+				ownSession()
+				kind := string(call.ProtoReflect().WhichOneof(callKinds()).Message().Name())
+				replies, err := a.streamCall(t, call)
+				a.judge(t, "stream", strings.TrimSuffix(kind, "Request"), reasonOf(err), fmt.Sprint(replies, err))
 				tried[2]++
 			}
 		}
@@ -358,6 +350,6 @@ func (c *tenantCluster) attackSurface(t *testing.T) {
 	if alive.Holds[0].State != lockv1.HoldState_HOLD_STATE_HELD {
 		t.Errorf("the victim lost its lock: %v", alive)
 	}
-	figure(t, "%d attackers made %d RPCs (%d methods), %d HTTP requests and %d stream operations",
+	figure(t, "%d attackers made %d RPCs (%d methods), %d HTTP requests and %d calls on streams",
 		len(attackers), tried[0], len(methods), tried[1], tried[2])
 }

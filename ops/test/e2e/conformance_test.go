@@ -46,8 +46,6 @@ type fastBackend struct {
 	*cluster.Cluster
 	// direct is the clients' Config.FastBackend, or nil.
 	direct fast.Backend
-	// external is set if the gateway uses Redis.
-	external bool
 	// prepareFailover returns a lock name, and a function that makes the backend lose that lock if it is acquired
 	// between the two calls. The gateway at Cluster.GRPC survives.
 	prepareFailover func(*testing.T) (name string, failover func())
@@ -65,7 +63,7 @@ func startEmbedded(t *testing.T) *fastBackend {
 func startRedisThroughGateway(t *testing.T) *fastBackend {
 	g := cluster.StartSentinelGroup(t)
 	c := cluster.StartNodes(t, cluster.NodeSpec{Name: "n1", ExtraConfig: g.ServerConfig})
-	return &fastBackend{Cluster: c, external: true, prepareFailover: sentinelFailover(g)}
+	return &fastBackend{Cluster: c, prepareFailover: sentinelFailover(g)}
 }
 
 func startDirectRedis(t *testing.T) *fastBackend {
@@ -137,8 +135,8 @@ type pausableStream struct {
 }
 
 func (s pausableStream) SendMsg(m any) error {
-	for _, op := range m.(*lockv1.SessionRequest).Ops {
-		s.client.awaitResume(op.GetFast().GetVerb())
+	for _, call := range m.(*lockv1.SessionRequest).Calls {
+		s.client.awaitResume(call.GetFast().GetVerb())
 	}
 	return s.ClientStream.SendMsg(m)
 }
@@ -250,30 +248,15 @@ func (b *fastBackend) do(t *testing.T, op fast.Op) bool {
 		}
 		return result.OK
 	}
-	stream, err := locks(t, b.GRPC).Session(t.Context())
-	if err == nil {
-		err = stream.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{
-			{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "raw"}}},
-			{Op: &lockv1.SessionOp_Fast{Fast: &lockv1.FastOp{
-				Verb: op.Verb, Name: op.Name, Token: op.Token, TtlMs: uint64(op.TTL.Milliseconds())}}},
-		}})
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	r := must(openStream(ctx, locks(t, b.GRPC), "raw"))(t).do(t, fastCall(&lockv1.FastOp{
+		Verb: op.Verb, Name: op.Name, Token: op.Token, TtlMs: uint64(op.TTL.Milliseconds()),
+	}))
+	if r.GetFast() == nil {
+		t.Fatalf("%+v: %v", op, r)
 	}
-	for err == nil {
-		var frame *lockv1.SessionResponse
-		frame, err = stream.Recv()
-		for _, e := range frame.GetEvents() {
-			if e := e.GetFast(); e != nil && e.Failure == nil {
-				if e.External != b.external {
-					t.Errorf("%v: want external %t", e, b.external)
-				}
-				return e.Ok
-			} else if e != nil {
-				err = e.Failure.Err()
-			}
-		}
-	}
-	t.Fatal(err)
-	return false
+	return r.GetFast().Ok
 }
 
 func (b *fastBackend) testTokens(t *testing.T) {

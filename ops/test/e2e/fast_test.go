@@ -135,27 +135,22 @@ func testFastFlood(t *testing.T, c *cluster.Cluster) {
 	var wg sync.WaitGroup
 	var served, rejected atomic.Int64
 	for id := range 8 {
-		stream, err := locks(t, c.GRPC).Session(ctx)
-		if err != nil {
-			t.Fatal(err)
-		}
-		var echo atomic.Uint64
+		stream := must(openStream(ctx, locks(t, c.GRPC), "flood"))(t)
 		wg.Go(func() {
-			ops := []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "flood"}}}}
-			for n := 0; stream.Send(&lockv1.SessionRequest{EchoMs: echo.Load(), Ops: ops}) == nil; {
-				for ops = nil; len(ops) < 1000; n++ {
-					ops = append(ops, &lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{Fast: &lockv1.FastOp{
-						Verb: fast.Acquire, Name: fmt.Sprint("flood/", id, "/", n), Token: 1, TtlMs: 1000}}})
+			var calls []*lockv1.Call
+			for n := 0; stream.Send(frameOf(calls...)) == nil; {
+				for calls = nil; len(calls) < 1000; n++ {
+					calls = append(calls, fastCall(&lockv1.FastOp{
+						Verb: fast.Acquire, Name: fmt.Sprint("flood/", id, "/", n), Token: 1, TtlMs: 1000}))
 				}
 			}
 		})
 		wg.Go(func() {
 			for f, err := stream.Recv(); err == nil; f, err = stream.Recv() {
-				echo.Store(f.ServerTimeMs)
-				for _, e := range f.Events {
-					if e.GetFast().GetOk() {
+				for _, r := range f.Replies {
+					if r.GetFast().GetOk() {
 						served.Add(1)
-					} else if e.GetFast().GetFailure() != nil {
+					} else if r.GetFailure() != nil {
 						rejected.Add(1)
 					}
 				}

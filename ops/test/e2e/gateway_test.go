@@ -10,7 +10,7 @@ import (
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
-// TestGatewayKilled kills the gateway that all clients use. They must resume their sessions at another
+// TestGatewayKilled kills the gateway that all clients use. They must continue their sessions at another
 // gateway and keep their holds and queue positions.
 func TestGatewayKilled(t *testing.T) {
 	parallelUnlessLong(t)
@@ -29,7 +29,7 @@ func TestGatewayKilled(t *testing.T) {
 	}
 	var all []*contested
 	for i := range pick(20, 200) {
-		q := &contested{name: fmt.Sprintf("resumed/%d", i)}
+		q := &contested{name: fmt.Sprintf("continued/%d", i)}
 		q.grant = lock(t, open(t, fmt.Sprintf("holder-%d", i), ttl, endpoints...), q.name, 20*time.Second)
 		for w := range q.waiters {
 			client := open(t, fmt.Sprintf("waiter-%d-%d", i, w), ttl, endpoints...)
@@ -70,6 +70,6 @@ func TestGatewayKilled(t *testing.T) {
 			release(t, q.grants[w])
 		}
 	}
-	t.Logf("%d sessions resumed at the other gateway; checks finished %v after the kill",
+	t.Logf("%d sessions continued at the other gateway; checks finished %v after the kill",
 		3*len(all), time.Since(killed).Round(time.Millisecond))
 }

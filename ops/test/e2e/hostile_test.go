@@ -51,37 +51,13 @@ func TestHostileTenant(t *testing.T) {
 	t.Run("computes a fast token", c.computeFastToken)
 	t.Run("reads a prefix with a quota", c.floodReads)
 	t.Run("injects into reports", c.injectPrefix)
-	t.Run("lists a million shards", c.floodInventory)
+	t.Run("lists too many tags", c.floodTags)
 	t.Run("releases fast locks that do not exist", c.floodFastMisses)
 	t.Run("writes to the log over quota", c.floodLog)
 }
 
-// rawStream is a session stream that ignores the protocol's rates. It is valid for 30 s, since it echoes no time.
-type rawStream struct {
-	lockv1.LockService_SessionClient
-	t *testing.T
-}
-
 func (c *hostileCluster) stream(t *testing.T) rawStream {
-	return rawStream{must(openStream(t.Context(), c.hostile, "hostile"))(t), t}
-}
-
-func (s rawStream) send(op *lockv1.SessionOp) {
-	s.t.Helper()
-	if err := s.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{op}}); err != nil {
-		s.t.Fatal(err)
-	}
-}
-
-// do sends an operation and returns the next event.
-func (s rawStream) do(op *lockv1.SessionOp) *lockv1.SessionEvent {
-	s.t.Helper()
-	s.send(op)
-	for {
-		if r := must(s.Recv())(s.t); len(r.Events) > 0 {
-			return r.Events[0]
-		}
-	}
+	return must(openStream(t.Context(), c.hostile, "hostile"))(t)
 }
 
 // Request IDs are often derived from a job's ID, and a rejected acquire names the holder.
@@ -108,7 +84,7 @@ func (c *hostileCluster) floodReads(t *testing.T) {
 	s := c.stream(t)
 	for range 20 {
 		_, _ = c.hostile.Describe(t.Context(), &lockv1.DescribeRequest{Name: "victim/1"})
-		s.do(&lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{Fast: &lockv1.FastOp{Verb: fast.Describe, Name: "victim/1"}}})
+		s.do(t, fastCall(&lockv1.FastOp{Verb: fast.Describe, Name: "victim/1"}))
 	}
 	for range 3 {
 		must(c.victim.Acquire(t.Context(), &lockv1.AcquireRequest{SessionId: session, Name: "victim/1"}))(t)
@@ -130,28 +106,25 @@ func (c *hostileCluster) injectPrefix(t *testing.T) {
 	})
 }
 
-// Each entry is one byte on the wire, and is processed on the event loop that all clients share.
-func (c *hostileCluster) floodInventory(t *testing.T) {
-	op := &lockv1.InventoryOp{Shards: slices.Repeat([]uint32{1}, 1_000_000)}
-	e := c.stream(t).do(&lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: op}})
-	if e.GetFailed().GetFailure().GetDetail().GetLimitName() != "inventory_entries" {
-		t.Errorf("got %v", e)
+// Each entry has a few bytes on the wire, and is processed on the event loop that all clients share.
+func (c *hostileCluster) floodTags(t *testing.T) {
+	tags := map[string]uint64{}
+	for i := range 16_385 {
+		tags[fmt.Sprint(i)] = 0
+	}
+	r := c.stream(t).do(t, keepAliveCall(&lockv1.KeepAliveRequest{Tags: tags}))
+	if d := r.GetFailure().GetDetail(); d.GetField() != "tags" || !strings.Contains(d.GetRule(), "16384") {
+		t.Errorf("got %v", r)
 	}
 }
 
 // No quota rejects a fast release, so the stream's reader must slow down. The bound holds on a machine of any speed.
 func (c *hostileCluster) floodFastMisses(t *testing.T) {
 	const frames, perFrame, allowedRate, allowedBurst = 16, 1000, 5000, 4096
-	op := &lockv1.SessionOp_Fast{Fast: &lockv1.FastOp{Verb: fast.Release, Name: "hostile/1", Token: 1}}
-	frame := &lockv1.SessionRequest{Ops: slices.Repeat([]*lockv1.SessionOp{{Op: op}}, perFrame)}
+	release := fastCall(&lockv1.FastOp{Verb: fast.Release, Name: "hostile/1", Token: 1})
 	s, started := c.stream(t), time.Now()
 	for range frames {
-		if err := s.Send(frame); err != nil {
-			t.Fatal(err)
-		}
-		for n := 0; n < perFrame; {
-			n += len(must(s.Recv())(t).Events)
-		}
+		must(s.exchange(slices.Repeat([]*lockv1.Call{release}, perFrame)...))(t)
 	}
 	if took := time.Since(started); frames*perFrame > allowedBurst+2*perFrame+allowedRate*took.Seconds() {
 		t.Errorf("%d invalid releases took only %v", frames*perFrame, took)
@@ -170,10 +143,12 @@ func (c *hostileCluster) floodFastMisses(t *testing.T) {
 func (c *hostileCluster) floodLog(t *testing.T) {
 	const repeats = 300
 	s := c.stream(t)
-	token := s.do(acquireOp(1, "hostile/1")).GetGranted().GetToken()
-	resent, wait := acquireOp(1, "hostile/1"), acquireOp(2, "hostile/1")
-	resent.GetAcquire().Resent, wait.GetAcquire().WaitMs = true, new(uint64(600_000))
-	s.do(wait)
+	resent, wait := acquireCall(1, "hostile/1"), waitCall(2, "hostile/1")
+	token := s.do(t, resent).GetAcquire().GetToken()
+	if r := s.do(t, wait); !r.GetAcquire().GetQueued() {
+		t.Fatalf("got %v, want a wait", r)
+	}
+	resent.GetAcquire().FirstAttempt, wait.GetAcquire().FirstAttempt = false, false
 	c.cli(t, cluster.Admin, "quota set --yes client hostile --rate 1", 0, "")
 	commands := func() (n float64) {
 		time.Sleep(time.Second) // the metric lags
@@ -182,7 +157,6 @@ func (c *hostileCluster) floodLog(t *testing.T) {
 		must(fmt.Sscan(body, &n))(t)
 		return n
 	}
-	release := &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: 99, Name: "hostile/1", Token: token}}
 	before := commands()
 	flood := func(desc string, send func()) {
 		started := time.Now()
@@ -195,10 +169,12 @@ func (c *hostileCluster) floodLog(t *testing.T) {
 		}
 		before = after
 	}
-	flood("releases with a wrong seq", func() { s.do(&lockv1.SessionOp{Op: release}) })
-	flood("resent acquires of a hold", func() { s.do(resent) })
+	flood("releases with a wrong seq", func() { s.do(t, releaseCall(99, "hostile/1", token)) })
+	flood("resent acquires of a hold", func() { s.do(t, resent) })
 	flood("duplicates of a wait", func() {
-		s.send(wait)
+		if err := s.Send(frameOf(wait)); err != nil {
+			t.Fatal(err)
+		}
 		time.Sleep(3 * time.Millisecond)
 	})
 	must(c.hostile.Release(t.Context(), &lockv1.ReleaseRequest{Name: "hostile/1", Token: token}))(t)

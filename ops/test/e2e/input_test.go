@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -171,72 +172,19 @@ func TestCountedLimitsDisagree(t *testing.T) {
 	}
 }
 
-// TestBadFrameEndsItsStreamOnly sends a frame with too many operations. That stream must fail with an error
+// TestBadFrameEndsItsStreamOnly sends a frame with too many calls. That stream must fail with an error
 // that names the limit, and another stream must be unaffected.
 func TestBadFrameEndsItsStreamOnly(t *testing.T) {
 	dev := shared.use(t)
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	open := func(client string) lockv1.LockService_SessionClient {
-		s, err := locks(t, dev.grpc).Session(ctx)
-		if err != nil {
-			t.Fatal(err)
-		}
-		err = s.Send(&lockv1.SessionRequest{
-			Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: client}}}},
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if r, err := s.Recv(); err != nil || len(r.Events) == 0 || r.Events[0].GetOpened() == nil {
-			t.Fatalf("open: %v %v", r, err)
-		}
-		return s
+	good := must(openStream(ctx, locks(t, dev.grpc), "good"))(t)
+	bad := must(openStream(ctx, locks(t, dev.grpc), "bad"))(t)
+	_, err := bad.exchange(slices.Repeat([]*lockv1.Call{keepAliveCall(new(lockv1.KeepAliveRequest))}, 1025)...)
+	if status.Code(err) != codes.InvalidArgument || !strings.Contains(plainNumbers(err.Error()), "1024") {
+		t.Errorf("frame of 1,025 calls: got error %v, want one that names the limit", err)
 	}
-	good, bad := open("good"), open("bad")
-	var ops []*lockv1.SessionOp
-	for range 1025 {
-		ops = append(ops, &lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}})
-	}
-	_ = bad.Send(&lockv1.SessionRequest{Ops: ops}) // Recv reports the error
-	message := ""
-	for {
-		r, err := bad.Recv()
-		if err != nil {
-			if code := status.Code(err); code == codes.DeadlineExceeded || code == codes.Canceled {
-				t.Fatalf("the bad stream did not end: %v", err)
-			}
-			message += err.Error()
-			break
-		}
-		for _, e := range r.Events {
-			message += e.GetFailed().GetFailure().GetMessage()
-		}
-	}
-	if !strings.Contains(plainNumbers(message), "1024") {
-		t.Errorf("frame of 1,025 operations: got error %q, want one that names the limit", message)
-	}
-	err := good.Send(&lockv1.SessionRequest{
-		Ops: []*lockv1.SessionOp{{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: 1}}}},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	err = good.Send(&lockv1.SessionRequest{
-		Ops: []*lockv1.SessionOp{
-			{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: 1, Name: "frames/good"}}},
-		},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for granted := false; !granted; {
-		r, err := good.Recv()
-		if err != nil {
-			t.Fatalf("the good stream ended: %v", err)
-		}
-		for _, e := range r.Events {
-			granted = granted || e.GetGranted() != nil
-		}
+	if r := good.do(t, acquireCall(1, "frames/good")); !r.GetAcquire().GetGranted() {
+		t.Errorf("an acquire on the other stream: %v", r)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"google.golang.org/grpc/status"
 )
 
@@ -22,7 +23,9 @@ const inboxMiB = 4
 
 // gatewayCases attack the resources that a request uses between the gateway's service and the nodes.
 var gatewayCases = []isolationCase{
-	{name: "streams", quiet: true, config: "limits: {streams: 50}", maxGrowthMiB: growthFor(0),
+	{name: "sessions", quiet: true, config: "limits: {sessions: 200}", maxGrowthMiB: growthFor(0),
+		attack: (*isolationCluster).leakSessions},
+	{name: "streams", quiet: true, config: "limits: {sessions: 50}", maxGrowthMiB: growthFor(0),
 		attack: (*isolationCluster).leakStreams},
 	{name: "ops", quiet: true, config: "limits: {ops: 2000}", maxGrowthMiB: growthFor(8),
 		attack: (*isolationCluster).leakWaits},
@@ -41,8 +44,8 @@ var gatewayCases = []isolationCase{
 	// The cancels also fill a memtable of the log store.
 	{name: "node_outbox", config: "limits: {ops: 8192}", maxGrowthMiB: growthFor(inboxMiB + 64),
 		attack: (*isolationCluster).floodNodeOutbox},
-	{name: "unread_events", config: smallBuffers, maxGrowthMiB: growthFor(inboxMiB + 3*bufferMiB),
-		attack: (*isolationCluster).readNoEvents},
+	{name: "unread_replies", config: smallBuffers, maxGrowthMiB: growthFor(inboxMiB + 3*bufferMiB),
+		attack: (*isolationCluster).readNoReplies},
 
 	{name: "full_leaked_waits", long: true, maxGrowthMiB: 1024, attack: (*isolationCluster).leakWaits},
 }
@@ -97,45 +100,54 @@ func (c *isolationCluster) awaitDenials(t *testing.T, resource string) {
 
 // hostileStream is a session stream that records its rejections and stays open until the test ends.
 type hostileStream struct {
-	stream lockv1.LockService_SessionClient
-	mu     sync.Mutex // serializes Send
-	echo   atomic.Uint64
-	events atomic.Int64
+	stream  rawStream
+	mu      sync.Mutex // serializes Send
+	replies atomic.Int64
 }
 
 func (c *isolationCluster) openHostileStream(t *testing.T, r *rejections) *hostileStream {
-	return c.watchHostileStream(t, must(openStream(t.Context(), c.hostile, "hostile"))(t), r)
+	return watchHostileStream(t, c.stream(t), r)
 }
 
-func (c *isolationCluster) watchHostileStream(
-	t *testing.T, stream lockv1.LockService_SessionClient, r *rejections,
-) *hostileStream {
+func watchHostileStream(t *testing.T, stream rawStream, r *rejections) *hostileStream {
 	s := &hostileStream{stream: stream}
 	go func() {
 		for f, err := s.stream.Recv(); err == nil; f, err = s.stream.Recv() {
-			for _, e := range f.Events {
-				r.add(e.GetEnded().GetFailure())
-				r.add(e.GetCancelled().GetFailure())
-				r.add(e.GetFast().GetFailure())
+			for _, reply := range f.Replies {
+				r.add(reply.GetFailure())
 			}
-			s.echo.Store(f.ServerTimeMs)
-			s.events.Add(int64(len(f.Events)))
+			s.replies.Add(int64(len(f.Replies)))
 		}
 	}()
 	keepCalling(t, 1, 5*time.Second, func() { s.send(0, nil) })
 	return s
 }
 
-// send sends a frame of n operations. It ignores errors, since the node may end the stream at any time.
-func (s *hostileStream) send(n int, op func() *lockv1.SessionOp) {
-	f := &lockv1.SessionRequest{EchoMs: s.echo.Load()}
+// send sends a frame of n calls. It ignores errors, since the node may end the stream at any time.
+func (s *hostileStream) send(n int, call func() *lockv1.Call) {
+	f := frameOf()
 	for range n {
-		f.Ops = append(f.Ops, op())
+		f.Calls = append(f.Calls, call())
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	_ = s.stream.Send(f)
 }
+
+// sendAndWait is like send, and waits for a reply to each call.
+func (s *hostileStream) sendAndWait(t *testing.T, n int, call func() *lockv1.Call) {
+	t.Helper()
+	want := s.replies.Load() + int64(n)
+	s.send(n, call)
+	for deadline := time.Now().Add(time.Minute); s.replies.Load() < want; time.Sleep(time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("some calls got no reply")
+		}
+	}
+}
+
+// always returns the argument of send for a frame that repeats one call.
+func always(call *lockv1.Call) func() *lockv1.Call { return func() *lockv1.Call { return call } }
 
 // keepCalling runs goroutines that call f, with a pause after each call, until the test ends.
 func keepCalling(t *testing.T, goroutines int, pause time.Duration, f func()) {
@@ -148,21 +160,35 @@ func keepCalling(t *testing.T, goroutines int, pause time.Duration, f func()) {
 	}
 }
 
+// leakSessions opens sessions until one is rejected. Its existing ones can still use further streams, as they must
+// after the failure of another gateway.
+func (c *isolationCluster) leakSessions(t *testing.T) {
+	existing := openUnarySession(t, c.hostile)
+	for n := 0; ; n++ {
+		s, err := openStream(t.Context(), c.hostile, "hostile")
+		if reason.FromError(err) == reason.Overloaded {
+			figure(t, "rejected after %d sessions: %v", n, err)
+			break
+		} else if err != nil || n == 200 {
+			t.Fatalf("after %d sessions: got %v, want a rejection before the limit", n, err)
+		}
+		watchHostileStream(t, s, new(rejections))
+	}
+	_, r, err := startStream(t.Context(), c.hostile, attachCall(existing), acquireCall(1, "hostile/1"))
+	if !r.GetAcquire().GetGranted() {
+		t.Errorf("an acquire of an existing session: %v, %v", r, err)
+	}
+}
+
+// leakStreams attaches all streams to one session, so that the limit of sessions does not apply.
 func (c *isolationCluster) leakStreams(t *testing.T) {
 	var r rejections
-	for range 60 {
-		if s, err := openStream(t.Context(), c.hostile, "hostile"); err != nil && s != nil {
-			_, err = s.Recv()
-			r.addError(err)
-		}
+	attach, renew := attachCall(openUnarySession(t, c.hostile)), keepAliveCall(new(lockv1.KeepAliveRequest))
+	for range 120 {
+		_, _, err := startStream(t.Context(), c.hostile, attach, renew)
+		r.addError(err)
 	}
 	r.await(t, "streams")
-	for want, client := range map[string]lockv1.LockServiceClient{"false": c.hostile, "true": c.victim} {
-		header := must(must(client.Session(t.Context()))(t).Header())(t)
-		if got := header.Get(lockv1.ReadyHeader); !slices.Equal(got, []string{want}) {
-			t.Errorf("the ready header is %q, want %q", got, want)
-		}
-	}
 }
 
 // leakWaits starts acquires that wait forever, until one is rejected. It stays within the limits of a registration and
@@ -183,32 +209,19 @@ func (c *isolationCluster) leakWaits(t *testing.T) {
 		} else if frames%framesPerStream == 0 {
 			s = c.openHostileStream(t, &r)
 		}
-		want := s.events.Load() + core.MaxFrameOps
-		s.send(core.MaxFrameOps, func() *lockv1.SessionOp {
+		s.sendAndWait(t, core.MaxFrameCalls, func() *lockv1.Call {
 			seq++
-			op := acquireOp(seq, fmt.Sprint("hostile/", seq%locks))
-			op.GetAcquire().WaitMs = new(uint64(lockv1.MaxWait.Milliseconds()))
-			return op
+			return waitCall(seq, fmt.Sprint("hostile/", seq%locks))
 		})
-		for deadline := time.Now().Add(time.Minute); s.events.Load() < want; time.Sleep(10 * time.Millisecond) {
-			if time.Now().After(deadline) {
-				t.Fatal("some acquires got no response")
-			}
-		}
 	}
 	figure(t, "rejected after about %d waits", seq)
 	c.wantFull(t, c.node, "gateway_ops", "hostile")
 }
 
-func cancelOp(name string) func() *lockv1.SessionOp {
-	op := &lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: &lockv1.CancelOp{Seq: 1, Name: name}}}
-	return func() *lockv1.SessionOp { return op }
-}
-
 func (c *isolationCluster) floodCancels(t *testing.T) {
 	var r rejections
 	s := c.openHostileStream(t, &r)
-	keepCalling(t, 1, 50*time.Millisecond, func() { s.send(core.MaxFrameOps, cancelOp("hostile/1")) })
+	keepCalling(t, 1, 50*time.Millisecond, func() { s.send(core.MaxFrameCalls, always(cancelCall(1, "hostile/1"))) })
 	r.await(t, "upkeep_ops")
 }
 
@@ -263,38 +276,33 @@ func (c *isolationCluster) floodListings(t *testing.T) {
 
 func (c *isolationCluster) floodFastOps(t *testing.T) {
 	var r rejections
-	op := &lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{Fast: &lockv1.FastOp{Verb: fast.Describe, Name: "hostile/1"}}}
+	describe := fastCall(&lockv1.FastOp{Verb: fast.Describe, Name: "hostile/1"})
 	var streams []*hostileStream
 	for range 16 {
 		streams = append(streams, c.openHostileStream(t, &r))
 	}
 	keepCalling(t, 1, 500*time.Millisecond, func() {
 		for _, s := range streams {
-			s.send(core.MaxFrameOps, func() *lockv1.SessionOp { return op })
+			s.send(core.MaxFrameCalls, always(describe))
 		}
 	})
 	r.await(t, "fast_ops")
+	victim := must(openStream(t.Context(), c.victim, "victim"))(t)
 	for i := range 20 {
-		victim := rawStream{must(openStream(t.Context(), c.victim, "victim"))(t), t} // a raw one goes stale in 30 s
-		e := victim.do(&lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{
-			Fast: &lockv1.FastOp{Verb: fast.Acquire, Name: fmt.Sprint("victim/fast/", i), Token: 1},
-		}})
-		if !e.GetFast().GetOk() {
-			t.Fatalf("the victim's fast acquire: %v", e)
+		op := &lockv1.FastOp{Verb: fast.Acquire, Name: fmt.Sprint("victim/fast/", i), Token: 1}
+		if reply := victim.do(t, fastCall(op)); !reply.GetFast().GetOk() {
+			t.Fatalf("the victim's fast acquire: %v", reply)
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
 }
 
-// floodInbox requests inventories of all shards, which have the highest charge for their length.
+// floodInbox sends closes with empty names, which have the highest charge for their length.
 func (c *isolationCluster) floodInbox(t *testing.T) {
-	op := &lockv1.SessionOp{Op: &lockv1.SessionOp_Inventory{Inventory: &lockv1.InventoryOp{}}}
+	end := &lockv1.CloseSessionRequest{Names: make([]string, 60_000)}
+	call := always(&lockv1.Call{Request: &lockv1.Call_Close{Close: end}})
 	s := c.openHostileStream(t, new(rejections))
-	keepCalling(t, 1, 50*time.Millisecond, func() {
-		for range 16 {
-			s.send(100, func() *lockv1.SessionOp { return op })
-		}
-	})
+	keepCalling(t, 1, 100*time.Millisecond, func() { s.send(1, call) })
 	c.awaitDenials(t, "gateway_inbox")
 }
 
@@ -304,22 +312,21 @@ func (c *isolationCluster) floodNodeOutbox(t *testing.T) {
 	var r rejections
 	for range 4 {
 		s := c.openHostileStream(t, &r)
-		keepCalling(t, 1, time.Millisecond, func() { s.send(core.MaxFrameOps, cancelOp("hostile/1")) })
+		keepCalling(t, 1, time.Millisecond, func() { s.send(core.MaxFrameCalls, always(cancelCall(1, "hostile/1"))) })
 	}
 	r.await(t, "upkeep_ops")
 }
 
-// readNoEvents sends invalid acquires, whose rejections are much larger, on streams that it does not read.
-func (c *isolationCluster) readNoEvents(t *testing.T) {
-	invalid := []*lockv1.SessionOp{acquireOp(0, "hostile/1")}
-	frame := &lockv1.SessionRequest{Ops: slices.Repeat(invalid, core.MaxFrameOps)}
+// readNoReplies sends invalid acquires, whose rejections are much larger, on streams that it does not read.
+func (c *isolationCluster) readNoReplies(t *testing.T) {
+	frame := frameOf(slices.Repeat([]*lockv1.Call{acquireCall(0, "hostile/1")}, core.MaxFrameCalls)...)
 	for range 12 {
-		s := must(openStream(t.Context(), c.hostile, "hostile"))(t)
+		s := c.stream(t)
 		go func() {
-			for s.Send(frame) == nil { // the flow control window that absorbs the first events varies
+			for s.Send(frame) == nil { // the flow control window that absorbs the first replies varies
 				time.Sleep(50 * time.Millisecond)
 			}
 		}()
 	}
-	c.awaitDenials(t, "gateway_unread_events")
+	c.awaitDenials(t, "gateway_unread_replies")
 }

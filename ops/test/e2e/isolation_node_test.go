@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 	"sync"
@@ -12,6 +11,7 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/cluster"
 	"github.com/mortise-lock/mortise/proto/fast"
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+	"google.golang.org/protobuf/proto"
 )
 
 // nodeCases attack the resources of workers and shards. All locks are in one shard. Where the victim's usual calls do
@@ -27,8 +27,6 @@ var nodeCases = []isolationCase{
 		attack: (*isolationCluster).floodLists},
 	{name: "renewals", quiet: true, limits: `{"Worker": {"TickRenewals": 40}}`, maxGrowthMiB: growthFor(0),
 		attack: floodRenewals("renewals")},
-	{name: "renewal_lists", quiet: true, limits: `{"Worker": {"RenewalListBytes": 8192}}`, maxGrowthMiB: growthFor(0),
-		attack: floodRenewals("renewal_lists")},
 	{name: "ack_details", quiet: true, limits: `{"Worker": {"AckDetailBytes": 8192}}`, maxGrowthMiB: growthFor(0),
 		attack: floodRenewals("ack_details")},
 	{name: "blocked_describes", quiet: true, limits: `{"Worker": {"WatchBytes": 16384}}`, maxGrowthMiB: growthFor(0),
@@ -40,16 +38,15 @@ var nodeCases = []isolationCase{
 	{name: "registrations", quiet: true, limits: `{"Shard": {"Registrations": 100}}`, maxGrowthMiB: growthFor(0),
 		attack: (*isolationCluster).leakRegistrations},
 	{name: "holds", quiet: true, limits: `{"Shard": {"Holds": 1000}}`, maxGrowthMiB: growthFor(0),
-		attack: leakAcquires("share_holds", &lockv1.AcquireOp{})},
+		attack: leakAcquires("share_holds", &lockv1.AcquireRequest{})},
 	{name: "waits", quiet: true, limits: `{"Shard": {"Waits": 1000}}`, maxGrowthMiB: growthFor(0),
-		attack: leakAcquires("share_waits", &lockv1.AcquireOp{Name: "hostile/1", WaitMs: new(uint64(600_000))})},
+		attack: leakAcquires("share_waits", waitCall(0, "hostile/1").GetAcquire())},
 	{name: "waiters_per_name", quiet: true, limits: `{"Shard": {"WaitersPerName": 1000}}`, maxGrowthMiB: growthFor(0),
-		attack: leakAcquires("share_waiters_per_name",
-			&lockv1.AcquireOp{Name: "shared/1", WaitMs: new(uint64(600_000))})},
+		attack: leakAcquires("share_waiters_per_name", waitCall(0, "shared/1").GetAcquire())},
 	{name: "value_bytes", quiet: true, limits: `{"Shard": {"ValueBytes": 1000000}}`, maxGrowthMiB: growthFor(0),
-		attack: leakAcquires("share_value_bytes", &lockv1.AcquireOp{Value: strings.Repeat("x", 1000)})},
+		attack: leakAcquires("share_value_bytes", &lockv1.AcquireRequest{Value: strings.Repeat("x", 1000)})},
 	{name: "min_holds", quiet: true, limits: `{"Worker": {"MinHolds": 1000}}`, maxGrowthMiB: growthFor(0),
-		attack: leakAcquires("share_min_holds", &lockv1.AcquireOp{MinHoldMs: new(uint64(600_000))})},
+		attack: leakAcquires("share_min_holds", &lockv1.AcquireRequest{MinHoldMs: new(uint64(600_000))})},
 	{name: "tombstones", quiet: true, limits: `{"Shard": {"Tombstones": 20}}`, maxGrowthMiB: growthFor(0),
 		attack: (*isolationCluster).closeManySessions},
 	{name: "mass_expiry", quiet: true, limits: `{}`, maxGrowthMiB: growthFor(32),
@@ -62,22 +59,16 @@ var nodeCases = []isolationCase{
 
 // acquireMany sends n acquires like the template on a new stream, and waits for their first responses. If the template
 // has no name, each acquire gets its own.
-func (c *isolationCluster) acquireMany(t *testing.T, r *rejections, n int, template *lockv1.AcquireOp) {
+func (c *isolationCluster) acquireMany(t *testing.T, r *rejections, n int, template *lockv1.AcquireRequest) {
 	const perFrame = 100
 	s, seq := c.openHostileStream(t, r), uint64(0)
 	for seq < uint64(n) {
-		s.send(perFrame, func() *lockv1.SessionOp {
+		s.sendAndWait(t, perFrame, func() *lockv1.Call {
 			seq++
-			op := acquireOp(seq, cmp.Or(template.Name, fmt.Sprint("hostile/", seq)))
-			a := op.GetAcquire()
-			a.Mode, a.Value, a.WaitMs, a.MinHoldMs = template.Mode, template.Value, template.WaitMs, template.MinHoldMs
-			return op
+			call := acquireCall(seq, fmt.Sprint("hostile/", seq))
+			proto.Merge(call.GetAcquire(), template)
+			return call
 		})
-		for deadline := time.Now().Add(time.Minute); s.events.Load() < int64(seq); time.Sleep(time.Millisecond) {
-			if time.Now().After(deadline) {
-				t.Fatal("some acquires got no response")
-			}
-		}
 	}
 }
 
@@ -85,7 +76,7 @@ const largeLock = "hostile/large"
 
 // fillLargeLock gives largeLock a description of over 1 MiB.
 func (c *isolationCluster) fillLargeLock(t *testing.T) {
-	c.acquireMany(t, new(rejections), 1000, &lockv1.AcquireOp{
+	c.acquireMany(t, new(rejections), 1000, &lockv1.AcquireRequest{
 		Name: largeLock, Mode: lockv1.Mode_MODE_SHARED, Value: strings.Repeat("x", 1<<10),
 	})
 }
@@ -114,48 +105,40 @@ func floodTryLocks(limit string) func(*isolationCluster, *testing.T) {
 		var r rejections
 		s, seq := c.openHostileStream(t, &r), uint64(0)
 		keepCalling(t, 1, 100*time.Millisecond, func() {
-			s.send(500, func() *lockv1.SessionOp {
+			s.send(500, func() *lockv1.Call {
 				seq++
-				return acquireOp(seq, fmt.Sprint("hostile/", seq%5000))
+				return acquireCall(seq, fmt.Sprint("hostile/", seq%5000))
 			})
 		})
 		r.await(t, limit)
 	}
 }
 
-// floodRenewals returns an attack by sessions that have each lost a hold. They keep sending renewals with the epoch
-// before the loss, so that every ack must repeat it.
+// floodRenewals returns an attack by a session that has lost holds. It keeps renewing their tag, so that every result
+// must list them again.
 func floodRenewals(resource string) func(*isolationCluster, *testing.T) {
 	return func(c *isolationCluster, t *testing.T) {
-		name := "hostile/" + strings.Repeat("x", 500)
-		var renewals []func()
-		for range 40 {
-			s := c.stream(t)
-			g := s.do(acquireOp(1, name)).GetGranted()
-			must(c.hostile.Release(t.Context(), &lockv1.ReleaseRequest{Name: name, Token: g.GetToken()}))(t)
-			stream, number := c.watchHostileStream(t, s, new(rejections)), uint64(0)
-			known := []*nodev1.ListedTag{{Shard: g.Shard, Registration: g.Registration, Epoch: g.Epoch}}
-			renewals = append(renewals, func() {
-				stream.send(1, func() *lockv1.SessionOp {
-					number++
-					renew := &lockv1.RenewOp{Number: number, Known: known}
-					return &lockv1.SessionOp{Op: &lockv1.SessionOp_Renew{Renew: renew}}
-				})
-			})
-			renewals[len(renewals)-1]()
+		const holds = 64
+		stream, grants := c.stream(t), map[string]*lockv1.AcquireResponse{}
+		for seq := uint64(1); seq <= holds; seq++ {
+			name := fmt.Sprint("hostile/", seq)
+			grants[name] = stream.do(t, acquireCall(seq, name)).GetAcquire()
 		}
-		keepCalling(t, 1, 50*time.Millisecond, func() {
-			for _, send := range renewals {
-				send()
-			}
-		})
+		tags := map[string]uint64{}
+		for name, g := range grants {
+			must(c.hostile.Release(t.Context(), &lockv1.ReleaseRequest{Name: name, Token: g.GetToken()}))(t)
+			tags[g.Tag] = 0
+		}
+		s := watchHostileStream(t, stream, new(rejections))
+		renew := always(keepAliveCall(&lockv1.KeepAliveRequest{Tags: tags}))
+		keepCalling(t, 1, 50*time.Millisecond, func() { s.send(40, renew) })
 		c.awaitDenials(t, resource)
 	}
 }
 
 func (c *isolationCluster) floodLists(t *testing.T) {
 	var r rejections
-	c.acquireMany(t, &r, 1000, &lockv1.AcquireOp{})
+	c.acquireMany(t, &r, 1000, &lockv1.AcquireRequest{})
 	keepCalling(t, 50, 250*time.Millisecond, func() {
 		_, err := c.hostile.List(t.Context(), &lockv1.ListRequest{Prefix: "hostile/", PageSize: new(uint32(1000))})
 		r.addError(err)
@@ -212,11 +195,9 @@ func (c *isolationCluster) wakeWatchesOfStoppedGateway(t *testing.T) {
 func (c *isolationCluster) leakFastLocks(t *testing.T) {
 	var r rejections
 	var n uint64
-	c.openHostileStream(t, &r).send(500, func() *lockv1.SessionOp {
+	c.openHostileStream(t, &r).send(500, func() *lockv1.Call {
 		n++
-		return &lockv1.SessionOp{Op: &lockv1.SessionOp_Fast{Fast: &lockv1.FastOp{
-			Id: n, Verb: fast.Acquire, Name: fmt.Sprint("hostile/", n), Token: n, TtlMs: 600_000,
-		}}}
+		return fastCall(&lockv1.FastOp{Verb: fast.Acquire, Name: fmt.Sprint("hostile/", n), Token: n, TtlMs: 600_000})
 	})
 	r.await(t, "fast_lock_bytes")
 	must(c.victim.Acquire(t.Context(), &lockv1.AcquireRequest{
@@ -238,7 +219,7 @@ func (c *isolationCluster) leakRegistrations(t *testing.T) {
 
 // leakAcquires returns an attack with more acquires like the template than a limit of 1,000 allows. The victim then
 // makes an acquire that needs all of those limits.
-func leakAcquires(limit string, template *lockv1.AcquireOp) func(*isolationCluster, *testing.T) {
+func leakAcquires(limit string, template *lockv1.AcquireRequest) func(*isolationCluster, *testing.T) {
 	return func(c *isolationCluster, t *testing.T) {
 		var r rejections
 		c.acquireMany(t, &r, 1200, template)
@@ -277,24 +258,19 @@ func (c *isolationCluster) expireManyHolds(t *testing.T) {
 	const sessions, holds, perFrame = 8, 4000, 1000
 	var streams []rawStream
 	for range sessions {
-		s := rawStream{must(c.hostile.Session(t.Context()))(t), t}
-		s.do(&lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{
-			Client: "hostile", TtlMs: new(uint64(10_000)),
-		}}})
-		streams = append(streams, s)
+		s, _, err := startStream(t.Context(), c.hostile, openCall("hostile", 10_000))
+		streams = append(streams, must(s, err)(t))
 	}
 	for i, s := range streams {
 		for seq := uint64(0); seq < holds; {
-			f := new(lockv1.SessionRequest)
+			var calls []*lockv1.Call
 			for range perFrame {
 				seq++
-				op := acquireOp(seq, fmt.Sprint("hostile/", i, "/", seq))
-				op.GetAcquire().Mode, f.Ops = lockv1.Mode_MODE_SHARED, append(f.Ops, op)
+				call := acquireCall(seq, fmt.Sprint("hostile/", i, "/", seq))
+				call.GetAcquire().Mode = lockv1.Mode_MODE_SHARED
+				calls = append(calls, call)
 			}
-			_ = s.Send(f) // Recv returns the error
-			for n := 0; n < perFrame; {
-				n += len(must(s.Recv())(t).Events)
-			}
+			must(s.exchange(calls...))(t)
 		}
 	}
 	cluster.Eventually(t, time.Minute, "the expiries", func() error {

@@ -77,29 +77,17 @@ func TestBrokenClients(t *testing.T) {
 	wait, short := uint64(60_000), uint64(1_000)
 	unaryTTL := uint64(5_000) // a wait must not expire on a saturated machine
 
-	// stream opens a stream session and returns once it is queued for the held lock.
+	// stream opens a session on a stream, and returns once it is queued for the held lock.
 	stream := func(ctx context.Context, l lockv1.LockServiceClient) error {
-		s, err := l.Session(ctx)
+		s, _, err := startStream(ctx, l, openCall("broken", short))
 		if err != nil {
 			return err
 		}
-		if err := s.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{
-			{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "broken", TtlMs: &short}}},
-			{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: 1, Name: name, WaitMs: &wait}}},
-		}}); err != nil {
-			return err
+		replies, err := s.exchange(waitCall(1, name))
+		if err == nil && !replies[0].GetAcquire().GetQueued() {
+			err = fmt.Errorf("got %v", replies[0])
 		}
-		for {
-			r, err := s.Recv()
-			if err != nil {
-				return err
-			}
-			for _, e := range r.Events {
-				if e.GetWaiting() != nil {
-					return nil
-				}
-			}
-		}
+		return err
 	}
 	breakAll := func(addr, httpAddr string) {
 		t.Helper()
@@ -242,7 +230,7 @@ func TestBrokenClients(t *testing.T) {
 }
 
 // TestWaitsOfOneConnection keeps thousands of unary acquires waiting on one connection. They must not block a
-// stream session or short calls on it, and cancelled waits must leave the queue.
+// session stream or short calls on it, and cancelled waits must leave the queue.
 func TestWaitsOfOneConnection(t *testing.T) {
 	dev := shared.use(t)
 	l := locks(t, dev.grpc)
@@ -290,43 +278,15 @@ func TestWaitsOfOneConnection(t *testing.T) {
 	}
 	cluster.Eventually(t, time.Minute, "all acquires to queue", waiters(waits))
 	// Use the same connection while the waits are in flight.
-	s, err := l.Session(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	await := func(desc string, is func(*lockv1.SessionEvent) bool) {
-		t.Helper()
-		for {
-			r, err := s.Recv()
-			if err != nil {
-				t.Fatalf("%s: %v", desc, err)
-			}
-			for _, e := range r.Events {
-				if is(e) {
-					return
-				}
-			}
-		}
-	}
-	send := func(op *lockv1.SessionOp) {
-		t.Helper()
-		if err := s.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{op}}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: "waits-stream"}}})
-	await("open", func(e *lockv1.SessionEvent) bool { return e.GetOpened() != nil })
+	s := must(openStream(ctx, l, "waits-stream"))(t)
 	for seq := uint64(1); seq <= 20; seq++ {
 		own := fmt.Sprint("waits/own-", seq)
-		send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: seq, Name: own}}})
-		var token uint64
-		await("acquire", func(e *lockv1.SessionEvent) bool { token = e.GetGranted().GetToken(); return token != 0 })
-		send(&lockv1.SessionOp{Op: &lockv1.SessionOp_Renew{Renew: &lockv1.RenewOp{Number: seq}}})
-		await("renew", func(e *lockv1.SessionEvent) bool { return e.GetRenewed().GetNumber() == seq })
-		send(&lockv1.SessionOp{
-			Op: &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Seq: seq, Name: own, Token: token}},
-		})
-		await("release", func(e *lockv1.SessionEvent) bool { return e.GetReleased() != nil })
+		grant := s.do(t, acquireCall(seq, own)).GetAcquire()
+		renewal := s.do(t, keepAliveCall(&lockv1.KeepAliveRequest{Tags: map[string]uint64{grant.GetTag(): 0}}))
+		released := s.do(t, releaseCall(seq, own, grant.GetToken()))
+		if len(renewal.GetKeepAlive().GetRenewedTags()) != 1 || released.GetRelease() == nil {
+			t.Fatalf("a stream with waits in flight: grant %v, renewal %v, release %v", grant, renewal, released)
+		}
 		if a, err := l.Acquire(ctx, &lockv1.AcquireRequest{SessionId: holder, Name: own}); err != nil || !a.Granted {
 			t.Fatalf("Acquire with waits in flight: %v, %v", a, err)
 		}

@@ -95,27 +95,20 @@ func (c *isolationCluster) leakLocks(t *testing.T) {
 func (c *isolationCluster) leakCachedResults(t *testing.T) {
 	const most = 1 << 20 // their results alone would exceed the limit
 	var s rawStream
-	var echo uint64
 	for seq := uint64(0); seq < most; {
 		if seq%(1<<16) == 0 { // before the registration evicts results
 			s = c.stream(t)
 		}
-		f := &lockv1.SessionRequest{EchoMs: echo}
+		var cancels []*lockv1.Call
 		for range 1024 {
 			seq++
-			cancel := &lockv1.CancelOp{Seq: seq, Name: "hostile/1"}
-			f.Ops = append(f.Ops, &lockv1.SessionOp{Op: &lockv1.SessionOp_Cancel{Cancel: cancel}})
+			cancels = append(cancels, cancelCall(seq, "hostile/1"))
 		}
-		_ = s.Send(f) // Recv returns the error
-		for n := 0; n < len(f.Ops); {
-			r := must(s.Recv())(t)
-			for _, e := range r.Events {
-				if n++; reason.Of(e.GetCancelled().GetFailure()) == reason.MemoryLow {
-					figure(t, "rejected after %d cancels", seq)
-					return
-				}
+		for _, r := range must(s.exchange(cancels...))(t) {
+			if reason.Of(r.GetFailure()) == reason.MemoryLow {
+				figure(t, "rejected after %d cancels", seq)
+				return
 			}
-			echo = r.ServerTimeMs
 		}
 	}
 	t.Error("no cancel was rejected")

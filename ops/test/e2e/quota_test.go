@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -89,29 +90,6 @@ func (c quotaCluster) locks(t *testing.T, gateway int) lockv1.LockServiceClient 
 	return lockv1.NewLockServiceClient(cluster.Dial(t, c.Endpoints()[gateway%3]))
 }
 
-// openStream opens a session on a stream that ignores retry delays.
-func openStream(
-	ctx context.Context, locks lockv1.LockServiceClient, client string,
-) (lockv1.LockService_SessionClient, error) {
-	s, err := locks.Session(ctx)
-	if err != nil {
-		return nil, err
-	}
-	open := &lockv1.SessionOp_Open{Open: &lockv1.OpenOp{Client: client, TtlMs: new(uint64(600_000))}}
-	if err := s.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: open}}}); err != nil {
-		return nil, err
-	}
-	r, err := s.Recv()
-	if err == nil && r.Events[0].GetOpened() == nil {
-		err = fmt.Errorf("open: %v", r)
-	}
-	return s, err
-}
-
-func acquireOp(seq uint64, name string) *lockv1.SessionOp {
-	return &lockv1.SessionOp{Op: &lockv1.SessionOp_Acquire{Acquire: &lockv1.AcquireOp{Seq: seq, Name: name}}}
-}
-
 // bystanders runs clients that stay within all quotas, over the raw API so that no retry hides a rejection. The
 // returned function stops them.
 func (c quotaCluster) bystanders(t *testing.T, client string) (stop func()) {
@@ -181,7 +159,7 @@ func (c quotaCluster) testGreedyClient(t *testing.T) {
 	defer c.bystanders(t, "team-other-")()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	var streams []lockv1.LockService_SessionClient
+	var streams []rawStream
 	for i := range 3 {
 		s, err := openStream(ctx, c.locks(t, i), "team-greedy")
 		if err != nil {
@@ -193,17 +171,15 @@ func (c quotaCluster) testGreedyClient(t *testing.T) {
 	var senders sync.WaitGroup
 	started := time.Now()
 	for i, s := range streams {
-		var echo atomic.Uint64
 		go func() {
 			for r, err := s.Recv(); err == nil; r, err = s.Recv() {
-				echo.Store(r.ServerTimeMs)
-				for _, e := range r.Events {
-					f := e.GetEnded().GetFailure()
-					if d := f.GetDetail(); e.GetGranted() != nil {
+				for _, reply := range r.Replies {
+					f := reply.GetFailure()
+					if d := f.GetDetail(); reply.GetAcquire().GetGranted() {
 						admitted.Add(1)
 					} else if codes.Code(f.GetCode()) != codes.ResourceExhausted || d.LimitName != "client_rate" ||
 						d.LimitValue != rate || d.RetryAfterMs == 0 {
-						t.Errorf("unexpected event %v", e)
+						t.Errorf("unexpected reply %v", reply)
 					}
 					completed.Add(1)
 				}
@@ -211,12 +187,12 @@ func (c quotaCluster) testGreedyClient(t *testing.T) {
 		}()
 		senders.Go(func() {
 			for seq := uint64(0); time.Since(started) < period; pause(ctx, 10*time.Millisecond) {
-				frame := &lockv1.SessionRequest{EchoMs: echo.Load()}
-				for float64(seq) < time.Since(started).Seconds()*50*rate/3 && len(frame.Ops) < 1000 {
+				frame := frameOf()
+				for float64(seq) < time.Since(started).Seconds()*50*rate/3 && len(frame.Calls) < 1000 {
 					seq++
-					frame.Ops = append(frame.Ops, acquireOp(seq, fmt.Sprint("greedy/", i, "/", seq)))
+					frame.Calls = append(frame.Calls, acquireCall(seq, fmt.Sprint("greedy/", i, "/", seq)))
 				}
-				if offered.Add(int64(len(frame.Ops))); s.Send(frame) != nil {
+				if offered.Add(int64(len(frame.Calls))); s.Send(frame) != nil {
 					return
 				}
 			}
@@ -567,24 +543,22 @@ func useOnce(ctx context.Context, locks lockv1.LockServiceClient, client string,
 	if err != nil || names == 0 {
 		return err
 	}
-	frame := new(lockv1.SessionRequest)
+	var acquires []*lockv1.Call
 	for i := range names {
-		frame.Ops = append(frame.Ops, acquireOp(uint64(i+1), fmt.Sprint(client, "-", i, "/lock")))
+		acquires = append(acquires, acquireCall(uint64(i+1), fmt.Sprint(client, "-", i, "/lock")))
 	}
-	closeOp := &lockv1.SessionOp{Op: &lockv1.SessionOp_Close{Close: &lockv1.CloseOp{AllListed: true}}}
-	for _, frame := range []*lockv1.SessionRequest{frame, {Ops: []*lockv1.SessionOp{closeOp}}} {
-		if err := s.Send(frame); err != nil {
-			return err
-		}
-		for events := 0; events < len(frame.Ops); {
-			r, err := s.Recv()
-			if err != nil {
-				return err
-			}
-			events += len(r.Events)
+	replies, err := s.exchange(acquires...)
+	if err != nil {
+		return err
+	}
+	end := new(lockv1.CloseSessionRequest)
+	for _, r := range replies {
+		if tag := r.GetAcquire().GetTag(); tag != "" && !slices.Contains(end.Tags, tag) {
+			end.Tags = append(end.Tags, tag)
 		}
 	}
-	return nil
+	_, err = s.exchange(&lockv1.Call{Request: &lockv1.Call_Close{Close: end}})
+	return err
 }
 
 // Quotas and reports do not depend on any shard.
@@ -595,7 +569,8 @@ func (c quotaCluster) testMetaShardDown(t *testing.T) {
 	defer cancel()
 	for range 1000 {
 		if _, err := openStream(ctx, c.locks(t, 0), "during-outage"); err != nil {
-			if !strings.Contains(err.Error(), "client_rate") {
+			var r rejections
+			if r.addError(err); !r.has("client_rate") {
 				t.Fatal(err)
 			}
 			cluster.Eventually(t, time.Minute, "the report", func() error {

@@ -98,18 +98,17 @@ func TestGRPCByReflection(t *testing.T) {
 		t.Errorf("force-release: %v", o)
 	}
 	do("CloseSession", object{"session_id": session})
-	// A client that sends all operations and half-closes the stream must receive every response, then status
+	// A client that sends all calls and half-closes the stream must receive every response, then status
 	// OK.
 	for _, tc := range []struct {
-		ops  string
-		want []string
+		calls string
+		want  []string
 	}{
-		{`{"acquire":{"seq":1,"name":"said at once"}},{"close":{}}`, []string{`"opened"`, `"closed"`}},
-		{`{"acquire":{"seq":1,"name":"said at once"}}`, []string{`"opened"`, `"renewed"`, `"granted"`, `"token"`}},
+		{`{"acquire":{"seq":1,"name":"closed at once"}},{"close":{}}`, []string{`"sessionId"`, `"close"`}},
+		{`{"acquire":{"seq":1,"name":"held at once"}}`, []string{`"keepAlive"`, `"granted": true`, `"token"`}},
 	} {
-		received, err := grpcurl(`{"ops":[{"open":{"client":"stream","ttl_ms":1000}},{"renew":{"number":1}},`+tc.ops+
-			`]}`,
-			"mortise.lock.v1.LockService/Session")
+		frame := `{"calls":[{"open":{"client":"stream","ttl_ms":6000}},{"keep_alive":{}},` + tc.calls + `]}`
+		received, err := grpcurl(frame, "mortise.lock.v1.LockService/Session")
 		if err != nil {
 			t.Errorf("a stream that was half-closed at once: %v", err)
 		}
@@ -119,7 +118,7 @@ func TestGRPCByReflection(t *testing.T) {
 			}
 		}
 	}
-	// A stream session stays open across frames until the client closes it.
+	// A stream stays open across frames until the client closes it.
 	stream := exec.Command(tool, "-plaintext", "-d", "@", dev.grpc, "mortise.lock.v1.LockService/Session")
 	in, err := stream.StdinPipe()
 	if err != nil {
@@ -127,10 +126,10 @@ func TestGRPCByReflection(t *testing.T) {
 	}
 	defer in.Close()
 	p := cluster.StartProcess(t, "grpcurl", stream)
-	fmt.Fprintln(in, `{"ops":[{"open":{"client":"stream"}}]}`)
-	p.WaitLog(t, `"opened"`, 10*time.Second)
-	fmt.Fprintln(in, `{"ops":[{"renew":{"number":1}},{"acquire":{"seq":1,"name":"reflected"}}]}`)
+	fmt.Fprintln(in, `{"calls":[{"open":{"client":"stream"}}]}`)
+	p.WaitLog(t, `"sessionId"`, 10*time.Second)
+	fmt.Fprintln(in, `{"calls":[{"keep_alive":{}},{"acquire":{"seq":1,"name":"reflected"}}]}`)
 	p.WaitLog(t, `"granted"`, 10*time.Second)
-	fmt.Fprintln(in, `{"ops":[{"close":{}}]}`)
-	p.WaitLog(t, `"closed"`, 10*time.Second)
+	fmt.Fprintln(in, `{"calls":[{"close":{}}]}`)
+	p.WaitLog(t, `"close"`, 10*time.Second)
 }

@@ -157,7 +157,7 @@ func TestRegionsCutOff(t *testing.T) {
 	}
 }
 
-// localHTTPSession is a unary session with one lock in its own region. Each kind of call uses another gateway.
+// localHTTPSession is a session with one lock in its own region. Each kind of call uses another gateway.
 type localHTTPSession struct {
 	t             *testing.T
 	gateways      []*cluster.Server

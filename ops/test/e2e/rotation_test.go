@@ -23,7 +23,7 @@ import (
 const rotationTTL = shortTTL
 
 // TestRotation replaces the leaf certificates, the CA and the cluster key under the load of a tenant. Afterwards
-// every session must resume at a restarted gateway, which proves that clients have the new credentials.
+// every session must continue at a restarted gateway, which proves that clients have the new credentials.
 func TestRotation(t *testing.T) {
 	for name, nodeDown := range map[string]bool{"AllUp": false, "NodeDown": true} {
 		t.Run(name, func(t *testing.T) {
@@ -213,7 +213,7 @@ func (r *rotation) distributeKeys() {
 func (r *rotation) replaceKey() {
 	ids := r.editKeys("add")
 	r.editKeys("use", ids["staged"])
-	time.Sleep(rotationTTL + time.Second) // gateways check the token of a stream every five seconds
+	time.Sleep(rotationTTL + time.Second) // each session gets its new token with a renewal
 	r.editKeys("remove", ids["primary"])
 	r.waitMetric(ids["primary"], false)
 }
@@ -261,7 +261,7 @@ func (r *rotation) checkNoSecrets() {
 	}
 }
 
-// unaryHolder holds a lock in a unary session, and adopts the session tokens that KeepAlive returns.
+// unaryHolder holds a lock with unary calls, and adopts the session tokens that KeepAlive returns.
 type unaryHolder struct {
 	stop func()
 

@@ -99,7 +99,7 @@ func TestForeignClusterIsRejected(t *testing.T) {
 // number.
 func TestAllConfigErrorsAreReported(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "bad.yaml")
-	text := "nmae: n1\nlisten: nowhere\ngateway:\n  enabled: maybe\n  grpc: 127.0.0.1:1\nlimits:\n  streams: 0\n"
+	text := "nmae: n1\nlisten: nowhere\ngateway:\n  enabled: maybe\n  grpc: 127.0.0.1:1\nlimits:\n  sessions: 0\n"
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -108,7 +108,7 @@ func TestAllConfigErrorsAreReported(t *testing.T) {
 		t.Errorf("exit status %d, want 78", status)
 	}
 	for _, want := range []string{
-		file + ":1", "nmae", "name", file + ":2", "listen", file + ":4", "enabled", file + ":7", "streams",
+		file + ":1", "nmae", "name", file + ":2", "listen", file + ":4", "enabled", file + ":7", "sessions",
 	} {
 		if !strings.Contains(errs, want) {
 			t.Errorf("the report does not contain %q:\n%s", want, errs)
