@@ -304,8 +304,8 @@ func TestGRPCChargesAreReturned(t *testing.T) {
 	defer cancel()
 	stream, err := locks.Session(ctx)
 	for n := 0; n < 100_000 && err == nil; n += 997 {
-		op := &lockv1.SessionOp_Release{Release: &lockv1.ReleaseOp{Name: strings.Repeat("x", n)}}
-		err = stream.Send(&lockv1.SessionRequest{Ops: []*lockv1.SessionOp{{Op: op}}})
+		release := &lockv1.Call_Release{Release: &lockv1.ReleaseRequest{Name: strings.Repeat("x", n)}}
+		err = stream.Send(&lockv1.SessionRequest{Calls: []*lockv1.Call{{Request: release}}})
 		_, recvErr := stream.Recv()
 		err = errors.Join(err, recvErr)
 	}
