@@ -21,6 +21,9 @@ type ReadQueue[T any] struct {
 	attached, attachedIndex uint64
 
 	confirmed []confirmedRound[T]
+	// lastSize is the number of items in the last released round. Renewals make rounds similar in size, so allocating
+	// that many at once avoids most copying.
+	lastSize int
 }
 
 type confirmedRound[T any] struct {
@@ -29,7 +32,12 @@ type confirmedRound[T any] struct {
 }
 
 // Add queues an item for the next round. That round is not due until Flush is called.
-func (q *ReadQueue[T]) Add(item T) { q.next = append(q.next, item) }
+func (q *ReadQueue[T]) Add(item T) {
+	if q.next == nil {
+		q.next = make([]T, 0, q.lastSize)
+	}
+	q.next = append(q.next, item)
+}
 
 // Flush makes the next round due. It returns false if no items are queued.
 func (q *ReadQueue[T]) Flush() bool {
@@ -110,7 +118,7 @@ func (q *ReadQueue[T]) Confirm(states []raft.ReadState) {
 func (q *ReadQueue[T]) Release(applied uint64, f func(*T)) {
 	for len(q.confirmed) > 0 && q.confirmed[0].index <= applied {
 		items := q.confirmed[0].items
-		q.confirmed = q.confirmed[1:]
+		q.confirmed, q.lastSize = q.confirmed[1:], len(items)
 		for i := range items {
 			f(&items[i])
 		}

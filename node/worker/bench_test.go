@@ -92,7 +92,7 @@ func BenchmarkPairs(b *testing.B) {
 
 // BenchmarkRenewTags measures a worker's CPU cost per tag, for sessions with a hold in each of many idle shards.
 func BenchmarkRenewTags(b *testing.B) {
-	const sessions, shards = 300, 64
+	const sessions, shards = 100, 32
 	s := newSim(b, 1, 1, shards)
 	n, batch := s.nodes[0], new(nodev1.RenewBatch)
 	for _, id := range s.shards {
