@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/mortise-lock/mortise/node/worker"
-	"github.com/mortise-lock/mortise/shard"
 )
 
 // TestOneWayCuts checks that a shard keeps serving and its term stabilizes under asymmetric partitions,

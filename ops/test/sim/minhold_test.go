@@ -8,7 +8,6 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/history"
 	"github.com/mortise-lock/mortise/placement"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
-	"github.com/mortise-lock/mortise/sdk/core"
 )
 
 func withMinHold(name string, wait, minHold Time) Request {

@@ -180,23 +180,24 @@ func TestRecoveryFromDeposedLeader(t *testing.T) {
 		in := survivor.inbox(w.a)
 		in.Requests = append(in.Requests, worker.Request{Req: r})
 	}
-	register := func(id shard.SessionID) {
-		send(&nodev1.Request{Op: &nodev1.Request_Register{
-			Register: &nodev1.Register{SessionId: id[:], Client: "other", TtlMs: 600_000, StreamGen: 1},
+	header := func(id shard.SessionID) *nodev1.SessionHeader {
+		return &nodev1.SessionHeader{SessionId: id[:], Client: "other", TtlMs: 600_000}
+	}
+	register := func(id shard.SessionID) { // a cancel registers its session without using a token
+		send(&nodev1.Request{Op: &nodev1.Request_Cancel{
+			Cancel: &nodev1.Cancel{Header: header(id), Id: &nodev1.AcquireId{Seq: 1}, Name: w.NameIn(w.a, 0)},
 		}})
 	}
 	early, other := shard.NewSessionID(0, 1, 1), shard.NewSessionID(0, 1, 2)
 	register(early)
 	w.Run(second)
-	reg, _ := w.currentState(w.a).Lookup(early)
 	survivor.unrelayed = true
 	for _, n := range victims {
 		w.CutLink(n.p.id, survivor.p.id)
 	}
 	register(other)
 	send(&nodev1.Request{Op: &nodev1.Request_Acquire{Acquire: &nodev1.Acquire{
-		Header: &nodev1.SessionHeader{Registration: uint64(reg.Registration), StreamGen: 1},
-		Id:     &nodev1.AcquireId{Seq: 1}, Name: w.NameIn(w.a, 0), Mode: lockv1.Mode_MODE_EXCLUSIVE,
+		Header: header(early), Id: &nodev1.AcquireId{Seq: 2}, Name: w.NameIn(w.a, 0), Mode: lockv1.Mode_MODE_EXCLUSIVE,
 	}}})
 	w.Run(5 * second)
 

@@ -5,7 +5,6 @@ import (
 	"testing/cryptotest"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
-	"github.com/mortise-lock/mortise/sdk/core"
 )
 
 // scenario starts a world without random faults. It also seeds crypto/rand, from which Raft draws election
