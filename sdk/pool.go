@@ -58,7 +58,7 @@ func (p *pool) options() []grpc.DialOption {
 	return append(opts, p.cfg.DialOptions...)
 }
 
-// get returns a connection to a gateway, which the caller must hand back to pool.put. It is not avoid, which may be nil.
+// get returns a connection to a gateway, other than avoid, which may be nil. The caller must hand it back to pool.put.
 func (p *pool) get(gateway int, avoid *conn) (*conn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

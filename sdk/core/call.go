@@ -18,8 +18,8 @@ const (
 // callTable has what the session's calls share.
 type callTable struct {
 	s *Session
-	// blocking is for the acquires whose callers wait, and is the only window that adapts to overload. prompt is for the
-	// other calls that have a caller, and repeats for the later attempts of both. cleanup is for the rest.
+	// blocking is for the acquires whose callers wait, and is the only window that adapts to overload. prompt is for
+	// the other calls that have a caller, and repeats for the later attempts of both. cleanup is for the rest.
 	blocking, prompt, repeats, cleanup window
 	// extends is for the renewals of fast locks, which must not wait for other calls (K7).
 	extends window

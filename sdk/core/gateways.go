@@ -321,7 +321,8 @@ func (st *stream) onBroken(cause *lockv1.Failure) {
 		return
 	}
 	if st == g.current {
-		g.dialAt = s.now + s.cfg.spread(doubled(minDialBackoff, g.failures, min(maxDialBackoff, s.cfg.repeatInterval())))
+		backoff := doubled(minDialBackoff, g.failures, min(maxDialBackoff, s.cfg.repeatInterval()))
+		g.dialAt = s.now + s.cfg.spread(backoff)
 		g.failures++
 		if g == t.preferred {
 			t.preferred = t.after(g)

@@ -343,3 +343,27 @@ func TestOrphanIsCancelled(t *testing.T) {
 		t.Errorf("sent %v, and the service has:\n%v", cancels, w.model)
 	}
 }
+
+// H6, H7.
+func TestStaleGrantFollowsItsTag(t *testing.T) {
+	w := openWorld(t, 1)
+	w.hold(Request{Name: "1a"})
+	w.shortenGrants(0)
+	l := w.acquire(Request{Name: "2a"})
+	w.run(tickInterval)
+	w.model.Move("1a", w.now)
+	w.awaitResult(l, ResultGranted, ttl/8)
+	w.requireHeld(l)
+	if sent := len(w.sent(isAcquire)); sent != 2 {
+		t.Errorf("sent %d acquires for two locks", sent)
+	}
+}
+
+// H3, K3: the caller can see a deadline pass just before a renewal is applied.
+func TestMarkLost(t *testing.T) {
+	w := openWorld(t, 1)
+	l := w.hold(Request{Name: "a"})
+	w.step(func(out *Output) { w.s.MarkLost(w.now, l.Acquire, LostDeadline, out) })
+	w.awaitResult(l, ResultLost, 0)
+	w.await("the release", time.Second, func() bool { return w.model.Len()+w.s.Len() == 0 })
+}

@@ -210,7 +210,8 @@ func (r *randomRun) hostileReply(id uint64) *lockv1.Reply {
 		reply.Result = &lockv1.Reply_Failure{Failure: pick(r, f, f, &lockv1.Failure{Code: f.Code})}
 	case 1, 2:
 		reply.Result = &lockv1.Reply_Acquire{Acquire: &lockv1.AcquireResponse{
-			Granted: pick(r, true, false), Queued: pick(r, true, false), Token: number(), LeaseForMs: number(), Tag: tag(),
+			Granted: pick(r, true, false), Queued: pick(r, true, false),
+			Token: number(), LeaseForMs: number(), Tag: tag(),
 		}}
 	case 3:
 		status := &lockv1.HoldStatus{State: lockv1.HoldState(r.rand.IntN(5)), Tag: tag()}
