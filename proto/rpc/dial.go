@@ -100,7 +100,7 @@ func SDKDialOptions(config *tls.Config) []grpc.DialOption {
 		grpc.WithIdleTimeout(SDKIdleTimeout),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithInitialWindowSize(gatewayStreamWindow), grpc.WithInitialConnWindowSize(gatewayConnWindow),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)), // inventories can be large
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessageBytes)),
 		grpc.WithDefaultCallOptions(grpc.ForceCodecV2(newFrameCodec())),
 		grpc.WithDisableRetry(), // the SDK has its own retry logic
 	}
