@@ -69,6 +69,8 @@ type Gateways struct {
 	preferred  gateway
 	clusterID  string
 	nextLookup time.Duration
+	// slowest is the longest recent response time beyond wait_ms, as observed at slowestAt.
+	slowest, slowestAt time.Duration
 }
 
 // Dial resolves the endpoints. Connections are opened by the calls that need them.
@@ -154,6 +156,16 @@ func (g *Gateways) prefer(gw gateway) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.preferred = gw
+}
+
+// slowestResponse records a response time, which may be 0, and returns the longest of the last third of the TTL.
+func (g *Gateways) slowestResponse(latency time.Duration) time.Duration {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if now := g.now(); latency >= g.slowest || now-g.slowestAt > g.cfg.TTL/3 {
+		g.slowest, g.slowestAt = latency, now
+	}
+	return g.slowest
 }
 
 // after returns the successor of a gateway that failed or is late, and the number of gateways.
@@ -259,6 +271,7 @@ type result struct {
 	gateway gateway
 	attempt int
 	sent    time.Duration
+	wait    time.Duration
 	// repeated is set if the call made other attempts, any of which may have taken effect.
 	repeated bool
 }
@@ -280,7 +293,7 @@ func (g *Gateways) do(ctx context.Context, c call) result {
 	// start returns the time after which its attempt is late.
 	start := func(rounds int) time.Duration {
 		request, wait := c.body(attempts)
-		r := result{gateway: gw, attempt: attempts, sent: g.now()}
+		r := result{gateway: gw, attempt: attempts, sent: g.now(), wait: wait}
 		attempts++
 		go func() {
 			r.response, r.err = g.post(attemptCtx, r.gateway, c.method, encode(request), wait)
@@ -289,7 +302,7 @@ func (g *Gateways) do(ctx context.Context, c call) result {
 			case <-done:
 			}
 		}()
-		return wait + lateAfter(g.cfg.TTL, rounds)
+		return wait + lateAfter(g.cfg.TTL, rounds, g.slowestResponse(0))
 	}
 	timer := time.NewTimer(start(0))
 	defer timer.Stop()
@@ -308,6 +321,7 @@ func (g *Gateways) do(ctx context.Context, c call) result {
 			}
 			denied := c.retryDenied && hasStatus(r.err, http.StatusUnauthorized)
 			if r.err == nil || !isTransient(r.err) && !denied {
+				g.slowestResponse(g.now() - r.sent - r.wait)
 				r.repeated = attempts > 1
 				if r.repeated {
 					g.prefer(r.gateway)

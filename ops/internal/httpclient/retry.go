@@ -16,6 +16,8 @@ const (
 	statusCancelled = 499
 	// maxDoublings keeps the exponential delays from overflowing.
 	maxDoublings = 8
+	// maxLatenessFactor bounds the growth of the time after which an attempt is late (H12).
+	maxLatenessFactor = 4
 )
 
 // isTransient reports whether the next gateway may succeed where an attempt has failed (H11).
@@ -53,9 +55,10 @@ func retryDelay(err error, failures int, ttl time.Duration, jitter float64) time
 }
 
 // lateAfter returns the time after its wait_ms at which an attempt is late, in a call that has tried every gateway the
-// given number of times (H12).
-func lateAfter(ttl time.Duration, rounds int) time.Duration {
-	return min(ttl/9, time.Second) << min(rounds, maxDoublings)
+// given number of times (H12). slowest is the slowest recent response: if all calls are slow, repeats only add load.
+func lateAfter(ttl time.Duration, rounds int, slowest time.Duration) time.Duration {
+	base := min(ttl/9, time.Second)
+	return min(max(base<<min(rounds, maxDoublings), 2*slowest), maxLatenessFactor*base)
 }
 
 // acquireWait returns the wait_ms of an acquire. Only an attempt that directly follows a busy response waits for long,
