@@ -15,6 +15,10 @@ import (
 // the next gateway if it queues for a second.
 const HTTPInFlight = 512
 
+// HTTPMaxPending is a Config.MaxPending for HTTP. On a saturated machine, the connections for a larger backlog cost so
+// much that it never drains.
+const HTTPMaxPending = 1200
+
 // httpConfig returns the configuration of a client. The clients start at the gateways in turn, and fail over in random
 // order.
 func httpConfig(cfg Config, index int) (c httpclient.Config, err error) {

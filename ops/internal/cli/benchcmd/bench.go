@@ -247,6 +247,9 @@ func (b *benchmark) selectTransport() error {
 	case b.cfg.HTTP && !b.flags.Changed("in-flight"):
 		b.cfg.InFlight = loadgen.HTTPInFlight
 	}
+	if b.cfg.HTTP {
+		b.cfg.MaxPending = loadgen.HTTPMaxPending
+	}
 	for _, endpoint := range b.httpEndpoints {
 		if _, _, err := net.SplitHostPort(endpoint); err != nil || strings.Contains(endpoint, "/") {
 			return cli.Usagef(help, "--http-endpoints must have the form host:port, got %q", endpoint)
