@@ -73,7 +73,8 @@ is. Neither the verdict nor the failed operations of a step change the exit code
 	cli.Bounded(c, &b.load.FastRate, "fast-rate", 0, 0, "additional pairs per second in the fast tier")
 	mix := c.Flags().Bool("mix", false, "add 7 fast pairs for every 3 strict ones: 18,000 operations/s by default")
 	c.MarkFlagsMutuallyExclusive("mix", "fast-rate")
-	cli.Bounded(c, &b.cfg.MaxPending, "max-pending", 1, 0, "pairs in flight per tier at which new ones are dropped")
+	cli.Bounded(c, &b.cfg.MaxPending, "max-pending", 1, 0, fmt.Sprintf(
+		"pairs in flight per tier at which new ones are dropped; %d over HTTP unless set", loadgen.HTTPMaxPending))
 	cli.Bounded(c, &b.step, "step", 0, 0, "length of each step, limited to --duration; 0 omits the verdict")
 	return a.Query(b.addFlags(c), func(ctx context.Context, _ []string) error {
 		if *mix {
@@ -247,7 +248,7 @@ func (b *benchmark) selectTransport() error {
 	case b.cfg.HTTP && !b.flags.Changed("in-flight"):
 		b.cfg.InFlight = loadgen.HTTPInFlight
 	}
-	if b.cfg.HTTP {
+	if b.cfg.HTTP && !b.flags.Changed("max-pending") {
 		b.cfg.MaxPending = loadgen.HTTPMaxPending
 	}
 	for _, endpoint := range b.httpEndpoints {
