@@ -1,4 +1,4 @@
-"""The rules H5 to H10, with a simulated clock and gateway."""
+"""The rules H5 to H12, with a simulated clock and gateway."""
 
 import json
 import random
@@ -259,3 +259,38 @@ def test_close_covers_every_acquire(w):
     assert [(a.fields["tags"], a.fields["names"]) for a in w.sent("CloseSession")] == [
         (["a", "b"], ["b", "unanswered"])
     ]
+
+
+def attempt_times(w, name):
+    return [round(a.sent, 1) for a in w.sent("Acquire") if a.fields["name"] == name]
+
+
+def test_lateness_doubles_after_each_round_up_to_four_times(w):
+    w.ignores = lambda attempt: attempt.method == "Acquire"
+    w.acquire("silent")
+    w.run_until(19)
+    assert attempt_times(w, "silent") == [0, 1, 2, 4, 6, 10, 14, 18]
+
+
+@pytest.mark.parametrize(("latency", "age", "late_after"), [(1.5, 0, 3), (2.5, 3, 4), (1.5, 3.5, 1)])
+def test_lateness_allows_twice_the_slowest_recent_response(w, latency, age, late_after):
+    w.ignores = lambda attempt: attempt.method == "Acquire"
+    w.acquire("slow")
+    w.run_until(latency)
+    w.answer(w.sent("Acquire")[0])
+    w.run_until(start := latency + age)
+    w.acquire("next")
+    w.run_until(start + late_after + 0.1)
+    assert attempt_times(w, "next") == [start, start + late_after]
+
+
+def test_only_a_repeat_changes_the_preferred_gateway(w):
+    w.ignores = lambda attempt: attempt.method == "Acquire"
+    w.acquire("a")
+    w.acquire("b")
+    w.run_until(1.5)
+    first_of_a, _, _, repeat_of_b = w.sent("Acquire")
+    for attempt in (repeat_of_b, first_of_a):
+        w.answer(attempt)
+        w.run_until(1.5)
+    assert w.engine.transport.choose(None) is repeat_of_b.gateway

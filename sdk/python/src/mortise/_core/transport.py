@@ -18,6 +18,7 @@ Json = dict[str, Any]
 
 _MIN_LOOKUP_INTERVAL = 1
 _ATTEMPT_TIMEOUT = 10  # after wait_ms
+_MAX_LATENESS_FACTOR = 4  # lets a call still find a gateway that has recovered
 
 
 @dataclass(eq=False)
@@ -98,6 +99,8 @@ class Transport:
         self._next_lookup = {e: -math.inf for e in endpoints if not e.is_address}
         self._lookup_error = "the lookup of the endpoints has not finished"
         self._preferred: Gateway | None = None
+        self._slowest = 0.0  # the longest recent response time beyond wait_ms
+        self._slowest_until = -math.inf  # the time up to which it is recent
 
     def soon(self, until: float = math.inf) -> float:
         """Return the earlier of until and the end of a request timeout that starts now."""
@@ -190,6 +193,23 @@ class Transport:
             raise attempt.result
         return attempt.result or {}
 
+    def _observe(self, attempt: Attempt) -> None:
+        """Record the response time of a call's successful attempt."""
+        now = self._scheduler.now
+        latency = now - attempt.sent - attempt.fields.get("wait_ms", 0) / 1000
+        if latency >= self._slowest or now > self._slowest_until:
+            self._slowest, self._slowest_until = latency, now + self._config.ttl / 3
+
+    def _late_after(self, earlier_attempts: int) -> float:
+        """Return the time after its wait_ms at which an attempt is late (H12).
+
+        It grows with the response times, because repeats only add load if all calls are slow.
+        """
+        base = min(self._config.ttl / 9, 1)
+        rounds = min(earlier_attempts // len(self._gateways()), 8)
+        slowest = self._slowest if self._scheduler.now <= self._slowest_until else 0
+        return min(max(base * 2.0**rounds, 2 * slowest), _MAX_LATENESS_FACTOR * base)
+
     async def call(self, method: str, body: Callable[[], Json], until: float | None = None) -> tuple[Json, float]:
         """Return the first definite response, and the time before its request was sent.
 
@@ -200,7 +220,8 @@ class Transport:
         # A client that has never reached a gateway is probably misconfigured, and must not retry silently.
         give_up, until = self.soon(), self.soon() if until is None else until
         attempts: list[Attempt] = []  # in flight
-        latest, count, due, backoff = None, 0, scheduler.now, 0.02
+        first = latest = None
+        count, due, backoff = 0, scheduler.now, 0.02
         error: MortiseError = UnavailableError(f"{method} timed out")
 
         def retry_time() -> float:
@@ -221,7 +242,8 @@ class Transport:
                         if attempt is latest:  # an earlier one may have failed only because this one superseded it
                             due = retry_time()
                     elif attempt.result is not None:
-                        if count > 1:
+                        self._observe(attempt)
+                        if attempt is not first:
                             self.prefer(attempt.gateway)
                         return attempt.result, attempt.sent
                 end = until if self.connected else min(until, give_up)
@@ -237,8 +259,8 @@ class Transport:
                     else:
                         wait = fields.get("wait_ms", 0) / 1000
                         attempts.append(latest := self.send(gateway, method, fields, wait + _ATTEMPT_TIMEOUT, finished))
-                        rounds = min(count // len(self._gateways()), 8)
-                        due, count = scheduler.now + wait + min(self._config.ttl / 9, 1) * 2**rounds, count + 1  # H12
+                        first = first or latest
+                        due, count = scheduler.now + wait + self._late_after(count), count + 1
                 await scheduler.wait(min(due, end, *(a.expires for a in attempts)), finished)
         finally:
             # A connection is expensive to replace. A poll ends when it is cancelled, and other attempts end soon.
