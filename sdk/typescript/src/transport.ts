@@ -16,8 +16,15 @@ export interface CallOptions {
   signals?: (AbortSignal | undefined)[];
 }
 
+interface CallAttempt extends Attempt {
+  waitMs: number;
+  repeat: boolean;
+}
+
 /** How long an attempt stays in flight after its wait_ms. */
 const attemptTimeoutMs = 10_000;
+/** Bounds the time after which an attempt is late, so that a call still finds a gateway that has recovered. */
+const maxLatenessFactor = 4;
 const clusterHeader = "mortise-cluster-id";
 
 /** Resolves after ms, or as soon as the signal aborts. */
@@ -57,6 +64,8 @@ export class Transport {
   /** A gateway has responded at least once. */
   connected = false;
   private clusterId: string;
+  private slowestMs = 0; // the longest recent response time beyond wait_ms
+  private slowestUntil = -Infinity; // the time up to which it is recent
 
   constructor(
     private readonly options: ClientOptions,
@@ -73,6 +82,24 @@ export class Transport {
     return Math.min(until, now() + this.requestTimeoutMs);
   }
 
+  /** Records the time beyond its wait_ms that a call's successful attempt took. */
+  private observe(latencyMs: number): void {
+    if (latencyMs < this.slowestMs && now() <= this.slowestUntil) return;
+    this.slowestMs = latencyMs;
+    this.slowestUntil = now() + this.ttlMs / 3;
+  }
+
+  /**
+   * Returns the time after its wait_ms at which an attempt is late (H12). It grows with the response times, because
+   * repeats only add load if all calls are slow.
+   */
+  private lateAfter(earlierAttempts: number): number {
+    const base = Math.min(this.ttlMs / 9, 1000);
+    const rounds = Math.floor(earlierAttempts / this.gateways.count);
+    const slowest = now() <= this.slowestUntil ? this.slowestMs : 0;
+    return Math.min(Math.max(base * 2 ** rounds, 2 * slowest), maxLatenessFactor * base);
+  }
+
   /**
    * Returns the first definite response, and the time before its request was sent. `body` runs for each attempt, and
    * may throw.
@@ -85,7 +112,7 @@ export class Transport {
     // A client that has never reached a gateway is probably misconfigured, and must not retry silently.
     const giveUp = this.soon(until);
     const inFlight = new Map<Attempt, AbortController | undefined>();
-    const finished: { attempt: Attempt; response?: Responses[M]; failure?: unknown }[] = [];
+    const finished: { attempt: CallAttempt; response?: Responses[M]; failure?: unknown }[] = [];
     let [count, due, backoff] = [0, 0, 20];
     let latest: Attempt | undefined, error: MortiseError | undefined, timer: NodeJS.Timeout | undefined;
     let wake = () => {};
@@ -100,7 +127,8 @@ export class Transport {
         for (const { attempt, response, failure } of finished.splice(0)) {
           inFlight.delete(attempt);
           if (response) {
-            if (count > 1) this.gateways.prefer(attempt.gateway);
+            this.observe(now() - attempt.sent - attempt.waitMs);
+            if (attempt.repeat) this.gateways.prefer(attempt.gateway);
             return [response, attempt.sent];
           }
           if (!isTransient(failure)) throw failure;
@@ -118,19 +146,18 @@ export class Transport {
             retry(0);
             continue;
           }
-          const attempt = (latest = { gateway, sent: time });
-          const wait = fields.wait_ms ?? 0;
+          const attempt = { gateway, sent: time, waitMs: fields.wait_ms ?? 0, repeat: count > 0 };
+          latest = attempt;
           // A connection is expensive to replace. A poll ends when it is cancelled, and other attempts end soon.
           const controller = fields.version || fields.tier === "fast" ? new AbortController() : undefined;
           inFlight.set(attempt, controller);
-          this.send(attempt, method, fields, wait + attemptTimeoutMs, controller?.signal)
+          this.send(attempt, method, fields, attempt.waitMs + attemptTimeoutMs, controller?.signal)
             .then(
               (response) => finished.push({ attempt, response }),
               (failure) => finished.push({ attempt, failure }),
             )
             .then(() => wake());
-          const rounds = Math.min(Math.floor(count++ / this.gateways.count), 8);
-          due = time + wait + Math.min(this.ttlMs / 9, 1000) * 2 ** rounds; // H12
+          due = time + attempt.waitMs + this.lateAfter(count++);
         }
         await new Promise<void>((resolve) => (timer = setTimeout((wake = resolve), Math.min(due, end) - time)));
         clearTimeout(timer);

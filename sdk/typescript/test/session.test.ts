@@ -242,3 +242,26 @@ scriptedTest("close lists tags, and the names of the latest and the unanswered a
   await Promise.all([s.client.close(), unanswered]);
   assert.deepEqual(s.sent("CloseSession"), [{ session_id: "s1", tags: ["a", "b"], names: ["busy", "silent"] }]);
 });
+
+for (const [latencyMs, lateAfterMs] of [
+  [1500, 3000],
+  [2500, 4000],
+]) {
+  scriptedTest(`after a response time of ${latencyMs} ms, an attempt is late after ${lateAfterMs} ms`, async (s) => {
+    const grant = s.respond.Acquire;
+    s.respond.Acquire = (body) => {
+      if (body.name === "silent") return new Promise(() => {});
+      s.time += latencyMs;
+      return grant(body);
+    };
+    await s.lock("slow");
+    const attempts = () => s.sent("Acquire").filter(({ name }) => name === "silent").length;
+    s.client.lock("silent").catch(() => {});
+    await eventually(attempts);
+    s.time += lateAfterMs - 10;
+    await sleep(retryMs + 250); // the timer of a call runs in real time
+    assert.equal(attempts(), 1);
+    s.time += 20;
+    await eventually(() => attempts() === 2);
+  });
+}
