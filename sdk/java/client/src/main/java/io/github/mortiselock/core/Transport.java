@@ -34,6 +34,7 @@ final class Transport {
     }
 
     private static final long ATTEMPT_TIMEOUT = 10 * SECOND; // after its wait
+    private static final int MAX_LATENESS_FACTOR = 4; // lets a call still find a gateway that has recovered
 
     final long requestTimeout;
     List<Route> routes;
@@ -44,11 +45,14 @@ final class Transport {
     private final Loop loop;
     private final long firstLateAfter;
     private final long maxBackoff;
+    private final long recentPeriod;
     private final Map<Long, Attempt> attempts = new HashMap<>();
     private final Set<Call> calls = new LinkedHashSet<>();
     private final Map<Route, Long> heard = new HashMap<>(); // the time of the latest response
     private final Map<URI, Long> nextLookup = new HashMap<>();
     private String clusterId;
+    private long slowest; // the longest recent response time beyond the wait
+    private long slowestUntil; // the time up to which it is recent
 
     Transport(Loop loop, Core.Config config) {
         this.loop = loop;
@@ -58,6 +62,7 @@ final class Transport {
         requestTimeout = config.requestTimeout();
         firstLateAfter = Math.min(config.ttl() / 9, SECOND);
         maxBackoff = Math.min(config.ttl() / 10, SECOND);
+        recentPeriod = config.ttl() / 3;
     }
 
     Route after(Route route) {
@@ -135,6 +140,24 @@ final class Transport {
             return new InvalidRequestException(message, reason);
         }
         return new MortiseException(message, reason, retryAfter);
+    }
+
+    /** Records the time beyond its wait that a call's successful attempt took. */
+    private void observe(long latency) {
+        if (latency >= slowest || loop.now > slowestUntil) {
+            slowest = latency;
+            slowestUntil = loop.now + recentPeriod;
+        }
+    }
+
+    /**
+     * Returns the time after its wait at which an attempt is late (H12). It grows with the response times, because
+     * repeats only add load if all calls are slow.
+     */
+    private long lateAfter(int earlierAttempts) {
+        long doubled = firstLateAfter << Math.min(earlierAttempts / routes.size(), 8);
+        long allowed = loop.now <= slowestUntil ? 2 * slowest : 0;
+        return Math.min(Math.max(doubled, allowed), MAX_LATENESS_FACTOR * firstLateAfter);
     }
 
     /** Sends one request. */
@@ -217,7 +240,6 @@ final class Transport {
         private Attempt latest; // null once it has failed
         private Route route;
         private int sends;
-        private long lateAfter = firstLateAfter;
         private long backoff = 20 * MILLISECOND;
         private MortiseException failure;
 
@@ -248,16 +270,20 @@ final class Transport {
             }
             if (latest != null) {
                 latest.reportLate();
-                lateAfter = Math.min(sends % routes.size() == 0 ? 2 * lateAfter : lateAfter, ATTEMPT_TIMEOUT);
             }
             route = sends == 0 ? preferred : after(route);
             int number = ++sends;
             Route via = route;
             long wait = (Long) fields.getOrDefault("wait_ms", 0L) * MILLISECOND;
-            latest = attempt(via, method, fields, wait + ATTEMPT_TIMEOUT, result -> onResult(number, via, result));
+            latest = attempt(via, method, fields, wait + ATTEMPT_TIMEOUT, result -> {
+                if (result.error() == null) {
+                    observe(loop.now - result.sent() - wait);
+                }
+                onResult(number, via, result);
+            });
             inFlight.removeIf(attempt -> !attempt.pending());
             inFlight.add(latest);
-            timer.set(Math.min(loop.now + wait + lateAfter, until));
+            timer.set(Math.min(loop.now + wait + lateAfter(number - 1), until));
         }
 
         private void onResult(int number, Route via, Result result) {

@@ -214,6 +214,43 @@ class CoreTest {
         assertTrue(hold.remaining() > 0 && sent.isEmpty());
     }
 
+    /** Starts an acquire that gets no response, and returns the times from then of its attempts, in milliseconds. */
+    private List<Long> attemptsWithin(long millis) {
+        sent.clear();
+        long start = now / MILLISECOND;
+        Core.Operation operation = start("silent");
+        List<Long> times = new ArrayList<>();
+        for (long elapsed = 0; elapsed <= millis; elapsed += 500) {
+            runUntil(start + elapsed + 10); // each attempt may also wait for 1 ms
+            if (sent.removeIf(send -> send.method().equals("Acquire"))) {
+                times.add(elapsed);
+            }
+        }
+        operation.withdraw();
+        return times;
+    }
+
+    private void lockSlowly(long millis) {
+        sent.clear();
+        start("slow");
+        runUntil(now / MILLISECOND + millis);
+        respond(take("Acquire"), 200, GRANT);
+    }
+
+    @Test
+    void latenessDoublesAfterEachRoundUpToFourTimes() {
+        assertEquals(List.of(0L, 1000L, 2000L, 4000L, 6000L, 10_000L, 14_000L, 18_000L), attemptsWithin(18_000));
+    }
+
+    @Test
+    void latenessAllowsTwiceTheSlowestRecentResponse() {
+        lockSlowly(1500);
+        assertEquals(List.of(0L, 3000L), attemptsWithin(3500));
+        assertEquals(List.of(0L, 1000L), attemptsWithin(1000));
+        lockSlowly(2500);
+        assertEquals(List.of(0L, 4000L), attemptsWithin(4000));
+    }
+
     @Test
     void warnsOncePerEpisodeAndReportsADenial() {
         lock();
