@@ -136,7 +136,7 @@ func TestFleetHTTP(t *testing.T) {
 	cfg := loadgen.FleetConfig()
 	cfg.HTTP, cfg.InFlight, cfg.Locks = true, loadgen.HTTPInFlight, 1667*cfg.Clients
 	cfg.MaxPending = loadgen.HTTPMaxPending
-	cfg.Processes = 2 // fewer processes need fewer wakeups, and leave the nodes their share of a saturated machine
+	cfg.Processes = 6 // with more locks, a process can pause for most of a lease to collect garbage
 	f.fill(t, cfg)
 	f.checkNodeRestart(t, scaled(1000), fleetDuration(5*time.Minute))
 }
