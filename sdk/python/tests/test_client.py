@@ -105,6 +105,33 @@ def test_thread_limit_only_delays_callbacks_and_cleanup(connect, name):
     assert client.lock(name).valid
 
 
+def test_callbacks_that_start_slowly_delay_no_call(a, name):
+    starting, gate, start = threading.Event(), threading.Event(), threading.Thread.start
+
+    def ignore_loss(_):
+        pass
+
+    def start_slowly(thread):
+        if "ignore_loss" in repr(thread._target):
+            starting.set()
+            assert gate.wait(20)
+        start(thread)
+
+    with mock.patch.object(threading.Thread, "start", start_slowly):
+        a.lock(name + "/lost", max_hold=0.01, on_lost=ignore_loss)
+        assert starting.wait(20)
+        assert a.lock(name).valid
+        gate.set()
+
+
+def test_pool_closes_connections_before_a_gateway_would():
+    closed, gateway = [], mock.Mock(failed_at=-1)
+    pool = _network.Pool(closed.append)
+    pool.put(gateway, "old", 0)
+    pool.put(gateway, "recent", 100)
+    assert (pool.take(gateway, 119), pool.take(gateway, 119), closed) == ("recent", None, ["old"])
+
+
 def test_ttl_below_the_latency_fails(connect, name):
     client = connect(request_timeout=2, token=lambda: time.sleep(0.05) or TOKEN, **NO_CERT)
     with pytest.raises(mortise.UnavailableError, match=r"raise the ttl|timed out"):

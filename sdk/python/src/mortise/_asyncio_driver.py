@@ -106,7 +106,7 @@ class AsyncioDriver:
             token = self._config.token() if callable(self._config.token) else self._config.token
             token = await token if inspect.isawaitable(token) else token
         request, gateway, decoder = _network.encode(attempt, token), attempt.gateway, _network.Decoder()
-        connection = self._pool.take(gateway)
+        connection = self._pool.take(gateway, attempt.sent)
         if not connection:
             endpoint = gateway.endpoint
             tls, name = (self._tls.context(), endpoint.host) if endpoint.tls else (None, None)

@@ -23,6 +23,7 @@ C = TypeVar("C")
 logger = logging.getLogger("mortise")
 
 _MAX_IDLE_CONNECTIONS = 8  # per gateway
+_MAX_IDLE_TIME = 60  # a gateway closes a connection after twice this, which only the next request would notice
 _MAX_RESPONSE_BYTES = 64 << 20
 
 
@@ -153,9 +154,9 @@ class Pool(Generic[C]):
         self._close = close
         self._idle: dict[Gateway, list[tuple[float, C]]] = {}  # with the time of the last use, in that order
 
-    def take(self, gateway: Gateway) -> C | None:
+    def take(self, gateway: Gateway, now: float) -> C | None:
         for known, idle in list(self._idle.items()):
-            while idle and idle[0][0] <= known.failed_at:
+            while idle and idle[0][0] <= max(known.failed_at, now - _MAX_IDLE_TIME):
                 self._close(idle.pop(0)[1])
             if not idle:
                 del self._idle[known]

@@ -11,7 +11,7 @@ import _thread
 import os
 import socket
 import threading
-from collections import deque
+import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
@@ -63,6 +63,15 @@ def _start_thread(target: Callable[..., object], *args: object) -> None:
     threading.Thread(target=target, args=args, name="mortise", daemon=True).start()
 
 
+def _try_start_thread(target: Callable[[], object]) -> bool:
+    """Return False if the process is at its thread limit."""
+    try:
+        _start_thread(target)
+    except RuntimeError:
+        return False
+    return True
+
+
 class ThreadDriver:
     """The engine's thread does no I/O (H3): each request, lookup and callback has a thread, and so has the log."""
 
@@ -73,7 +82,7 @@ class ThreadDriver:
         self._config, self._tls = config, tls
         self._pool: _network.Pool[socket.socket] = _network.Pool(lambda connection: connection.close())
         self._exchanges: dict[Attempt, _Exchange] = {}
-        self._callbacks: deque[Callback] = deque()  # they wait here while the process is at its thread limit
+        self._callbacks = _Mailbox(self._start_callbacks)
 
     def run(self, run: Callable[[Engine], Coroutine[Any, Any, T]], cancellable: bool = True) -> T:
         """Return the result of an operation. It is undone if this call raises, whatever the cause."""
@@ -99,6 +108,13 @@ class ThreadDriver:
         while not self._log.queue.empty():
             self._log.queue.get()()
 
+    def _start_callbacks(self) -> None:
+        """Start a thread for each callback. For thousands of holds that takes longer than a renewal can wait."""
+        while not self._callbacks.queue.empty():
+            callback = self._callbacks.queue.get()
+            while not _try_start_thread(callback):
+                time.sleep(_clock.MAX_SLEEP)
+
     def _serve(self) -> None:
         scheduler, wake = self.engine.scheduler, 0.0
         while True:
@@ -112,21 +128,20 @@ class ThreadDriver:
             wake = scheduler.run()
             while scheduler.effects:
                 self._perform(scheduler.effects.popleft())
-            with suppress(RuntimeError):
-                while self._callbacks:
-                    _start_thread(self._callbacks[0].function, self._callbacks[0].argument)
-                    self._callbacks.popleft()
+            if not self._callbacks.queue.empty():
+                with suppress(RuntimeError):  # the next iteration tries again
+                    self._callbacks.wake()
             if self.engine.closed and not scheduler.tasks:
                 self._pool.clear()
                 for attempt in self._exchanges:
                     self._perform(Abort(attempt))
-            if not (scheduler.tasks or self._exchanges or self._callbacks):
+            if not (scheduler.tasks or self._exchanges) and self._callbacks.queue.empty():
                 return
 
     def _perform(self, effect: object) -> None:
         match effect:
             case Attempt():
-                exchange = self._exchanges[effect] = _Exchange(self._pool.take(effect.gateway))
+                exchange = self._exchanges[effect] = _Exchange(self._pool.take(effect.gateway, effect.sent))
                 try:
                     _start_thread(self._send, effect, exchange)
                 except RuntimeError as e:
@@ -143,8 +158,8 @@ class ThreadDriver:
                     _start_thread(lambda: self.mailbox.queue.put(partial(resolved, _network.look_up(endpoint))))
                 except RuntimeError as e:
                     resolved(e)
-            case Callback():
-                self._callbacks.append(effect)
+            case Callback(function, argument):
+                self._callbacks.queue.put(partial(function, argument))
             case Log(level, message, args) if level >= _network.logger.getEffectiveLevel():
                 with suppress(RuntimeError):  # the next record starts the thread
                     self._log.post(partial(_network.logger.log, level, message, *args))
