@@ -5,6 +5,7 @@ import io.github.mortiselock.core.Effect;
 import java.lang.System.Logger.Level;
 import java.security.SecureRandom;
 import java.util.concurrent.Executor;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
@@ -33,6 +34,11 @@ public final class Engine {
     private final Clock clock = new Clock();
     private final Executor pool = new ThreadPoolExecutor(
             0, Integer.MAX_VALUE, 5, TimeUnit.SECONDS, new SynchronousQueue<>(), task -> thread("mortise-io", task));
+    private final Executor listeners = new Dispatcher(pool);
+    /** Log handlers block each other, so more than one thread would not help. */
+    private final Executor logger = new ThreadPoolExecutor(
+            0, 1, 5, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), task -> thread("mortise-log", task));
+
     private final Core core;
     private final Network network;
     private long wakeAt = Long.MAX_VALUE; // of the timer thread
@@ -104,15 +110,23 @@ public final class Engine {
         } else if (effect instanceof Effect.LookUp lookUp) {
             network.lookUp(lookUp.endpoint());
         } else if (effect instanceof Effect.Log log) {
-            pool.execute(() -> LOG.log(log.level(), log.message()));
+            log(log);
         } else if (effect instanceof Effect.Notify notify) {
-            pool.execute(() -> {
+            listeners.execute(() -> {
                 try {
                     notify.task().run();
                 } catch (RuntimeException e) {
                     LOG.log(Level.ERROR, "a listener failed", e);
                 }
             });
+        }
+    }
+
+    private void log(Effect.Log record) {
+        try {
+            logger.execute(() -> LOG.log(record.level(), record.message()));
+        } catch (OutOfMemoryError e) {
+            // The record is queued, and the next one starts the thread.
         }
     }
 

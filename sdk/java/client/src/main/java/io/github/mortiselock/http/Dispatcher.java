@@ -1,0 +1,59 @@
+package io.github.mortiselock.http;
+
+import java.util.Queue;
+import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.Executor;
+import java.util.concurrent.atomic.AtomicBoolean;
+
+/**
+ * Runs tasks so that one that blocks delays no other, without a thread for each task of a burst. It requests another
+ * thread from an unbounded pool only once the previous one runs. Calls of {@link #execute} must not overlap.
+ */
+final class Dispatcher implements Executor {
+    private final Executor pool;
+    private final Queue<Runnable> tasks = new ConcurrentLinkedQueue<>();
+    private final AtomicBoolean requested = new AtomicBoolean(); // a worker is about to run
+
+    Dispatcher(Executor pool) {
+        this.pool = pool;
+    }
+
+    /** Submits a task. At the thread limit it may throw OutOfMemoryError, and then the task does not run. */
+    @Override
+    public void execute(Runnable task) {
+        tasks.add(task);
+        try {
+            requestWorker();
+        } catch (OutOfMemoryError e) {
+            if (tasks.remove(task)) {
+                throw e;
+            }
+        }
+    }
+
+    private void requestWorker() {
+        if (requested.compareAndSet(false, true)) {
+            try {
+                pool.execute(this::work);
+            } catch (OutOfMemoryError e) {
+                requested.set(false);
+                throw e;
+            }
+        }
+    }
+
+    private void work() {
+        requested.set(false);
+        for (Runnable task; (task = tasks.poll()) != null; ) {
+            try {
+                if (!tasks.isEmpty()) {
+                    requestWorker();
+                }
+            } catch (OutOfMemoryError e) {
+                // The remaining tasks wait for this thread.
+            }
+            task.run();
+            Thread.interrupted(); // an interrupt is for one task only
+        }
+    }
+}
