@@ -215,6 +215,17 @@ def test_hold_that_gets_its_next_tag_from_a_late_response_is_renewed_early(w):
     assert hold.deadline > 15
 
 
+def test_lost_holds_of_one_tag_are_released_one_at_a_time(w):
+    for name in ("a1", "a2", "a3", "b4", "b5"):
+        w.lock(name)
+    w.ignores = lambda attempt: attempt.method == "KeepAlive" or attempt.fields.get("name") == "a1"
+    w.run_until(TTL)
+    assert {a.fields["name"] for a in w.sent("Release")} == {"a1", "b4", "b5"}
+    w.answer(w.sent("Release")[0])
+    w.run_until(TTL)
+    assert [a.fields["name"] for a in w.sent("Release")[-2:]] == ["a2", "a3"]
+
+
 def test_unknown_orphans_are_cancelled_a_few_at_a_time(w):
     for _ in range(100):
         w.release(w.lock("a"))

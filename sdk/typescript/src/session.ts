@@ -69,6 +69,7 @@ export class Session extends Lease {
   private checksumBelow = 0;
   private nextChecksumBelow = 0;
 
+  private readonly releases = new Map<string | undefined, Promise<void>>(); // by tag, the last background release
   private readonly orphans = new Set<number>(); // the seqs of those in the queue, or with a Cancel in flight
   private readonly orphanQueue: AcquireRef[] = [];
 
@@ -289,6 +290,16 @@ export class Session extends Lease {
     const acquire = this.withdraw(request);
     if (delayMs > 0) await sleep(delayMs, this.stopped);
     acquire.state = "discarded";
+    if (!token) return this.endPersistently(acquire);
+    // All holds can be lost at once. Their releases must not add to an overload, nor wait for another shard (H9).
+    const { tag } = acquire;
+    const release = Promise.resolve(this.releases.get(tag)).then(() => this.endPersistently(acquire, token));
+    this.releases.set(tag, release);
+    await release;
+    if (this.releases.get(tag) === release) this.releases.delete(tag);
+  }
+
+  private async endPersistently(acquire: Acquire, token?: number): Promise<void> {
     while (!this.stopped.aborted) {
       try {
         await this.end(acquire, token, now() + this.ttlMs);
@@ -299,7 +310,7 @@ export class Session extends Lease {
       }
       await sleep(this.ttlMs / 10, this.stopped);
     }
-    this.forget(request);
+    this.acquires.delete(acquire.seq);
   }
 
   /** Closes the session in the shards that it may use (H10). With nothing to list, it sends nothing. */

@@ -199,6 +199,21 @@ scriptedTest("the tags of short holds are renewed once, and an unused session cl
   assert.deepEqual(s.sent("Acquire").map(({ session_id }) => session_id), ["s1", "s1", "s1", "s1", "s2"]);
 });
 
+scriptedTest("the lost holds of one tag are released one at a time", async (s) => {
+  await s.lock("a1", "a2", "a3", "b4", "b5");
+  const gate = new AbortController();
+  const opened = once(gate.signal, "abort");
+  s.respond.Release = ({ name }) => (name === "a1" ? opened.then(() => ({})) : {});
+  const released = () => s.sent("Release").map(({ name }) => name);
+  s.time += ttlMs;
+  await eventually(() => released().length >= 3);
+  await s.advance(0, 0);
+  assert.deepEqual(released().sort(), ["a1", "b4", "b5"]);
+  gate.abort();
+  await eventually(() => released().length >= 5);
+  assert.deepEqual(released().slice(3), ["a2", "a3"]);
+});
+
 scriptedTest("only unknown orphans are cancelled, a few at a time", async (s) => {
   const [, released] = await s.lock("a1", "a2");
   const unknown = Array.from({ length: 20 }, (_, i) => 100 + i);

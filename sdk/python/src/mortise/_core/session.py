@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -12,7 +13,7 @@ from typing import TypeVar
 
 from .._errors import InvalidError, MortiseError, UnavailableError
 from .lease import Hold, Lease, Renewal, lease_end
-from .scheduler import Scheduler
+from .scheduler import Flag, Scheduler
 from .transport import Json, Transport
 
 T = TypeVar("T")
@@ -75,6 +76,7 @@ class Session(Lease):
         self._next_checksum_below = 0
         self._orphans: OrderedDict[int, str] = OrderedDict()  # names by seq, until their cancel starts
         self._cancelling: set[int] = set()  # the orphans whose cancel is in flight
+        self._releases: dict[str, Flag] = {}  # by tag, the completion of the last background release
 
     def _first_incomplete(self) -> int:
         return next(iter(self._incomplete), self._next_seq)
@@ -249,6 +251,20 @@ class Session(Lease):
     async def _discard(self, acquire: _Acquire, token: int | None, delay: float) -> None:
         await self.scheduler.wait(self.scheduler.now + delay)
         acquire.discarded = True
+        if not token:
+            await self._end_persistently(acquire, None)
+            return
+        # All holds can be lost at once. Their releases must not add to an overload, nor wait for another shard (H9).
+        tag, done = acquire.tag, Flag()
+        previous, self._releases[tag] = self._releases.get(tag), done
+        if previous:
+            await self.scheduler.wait(math.inf, previous)
+        await self._end_persistently(acquire, token)
+        if self._releases[tag] is done:
+            del self._releases[tag]
+        done.set()
+
+    async def _end_persistently(self, acquire: _Acquire, token: int | None) -> None:
         while True:
             try:
                 await self._end(acquire.seq, acquire.name, token, self.scheduler.now + self.ttl)

@@ -5,6 +5,7 @@ import io.github.mortiselock.LossReason;
 import io.github.mortiselock.MortiseException;
 import io.github.mortiselock.UnavailableException;
 import io.github.mortiselock.core.Transport.Result;
+import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.HashMap;
@@ -13,6 +14,7 @@ import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Queue;
 import java.util.Set;
 import java.util.function.Consumer;
 
@@ -67,6 +69,7 @@ final class Session extends Lease {
     private long checksumBelow;
     private long nextChecksumBelow;
     private final Orphans orphans = new Orphans(this);
+    private final Map<String, Queue<Cleanup>> releases = new HashMap<>(); // by tag; only the first is in flight
 
     Session(Core core, long ttl, Result opened) {
         super(core, ttl);
@@ -343,31 +346,61 @@ final class Session extends Lease {
     private final class Cleanup {
         private final Entry entry;
         private final long token;
-        private final Loop.Timer timer = loop.new Timer(this::send);
+        private final String tag;
+        private final Loop.Timer timer = loop.new Timer(this::start);
+        private final Loop.Timer retry = loop.new Timer(this::send);
         private Transport.Call call;
 
         Cleanup(Entry entry, long token, long delay) {
             this.entry = entry;
             this.token = token;
+            tag = entry.tag;
             timer.set(loop.now + delay);
         }
 
-        private void send() {
+        /** All holds can be lost at once. Releases must not add to an overload, nor wait for another shard (H9). */
+        private void start() {
             entry.state = State.DISCARDED;
+            if (token != 0) {
+                Queue<Cleanup> queue = releases.computeIfAbsent(tag, key -> new ArrayDeque<>());
+                queue.add(this);
+                if (queue.size() > 1) {
+                    return;
+                }
+            }
+            send();
+        }
+
+        private void finish() {
+            forget(entry.seq);
+            if (token == 0) {
+                return;
+            }
+            Queue<Cleanup> queue = releases.get(tag);
+            queue.remove();
+            if (queue.isEmpty()) {
+                releases.remove(tag);
+            } else {
+                queue.element().send();
+            }
+        }
+
+        private void send() {
             call = end(entry.name, entry.seq, token, loop.now + ttl, result -> {
                 if (retireIfOver(result)
                         || result.error() == null
                         || result.error() instanceof InvalidRequestException
                         || result.failedWith("TOKEN_NOT_CURRENT", "ACCESS_DENIED")) {
-                    forget(entry.seq);
+                    finish();
                 } else {
-                    timer.set(loop.now + ttl / 10);
+                    retry.set(loop.now + ttl / 10);
                 }
             });
         }
 
         void stop() {
             timer.stop();
+            retry.stop();
             if (call != null) {
                 call.cancel();
             }

@@ -421,6 +421,19 @@ class CoreTest {
     }
 
     @Test
+    void lostHoldsOfOneTagAreReleasedOneAtATime() {
+        List.of("a1", "a2", "b3", "b4").forEach(name -> lock(name, name.substring(0, 1)));
+        runUntil(9700);
+        assertEquals(2, count("Release"));
+        Send first = take("Release");
+        respond(take("Release"), 200, "{}");
+        assertEquals("b4", take("Release").body().get("name"));
+        assertEquals(0, count("Release"));
+        respond(first, 200, "{}");
+        assertEquals("a2", take("Release").body().get("name"));
+    }
+
+    @Test
     void onlyUnknownOrphansAreCancelledAFewAtATime() {
         lock("kept", "a");
         Hold released = lock("released", "a");
