@@ -17,6 +17,7 @@ var (
 	scaleDuration = flag.Duration("duration", 5*time.Minute, "how long the fleets hold their locks, or wait")
 	scalePause    = flag.Duration("pause", time.Second, "the mean time between two short locks of a fleet's client")
 	scaleWaiters  = flag.Int("waiters", 0, "the number of waiters of TestFleetOfWaiters; 0 skips it")
+	scaleTTL      = flag.Duration("fleet-ttl", linkTTL, "the session TTL of the fleets' clients")
 )
 
 // TestFleetOfClients requires that clients of the HTTP SDKs, with default settings, keep all their locks while they
@@ -37,7 +38,7 @@ func TestFleetOfClients(t *testing.T) {
 		first := len(clients)
 		for _, l := range sdks[:min(len(sdks), *scaleClients-first)] {
 			name := fmt.Sprint(l.name, "-", len(clients))
-			clients = append(clients, startProcess(t, l, name, linkTTL, &history.Log{}, l.addresses(c.Servers...)))
+			clients = append(clients, startProcess(t, l, name, *scaleTTL, &history.Log{}, l.addresses(c.Servers...)))
 		}
 		window := 8 * len(clients[first:]) // acquires in flight, for which the SDKs keep connections open
 		for k := range *scaleLocks {
@@ -93,7 +94,7 @@ func TestFleetOfWaiters(t *testing.T) {
 	c := cluster.Start(t, 3)
 	sdks := httpLanguages()
 	start := func(l language, name string) *process {
-		return startProcess(t, l, name, linkTTL, &history.Log{}, l.addresses(c.Servers...))
+		return startProcess(t, l, name, *scaleTTL, &history.Log{}, l.addresses(c.Servers...))
 	}
 	holder := start(sdks[0], "holder")
 	for i := range names {
