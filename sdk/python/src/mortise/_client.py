@@ -170,7 +170,7 @@ class Client(BaseClient):
     def close(self) -> None:
         """End all grants and waits. Locks that cannot be released within request_timeout expire instead."""
         self._driver.run(lambda engine: engine.close(), cancellable=False)
-        self._driver.flush_log()
+        self._driver.flush()
 
     def __enter__(self) -> Self:
         return self

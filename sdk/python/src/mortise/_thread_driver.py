@@ -11,7 +11,6 @@ import _thread
 import os
 import socket
 import threading
-import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
@@ -63,15 +62,6 @@ def _start_thread(target: Callable[..., object], *args: object) -> None:
     threading.Thread(target=target, args=args, name="mortise", daemon=True).start()
 
 
-def _try_start_thread(target: Callable[[], object]) -> bool:
-    """Return False if the process is at its thread limit."""
-    try:
-        _start_thread(target)
-    except RuntimeError:
-        return False
-    return True
-
-
 class ThreadDriver:
     """The engine's thread does no I/O (H3): each request, lookup and callback has a thread, and so has the log."""
 
@@ -98,11 +88,13 @@ class ThreadDriver:
                 self.mailbox.wake()
             raise
 
-    def flush_log(self) -> None:
-        flushed: SimpleQueue[None] = SimpleQueue()
-        self._log.post(partial(flushed.put, None))
-        with suppress(Empty):
-            flushed.get(timeout=1)
+    def flush(self) -> None:
+        """Wait briefly until the pending callbacks have started and the log records are written."""
+        for mailbox in (self._callbacks, self._log):
+            flushed: SimpleQueue[None] = SimpleQueue()
+            mailbox.post(partial(flushed.put, None))
+            with suppress(Empty):
+                flushed.get(timeout=1)
 
     def _serve_log(self) -> None:
         while not self._log.queue.empty():
@@ -112,8 +104,10 @@ class ThreadDriver:
         """Start a thread for each callback. For thousands of holds that takes longer than a renewal can wait."""
         while not self._callbacks.queue.empty():
             callback = self._callbacks.queue.get()
-            while not _try_start_thread(callback):
-                time.sleep(_clock.MAX_SLEEP)
+            try:
+                _start_thread(callback)
+            except RuntimeError:  # this thread may be the last that the process can have
+                callback()
 
     def _serve(self) -> None:
         scheduler, wake = self.engine.scheduler, 0.0
