@@ -31,6 +31,18 @@ final class Dispatcher implements Executor {
         }
     }
 
+    /** Reports whether a task has not started yet. */
+    boolean pending() {
+        return !tasks.isEmpty();
+    }
+
+    /** Requests a thread for the pending tasks. At the thread limit it throws OutOfMemoryError. */
+    void resume() {
+        if (pending()) {
+            requestWorker();
+        }
+    }
+
     private void requestWorker() {
         if (requested.compareAndSet(false, true)) {
             try {
@@ -46,11 +58,9 @@ final class Dispatcher implements Executor {
         requested.set(false);
         for (Runnable task; (task = tasks.poll()) != null; ) {
             try {
-                if (!tasks.isEmpty()) {
-                    requestWorker();
-                }
+                resume();
             } catch (OutOfMemoryError e) {
-                // The remaining tasks wait for this thread.
+                // The remaining tasks wait for this thread, or for the next call of resume.
             }
             task.run();
             Thread.interrupted(); // an interrupt is for one task only

@@ -34,7 +34,7 @@ public final class Engine {
     private final Clock clock = new Clock();
     private final Executor pool = new ThreadPoolExecutor(
             0, Integer.MAX_VALUE, 5, TimeUnit.SECONDS, new SynchronousQueue<>(), task -> thread("mortise-io", task));
-    private final Executor listeners = new Dispatcher(pool);
+    private final Dispatcher listeners = new Dispatcher(pool);
     /** Log handlers block each other, so more than one thread would not help. */
     private final Executor logger = new ThreadPoolExecutor(
             0, 1, 5, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), task -> thread("mortise-log", task));
@@ -89,6 +89,7 @@ public final class Engine {
             for (Effect effect; (effect = core.effects().peek()) != null; core.effects().remove()) {
                 perform(effect);
             }
+            listeners.resume();
         } catch (OutOfMemoryError e) {
             // The process is at its thread limit. The effect stays pending, and the timer thread retries it.
         }
@@ -134,7 +135,9 @@ public final class Engine {
     private void runTimers() {
         lock.lock();
         try {
-            while (!core.effects().isEmpty() || !core.finished() && core.nextTimer() < Long.MAX_VALUE) {
+            while (!core.effects().isEmpty()
+                    || listeners.pending()
+                    || !core.finished() && core.nextTimer() < Long.MAX_VALUE) {
                 long now = clock.now();
                 wakeAt = Math.min(core.nextTimer(), now + MAX_SLEEP);
                 try {

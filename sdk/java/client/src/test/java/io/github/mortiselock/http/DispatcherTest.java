@@ -42,6 +42,20 @@ class DispatcherTest {
     }
 
     @Test
+    void pendingTaskResumesAfterTheThreadLimit() {
+        dispatcher.execute(() -> {
+            atThreadLimit = false;
+            dispatcher.resume();
+            workers.remove().run();
+            completed.add(1);
+        });
+        dispatcher.execute(() -> completed.add(2));
+        atThreadLimit = true;
+        workers.remove().run();
+        assertEquals(List.of(2, 1), completed);
+    }
+
+    @Test
     void rejectedTaskCanBeSubmittedAgain() {
         Runnable task = () -> completed.add(1);
         atThreadLimit = true;
