@@ -2,6 +2,7 @@
 
 import json
 import random
+from itertools import groupby
 
 import pytest
 
@@ -224,6 +225,16 @@ def test_lost_holds_of_one_tag_are_released_one_at_a_time(w):
     w.answer(w.sent("Release")[0])
     w.run_until(TTL)
     assert [a.fields["name"] for a in w.sent("Release")[-2:]] == ["a2", "a3"]
+
+
+def test_release_that_fails_lets_the_next_of_its_tag_proceed(w):
+    w.lock("a1")
+    w.lock("a2")
+    w.busy.add("b3")
+    w.acquire("b3")  # keeps the session open
+    w.ignores = lambda attempt: attempt.method == "KeepAlive" or attempt.fields.get("name") == "a1"
+    w.run_until(3 * TTL)
+    assert [name for name, _ in groupby(a.fields["name"] for a in w.sent("Release"))] == ["a1", "a2", "a1"]
 
 
 def test_unknown_orphans_are_cancelled_a_few_at_a_time(w):

@@ -290,19 +290,9 @@ export class Session extends Lease {
     const acquire = this.withdraw(request);
     if (delayMs > 0) await sleep(delayMs, this.stopped);
     acquire.state = "discarded";
-    if (!token) return this.endPersistently(acquire);
-    // All holds can be lost at once. Their releases must not add to an overload, nor wait for another shard (H9).
-    const { tag } = acquire;
-    const release = Promise.resolve(this.releases.get(tag)).then(() => this.endPersistently(acquire, token));
-    this.releases.set(tag, release);
-    await release;
-    if (this.releases.get(tag) === release) this.releases.delete(tag);
-  }
-
-  private async endPersistently(acquire: Acquire, token?: number): Promise<void> {
     while (!this.stopped.aborted) {
       try {
-        await this.end(acquire, token, now() + this.ttlMs);
+        await (token ? this.releaseInTurn(acquire, token) : this.end(acquire, undefined, now() + this.ttlMs));
         break;
       } catch (e) {
         this.retired ||= hasReason(e, ...sessionOver);
@@ -310,7 +300,23 @@ export class Session extends Lease {
       }
       await sleep(this.ttlMs / 10, this.stopped);
     }
-    this.acquires.delete(acquire.seq);
+    this.forget(request);
+  }
+
+  /**
+   * Releases a hold after the earlier ones with its tag (H9). All holds can be lost at once. Their releases must not
+   * add to an overload, nor wait for another shard.
+   */
+  private async releaseInTurn(acquire: Acquire, token: number): Promise<void> {
+    const { tag } = acquire;
+    const send = () => (this.stopped.aborted ? undefined : this.end(acquire, token, now() + this.ttlMs));
+    const release = Promise.resolve(this.releases.get(tag)).then(send, send);
+    this.releases.set(tag, release);
+    try {
+      await release;
+    } finally {
+      if (this.releases.get(tag) === release) this.releases.delete(tag);
+    }
   }
 
   /** Closes the session in the shards that it may use (H10). With nothing to list, it sends nothing. */

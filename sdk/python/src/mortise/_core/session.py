@@ -251,23 +251,12 @@ class Session(Lease):
     async def _discard(self, acquire: _Acquire, token: int | None, delay: float) -> None:
         await self.scheduler.wait(self.scheduler.now + delay)
         acquire.discarded = True
-        if not token:
-            await self._end_persistently(acquire, None)
-            return
-        # All holds can be lost at once. Their releases must not add to an overload, nor wait for another shard (H9).
-        tag, done = acquire.tag, Flag()
-        previous, self._releases[tag] = self._releases.get(tag), done
-        if previous:
-            await self.scheduler.wait(math.inf, previous)
-        await self._end_persistently(acquire, token)
-        if self._releases[tag] is done:
-            del self._releases[tag]
-        done.set()
-
-    async def _end_persistently(self, acquire: _Acquire, token: int | None) -> None:
         while True:
             try:
-                await self._end(acquire.seq, acquire.name, token, self.scheduler.now + self.ttl)
+                if token:
+                    await self._release_in_turn(acquire, token)
+                else:
+                    await self._end(acquire.seq, acquire.name, None, self.scheduler.now + self.ttl)
                 break
             except MortiseError as e:
                 self.retired |= e.reason in SESSION_OVER
@@ -275,6 +264,22 @@ class Session(Lease):
                     break
             await self.scheduler.wait(self.scheduler.now + self.ttl / 10)
         self.forget(acquire.seq)
+
+    async def _release_in_turn(self, acquire: _Acquire, token: int) -> None:
+        """Release a hold after the earlier ones with its tag (H9).
+
+        All holds can be lost at once. Their releases must not add to an overload, nor wait for another shard.
+        """
+        tag, done = acquire.tag, Flag()
+        previous, self._releases[tag] = self._releases.get(tag), done
+        if previous:
+            await self.scheduler.wait(math.inf, previous)
+        try:
+            await self._end(acquire.seq, acquire.name, token, self.scheduler.now + self.ttl)
+        finally:
+            if self._releases[tag] is done:
+                del self._releases[tag]
+            done.set()
 
     def close(self) -> None:
         """Close the session in the shards where it may hold or wait (H10). What that misses expires."""

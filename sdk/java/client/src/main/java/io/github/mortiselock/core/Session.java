@@ -348,7 +348,6 @@ final class Session extends Lease {
         private final long token;
         private final String tag;
         private final Loop.Timer timer = loop.new Timer(this::start);
-        private final Loop.Timer retry = loop.new Timer(this::send);
         private Transport.Call call;
 
         Cleanup(Entry entry, long token, long delay) {
@@ -371,8 +370,7 @@ final class Session extends Lease {
             send();
         }
 
-        private void finish() {
-            forget(entry.seq);
+        private void startNext() {
             if (token == 0) {
                 return;
             }
@@ -391,16 +389,16 @@ final class Session extends Lease {
                         || result.error() == null
                         || result.error() instanceof InvalidRequestException
                         || result.failedWith("TOKEN_NOT_CURRENT", "ACCESS_DENIED")) {
-                    finish();
+                    forget(entry.seq);
                 } else {
-                    retry.set(loop.now + ttl / 10);
+                    timer.set(loop.now + ttl / 10);
                 }
+                startNext();
             });
         }
 
         void stop() {
             timer.stop();
-            retry.stop();
             if (call != null) {
                 call.cancel();
             }
