@@ -69,6 +69,7 @@ export class Session extends Lease {
   private checksumBelow = 0;
   private nextChecksumBelow = 0;
 
+  private readonly releases = new Map<string | undefined, Promise<void>>(); // by tag, the last background release
   private readonly orphans = new Set<number>(); // the seqs of those in the queue, or with a Cancel in flight
   private readonly orphanQueue: AcquireRef[] = [];
 
@@ -291,7 +292,7 @@ export class Session extends Lease {
     acquire.state = "discarded";
     while (!this.stopped.aborted) {
       try {
-        await this.end(acquire, token, now() + this.ttlMs);
+        await (token ? this.releaseInTurn(acquire, token) : this.end(acquire, undefined, now() + this.ttlMs));
         break;
       } catch (e) {
         this.retired ||= hasReason(e, ...sessionOver);
@@ -300,6 +301,22 @@ export class Session extends Lease {
       await sleep(this.ttlMs / 10, this.stopped);
     }
     this.forget(request);
+  }
+
+  /**
+   * Releases a hold after the earlier ones with its tag (H9). All holds can be lost at once. Their releases must not
+   * add to an overload, nor wait for another shard.
+   */
+  private async releaseInTurn(acquire: Acquire, token: number): Promise<void> {
+    const { tag } = acquire;
+    const send = () => (this.stopped.aborted ? undefined : this.end(acquire, token, now() + this.ttlMs));
+    const release = Promise.resolve(this.releases.get(tag)).then(send, send);
+    this.releases.set(tag, release);
+    try {
+      await release;
+    } finally {
+      if (this.releases.get(tag) === release) this.releases.delete(tag);
+    }
   }
 
   /** Closes the session in the shards that it may use (H10). With nothing to list, it sends nothing. */

@@ -5,6 +5,7 @@ import io.github.mortiselock.core.Effect;
 import java.lang.System.Logger.Level;
 import java.security.SecureRandom;
 import java.util.concurrent.Executor;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
@@ -33,6 +34,11 @@ public final class Engine {
     private final Clock clock = new Clock();
     private final Executor pool = new ThreadPoolExecutor(
             0, Integer.MAX_VALUE, 5, TimeUnit.SECONDS, new SynchronousQueue<>(), task -> thread("mortise-io", task));
+    private final Dispatcher listeners = new Dispatcher(pool);
+    /** Log handlers block each other, so more than one thread would not help. */
+    private final Executor logger = new ThreadPoolExecutor(
+            0, 1, 5, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), task -> thread("mortise-log", task));
+
     private final Core core;
     private final Network network;
     private long wakeAt = Long.MAX_VALUE; // of the timer thread
@@ -83,6 +89,7 @@ public final class Engine {
             for (Effect effect; (effect = core.effects().peek()) != null; core.effects().remove()) {
                 perform(effect);
             }
+            listeners.resume();
         } catch (OutOfMemoryError e) {
             // The process is at its thread limit. The effect stays pending, and the timer thread retries it.
         }
@@ -104,9 +111,9 @@ public final class Engine {
         } else if (effect instanceof Effect.LookUp lookUp) {
             network.lookUp(lookUp.endpoint());
         } else if (effect instanceof Effect.Log log) {
-            pool.execute(() -> LOG.log(log.level(), log.message()));
+            log(log);
         } else if (effect instanceof Effect.Notify notify) {
-            pool.execute(() -> {
+            listeners.execute(() -> {
                 try {
                     notify.task().run();
                 } catch (RuntimeException e) {
@@ -116,11 +123,21 @@ public final class Engine {
         }
     }
 
+    private void log(Effect.Log record) {
+        try {
+            logger.execute(() -> LOG.log(record.level(), record.message()));
+        } catch (OutOfMemoryError e) {
+            // The record is queued, and the next one starts the thread.
+        }
+    }
+
     /** Runs until the core is finished or has no timers, so that an unused client has no thread. */
     private void runTimers() {
         lock.lock();
         try {
-            while (!core.effects().isEmpty() || !core.finished() && core.nextTimer() < Long.MAX_VALUE) {
+            while (!core.effects().isEmpty()
+                    || listeners.pending()
+                    || !core.finished() && core.nextTimer() < Long.MAX_VALUE) {
                 long now = clock.now();
                 wakeAt = Math.min(core.nextTimer(), now + MAX_SLEEP);
                 try {
