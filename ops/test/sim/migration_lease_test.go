@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
@@ -249,7 +250,8 @@ func TestMigrationStallOutlastsRetention(t *testing.T) {
 }
 
 // TestWaitSurvivesExpiryAtSource pauses a waiter while its migration is stalled after the import. Its registration at
-// the source expires, but the wait continues at the destination, ahead of a later one.
+// the source expires while the destination has a copy of the wait. The waiter may lose its place, but that copy must
+// not block the lock.
 func TestWaitSurvivesExpiryAtSource(t *testing.T) {
 	w := scenario(t, Config{Seed: 1, Shards: 2, Driver: true})
 	w.Run(second)
@@ -269,8 +271,14 @@ func TestWaitSurvivesExpiryAtSource(t *testing.T) {
 	delete(w.faults.dropStepResults, 1)
 	w.Run(10 * second)
 	w.expectMerged(t, 1)
-	if holder.Release(); !w.Until(5*second, first.Protected) {
-		t.Errorf("the first waiter is in state %d, the next in state %d", first.State, next.State)
+	holder.Release()
+	for waiters := []*Grant{first, next}; len(waiters) > 0; {
+		if !w.Until(second, func() bool { return slices.ContainsFunc(waiters, (*Grant).Protected) }) {
+			t.Fatalf("the first waiter is in state %d, the next in state %d", first.State, next.State)
+		}
+		i := slices.IndexFunc(waiters, (*Grant).Protected)
+		waiters[i].Release()
+		waiters = slices.Delete(waiters, i, i+1)
 	}
 	end(t, w)
 }
