@@ -2,6 +2,7 @@ package mortise
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/mortise-lock/mortise/sdk/internal/memservice"
@@ -15,6 +16,7 @@ func TestGrantsFollowTheirTags(t *testing.T) {
 		for i := range 12 {
 			b.svc.With(func(m *memservice.Model, now memservice.Time) { m.Move("job", now) })
 			time.Sleep(7 * time.Second)
+			synctest.Wait()
 			for _, g := range []*Grant{moves, stays} {
 				left := time.Until(g.Deadline())
 				if err := g.Check(t.Context()); err != nil || left < DefaultSessionTTL/2 || left > DefaultSessionTTL {

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/mortise-lock/mortise/proto/await"
@@ -60,6 +61,7 @@ func TestSlowGatewaysGetFewHandshakes(t *testing.T) {
 		g, err := c.Lock(t.Context(), "job")
 		must(t, g, err)
 		time.Sleep(2 * time.Minute)
+		synctest.Wait()
 		if dials.Load() > 9 || open.Load() != 1 {
 			t.Errorf("got %d dials and %d open connections, want at most 9 and 1", dials.Load(), open.Load())
 		}

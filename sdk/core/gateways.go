@@ -165,7 +165,7 @@ func (g *gateway) available() bool { return g.dialAt <= g.table.s.now }
 func (g *gateway) responsive() bool { return g.current != nil && g.current.responded }
 
 // needsConnection reports whether the next attempt would replace the current stream.
-func (g *gateway) needsConnection() bool { return g.current != nil && g.current.exhaustedPatience() }
+func (g *gateway) needsConnection() bool { return g.current != nil && g.current.uselessForTooLong() }
 
 // send starts an attempt.
 func (g *gateway) send(from sender) *attempt {
@@ -212,14 +212,14 @@ func (g *gateway) replaceStream() {
 	}
 }
 
-// exhaustedPatience reports whether the stream has been useless for long enough to try a new connection.
-func (st *stream) exhaustedPatience() bool {
-	s, limit := st.gateway.table.s, maxSilentPatience
+// uselessForTooLong reports whether the stream has been useless for long enough to try a new connection.
+func (st *stream) uselessForTooLong() bool {
+	s, limit := st.gateway.table.s, maxSilentUselessTime
 	if st.responded {
-		limit = maxPatience
+		limit = maxUselessTime
 	}
-	patience := doubled(s.cfg.patience(), st.gateway.replacements, limit)
-	return st.uselessSince != 0 && s.now-st.uselessSince > patience
+	allowed := doubled(s.cfg.uselessTime(), st.gateway.replacements, limit)
+	return st.uselessSince != 0 && s.now-st.uselessSince > allowed
 }
 
 func (st *stream) dial() {

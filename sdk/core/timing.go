@@ -23,12 +23,12 @@ const (
 	// maxSilence is the time without a frame after which a stream is closed, whether it is unused or dead. It exceeds
 	// a handshake with an overloaded gateway, and is below the gateway's own idle timeout.
 	maxSilence = 20 * time.Second
-	// minPatience is the least time for which a stream may be useless before a new connection replaces it. It exceeds a
-	// handshake between regions.
-	minPatience = time.Second
-	// That time doubles with each replacement, up to maxSilentPatience, within which a call should find a gateway that
-	// has recovered. If the gateway does respond, the cause is probably a shard, and maxPatience applies.
-	maxSilentPatience, maxPatience = 10 * time.Second, time.Minute
+	// minUselessTime is the least time for which a stream may be useless before a new connection replaces it. It
+	// exceeds a handshake between regions.
+	minUselessTime = time.Second
+	// That time doubles with each replacement, up to maxSilentUselessTime, within which a call should find a gateway
+	// that has recovered. If the gateway does respond, the cause is probably a shard, and maxUselessTime applies.
+	maxSilentUselessTime, maxUselessTime = 10 * time.Second, time.Minute
 	// minDialBackoff and maxDialBackoff bound the pause between a gateway's failure and the next dial.
 	minDialBackoff, maxDialBackoff = 25 * time.Millisecond, time.Second
 	// minReturnDelay is the time after a failover from which a session tries its earlier gateways again. returnJitter
@@ -63,8 +63,8 @@ func (c *Config) repeatSteps() int {
 // callLateness is the time after which the first attempt of a call is late (H12).
 func (c *Config) callLateness() time.Duration { return min(c.repeatInterval(), maxCallLateness) }
 
-// patience is the time for which a stream may be useless. It lets a new connection still save a lease.
-func (c *Config) patience() time.Duration { return max(c.renewInterval(), minPatience) }
+// uselessTime is the time for which a stream may be useless. It lets a new connection still save a lease.
+func (c *Config) uselessTime() time.Duration { return max(c.renewInterval(), minUselessTime) }
 
 // renewalReserve is the least lease with which a hold's renewal starts. A grant that has less is renewed early (H5).
 func (c *Config) renewalReserve() time.Duration { return c.TTL * 6 / 10 }
