@@ -54,6 +54,8 @@ func (m *AcquireRequest) CodeFields(c *wire.Coder) {
 	wire.Varint(c, 14, &m.Seq)
 	wire.Varint(c, 15, &m.FirstIncompleteSeq)
 	wire.Bool(c, 16, &m.FirstAttempt)
+	wire.Bool(c, 17, &m.Provisional)
+	wire.Optional(c, 18, &m.Token)
 }
 
 // CodeFields is for internal use.

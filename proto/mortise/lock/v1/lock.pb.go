@@ -2085,7 +2085,13 @@ type AcquireRequest struct {
 	FirstIncompleteSeq uint64 `protobuf:"varint,15,opt,name=first_incomplete_seq,json=firstIncompleteSeq,proto3" json:"first_incomplete_seq,omitempty"`
 	// No earlier request had this seq or request_id, so the acquire cannot hold or wait yet. The gateway may then reject
 	// it for overload or a quota without asking the shard.
-	FirstAttempt  bool `protobuf:"varint,16,opt,name=first_attempt,json=firstAttempt,proto3" json:"first_attempt,omitempty"`
+	FirstAttempt bool `protobuf:"varint,16,opt,name=first_attempt,json=firstAttempt,proto3" json:"first_attempt,omitempty"`
+	// With seq: lock_delay_ms and min_hold_ms apply only once the grant has been confirmed with `token`. A delayed copy
+	// of an abandoned acquire then leaves no delay. The client must not act as holder before the confirmation returns.
+	Provisional bool `protobuf:"varint,17,opt,name=provisional,proto3" json:"provisional,omitempty"`
+	// With seq: repeats the acquire to confirm its grant, which had this fencing token. The response is the grant again,
+	// or STALE_REQUEST if that hold has ended. Such a request never creates a hold or wait.
+	Token         *uint64 `protobuf:"varint,18,opt,name=token,proto3,oneof" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2230,6 +2236,20 @@ func (x *AcquireRequest) GetFirstAttempt() bool {
 		return x.FirstAttempt
 	}
 	return false
+}
+
+func (x *AcquireRequest) GetProvisional() bool {
+	if x != nil {
+		return x.Provisional
+	}
+	return false
+}
+
+func (x *AcquireRequest) GetToken() uint64 {
+	if x != nil && x.Token != nil {
+		return *x.Token
+	}
+	return 0
 }
 
 type AcquireResponse struct {
@@ -4046,7 +4066,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
 	"\x04tags\x18\x02 \x03(\tR\x04tags\x12\x14\n" +
 	"\x05names\x18\x03 \x03(\tR\x05names\"\x16\n" +
-	"\x14CloseSessionResponse\"\xdc\x04\n" +
+	"\x14CloseSessionResponse\"\xa3\x05\n" +
 	"\x0eAcquireRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\tR\tsessionId\x12\x12\n" +
@@ -4066,7 +4086,9 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\vmin_hold_ms\x18\r \x01(\x04H\x05R\tminHoldMs\x88\x01\x01\x12\x10\n" +
 	"\x03seq\x18\x0e \x01(\x04R\x03seq\x120\n" +
 	"\x14first_incomplete_seq\x18\x0f \x01(\x04R\x12firstIncompleteSeq\x12#\n" +
-	"\rfirst_attempt\x18\x10 \x01(\bR\ffirstAttemptB\n" +
+	"\rfirst_attempt\x18\x10 \x01(\bR\ffirstAttempt\x12 \n" +
+	"\vprovisional\x18\x11 \x01(\bR\vprovisional\x12\x19\n" +
+	"\x05token\x18\x12 \x01(\x04H\x06R\x05token\x88\x01\x01B\n" +
 	"\n" +
 	"\b_permitsB\b\n" +
 	"\x06_limitB\n" +
@@ -4074,7 +4096,8 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\b_wait_msB\x10\n" +
 	"\x0e_lock_delay_msB\t\n" +
 	"\a_ttl_msB\x0e\n" +
-	"\f_min_hold_ms\"\xa3\x02\n" +
+	"\f_min_hold_msB\b\n" +
+	"\x06_token\"\xa3\x02\n" +
 	"\x0fAcquireResponse\x12\x18\n" +
 	"\agranted\x18\x01 \x01(\bR\agranted\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12 \n" +

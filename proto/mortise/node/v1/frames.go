@@ -63,6 +63,8 @@ func (m *Acquire) CodeFields(c *wire.Coder) {
 	wire.Bool(c, 12, &m.Poll)
 	wire.String(c, 13, &m.Value)
 	wire.Varint(c, 14, &m.MinHoldMs)
+	wire.Bool(c, 15, &m.Provisional)
+	wire.Varint(c, 16, &m.Token)
 }
 
 // CodeFields is for internal use.

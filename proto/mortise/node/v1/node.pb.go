@@ -1188,9 +1188,12 @@ type Acquire struct {
 	LockDelayMs uint64                 `protobuf:"varint,8,opt,name=lock_delay_ms,json=lockDelayMs,proto3" json:"lock_delay_ms,omitempty"`
 	// As in AcquireRequest. A grant to a queued poll with a request_id is provisional until the request is sent again
 	// to collect it.
-	Poll          bool   `protobuf:"varint,12,opt,name=poll,proto3" json:"poll,omitempty"`
-	Value         string `protobuf:"bytes,13,opt,name=value,proto3" json:"value,omitempty"`
-	MinHoldMs     uint64 `protobuf:"varint,14,opt,name=min_hold_ms,json=minHoldMs,proto3" json:"min_hold_ms,omitempty"`
+	Poll        bool   `protobuf:"varint,12,opt,name=poll,proto3" json:"poll,omitempty"`
+	Value       string `protobuf:"bytes,13,opt,name=value,proto3" json:"value,omitempty"`
+	MinHoldMs   uint64 `protobuf:"varint,14,opt,name=min_hold_ms,json=minHoldMs,proto3" json:"min_hold_ms,omitempty"`
+	Provisional bool   `protobuf:"varint,15,opt,name=provisional,proto3" json:"provisional,omitempty"`
+	// If not 0, the request confirms a grant, as in AcquireRequest.
+	Token         uint64 `protobuf:"varint,16,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1298,6 +1301,20 @@ func (x *Acquire) GetValue() string {
 func (x *Acquire) GetMinHoldMs() uint64 {
 	if x != nil {
 		return x.MinHoldMs
+	}
+	return 0
+}
+
+func (x *Acquire) GetProvisional() bool {
+	if x != nil {
+		return x.Provisional
+	}
+	return false
+}
+
+func (x *Acquire) GetToken() uint64 {
+	if x != nil {
+		return x.Token
 	}
 	return 0
 }
@@ -7122,7 +7139,7 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x120\n" +
-	"\x14first_incomplete_seq\x18\x04 \x01(\x04R\x12firstIncompleteSeq\"\xe3\x02\n" +
+	"\x14first_incomplete_seq\x18\x04 \x01(\x04R\x12firstIncompleteSeq\"\x9b\x03\n" +
 	"\aAcquire\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
@@ -7134,7 +7151,9 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\rlock_delay_ms\x18\b \x01(\x04R\vlockDelayMs\x12\x12\n" +
 	"\x04poll\x18\f \x01(\bR\x04poll\x12\x14\n" +
 	"\x05value\x18\r \x01(\tR\x05value\x12\x1e\n" +
-	"\vmin_hold_ms\x18\x0e \x01(\x04R\tminHoldMs\"\x80\x01\n" +
+	"\vmin_hold_ms\x18\x0e \x01(\x04R\tminHoldMs\x12 \n" +
+	"\vprovisional\x18\x0f \x01(\bR\vprovisional\x12\x14\n" +
+	"\x05token\x18\x10 \x01(\x04R\x05token\"\x80\x01\n" +
 	"\x06Cancel\x126\n" +
 	"\x06header\x18\x01 \x01(\v2\x1e.mortise.node.v1.SessionHeaderR\x06header\x12*\n" +
 	"\x02id\x18\x02 \x01(\v2\x1a.mortise.node.v1.AcquireIdR\x02id\x12\x12\n" +
