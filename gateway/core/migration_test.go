@@ -333,7 +333,7 @@ func TestCancelAfterIdleDrop(t *testing.T) {
 	w.boot()
 	c := w.openUnary(t)
 	c.release(c.acquire("x"))
-	w.shards[0].end(c.registration(1), lockv1.LostReason_LOST_REASON_IDLE)
+	w.shards[0].end(c.registration(1), endedIdle)
 	if a := w.do(t, &lockv1.CancelRequest{SessionId: c.token, Name: "x", Seq: 2}); a.Failure != nil {
 		t.Fatal(a.Failure)
 	}

@@ -85,7 +85,7 @@ func (s *modelShard) useSession(h *nodev1.SessionHeader, id *nodev1.AcquireId) (
 	r := s.lookup(session)
 	if r == nil {
 		e := s.lastEnd(session)
-		if e != nil && (endsSession(e.endReason) || e.endReason != lockv1.LostReason_LOST_REASON_IDLE && id.Seq == 0) {
+		if e != nil && (endsSession(e.endReason) || e.endReason != endedIdle && id.Seq == 0) {
 			return nil, sessionEnded()
 		}
 		r = s.register(session)
@@ -98,7 +98,7 @@ func (s *modelShard) useSession(h *nodev1.SessionHeader, id *nodev1.AcquireId) (
 }
 
 func (s *modelShard) releaseUnregistered(id shard.SessionID) *nodev1.Response {
-	if e := s.lastEnd(id); e != nil && e.endReason != lockv1.LostReason_LOST_REASON_IDLE {
+	if e := s.lastEnd(id); e != nil && e.endReason != endedIdle {
 		return sessionEnded()
 	}
 	return reject(codes.FailedPrecondition, reason.TokenNotCurrent)

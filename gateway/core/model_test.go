@@ -111,6 +111,9 @@ func (s *modelShard) grant(l *modelLock, o *modelAcquire) {
 	s.grants = append(s.grants, fmt.Sprint(o.name, " ", o.key))
 }
 
+// endedIdle is the cause for which an empty, unused registration ends. Clients never see it.
+const endedIdle = lockv1.LostReason_LOST_REASON_UNSPECIFIED
+
 func (s *modelShard) end(r *modelRegistration, cause lockv1.LostReason) {
 	r.live, r.endReason = false, cause
 	for _, k := range slices.Sorted(maps.Keys(r.acquires)) {
@@ -290,9 +293,7 @@ func (s *modelShard) apply(req *nodev1.Request) *nodev1.Response {
 		l := &nodev1.ListRegistrationsResult{}
 		for _, r := range s.regs {
 			if r.live {
-				l.Registrations = append(l.Registrations, &nodev1.RegistrationInfo{
-					SessionId: r.sess[:], Client: "c", Registration: r.num,
-				})
+				l.Registrations = append(l.Registrations, &nodev1.RegistrationInfo{SessionId: r.sess[:], Client: "c"})
 			}
 		}
 		return &nodev1.Response{Result: &nodev1.Response_ListRegistrations{ListRegistrations: l}}

@@ -97,7 +97,7 @@ func (s *sessionStorm) act(i int) {
 			sh.end(r, lockv1.LostReason_LOST_REASON_EXPIRED)
 		} else if r != nil {
 			s.renew(c, true) // the idle timeout exceeds the TTL
-			sh.end(r, lockv1.LostReason_LOST_REASON_IDLE)
+			sh.end(r, endedIdle)
 		}
 	case kind == 18:
 		w.elect(sh, uint64(w.rng.IntN(3)+1))

@@ -11,8 +11,7 @@ func lostHolds(hs []shard.LostHold, reason shard.Reason, actor, comment string) 
 	out := make([]*lockv1.LostHold, len(hs))
 	for i, h := range hs {
 		out[i] = &lockv1.LostHold{
-			Name: h.Name, Token: uint64(h.Token), Seq: h.Acquire.Seq, Reason: lostReason(reason), Actor: actor,
-			Comment: comment,
+			Name: h.Name, Token: uint64(h.Token), Reason: lostReason(reason), Actor: actor, Comment: comment,
 		}
 	}
 	return out

@@ -135,7 +135,7 @@ func listRegistrations(
 	for _, v := range page {
 		res.Registrations = append(res.Registrations, &nodev1.RegistrationInfo{
 			SessionId: bytes.Clone(v.Session[:]), Client: v.Client, TtlMs: uint64(v.TTL / ms),
-			Registration: uint64(v.Registration), Holds: uint64(v.Holds), Waits: uint64(v.Waits),
+			Holds: uint64(v.Holds), Waits: uint64(v.Waits),
 		})
 	}
 	return res

@@ -123,8 +123,6 @@ const (
 const (
 	// NotLeader means that the node does not lead the shard. Nothing was proposed.
 	NotLeader = "NOT_LEADER"
-	// Transferring means that a leadership transfer is in progress. Nothing was proposed.
-	Transferring = "TRANSFERRING"
 	// NotOwner means that the shard does not own the lock name.
 	NotOwner = "NOT_OWNER"
 	// Moved means that the lock or the registration's state migrated to another shard.

@@ -182,9 +182,7 @@ func (n *Node) send(r *Request) {
 	r.id, r.node, r.sentAt, r.delayed = d.lastID, n, d.timers.Now, false
 	d.inFlight[r.id], r.Waiting = r, r.Msg.GetDescribe().GetWaitMs() > 0
 	n.count(r, 1)
-	msg := &nodev1.Request{
-		Id: r.id, MapGeneration: d.generation, Op: r.Msg.Op, OverQuota: r.Msg.OverQuota, Account: r.Msg.Account,
-	}
+	msg := &nodev1.Request{Id: r.id, Op: r.Msg.Op, OverQuota: r.Msg.OverQuota, Account: r.Msg.Account}
 	if s != nil {
 		msg.Shard, r.term = uint32(s.ID), s.Term
 		msg.Shedding, s.shedding = s.shedding, false

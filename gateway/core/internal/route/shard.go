@@ -223,8 +223,6 @@ func (s *Shard) retry(n *Node, r *Request, resp *nodev1.Response) {
 		if s.LeaderID == n.ID {
 			s.setLeader(0)
 		}
-	case reason.Transferring:
-		// The request was not proposed.
 	default:
 		r.Ambiguous = true
 	}

@@ -213,8 +213,6 @@ const (
 	LostReason_LOST_REASON_RELEASED_BY_TOKEN LostReason = 4
 	// The session was closed.
 	LostReason_LOST_REASON_CLOSED LostReason = 5
-	// The registration was empty and unused for ten minutes. This never applies to a hold.
-	LostReason_LOST_REASON_IDLE LostReason = 6
 )
 
 // Enum value maps for LostReason.
@@ -226,7 +224,6 @@ var (
 		3: "LOST_REASON_REVOKED",
 		4: "LOST_REASON_RELEASED_BY_TOKEN",
 		5: "LOST_REASON_CLOSED",
-		6: "LOST_REASON_IDLE",
 	}
 	LostReason_value = map[string]int32{
 		"LOST_REASON_UNSPECIFIED":       0,
@@ -235,7 +232,6 @@ var (
 		"LOST_REASON_REVOKED":           3,
 		"LOST_REASON_RELEASED_BY_TOKEN": 4,
 		"LOST_REASON_CLOSED":            5,
-		"LOST_REASON_IDLE":              6,
 	}
 )
 
@@ -532,10 +528,10 @@ type Holder struct {
 	HeldForMs uint64 `protobuf:"varint,5,opt,name=held_for_ms,json=heldForMs,proto3" json:"held_for_ms,omitempty"`
 	// The granting leader's wall clock, for display only.
 	GrantedUnixMs int64 `protobuf:"varint,6,opt,name=granted_unix_ms,json=grantedUnixMs,proto3" json:"granted_unix_ms,omitempty"`
-	// The holder's SessionInfo.id. Set by Describe and List; empty in rejections and events.
+	// The holder's SessionInfo.id. Set by Describe and List; empty in the response to an acquire.
 	Session string `protobuf:"bytes,7,opt,name=session,proto3" json:"session,omitempty"`
-	// The value of the hold's acquire. Describe sets it for every holder, rejections and events for the first holder
-	// only, and List for none.
+	// The value of the hold's acquire. Describe sets it for every holder, the response to an acquire for the first
+	// holder only, and List for none.
 	Value         string `protobuf:"bytes,8,opt,name=value,proto3" json:"value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -841,6 +837,7 @@ type Call_Cancel struct {
 }
 
 type Call_Close struct {
+	// A stream carries one close at a time. Another fails with LIMIT_REACHED until that one has its reply.
 	Close *CloseSessionRequest `protobuf:"bytes,8,opt,name=close,proto3,oneof"`
 }
 
@@ -1294,11 +1291,10 @@ type LostHold struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Name   string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Token  uint64                 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
-	Seq    uint64                 `protobuf:"varint,3,opt,name=seq,proto3" json:"seq,omitempty"`
-	Reason LostReason             `protobuf:"varint,4,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
+	Reason LostReason             `protobuf:"varint,3,opt,name=reason,proto3,enum=mortise.lock.v1.LostReason" json:"reason,omitempty"`
 	// For FORCED and REVOKED: the admin's identity (without a policy, the IP address) and stated reason.
-	Actor         string `protobuf:"bytes,5,opt,name=actor,proto3" json:"actor,omitempty"`
-	Comment       string `protobuf:"bytes,6,opt,name=comment,proto3" json:"comment,omitempty"`
+	Actor         string `protobuf:"bytes,4,opt,name=actor,proto3" json:"actor,omitempty"`
+	Comment       string `protobuf:"bytes,5,opt,name=comment,proto3" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1343,13 +1339,6 @@ func (x *LostHold) GetName() string {
 func (x *LostHold) GetToken() uint64 {
 	if x != nil {
 		return x.Token
-	}
-	return 0
-}
-
-func (x *LostHold) GetSeq() uint64 {
-	if x != nil {
-		return x.Seq
 	}
 	return 0
 }
@@ -4005,14 +3994,13 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\n" +
 	"FastResult\x12\x0e\n" +
 	"\x02ok\x18\x01 \x01(\bR\x02ok\x12/\n" +
-	"\x06holder\x18\x02 \x01(\v2\x17.mortise.lock.v1.HolderR\x06holder\"\xab\x01\n" +
+	"\x06holder\x18\x02 \x01(\v2\x17.mortise.lock.v1.HolderR\x06holder\"\x99\x01\n" +
 	"\bLostHold\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x10\n" +
-	"\x03seq\x18\x03 \x01(\x04R\x03seq\x123\n" +
-	"\x06reason\x18\x04 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
-	"\x05actor\x18\x05 \x01(\tR\x05actor\x12\x18\n" +
-	"\acomment\x18\x06 \x01(\tR\acomment\"S\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\x123\n" +
+	"\x06reason\x18\x03 \x01(\x0e2\x1b.mortise.lock.v1.LostReasonR\x06reason\x12\x14\n" +
+	"\x05actor\x18\x04 \x01(\tR\x05actor\x12\x18\n" +
+	"\acomment\x18\x05 \x01(\tR\acomment\"S\n" +
 	"\x12OpenSessionRequest\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x12\x1a\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x04H\x00R\x05ttlMs\x88\x01\x01B\t\n" +
@@ -4244,7 +4232,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x11FAST_VERB_ACQUIRE\x10\x01\x12\x14\n" +
 	"\x10FAST_VERB_EXTEND\x10\x02\x12\x15\n" +
 	"\x11FAST_VERB_RELEASE\x10\x03\x12\x16\n" +
-	"\x12FAST_VERB_DESCRIBE\x10\x04*\xc4\x01\n" +
+	"\x12FAST_VERB_DESCRIBE\x10\x04*\xae\x01\n" +
 	"\n" +
 	"LostReason\x12\x1b\n" +
 	"\x17LOST_REASON_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -4252,8 +4240,7 @@ const file_mortise_lock_v1_lock_proto_rawDesc = "" +
 	"\x12LOST_REASON_FORCED\x10\x02\x12\x17\n" +
 	"\x13LOST_REASON_REVOKED\x10\x03\x12!\n" +
 	"\x1dLOST_REASON_RELEASED_BY_TOKEN\x10\x04\x12\x16\n" +
-	"\x12LOST_REASON_CLOSED\x10\x05\x12\x14\n" +
-	"\x10LOST_REASON_IDLE\x10\x06*i\n" +
+	"\x12LOST_REASON_CLOSED\x10\x05*i\n" +
 	"\tHoldState\x12\x1a\n" +
 	"\x16HOLD_STATE_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fHOLD_STATE_HELD\x10\x01\x12\x13\n" +

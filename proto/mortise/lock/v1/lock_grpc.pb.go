@@ -52,7 +52,8 @@ type LockServiceClient interface {
 	// noted in Call. A session can have any number of streams. The end of a stream does not affect the session, but
 	// leaves the outcome of its open calls unknown.
 	//
-	// A gateway ends a stream after an oversized or malformed frame, after 30 s without a frame, and when it shuts down.
+	// A gateway ends a stream after an oversized or malformed frame, after 30 s without a frame, and when it shuts down. At
+	// its limit of streams, it ends a new one with LIMIT_REACHED as soon as it has replied to all of that stream's calls.
 	Session(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SessionRequest, SessionResponse], error)
 	// OpenSession returns the token of a new session. It commits nothing: the session registers in a shard with its first
 	// acquire there, and has a separate lease in each.
@@ -294,7 +295,8 @@ type LockServiceServer interface {
 	// noted in Call. A session can have any number of streams. The end of a stream does not affect the session, but
 	// leaves the outcome of its open calls unknown.
 	//
-	// A gateway ends a stream after an oversized or malformed frame, after 30 s without a frame, and when it shuts down.
+	// A gateway ends a stream after an oversized or malformed frame, after 30 s without a frame, and when it shuts down. At
+	// its limit of streams, it ends a new one with LIMIT_REACHED as soon as it has replied to all of that stream's calls.
 	Session(grpc.BidiStreamingServer[SessionRequest, SessionResponse]) error
 	// OpenSession returns the token of a new session. It commits nothing: the session registers in a shard with its first
 	// acquire there, and has a separate lease in each.

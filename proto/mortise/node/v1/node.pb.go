@@ -40,8 +40,6 @@ const (
 	EndReason_END_REASON_HOLD_ENDED EndReason = 4
 	// The registration ended.
 	EndReason_END_REASON_REGISTRATION_ENDED EndReason = 5
-	// The acquire was rejected; see Ended.failure.
-	EndReason_END_REASON_REJECTED EndReason = 6
 )
 
 // Enum value maps for EndReason.
@@ -53,7 +51,6 @@ var (
 		3: "END_REASON_CANCELLED",
 		4: "END_REASON_HOLD_ENDED",
 		5: "END_REASON_REGISTRATION_ENDED",
-		6: "END_REASON_REJECTED",
 	}
 	EndReason_value = map[string]int32{
 		"END_REASON_UNSPECIFIED":        0,
@@ -62,7 +59,6 @@ var (
 		"END_REASON_CANCELLED":          3,
 		"END_REASON_HOLD_ENDED":         4,
 		"END_REASON_REGISTRATION_ENDED": 5,
-		"END_REASON_REJECTED":           6,
 	}
 )
 
@@ -715,8 +711,6 @@ type Request struct {
 	// Assigned by the gateway; increasing and unique on this stream.
 	Id    uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Shard uint32 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
-	// Generation of the map that the gateway routed by; a hint.
-	MapGeneration uint64 `protobuf:"varint,3,opt,name=map_generation,json=mapGeneration,proto3" json:"map_generation,omitempty"`
 	// The gateway has rejected acquires for this shard since its previous request.
 	Shedding bool `protobuf:"varint,5,opt,name=shedding,proto3" json:"shedding,omitempty"`
 	// Set if the acquire, cancel or release exceeds a quota of its client or prefix. The leader responds with this
@@ -785,13 +779,6 @@ func (x *Request) GetId() uint64 {
 func (x *Request) GetShard() uint32 {
 	if x != nil {
 		return x.Shard
-	}
-	return 0
-}
-
-func (x *Request) GetMapGeneration() uint64 {
-	if x != nil {
-		return x.MapGeneration
 	}
 	return 0
 }
@@ -2271,10 +2258,7 @@ type CloseResult struct {
 	Client        string                 `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
 	WaitsEnded    uint64                 `protobuf:"varint,3,opt,name=waits_ended,json=waitsEnded,proto3" json:"waits_ended,omitempty"`
 	// For REVOKED: the released holds; empty if there were more than 1,024.
-	Lost []*v11.LostHold `protobuf:"bytes,4,rep,name=lost,proto3" json:"lost,omitempty"`
-	// Destinations of the registration's in-flight and recent migrations. The gateway must close the session
-	// there too.
-	MovedToShards []uint32 `protobuf:"varint,5,rep,packed,name=moved_to_shards,json=movedToShards,proto3" json:"moved_to_shards,omitempty"`
+	Lost          []*v11.LostHold `protobuf:"bytes,4,rep,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2333,13 +2317,6 @@ func (x *CloseResult) GetWaitsEnded() uint64 {
 func (x *CloseResult) GetLost() []*v11.LostHold {
 	if x != nil {
 		return x.Lost
-	}
-	return nil
-}
-
-func (x *CloseResult) GetMovedToShards() []uint32 {
-	if x != nil {
-		return x.MovedToShards
 	}
 	return nil
 }
@@ -2610,9 +2587,7 @@ type Ended struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Reason EndReason              `protobuf:"varint,1,opt,name=reason,proto3,enum=mortise.node.v1.EndReason" json:"reason,omitempty"`
 	// The current holders, for BUSY and WAIT_TIMEOUT.
-	Holders []*v11.Holder `protobuf:"bytes,2,rep,name=holders,proto3" json:"holders,omitempty"`
-	// For REJECTED.
-	Failure       *v11.Failure `protobuf:"bytes,3,opt,name=failure,proto3" json:"failure,omitempty"`
+	Holders       []*v11.Holder `protobuf:"bytes,2,rep,name=holders,proto3" json:"holders,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2657,13 +2632,6 @@ func (x *Ended) GetReason() EndReason {
 func (x *Ended) GetHolders() []*v11.Holder {
 	if x != nil {
 		return x.Holders
-	}
-	return nil
-}
-
-func (x *Ended) GetFailure() *v11.Failure {
-	if x != nil {
-		return x.Failure
 	}
 	return nil
 }
@@ -3175,9 +3143,8 @@ type RegistrationInfo struct {
 	SessionId     []byte                 `protobuf:"bytes,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	Client        string                 `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
 	TtlMs         uint64                 `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	Registration  uint64                 `protobuf:"varint,4,opt,name=registration,proto3" json:"registration,omitempty"`
-	Holds         uint64                 `protobuf:"varint,5,opt,name=holds,proto3" json:"holds,omitempty"`
-	Waits         uint64                 `protobuf:"varint,6,opt,name=waits,proto3" json:"waits,omitempty"`
+	Holds         uint64                 `protobuf:"varint,4,opt,name=holds,proto3" json:"holds,omitempty"`
+	Waits         uint64                 `protobuf:"varint,5,opt,name=waits,proto3" json:"waits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3229,13 +3196,6 @@ func (x *RegistrationInfo) GetClient() string {
 func (x *RegistrationInfo) GetTtlMs() uint64 {
 	if x != nil {
 		return x.TtlMs
-	}
-	return 0
-}
-
-func (x *RegistrationInfo) GetRegistration() uint64 {
-	if x != nil {
-		return x.Registration
 	}
 	return 0
 }
@@ -7103,11 +7063,10 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\tAcquireId\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x02 \x01(\fR\trequestId\"\xb1\a\n" +
+	"request_id\x18\x02 \x01(\fR\trequestId\"\x8a\a\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
-	"\x05shard\x18\x02 \x01(\rR\x05shard\x12%\n" +
-	"\x0emap_generation\x18\x03 \x01(\x04R\rmapGeneration\x12\x1a\n" +
+	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x1a\n" +
 	"\bshedding\x18\x05 \x01(\bR\bshedding\x127\n" +
 	"\n" +
 	"over_quota\x182 \x01(\v2\x18.mortise.lock.v1.FailureR\toverQuota\x12\x18\n" +
@@ -7217,14 +7176,13 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x04fast\x18\x16 \x01(\v2\x1b.mortise.lock.v1.FastResultH\x00R\x04fast\x12@\n" +
 	"\tset_limit\x18\x17 \x01(\v2!.mortise.lock.v1.SetLimitResponseH\x00R\bsetLimitB\b\n" +
 	"\x06result\"\x06\n" +
-	"\x04Done\"\xc4\x01\n" +
+	"\x04Done\"\x9c\x01\n" +
 	"\vCloseResult\x12%\n" +
 	"\x0eholds_released\x18\x01 \x01(\x04R\rholdsReleased\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x1f\n" +
 	"\vwaits_ended\x18\x03 \x01(\x04R\n" +
 	"waitsEnded\x12-\n" +
-	"\x04lost\x18\x04 \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lost\x12&\n" +
-	"\x0fmoved_to_shards\x18\x05 \x03(\rR\rmovedToShards\"\xb4\x01\n" +
+	"\x04lost\x18\x04 \x03(\v2\x19.mortise.lock.v1.LostHoldR\x04lost\"\xb4\x01\n" +
 	"\rAcquireResult\x124\n" +
 	"\agranted\x18\x01 \x01(\v2\x18.mortise.node.v1.GrantedH\x00R\agranted\x124\n" +
 	"\awaiting\x18\x02 \x01(\v2\x18.mortise.node.v1.WaitingH\x00R\awaiting\x12.\n" +
@@ -7241,11 +7199,10 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x12\x14\n" +
 	"\x05shard\x18\x03 \x01(\rR\x05shard\x12\"\n" +
 	"\fregistration\x18\x04 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\"\xa2\x01\n" +
+	"\x05epoch\x18\x05 \x01(\x04R\x05epoch\"n\n" +
 	"\x05Ended\x122\n" +
 	"\x06reason\x18\x01 \x01(\x0e2\x1a.mortise.node.v1.EndReasonR\x06reason\x121\n" +
-	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\x122\n" +
-	"\afailure\x18\x03 \x01(\v2\x18.mortise.lock.v1.FailureR\afailure\"\x8d\x01\n" +
+	"\aholders\x18\x02 \x03(\v2\x17.mortise.lock.v1.HolderR\aholders\"\x8d\x01\n" +
 	"\n" +
 	"ListResult\x127\n" +
 	"\x05locks\x18\x01 \x03(\v2!.mortise.lock.v1.DescribeResponseR\x05locks\x12\x12\n" +
@@ -7284,15 +7241,14 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\fregistration\x18\x02 \x01(\x04R\fregistration\"v\n" +
 	"\x17ListRegistrationsResult\x12G\n" +
 	"\rregistrations\x18\x01 \x03(\v2!.mortise.node.v1.RegistrationInfoR\rregistrations\x12\x12\n" +
-	"\x04more\x18\x02 \x01(\bR\x04more\"\xb0\x01\n" +
+	"\x04more\x18\x02 \x01(\bR\x04more\"\x8c\x01\n" +
 	"\x10RegistrationInfo\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\fR\tsessionId\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\x12\x15\n" +
-	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x12\"\n" +
-	"\fregistration\x18\x04 \x01(\x04R\fregistration\x12\x14\n" +
-	"\x05holds\x18\x05 \x01(\x04R\x05holds\x12\x14\n" +
-	"\x05waits\x18\x06 \x01(\x04R\x05waits\"@\n" +
+	"\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x12\x14\n" +
+	"\x05holds\x18\x04 \x01(\x04R\x05holds\x12\x14\n" +
+	"\x05waits\x18\x05 \x01(\x04R\x05waits\"@\n" +
 	"\n" +
 	"RenewBatch\x122\n" +
 	"\brenewals\x18\x01 \x03(\v2\x16.mortise.node.v1.RenewR\brenewals\"\xc6\x01\n" +
@@ -7605,15 +7561,14 @@ const file_mortise_node_v1_node_proto_rawDesc = "" +
 	"\x03map\x18\x01 \x01(\v2\x19.mortise.placement.v1.MapR\x03map\x12\x1f\n" +
 	"\vtoken_floor\x18\x02 \x01(\x04R\n" +
 	"tokenFloor\x12-\n" +
-	"\x12bootstrapped_nodes\x18\x03 \x03(\x04R\x11bootstrappedNodes*\xca\x01\n" +
+	"\x12bootstrapped_nodes\x18\x03 \x03(\x04R\x11bootstrappedNodes*\xb1\x01\n" +
 	"\tEndReason\x12\x1a\n" +
 	"\x16END_REASON_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fEND_REASON_BUSY\x10\x01\x12\x1b\n" +
 	"\x17END_REASON_WAIT_TIMEOUT\x10\x02\x12\x18\n" +
 	"\x14END_REASON_CANCELLED\x10\x03\x12\x19\n" +
 	"\x15END_REASON_HOLD_ENDED\x10\x04\x12!\n" +
-	"\x1dEND_REASON_REGISTRATION_ENDED\x10\x05\x12\x17\n" +
-	"\x13END_REASON_REJECTED\x10\x06*i\n" +
+	"\x1dEND_REASON_REGISTRATION_ENDED\x10\x05*i\n" +
 	"\fProbeRenewal\x12\x1d\n" +
 	"\x19PROBE_RENEWAL_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14PROBE_RENEWAL_ALWAYS\x10\x01\x12 \n" +
@@ -7839,102 +7794,101 @@ var file_mortise_node_v1_node_proto_depIdxs = []int32{
 	109, // 53: mortise.node.v1.Waiting.holders:type_name -> mortise.lock.v1.Holder
 	0,   // 54: mortise.node.v1.Ended.reason:type_name -> mortise.node.v1.EndReason
 	109, // 55: mortise.node.v1.Ended.holders:type_name -> mortise.lock.v1.Holder
-	99,  // 56: mortise.node.v1.Ended.failure:type_name -> mortise.lock.v1.Failure
-	103, // 57: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
-	110, // 58: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
-	36,  // 59: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
-	8,   // 60: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	1,   // 61: mortise.node.v1.Probe.renewal:type_name -> mortise.node.v1.ProbeRenewal
-	111, // 62: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
-	112, // 63: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
-	102, // 64: mortise.node.v1.ProbedHold.reason:type_name -> mortise.lock.v1.LostReason
-	34,  // 65: mortise.node.v1.ProbeResult.named:type_name -> mortise.node.v1.ProbedHold
-	111, // 66: mortise.node.v1.ProbeResult.listed:type_name -> mortise.lock.v1.HoldRef
-	38,  // 67: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
-	40,  // 68: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
-	41,  // 69: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
-	8,   // 70: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
-	43,  // 71: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
-	113, // 72: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
-	114, // 73: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
-	47,  // 74: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
-	49,  // 75: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
-	45,  // 76: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
-	48,  // 77: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
-	45,  // 78: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
-	51,  // 79: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
-	45,  // 80: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
-	49,  // 81: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
-	55,  // 82: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
-	53,  // 83: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
-	95,  // 84: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
-	53,  // 85: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
-	53,  // 86: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
-	53,  // 87: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
-	58,  // 88: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
-	115, // 89: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
-	110, // 90: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
-	116, // 91: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
-	117, // 92: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
-	118, // 93: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
-	76,  // 94: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
-	119, // 95: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
-	110, // 96: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
-	110, // 97: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
-	88,  // 98: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
-	89,  // 99: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
-	87,  // 100: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
-	90,  // 101: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
-	3,   // 102: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
-	88,  // 103: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
-	91,  // 104: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
-	120, // 105: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
-	115, // 106: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
-	115, // 107: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
-	53,  // 108: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
-	5,   // 109: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
-	46,  // 110: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
-	2,   // 111: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
-	52,  // 112: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
-	57,  // 113: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
-	60,  // 114: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
-	62,  // 115: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
-	63,  // 116: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
-	66,  // 117: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
-	68,  // 118: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
-	70,  // 119: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
-	72,  // 120: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
-	74,  // 121: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
-	77,  // 122: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
-	79,  // 123: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
-	81,  // 124: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
-	83,  // 125: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
-	85,  // 126: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
-	92,  // 127: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
-	7,   // 128: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
-	50,  // 129: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
-	4,   // 130: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
-	56,  // 131: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
-	59,  // 132: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
-	61,  // 133: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
-	65,  // 134: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
-	64,  // 135: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
-	67,  // 136: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
-	69,  // 137: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
-	71,  // 138: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
-	73,  // 139: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
-	75,  // 140: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
-	78,  // 141: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
-	80,  // 142: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
-	82,  // 143: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
-	84,  // 144: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
-	86,  // 145: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
-	93,  // 146: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
-	128, // [128:147] is the sub-list for method output_type
-	109, // [109:128] is the sub-list for method input_type
-	109, // [109:109] is the sub-list for extension type_name
-	109, // [109:109] is the sub-list for extension extendee
-	0,   // [0:109] is the sub-list for field type_name
+	103, // 56: mortise.node.v1.ListResult.locks:type_name -> mortise.lock.v1.DescribeResponse
+	110, // 57: mortise.node.v1.ListResult.owns:type_name -> mortise.placement.v1.Selector
+	36,  // 58: mortise.node.v1.LocateResult.located:type_name -> mortise.node.v1.Located
+	8,   // 59: mortise.node.v1.LocateResult.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	1,   // 60: mortise.node.v1.Probe.renewal:type_name -> mortise.node.v1.ProbeRenewal
+	111, // 61: mortise.node.v1.Probe.holds:type_name -> mortise.lock.v1.HoldRef
+	112, // 62: mortise.node.v1.ProbedHold.state:type_name -> mortise.lock.v1.HoldState
+	102, // 63: mortise.node.v1.ProbedHold.reason:type_name -> mortise.lock.v1.LostReason
+	34,  // 64: mortise.node.v1.ProbeResult.named:type_name -> mortise.node.v1.ProbedHold
+	111, // 65: mortise.node.v1.ProbeResult.listed:type_name -> mortise.lock.v1.HoldRef
+	38,  // 66: mortise.node.v1.ListRegistrationsResult.registrations:type_name -> mortise.node.v1.RegistrationInfo
+	40,  // 67: mortise.node.v1.RenewBatch.renewals:type_name -> mortise.node.v1.Renew
+	41,  // 68: mortise.node.v1.Renew.tags:type_name -> mortise.node.v1.ListedTag
+	8,   // 69: mortise.node.v1.Renewed.leader_hints:type_name -> mortise.node.v1.LeaderHint
+	43,  // 70: mortise.node.v1.Renewed.tags:type_name -> mortise.node.v1.TagResult
+	113, // 71: mortise.node.v1.TagResult.orphans:type_name -> mortise.lock.v1.Orphan
+	114, // 72: mortise.node.v1.QuotaSubject.scope:type_name -> mortise.placement.v1.QuotaScope
+	47,  // 73: mortise.node.v1.SyncUsageRequest.accounts:type_name -> mortise.node.v1.AccountReport
+	49,  // 74: mortise.node.v1.SyncUsageRequest.traffic:type_name -> mortise.node.v1.Traffic
+	45,  // 75: mortise.node.v1.AccountReport.subject:type_name -> mortise.node.v1.QuotaSubject
+	48,  // 76: mortise.node.v1.AccountReport.sessions:type_name -> mortise.node.v1.SessionReport
+	45,  // 77: mortise.node.v1.Traffic.subject:type_name -> mortise.node.v1.QuotaSubject
+	51,  // 78: mortise.node.v1.SyncUsageResponse.accounts:type_name -> mortise.node.v1.AccountTotal
+	45,  // 79: mortise.node.v1.SyncUsageResponse.exhausted:type_name -> mortise.node.v1.QuotaSubject
+	49,  // 80: mortise.node.v1.SyncUsageResponse.traffic:type_name -> mortise.node.v1.Traffic
+	55,  // 81: mortise.node.v1.RaftRequest.hello:type_name -> mortise.node.v1.RaftHello
+	53,  // 82: mortise.node.v1.Positions.runs:type_name -> mortise.node.v1.Position
+	95,  // 83: mortise.node.v1.Positions.peers:type_name -> mortise.node.v1.Positions.PeersEntry
+	53,  // 84: mortise.node.v1.RaftHello.position:type_name -> mortise.node.v1.Position
+	53,  // 85: mortise.node.v1.RaftHello.last_seen:type_name -> mortise.node.v1.Position
+	53,  // 86: mortise.node.v1.RaftResponse.last_seen:type_name -> mortise.node.v1.Position
+	58,  // 87: mortise.node.v1.SnapshotRequest.header:type_name -> mortise.node.v1.SnapshotHeader
+	115, // 88: mortise.node.v1.BootstrapRequest.map:type_name -> mortise.placement.v1.Map
+	110, // 89: mortise.node.v1.HashReplicaResponse.owns:type_name -> mortise.placement.v1.Selector
+	116, // 90: mortise.node.v1.StatusResponse.status:type_name -> mortise.placement.v1.NodeStatus
+	117, // 91: mortise.node.v1.UpdateNodeRequest.update:type_name -> mortise.placement.v1.UpdateNodeCommand
+	118, // 92: mortise.node.v1.SetMembersRequest.members:type_name -> mortise.placement.v1.Replica
+	76,  // 93: mortise.node.v1.SetMembersResponse.members:type_name -> mortise.node.v1.MemberStatus
+	119, // 94: mortise.node.v1.DriveMigrationRequest.migration:type_name -> mortise.placement.v1.Migration
+	110, // 95: mortise.node.v1.DriveMigrationResponse.moved:type_name -> mortise.placement.v1.Selector
+	110, // 96: mortise.node.v1.CountNamesRequest.names:type_name -> mortise.placement.v1.Selector
+	88,  // 97: mortise.node.v1.LoadResponse.total:type_name -> mortise.node.v1.LoadCounters
+	89,  // 98: mortise.node.v1.LoadResponse.led_shards:type_name -> mortise.node.v1.ShardLoadReport
+	87,  // 99: mortise.node.v1.LoadResponse.rtts:type_name -> mortise.node.v1.RegionRTT
+	90,  // 100: mortise.node.v1.LoadResponse.callers:type_name -> mortise.node.v1.CallerCount
+	3,   // 101: mortise.node.v1.LoadResponse.fast_names:type_name -> mortise.node.v1.FastNames
+	88,  // 102: mortise.node.v1.ShardLoadReport.counters:type_name -> mortise.node.v1.LoadCounters
+	91,  // 103: mortise.node.v1.ShardLoadReport.hot_names:type_name -> mortise.node.v1.HotName
+	120, // 104: mortise.node.v1.JoinRequest.node:type_name -> mortise.placement.v1.Node
+	115, // 105: mortise.node.v1.JoinResponse.map:type_name -> mortise.placement.v1.Map
+	115, // 106: mortise.node.v1.InitPlan.map:type_name -> mortise.placement.v1.Map
+	53,  // 107: mortise.node.v1.Positions.PeersEntry.value:type_name -> mortise.node.v1.Position
+	5,   // 108: mortise.node.v1.NodeService.Exchange:input_type -> mortise.node.v1.ExchangeRequest
+	46,  // 109: mortise.node.v1.NodeService.SyncUsage:input_type -> mortise.node.v1.SyncUsageRequest
+	2,   // 110: mortise.node.v1.NodeService.ReportGateway:input_type -> mortise.node.v1.ReportGatewayRequest
+	52,  // 111: mortise.node.v1.PeerService.Raft:input_type -> mortise.node.v1.RaftRequest
+	57,  // 112: mortise.node.v1.PeerService.Snapshot:input_type -> mortise.node.v1.SnapshotRequest
+	60,  // 113: mortise.node.v1.PeerService.Bootstrap:input_type -> mortise.node.v1.BootstrapRequest
+	62,  // 114: mortise.node.v1.PeerService.Status:input_type -> mortise.node.v1.StatusRequest
+	63,  // 115: mortise.node.v1.PeerService.HashReplica:input_type -> mortise.node.v1.HashReplicaRequest
+	66,  // 116: mortise.node.v1.PeerService.Identify:input_type -> mortise.node.v1.IdentifyRequest
+	68,  // 117: mortise.node.v1.PeerService.Predecessor:input_type -> mortise.node.v1.PredecessorRequest
+	70,  // 118: mortise.node.v1.PeerService.ReportExit:input_type -> mortise.node.v1.ReportExitRequest
+	72,  // 119: mortise.node.v1.PeerService.UpdateNode:input_type -> mortise.node.v1.UpdateNodeRequest
+	74,  // 120: mortise.node.v1.PeerService.SetMembers:input_type -> mortise.node.v1.SetMembersRequest
+	77,  // 121: mortise.node.v1.PeerService.DriveMigration:input_type -> mortise.node.v1.DriveMigrationRequest
+	79,  // 122: mortise.node.v1.PeerService.CountNames:input_type -> mortise.node.v1.CountNamesRequest
+	81,  // 123: mortise.node.v1.PeerService.MigrationStep:input_type -> mortise.node.v1.MigrationStepRequest
+	83,  // 124: mortise.node.v1.PeerService.Load:input_type -> mortise.node.v1.LoadRequest
+	85,  // 125: mortise.node.v1.PeerService.ReportMemory:input_type -> mortise.node.v1.ReportMemoryRequest
+	92,  // 126: mortise.node.v1.PeerService.Join:input_type -> mortise.node.v1.JoinRequest
+	7,   // 127: mortise.node.v1.NodeService.Exchange:output_type -> mortise.node.v1.ExchangeResponse
+	50,  // 128: mortise.node.v1.NodeService.SyncUsage:output_type -> mortise.node.v1.SyncUsageResponse
+	4,   // 129: mortise.node.v1.NodeService.ReportGateway:output_type -> mortise.node.v1.ReportGatewayResponse
+	56,  // 130: mortise.node.v1.PeerService.Raft:output_type -> mortise.node.v1.RaftResponse
+	59,  // 131: mortise.node.v1.PeerService.Snapshot:output_type -> mortise.node.v1.SnapshotResponse
+	61,  // 132: mortise.node.v1.PeerService.Bootstrap:output_type -> mortise.node.v1.BootstrapResponse
+	65,  // 133: mortise.node.v1.PeerService.Status:output_type -> mortise.node.v1.StatusResponse
+	64,  // 134: mortise.node.v1.PeerService.HashReplica:output_type -> mortise.node.v1.HashReplicaResponse
+	67,  // 135: mortise.node.v1.PeerService.Identify:output_type -> mortise.node.v1.IdentifyResponse
+	69,  // 136: mortise.node.v1.PeerService.Predecessor:output_type -> mortise.node.v1.PredecessorResponse
+	71,  // 137: mortise.node.v1.PeerService.ReportExit:output_type -> mortise.node.v1.ReportExitResponse
+	73,  // 138: mortise.node.v1.PeerService.UpdateNode:output_type -> mortise.node.v1.UpdateNodeResponse
+	75,  // 139: mortise.node.v1.PeerService.SetMembers:output_type -> mortise.node.v1.SetMembersResponse
+	78,  // 140: mortise.node.v1.PeerService.DriveMigration:output_type -> mortise.node.v1.DriveMigrationResponse
+	80,  // 141: mortise.node.v1.PeerService.CountNames:output_type -> mortise.node.v1.CountNamesResponse
+	82,  // 142: mortise.node.v1.PeerService.MigrationStep:output_type -> mortise.node.v1.MigrationStepResponse
+	84,  // 143: mortise.node.v1.PeerService.Load:output_type -> mortise.node.v1.LoadResponse
+	86,  // 144: mortise.node.v1.PeerService.ReportMemory:output_type -> mortise.node.v1.ReportMemoryResponse
+	93,  // 145: mortise.node.v1.PeerService.Join:output_type -> mortise.node.v1.JoinResponse
+	127, // [127:146] is the sub-list for method output_type
+	108, // [108:127] is the sub-list for method input_type
+	108, // [108:108] is the sub-list for extension type_name
+	108, // [108:108] is the sub-list for extension extendee
+	0,   // [0:108] is the sub-list for field type_name
 }
 
 func init() { file_mortise_node_v1_node_proto_init() }
