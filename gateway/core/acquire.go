@@ -155,8 +155,7 @@ func (a *acquireCall) onEnded(e *nodev1.Ended) {
 	case nodev1.EndReason_END_REASON_REGISTRATION_ENDED:
 		a.op.submit() // the shard then decides whether the session may register again
 	default:
-		a.fail(cmp.Or(e.Failure, fail(codes.Internal, reason.Internal, "", "",
-			"the shard rejected the acquire without a reason")))
+		a.fail(unexpectedAcquireResult())
 	}
 }
 
