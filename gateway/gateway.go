@@ -40,6 +40,17 @@ import (
 	"google.golang.org/grpc/reflection"
 )
 
+const (
+	// These free the connections of slow and idle HTTP clients. The time to write a response includes the call, and so
+	// exceeds the longest wait of an acquire.
+	httpHeaderTimeout, httpReadTimeout = 10 * time.Second, 30 * time.Second
+	httpWriteTimeout, httpIdleTimeout  = 2 * time.Minute, 2 * time.Minute
+	// drainInterval is how often a shutdown checks for remaining clients. It is enough to send the queued frames.
+	drainInterval = 50 * time.Millisecond
+	// publishInterval is how often a busy loop copies its statistics, which would be too costly after every step.
+	publishInterval = 200 * time.Millisecond
+)
+
 // Config configures a Gateway. The caller validates it.
 type Config struct {
 	// ClusterKeys sign session tokens. They are required, and must be compatible with those of the nodes.
@@ -215,10 +226,10 @@ func New(cfg Config) (*Gateway, error) {
 	handler := httpjson.CheckHost(g.httpHandler(), g.HTTPAddr(), cfg.HTTPHosts)
 	g.http = &http.Server{
 		Handler:           handler,
-		ReadHeaderTimeout: 10 * time.Second,
-		ReadTimeout:       30 * time.Second,
-		WriteTimeout:      2 * time.Minute, // an acquire over HTTP waits at most 30 s
-		IdleTimeout:       2 * time.Minute,
+		ReadHeaderTimeout: httpHeaderTimeout,
+		ReadTimeout:       httpReadTimeout,
+		WriteTimeout:      httpWriteTimeout,
+		IdleTimeout:       httpIdleTimeout,
 		ErrorLog:          httpjson.ErrorLog(g.log),
 		MaxHeaderBytes:    64 << 10,
 	}
@@ -368,7 +379,7 @@ func (g *Gateway) Shutdown(ctx context.Context) error {
 			err = ctx.Err()
 		case <-g.ctx.Done():
 			err = g.ctx.Err()
-		case <-time.After(50 * time.Millisecond):
+		case <-time.After(drainInterval):
 		}
 	}
 	if err == nil {
@@ -414,7 +425,7 @@ func (g *Gateway) dispatch(out *core.Output, now core.Time) {
 	if out.WantMap {
 		g.maps.refresh(out.MapAt)
 	}
-	if st := g.state.Load(); st.routingVersion != g.core.RoutingVersion() || time.Since(st.at) > 200*time.Millisecond {
+	if st := g.state.Load(); st.routingVersion != g.core.RoutingVersion() || time.Since(st.at) > publishInterval {
 		g.publish()
 	}
 }

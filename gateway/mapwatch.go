@@ -22,6 +22,15 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 )
 
+const (
+	// minWatchTime is the time for which a map watch runs before it may be restarted, so that it can deliver a map.
+	minWatchTime = time.Second
+	// A watch that has ended sooner is followed by a pause, so that unreachable nodes cause no busy loop.
+	minWatchPause, watchPauseJitter = 50 * time.Millisecond, 150 * time.Millisecond
+	// persistInterval limits the writes of the map, which migrations change much more often.
+	persistInterval = time.Second
+)
+
 // mapCache holds the latest placement map.
 type mapCache struct {
 	mu          sync.Mutex
@@ -46,7 +55,7 @@ func (k *mapCache) refresh(nodeID uint64) {
 	if nodeID != 0 {
 		k.preferred = nodeID
 	}
-	if k.cancelWatch != nil && time.Since(k.lastRefresh) > time.Second {
+	if k.cancelWatch != nil && time.Since(k.lastRefresh) > minWatchTime {
 		k.lastRefresh = time.Now()
 		k.cancelWatch()
 	}
@@ -144,8 +153,8 @@ func (g *Gateway) followMap() error {
 				g.log.Warn("map watch ended", "address", addr, "err", err)
 			}
 		}
-		if time.Since(began) < time.Second {
-			await.Sleep(g.ctx, 50*time.Millisecond+rand.N(150*time.Millisecond))
+		if time.Since(began) < minWatchTime {
+			await.Sleep(g.ctx, minWatchPause+rand.N(watchPauseJitter))
 		}
 	}
 	return nil
@@ -227,9 +236,8 @@ func (g *Gateway) watchMap(addr string) error {
 	}
 }
 
-// persistMap writes new maps to MapPath, at most once a second because migrations change the map much more often. New
-// settings are written at once, so that a restart does not undo a revocation that its nodes have yet to store.
-// saved is the map already on disk, or nil.
+// persistMap writes new maps to MapPath, at most once per persistInterval. New settings are written at once, so that a
+// restart does not undo a revocation that its nodes have yet to store. saved is the map already on disk, or nil.
 func (g *Gateway) persistMap(saved *placementv1.Map) {
 	var pause <-chan time.Time
 	for {
@@ -239,7 +247,7 @@ func (g *Gateway) persistMap(saved *placementv1.Map) {
 			if err := writeMap(g.cfg.MapPath, m); err != nil {
 				g.log.Warn("failed to cache the placement map", "path", g.cfg.MapPath, "err", err)
 			}
-			saved, pause = m, time.After(time.Second)
+			saved, pause = m, time.After(persistInterval)
 		}
 		select {
 		case <-g.ctx.Done():

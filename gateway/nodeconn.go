@@ -17,6 +17,14 @@ import (
 	"github.com/mortise-lock/mortise/proto/rpc"
 )
 
+const (
+	// nodeAckTimeout is short because requests wait on a broken connection until it is detected.
+	nodeAckTimeout = 2 * time.Second
+	// A failed node stream is reopened almost at once, and a restarted node is found within about a second. A stream
+	// that outlasts the longest delay resets the backoff.
+	minReconnectDelay, maxReconnectDelay = 50 * time.Millisecond, time.Second
+)
+
 // NodeStream is the gateway's end of a NodeService.Exchange call.
 type NodeStream = rpc.Stream[nodev1.ExchangeResponse, nodev1.ExchangeRequest]
 
@@ -81,8 +89,7 @@ func (nc *nodeConn) checkKey(check string) {
 
 func newPool(g *Gateway) *relay.Pool {
 	return relay.NewPool(relay.Config{
-		// The timeout is short because requests wait on a broken connection until it is detected.
-		NodeOptions: rpc.NodeOptions{TLS: g.cfg.NodeTLS, AckTimeout: 2 * time.Second, Dialer: g.cfg.Dial},
+		NodeOptions: rpc.NodeOptions{TLS: g.cfg.NodeTLS, AckTimeout: nodeAckTimeout, Dialer: g.cfg.Dial},
 		Logger:      g.log,
 	})
 }
@@ -143,7 +150,7 @@ func (nc *nodeConn) run(ctx context.Context) {
 		}
 		return nodev1.NewNodeServiceClient(nc.g.conns.Conn(nc.addr)).Exchange(ctx)
 	}
-	wait, down := 50*time.Millisecond, outage{}
+	wait, down := minReconnectDelay, outage{}
 	for ctx.Err() == nil {
 		began, path := time.Now(), nc.g.conns.PathContext(nc.addr)
 		up, err := nc.exchange(ctx, open)
@@ -156,16 +163,16 @@ func (nc *nodeConn) run(ctx context.Context) {
 		if path.Err() == nil {
 			down.fail(log, "node stream failed; reconnecting", "err", err)
 		}
-		if time.Since(began) > time.Second {
-			wait = 50 * time.Millisecond
+		if time.Since(began) > maxReconnectDelay {
+			wait = minReconnectDelay
 		}
 		select {
 		case <-ctx.Done():
 		case <-path.Done(): // the backoff concerns the previous path
-			wait = 50 * time.Millisecond
+			wait = minReconnectDelay
 		case <-time.After(wait/2 + rand.N(wait)):
 		}
-		wait = min(wait*2, time.Second)
+		wait = min(wait*2, maxReconnectDelay)
 	}
 }
 

@@ -164,7 +164,7 @@ func (a *acquireCall) onQueued(e *nodev1.Waiting) {
 	a.queued, a.holders, a.position = true, e.Holders, e.Position
 	a.tag = tag{shard.ID(e.Shard), e.Registration, e.Epoch}
 	a.repeatTimer.Fire = a.repeat
-	a.timers.After(&a.repeatTimer, a.op.session.TTL/3)
+	a.timers.After(&a.repeatTimer, renewalInterval(a.op.session.TTL))
 	if a.op.params.poll {
 		a.pollTimer.Fire = a.endPoll
 		a.timers.Set(&a.pollTimer, a.pollEnd)
@@ -187,13 +187,14 @@ func (a *acquireCall) repeat() {
 		return
 	}
 	if o.params.poll { // the repeat must not postpone the timeout of an abandoned poll
-		if a.pollEnd-a.now() < o.session.TTL/10 {
+		if a.pollEnd-a.now() < waitRetryInterval(o.session.TTL) {
 			return
 		}
 		o.params.waitMS = millis(a.pollEnd - a.now())
 		o.build()
 	}
-	a.timers.After(&a.repeatTimer, o.session.TTL/10) // RefreshWait does nothing while the shard backs off
+	// RefreshWait does nothing while the shard backs off.
+	a.timers.After(&a.repeatTimer, waitRetryInterval(o.session.TTL))
 	o.RefreshWait()
 }
 
@@ -214,7 +215,7 @@ func (a *acquireCall) onGranted(grant *nodev1.Granted) {
 	}
 	o.done, a.grant = true, grant
 	a.tag, a.leaseEnd = tag{shard.ID(grant.Shard), grant.Registration, grant.Epoch}, a.arrived+fromMillis(grant.LeaseMs)
-	if a.leaseEnd-a.now() >= o.session.TTL/2 || a.now() >= a.softDeadline {
+	if a.leaseEnd-a.now() >= minGrantLease(o.session.TTL) || a.now() >= a.softDeadline {
 		a.respondWithGrant()
 	} else {
 		a.confirmLease()

@@ -19,6 +19,11 @@ const (
 	minAdmissions = 16
 	// maxAdmissions is the initial window, which is no limit in practice.
 	maxAdmissions = 1 << 20
+	// growthDivisor limits the growth of the sessions with a stream to an eighth per round, which a cluster that still
+	// renews quickly has the reserve for.
+	growthDivisor = 8
+	// pauseDivisor relates a pause of admission to the age of the backlog; see admission.pause.
+	pauseDivisor = 3
 	// The retries of rejected sessions are spread over at most the age of the backlog, within these bounds.
 	minRetrySpread, maxRetrySpread = 8 * time.Second, 30 * time.Second
 )
@@ -127,9 +132,11 @@ func (a *admission) advance(now Time, streams int, congested bool) {
 		idleRounds := (now - a.roundEnd) / admissionRound
 		a.size = min(a.size<<min(idleRounds, 20), maxAdmissions)
 		a.window.Clear()
-		a.maxStreams, a.congested, a.roundEnd = max(streams, route.MinInFlight)*9/8, false, now+admissionRound
+		a.maxStreams = max(streams, route.MinInFlight) * (growthDivisor + 1) / growthDivisor
+		a.congested, a.roundEnd = false, now+admissionRound
 	}
-	if a.window.Capacity = a.size; congested {
+	a.window.Capacity = a.size
+	if congested {
 		a.window.Capacity, a.congested = minAdmissions, true
 	}
 }
@@ -139,7 +146,7 @@ func (a *admission) advance(now Time, streams int, congested bool) {
 func (a *admission) pause(now Time) {
 	d := admissionRound
 	if now < a.backlogEnd+admissionRound {
-		d = min(max(d, (now-a.backlogStart)/3), maxRetrySpread)
+		d = min(max(d, (now-a.backlogStart)/pauseDivisor), maxRetrySpread)
 	}
 	a.pausedUntil = now + d
 }
@@ -150,7 +157,7 @@ func (a *admission) retryDelay(now Time, random uint64) time.Duration {
 	if now >= a.backlogEnd+admissionRound {
 		a.backlogStart = now
 	}
-	perRound := min(a.window.Capacity, int64(a.maxStreams/9))
+	perRound := min(a.window.Capacity, int64(a.maxStreams/(growthDivisor+1)))
 	limit := min(max(now-a.backlogStart, minRetrySpread), maxRetrySpread)
 	spread := min(max(a.backlogEnd-now, 0)+admissionRound/Time(2*perRound), limit)
 	a.backlogEnd = now + spread

@@ -2,7 +2,6 @@ package core
 
 import (
 	"cmp"
-	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
@@ -10,13 +9,6 @@ import (
 	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/shard"
 	"google.golang.org/grpc/codes"
-)
-
-const (
-	// callTimeout bounds a call, not counting the wait that an acquire or a Describe requests.
-	callTimeout = 5 * time.Second
-	// deadlineMargin is reserved for delivering the response before the caller's deadline.
-	deadlineMargin = 50 * time.Millisecond
 )
 
 // callTable holds the unary calls in progress.
@@ -49,8 +41,7 @@ type call struct {
 	streamIndex int     // in stream.calls
 	replyID     uint64
 
-	// deadline is the latest time for the response. softDeadline is up to a second earlier, which leaves time to cancel
-	// an acquire or to return a partial result.
+	// deadline is the latest time for the response. softDeadline is earlier by finishTime.
 	softDeadline, deadline Time
 	done                   bool
 	blocking               bool // a Describe that waits for a change
@@ -128,7 +119,7 @@ func (cl *call) setDeadline(request any, limit Time) {
 	if limit > 0 {
 		cl.deadline = min(cl.deadline, max(limit-deadlineMargin, now))
 	}
-	cl.softDeadline = cl.deadline - min(time.Second, (cl.deadline-now)/4)
+	cl.softDeadline = cl.deadline - finishTime(cl.deadline-now)
 	cl.timers.Set(&cl.timer, cl.deadline)
 }
 

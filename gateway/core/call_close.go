@@ -18,10 +18,11 @@ import (
 )
 
 // fenceDelay is how long a revocation waits for its search to complete before it is recorded in the shards that have
-// responded.
+// responded. A shard that takes longer probably has no leader.
 const fenceDelay = time.Second
 
-// revokeRetryDelay is the time after which a revocation repeats the steps that shards have rejected.
+// revokeRetryDelay is the time after which a revocation repeats the steps that shards have rejected. It allows several
+// tries within callTimeout.
 const revokeRetryDelay = time.Second
 
 func closeSession(cl *call, r *lockv1.CloseSessionRequest) *lockv1.Failure {

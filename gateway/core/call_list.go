@@ -18,7 +18,8 @@ const (
 	// typical row takes 200 to 400 bytes.
 	maxListingRows = 1 << 19
 	// listingGrace is how long a listing waits for a shard without a reachable leader. It outlasts most elections.
-	listingGrace        = 2 * time.Second
+	listingGrace = 2 * time.Second
+	// listingPollInterval is how often a listing checks for such shards. It is short compared with listingGrace.
 	listingPollInterval = 250 * time.Millisecond
 	// maxImmediateRounds is the number of rounds with the result pageHasGap after which a listing waits for a
 	// newer placement map before it tries again.

@@ -13,6 +13,7 @@
 //   - session.go, acquire.go, op.go, keepalive*.go, probe.go, tag.go: the calls of sessions, of which a gateway keeps
 //     no state between calls (docs/internals/sessions.md).
 //   - stream.go: the transport that carries a session's calls in batches.
+//   - timing.go: the deadlines of calls and the intervals that derive from a TTL, with their reasons.
 //   - fast*.go: the fast tier (docs/internals/fast-tier.md).
 //
 // # Migrations

@@ -15,7 +15,8 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// minFastPoll is the first backoff of a unary acquire that waits for a fast lock.
+// minFastPoll is the first backoff of a unary acquire that waits for a fast lock, which is typically held for
+// milliseconds.
 const minFastPoll = 10 * time.Millisecond
 
 type tiered interface{ GetTier() lockv1.Tier }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
@@ -16,17 +15,6 @@ import (
 
 // maxNamedHolds bounds the holds that one KeepAlive names or lists.
 const maxNamedHolds = 32_768
-
-// renewalTimeout is how long a gateway works on a renewal. It bounds how long retries can extend the lease of a
-// dead client (G6).
-func renewalTimeout(ttl time.Duration) time.Duration {
-	return min(max(ttl/3, time.Second), callTimeout-time.Second)
-}
-
-// stragglerTimeout is how long after one shard's result a KeepAlive waits for the next, because the leases that were
-// renewed run down meanwhile. It exceeds the interval between a leader's shared rounds. It also leaves time for the
-// response to arrive before the client, after a ninth of the TTL, repeats all tags at another gateway.
-func stragglerTimeout(ttl time.Duration) time.Duration { return max(ttl/20, 250*time.Millisecond) }
 
 // keepAlive is a KeepAlive call in progress. It responds when all shards have, and otherwise with a partial result.
 type keepAlive struct {

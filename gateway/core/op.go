@@ -2,7 +2,6 @@ package core
 
 import (
 	"cmp"
-	"time"
 
 	"github.com/mortise-lock/mortise/gateway/core/internal/route"
 	"github.com/mortise-lock/mortise/gateway/core/internal/timer"
@@ -122,7 +121,7 @@ func (o *op) serve(cl *call) {
 func (o *op) moveToBackground() {
 	o.call, o.acquire, o.background, o.backgroundTimer.Fire = nil, nil, true, o.drop
 	o.pools.calls.Charge(o.Msg.Account, 1)
-	o.timers.After(&o.backgroundTimer, 2*o.session.TTL+time.Minute)
+	o.timers.After(&o.backgroundTimer, cancelTimeout(o.session.TTL))
 }
 
 // drop ends the operation without responding to its call. It is idempotent.
@@ -246,7 +245,7 @@ func (o *op) reject(f *lockv1.Failure) {
 	case o.kind == opAcquire && o.Ambiguous:
 		o.acquire.abort(f) // an earlier attempt may wait in a shard to which the lock has migrated (G8)
 	case o.background && isOverQuota(f): // its acquire may arrive after the shortage (G8)
-		o.timers.After(&timer.Timer{Fire: o.Reroute}, time.Second)
+		o.timers.After(&timer.Timer{Fire: o.Reroute}, cancelRetryDelay)
 	default:
 		o.drop()
 		o.call.fail(f)

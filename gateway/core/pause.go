@@ -7,11 +7,15 @@ import (
 )
 
 const (
-	// minPause is the delay of a timer that indicates a pause of the process.
+	// minPause is the delay of a timer that indicates a pause of the process. Load alone causes shorter delays.
 	minPause = 500 * time.Millisecond
-	// maxCatchUp bounds the time after a pause in which the gateway reads the requests that arrived during it.
+	// maxCatchUp bounds catchUpTime, because the requests that do arrive later in that time get short leases too.
 	maxCatchUp = 250 * time.Millisecond
 )
+
+// catchUpTime is the time after a pause in which the gateway reads the requests that arrived during it. It reads them
+// several times as fast as they arrived.
+func catchUpTime(pause Time) Time { return min(pause/4, maxCatchUp) }
 
 // pauseDetector notices that the gateway has not run for a while. Requests wait in socket buffers meanwhile, and their
 // clients may be dead by the time they are read (G6). The gateway's timers are at most a second apart while it has a
@@ -25,7 +29,7 @@ type pauseDetector struct {
 func (d *pauseDetector) observe(timers *timer.Queue, now Time) {
 	if due, ok := timers.Next(); ok && now-max(due, timers.Now) > minPause {
 		d.length = now - timers.Now
-		d.caughtUp = now + min(d.length/4, maxCatchUp)
+		d.caughtUp = now + catchUpTime(d.length)
 	}
 }
 

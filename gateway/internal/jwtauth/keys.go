@@ -25,8 +25,8 @@ const (
 	// minFetchInterval bounds the requests that tokens with unknown key IDs cause.
 	minFetchInterval = 2 * time.Second
 	fetchTimeout     = 5 * time.Second
-	// refreshWait is how long a token with a known key waits for the refresh of old keys. It is below the SDK's
-	// shortest dial timeout, so a slow issuer does not disturb reconnects.
+	// refreshWait is how long a token with a known key waits for the refresh of old keys. It is short, so that a
+	// slow issuer does not make calls late.
 	refreshWait      = 200 * time.Millisecond
 	maxResponseBytes = 1 << 20
 )

@@ -42,7 +42,7 @@ func (d *Dispatcher) ShedFast(account, name string) *lockv1.Failure {
 			fmt.Sprintf("shard %d has no reachable leader; retry later", id))
 	case n == nil, !d.fastLoad.heavy(account) && !d.load.heavy(account):
 	case s.Congested(), n.fast.inFlight >= maxFastInFlight,
-		n.fast.inFlight >= MinInFlight && n.fast.latency > fastTargetLatency+2*n.minRTT:
+		n.fast.inFlight >= MinInFlight && n.fast.latency > fastTargetLatency+n.networkTime():
 		return s.failure(codes.ResourceExhausted, reason.Overloaded, RetryAfterMS,
 			fmt.Sprintf("shard %d has no capacity for fast locks; retry later", id))
 	}

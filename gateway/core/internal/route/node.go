@@ -13,10 +13,11 @@ import (
 const (
 	// IdleTimeout is how long a node or client stream may go without an incoming frame before it is dropped.
 	IdleTimeout = 30 * time.Second
-	// PingInterval is how often a node stream gets an empty frame.
+	// PingInterval is how often a node stream gets an empty frame. Several fit into IdleTimeout.
 	PingInterval = 5 * time.Second
 	// responseTimeout replaces IdleTimeout for a node from which a response is overdue.
-	responseTimeout     = 5 * time.Second
+	responseTimeout = 5 * time.Second
+	// healthCheckInterval is the resolution of these timeouts. The detection of pauses relies on a timer this frequent.
 	healthCheckInterval = time.Second
 	// maxRTT caps measured RTTs at that of a path around the world. A higher value indicates an overloaded node, which
 	// must not get longer timeouts.

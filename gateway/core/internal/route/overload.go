@@ -43,10 +43,14 @@ func (q *congestion) standing(now Time) bool {
 	return q.last-q.first >= TargetLatency && now-q.last <= q.latency
 }
 
+// networkTime is the part of a response's latency that is not queueing: one round trip to the node, and as much again
+// for the node's to its quorum.
+func (n *Node) networkTime() Time { return 2 * n.minRTT }
+
 // observe feeds the latency of a command's first response to the congestion detector.
 func (n *Node) observe(r *Request, resp *nodev1.Response, now Time) {
 	latency := now - r.sentAt
-	if latency > TargetLatency+2*n.minRTT || reason.Of(resp.Failure) == reason.Overloaded {
+	if latency > TargetLatency+n.networkTime() || reason.Of(resp.Failure) == reason.Overloaded {
 		n.congestion.slow(max(latency, TargetLatency), now)
 	} else if r.Msg.GetAcquire() != nil && resp.Failure == nil { // other commands may bypass the node's queue
 		n.congestion = congestion{}
@@ -58,8 +62,8 @@ func (n *Node) observe(r *Request, resp *nodev1.Response, now Time) {
 // clear the backlog of a stall.
 func (n *Node) ObserveRenewal(latency time.Duration, loaded bool) {
 	now := n.d.timers.Now
-	n.d.renewalDelay.add(now, latency-2*n.minRTT)
-	if loaded && latency > slowRenewal+2*n.minRTT {
+	n.d.renewalDelay.add(now, latency-n.networkTime())
+	if loaded && latency > slowRenewal+n.networkTime() {
 		n.recoversAt = max(n.recoversAt, now+min(latency, maxRecovery))
 	}
 }
@@ -124,7 +128,7 @@ func (d *Dispatcher) Shed(account, name string) *lockv1.Failure {
 	s.shedding = true
 	n := d.nodes[s.LeaderID]
 	delay := max(n.congestion.latency, n.recoversAt-d.timers.Now, TargetLatency)
-	retryAfter := uint64(min(delay, time.Second).Milliseconds())
+	retryAfter := uint64(min(delay, maxRetryAfter).Milliseconds())
 	return &lockv1.Failure{
 		Code:    int32(codes.ResourceExhausted),
 		Message: fmt.Sprintf("shard %d is overloaded; retry later", id),

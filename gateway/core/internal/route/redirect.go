@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	// frozenRetryInterval is the delay before a request that was rejected with FROZEN is retried.
+	// frozenRetryInterval is the delay before a request that was rejected with FROZEN is retried. A span is usually
+	// frozen for only a few commits.
 	frozenRetryInterval = 10 * time.Millisecond
 	// MaxRedirects is the number of consecutive MOVED responses after which a request backs off and uses the map again.
 	MaxRedirects = 8

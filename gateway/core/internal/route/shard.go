@@ -10,12 +10,16 @@ import (
 )
 
 const (
+	// minBackoff is the first delay between retries. It is enough for a leadership transfer within a region.
 	minBackoff = 20 * time.Millisecond
-	// MaxBackoff caps the exponential backoff between retries.
+	// MaxBackoff caps the exponential backoff between retries, so that it adds little to an election.
 	MaxBackoff = 250 * time.Millisecond
+	// maxRetryAfter caps the retry delays that the gateway honours and demands, so that a call gets several attempts.
+	maxRetryAfter = time.Second
 	// MaxHops is the number of leader hints of one term that are followed without a backoff.
 	MaxHops = 4
-	// discoveryTimeout is how long leader discovery waits for one replica before it tries the next.
+	// discoveryTimeout is how long leader discovery waits for one replica before it tries the next. It exceeds
+	// maxRTT.
 	discoveryTimeout = time.Second
 )
 
@@ -176,7 +180,7 @@ func (s *Shard) backOff(retryAfter time.Duration) {
 func (d *Dispatcher) nextDelay(backoff *Time, retryAfter time.Duration) Time {
 	limit := max(*backoff, minBackoff)
 	*backoff = min(2*limit, MaxBackoff)
-	return max(limit/2+Time(d.random()%uint64(limit/2+1)), min(retryAfter, time.Second))
+	return max(limit/2+Time(d.random()%uint64(limit/2+1)), min(retryAfter, maxRetryAfter))
 }
 
 // ApplyHint updates the leader cache from a hint, which may be nil. A higher term always wins (G5). Within a term, a
