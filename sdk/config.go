@@ -68,7 +68,7 @@ type Config struct {
 	// are renewed at least every third of it. Range: 1 s to 10 min. Default: 10 s.
 	SessionTTL time.Duration
 	// DriftPPM is the tolerated difference between client and server clock rates, in parts per million. Grant
-	// deadlines are shortened by that fraction of the TTL. Range: 1 to 200,000. Default: [DefaultDriftPPM].
+	// deadlines are shortened by that fraction of the lease. Range: 1 to 200,000. Default: [DefaultDriftPPM].
 	DriftPPM int
 	// Retry configures the backoff after transient rejections.
 	Retry RetryPolicy

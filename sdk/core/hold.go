@@ -33,7 +33,7 @@ func (a *Acquire) onGranted(r *lockv1.AcquireResponse, sentAt Time) {
 	s := a.s
 	a.stopCall()
 	a.join(s.leases.received(r.Tag))
-	a.phase, a.token, a.ownEnd = phaseGranted, r.Token, sentAt+fromMillis(r.LeaseForMs, maxLease)
+	a.phase, a.token, a.ownEnd = phaseGranted, r.Token, s.cfg.leaseEnd(sentAt, r.LeaseForMs)
 	s.renewer.renewBy(a.deadline() - s.cfg.renewalReserve())
 	if !a.deliverIfFresh() {
 		a.lease.hasUndelivered = true

@@ -8,7 +8,7 @@ import (
 	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 )
 
-var margin = Margin(ttl, 21_000)
+var margin = Margin(ttl, driftPPM)
 
 // H2, K1.
 func TestLeaseCountsFromTheSend(t *testing.T) {
@@ -22,6 +22,18 @@ func TestLeaseCountsFromTheSend(t *testing.T) {
 	w.run(time.Second)
 	if got := w.deadline(l) - w.sent(isRenewal)[0].sentAt; got != ttl-margin {
 		t.Errorf("the renewal lasts for %v after its request, want %v", got, ttl-margin)
+	}
+}
+
+// H2: the lease of a grant includes the time for which its request waited, and the clocks drift during all of it.
+func TestMarginCoversALeaseLongerThanTheTTL(t *testing.T) {
+	const lease = 2 * ttl
+	w := openWorld(t, 1)
+	w.setGrantLease(lease)
+	l := w.hold(Request{Name: "a"})
+	want := lease - margin - (lease-ttl)*driftPPM/1_000_000
+	if got := w.deadline(l) - w.sent(isAcquire)[0].sentAt; got != want {
+		t.Errorf("the grant lasts for %v after its request, want %v", got, want)
 	}
 }
 

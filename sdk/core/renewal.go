@@ -239,7 +239,7 @@ func (k *renewal) onReply(at *attempt, reply *lockv1.Reply) (useful bool) {
 	if r.SessionId != "" {
 		s.token = r.SessionId
 	}
-	end := at.sentAt + fromMillis(r.LeaseForMs, maxLease)
+	end := s.cfg.leaseEnd(at.sentAt, r.LeaseForMs)
 	results := k.applyTags(r, at.sentAt, end) + k.applyHolds(r.Holds, end)
 	if s.closed {
 		return false

@@ -7,8 +7,9 @@ import (
 )
 
 const (
-	// minSchedulingMargin is the minimum allowance for scheduling delay in a hold's deadline.
-	minSchedulingMargin = 20 * time.Millisecond
+	// minSchedulingMargin is the allowance for a late timer in a hold's deadline. A long TTL can afford more, and gives
+	// the fraction 1/schedulingMarginDivisor.
+	minSchedulingMargin, schedulingMarginDivisor = 20 * time.Millisecond, 200
 	// maxRenewInterval caps the renewal interval of long TTLs, so that a stream is never idle for maxSilence.
 	maxRenewInterval = 10 * time.Second
 	// minRepeatInterval exceeds the time for which a leader collects renewals for one round.
@@ -44,10 +45,19 @@ const (
 
 // Margin returns the allowance for clock drift and scheduling delay that is subtracted from every lease (H2).
 func Margin(ttl time.Duration, driftPPM int) time.Duration {
-	return ttl*time.Duration(driftPPM)/1_000_000 + max(minSchedulingMargin, ttl/200)
+	return drift(ttl, driftPPM) + max(minSchedulingMargin, ttl/schedulingMarginDivisor)
 }
 
+func drift(d time.Duration, ppm int) time.Duration { return d * time.Duration(ppm) / 1_000_000 }
+
 func (c *Config) margin() time.Duration { return Margin(c.TTL, c.DriftPPM) }
+
+// leaseEnd returns the end of the lease in a reply (H2). The lease of a request that has waited exceeds the TTL, and
+// margin does not cover the drift during the excess.
+func (c *Config) leaseEnd(sentAt Time, leaseMS uint64) Time {
+	lease := fromMillis(leaseMS, maxLease)
+	return sentAt + lease - drift(max(lease-c.TTL, 0), c.DriftPPM)
+}
 
 // renewInterval leaves a renewal almost two thirds of the TTL to succeed (H5). It is also the length of a poll (H8).
 func (c *Config) renewInterval() time.Duration { return min(c.TTL/3, maxRenewInterval) }

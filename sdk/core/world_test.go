@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	ttl = 10 * time.Second
+	ttl      = 10 * time.Second
+	driftPPM = 21_000
 	// tickInterval is the resolution of the service's timers.
 	tickInterval = 10 * time.Millisecond
 	shards       = 4
@@ -105,7 +106,7 @@ func newWorld(t *testing.T, endpoints int, options ...func(*Config)) *world {
 		w.endpoints = append(w.endpoints, &endpoint{delay: time.Millisecond, handshake: 2 * time.Millisecond})
 	}
 	cfg := Config{
-		Client: "client", TTL: ttl, DriftPPM: 21_000, Endpoints: endpoints,
+		Client: "client", TTL: ttl, DriftPPM: driftPPM, Endpoints: endpoints,
 		RetryBase: 25 * time.Millisecond, RetryMax: 2 * time.Second, Rand: func() uint64 { return w.rand.Uint64() },
 	}
 	for _, o := range options {
