@@ -166,8 +166,8 @@ func TestNewTokenIsAdopted(t *testing.T) {
 	}
 }
 
-// shortenGrants gives every grant the given lease.
-func (w *world) shortenGrants(lease time.Duration) {
+// setGrantLease gives every grant the given lease.
+func (w *world) setGrantLease(lease time.Duration) {
 	w.rewrite = func(f *lockv1.SessionResponse) {
 		for _, r := range f.Replies {
 			if r.GetAcquire().GetGranted() {
@@ -181,7 +181,7 @@ func (w *world) shortenGrants(lease time.Duration) {
 func TestShortGrantIsRenewedEarly(t *testing.T) {
 	w := openWorld(t, 1)
 	w.run(ttl / 8)
-	w.shortenGrants(ttl / 2)
+	w.setGrantLease(ttl / 2)
 	l := w.hold(Request{Name: "a"})
 	w.run(tickInterval)
 	if left := w.deadline(l) - w.now; left < ttl*9/10 {
@@ -189,10 +189,36 @@ func TestShortGrantIsRenewedEarly(t *testing.T) {
 	}
 }
 
+// H5: a gateway that has paused shortens the lease, which then ends before the next round would start.
+func TestShortRenewalIsFollowedEarly(t *testing.T) {
+	for _, named := range []bool{false, true} {
+		w := openWorld(t, 1)
+		l := w.hold(Request{Name: "a"})
+		w.run(ttl / 2)
+		w.intercept = isRenewal
+		w.runToRound()
+		w.run(ttl / 6)
+		w.runToRound() // a third of the lease is left
+		if named {
+			w.model.Move("a", w.now)
+		}
+		w.intercept = nil
+		w.rewrite = func(f *lockv1.SessionResponse) {
+			r := f.Replies[0].GetKeepAlive()
+			r.LeaseForMs = toMillis(ttl / 4)
+			if len(r.ChangedTags) == 0 {
+				w.rewrite = nil
+			}
+		}
+		w.run(ttl)
+		w.requireHeld(l)
+	}
+}
+
 // H7.
 func TestStaleGrantAwaitsARenewal(t *testing.T) {
 	w := openWorld(t, 1)
-	w.shortenGrants(ttl/3 - time.Millisecond)
+	w.setGrantLease(ttl/3 - time.Millisecond)
 	w.intercept = isRenewal
 	l := w.acquire(Request{Name: "a"})
 	w.run(ttl / 2)
@@ -208,7 +234,7 @@ func TestStaleGrantAwaitsARenewal(t *testing.T) {
 // H6, H7, H8.
 func TestStaleGrantThatHasEndedStartsAgain(t *testing.T) {
 	w := openWorld(t, 1)
-	w.shortenGrants(0)
+	w.setGrantLease(0)
 	w.intercept = isRenewal
 	l := w.acquire(Request{Name: "a"})
 	w.run(tickInterval)
@@ -360,7 +386,7 @@ func TestOrphanIsCancelled(t *testing.T) {
 func TestStaleGrantFollowsItsTag(t *testing.T) {
 	w := openWorld(t, 1)
 	w.hold(Request{Name: "1a"})
-	w.shortenGrants(0)
+	w.setGrantLease(0)
 	l := w.acquire(Request{Name: "2a"})
 	w.run(tickInterval)
 	w.model.Move("1a", w.now)

@@ -62,7 +62,7 @@ func (r *renewer) scheduleRound() {
 	r.nextRoundAt = s.now + interval - (s.now+time.Duration(s.cfg.RenewPhase%uint64(interval)))%interval
 }
 
-// renewBy brings the next round forward, but not so far that a series of stale grants causes a series of rounds.
+// renewBy brings the next round forward, but not so far that a series of short leases causes a series of rounds.
 func (r *renewer) renewBy(at Time) {
 	r.nextRoundAt = min(r.nextRoundAt, max(at, r.roundAt+r.s.cfg.repeatInterval()))
 }
@@ -248,7 +248,17 @@ func (k *renewal) onReply(at *attempt, reply *lockv1.Reply) (useful bool) {
 	if results == 0 && k.tags+len(k.named) > 0 {
 		return false
 	}
-	k.confirmedAt, k.failures = max(k.confirmedAt, at.sentAt), 0
+	if at.sentAt >= k.roundAt || k.named != nil { // otherwise the tags still await a result
+		k.renewBy(end - s.cfg.renewalReserve())
+	}
+	k.onResults(at.sentAt, results)
+	return true
+}
+
+// onResults chooses the gateways for the next renewals, and ends or continues the repeats.
+func (k *renewal) onResults(sentAt Time, results int) {
+	s := k.s
+	k.confirmedAt, k.failures = max(k.confirmedAt, sentAt), 0
 	if k.trial && results == k.tags || !k.trial && k.mayAnswerRound() {
 		s.gateways.preferred, k.answered = k.gateway, true
 	}
@@ -260,7 +270,6 @@ func (k *renewal) onReply(at *attempt, reply *lockv1.Reply) (useful bool) {
 	} else if k.repeatAt == 0 {
 		k.repeatAt = s.now + s.cfg.repeatInterval()
 	}
-	return true
 }
 
 // applyTags applies the results for tags, and returns their number.
