@@ -259,6 +259,19 @@ func TestSessionEndsOnlyIfAllGatewaysRejectIt(t *testing.T) {
 	}
 }
 
+// H13: the gateways are misconfigured one after the other, so that one always serves the session.
+func TestEarlierRejectionsDoNotEndTheSession(t *testing.T) {
+	invalid := rejection(codes.FailedPrecondition, reason.SessionInvalid, 0)
+	w := openWorld(t, 3)
+	l := w.hold(Request{Name: "a"})
+	for _, e := range w.endpoints {
+		w.heal()
+		w.refuse(invalid, e)
+		w.run(ttl)
+		w.requireHeld(l)
+	}
+}
+
 func TestOpenIsRejectedPermanently(t *testing.T) {
 	for _, f := range []*lockv1.Failure{
 		expired, rejection(codes.InvalidArgument, reason.InvalidField, 0),

@@ -36,6 +36,8 @@ type gateways struct {
 
 	denial   *lockv1.Failure // the latest one, unless a gateway has been useful since
 	deniedAt Time            // the first such denial
+	// rejecters has the gateways that have rejected the session's token since any gateway was useful.
+	rejecters map[*gateway]bool
 }
 
 // A gateway is one way to reach the cluster.
@@ -46,10 +48,9 @@ type gateway struct {
 	current, previous *stream
 
 	// These are reset by a useful reply.
-	failures       int  // of its streams
-	dialAt         Time // the earliest time of the next dial
-	replacements   int
-	rejectsSession bool
+	failures     int  // of its streams
+	dialAt       Time // the earliest time of the next dial
+	replacements int
 }
 
 // A stream is the state of one Session RPC, starting before its dial.
@@ -95,7 +96,7 @@ type sender interface {
 }
 
 func (t *gateways) init(s *Session) {
-	*t = gateways{s: s, streams: map[StreamID]*stream{}}
+	*t = gateways{s: s, streams: map[StreamID]*stream{}, rejecters: map[*gateway]bool{}}
 	for i := range Gateways(s.cfg.Endpoints) {
 		t.all = append(t.all, &gateway{table: t, index: i})
 	}
@@ -142,8 +143,8 @@ func (t *gateways) isFatal(g *gateway, f failure) bool {
 	s := t.s
 	switch f.reason() {
 	case reason.SessionInvalid, reason.SessionForeign, reason.WrongCluster:
-		g.rejectsSession = true // a single gateway may be misconfigured, so all must agree
-		return !slices.ContainsFunc(t.all, func(g *gateway) bool { return !g.rejectsSession })
+		t.rejecters[g] = true // a single gateway may be misconfigured, so all must agree
+		return len(t.rejecters) == len(t.all)
 	case reason.QuotaExceeded:
 		return !s.isOpen() && f.hint() == 0
 	}
@@ -305,7 +306,8 @@ func (st *stream) deliver(at *attempt, r *lockv1.Reply) (useful bool) {
 
 func (st *stream) onUseful() {
 	g := st.gateway
-	g.failures, g.dialAt, g.replacements, g.rejectsSession, g.table.denial = 0, 0, 0, false, nil
+	g.failures, g.dialAt, g.replacements, g.table.denial = 0, 0, 0, nil
+	clear(g.table.rejecters)
 	if st == g.previous && !g.responsive() {
 		g.current, g.previous = g.previous, g.current
 	}
