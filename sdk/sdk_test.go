@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	"github.com/mortise-lock/mortise/sdk/internal/memservice"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
@@ -191,6 +192,32 @@ func TestLockAndRelease(t *testing.T) {
 		}
 		if _, err := o.Lock(ctx, "x"); !errors.Is(err, ErrSessionEnded) {
 			t.Fatal(err)
+		}
+	})
+}
+
+// H10: the lock can be granted to another client as soon as the release arrives.
+func TestGrantEndsBeforeItsReleaseIsSent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestCluster(t, "g1:1")
+		c := b.client("a", nil, "g1:1")
+		defer b.close(c)
+		g, err := c.Lock(t.Context(), "job")
+		must(t, g, err)
+		atRelease := make(chan error, 1)
+		b.svc.With(func(m *memservice.Model, _ memservice.Time) {
+			m.Reject = func(call *lockv1.Call) *lockv1.Failure {
+				if call.GetRelease() != nil {
+					atRelease <- g.Err()
+				}
+				return nil
+			}
+		})
+		if err := g.Release(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if err := <-atRelease; !errors.Is(err, ErrReleased) {
+			t.Errorf("when its release arrived, the grant reported %v", err)
 		}
 	})
 }

@@ -286,16 +286,23 @@ func TestAllHoldsAreAffected(t *testing.T) {
 
 // H6, K6.
 func TestAffectedHoldIsNotExtendedWithoutAResult(t *testing.T) {
-	w := openWorld(t, 3)
-	moves, stays := w.hold(Request{Name: "1a"}), w.hold(Request{Name: "2a"})
-	w.run(ttl / 2)
-	w.model.Move("1a", w.now)
-	w.intercept = func(r *request) bool { return len(r.GetKeepAlive().GetHolds()) > 0 }
-	deadline := w.deadline(moves)
-	w.run(2 * ttl)
-	w.requireHeld(stays)
-	if moves.lostAt != deadline {
-		t.Errorf("lost %v after the deadline", moves.lostAt-deadline)
+	for _, replies := range []bool{false, true} {
+		w := openWorld(t, 3)
+		moves, stays := w.hold(Request{Name: "1a"}), w.hold(Request{Name: "2a"})
+		w.run(ttl / 2)
+		w.model.Move("1a", w.now)
+		w.intercept = func(r *request) bool { return !replies && len(r.GetKeepAlive().GetHolds()) > 0 }
+		w.rewrite = func(f *lockv1.SessionResponse) {
+			for _, h := range f.Replies[0].GetKeepAlive().GetHolds() {
+				h.State, h.Tag = lockv1.HoldState_HOLD_STATE_UNKNOWN, ""
+			}
+		}
+		deadline := w.deadline(moves)
+		w.run(2 * ttl)
+		w.requireHeld(stays)
+		if moves.lostAt != deadline {
+			t.Errorf("with replies %v: lost %v after the deadline", replies, moves.lostAt-deadline)
+		}
 	}
 }
 

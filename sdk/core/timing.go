@@ -30,14 +30,15 @@ const (
 	// That time doubles with each replacement, up to maxSilentUselessTime, within which a call should find a gateway
 	// that has recovered. If the gateway does respond, the cause is probably a shard, and maxUselessTime applies.
 	maxSilentUselessTime, maxUselessTime = 10 * time.Second, time.Minute
-	// minDialBackoff and maxDialBackoff bound the pause between a gateway's failure and the next dial.
+	// minDialBackoff and maxDialBackoff bound the pause between a gateway's failure and the next dial. A reset
+	// connection is replaced almost at once, and a restarted gateway is found within a second.
 	minDialBackoff, maxDialBackoff = 25 * time.Millisecond, time.Second
 	// minReturnDelay is the time after a failover from which a session tries its earlier gateways again. returnJitter
 	// spreads the returns of sessions that failed over together.
 	minReturnDelay, returnJitter = 30 * time.Second, 150 * time.Second
-	// maxRetryHint bounds the retry delay that a server can demand.
+	// maxRetryHint bounds the retry delay that a server can demand. It is the longest that a gateway sends (H11).
 	maxRetryHint = time.Minute
-	// maxLease bounds the lease and the TTL that a server can grant.
+	// maxLease bounds the lease and the TTL that a server can grant, so that no deadline overflows.
 	maxLease = time.Hour
 	// maxDoublings keeps exponential delays from overflowing.
 	maxDoublings = 16
@@ -76,13 +77,15 @@ func (c *Config) callLateness() time.Duration { return min(c.repeatInterval(), m
 // uselessTime is the time for which a stream may be useless. It lets a new connection still save a lease.
 func (c *Config) uselessTime() time.Duration { return max(c.renewInterval(), minUselessTime) }
 
-// renewalReserve is the least lease with which a hold's renewal starts. A grant that has less is renewed early (H5).
+// renewalReserve is the least lease with which a hold's renewal starts (H5). It leaves time for all repeats, and is
+// below the two thirds that remain at a regular round, so that only a short lease causes an early one.
 func (c *Config) renewalReserve() time.Duration { return c.TTL * 6 / 10 }
 
-// warningReserve is the remaining lease at which a hold's renewal counts as overdue (H5).
+// warningReserve is the remaining lease at which a hold's renewal counts as overdue (H5). The first repeat has had its
+// chance by then, and the application still has time to stop.
 func (c *Config) warningReserve() time.Duration { return c.TTL / 2 }
 
-// deliveryReserve is the least lease with which a grant is delivered (H7).
+// deliveryReserve is the least lease with which a grant is delivered (H7). It allows for a renewal and two repeats.
 func (c *Config) deliveryReserve() time.Duration { return c.TTL / 3 }
 
 // cleanupPeriod is the time for which a lost hold is worth releasing. Afterwards it has expired, or is reported as an
