@@ -254,6 +254,17 @@ def test_naming_fits_the_size_limit(w):
     assert len(w.sent("OpenSession")) == 1
 
 
+def test_renewal_extends_a_grant_that_arrives_while_it_is_in_flight(w):
+    early = w.lock("a1")
+    w.ignores = lambda _: True
+    slow = w.acquire("a2")
+    w.run_until(3.1)
+    for attempt in (w.sent("Acquire")[1], w.sent("KeepAlive")[0]):
+        w.answer(attempt)
+        w.run_until(3.1)
+    assert slow.result().deadline == early.deadline > TTL
+
+
 def test_hold_that_gets_its_next_tag_from_a_late_response_is_renewed_early(w):
     hold = w.lock("a")
     w.changes["a"] = ("n", [])

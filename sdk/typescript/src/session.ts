@@ -32,9 +32,6 @@ interface Acquire extends AcquireRef {
   grant?: Grant;
 }
 
-/** The acquires that had a tag when a KeepAlive was sent, with the grants that they had then. */
-type Members = { acquire: Acquire; grant?: Grant }[];
-
 /** Splits items into lists that fit in one request each. `encoded` returns the value that is sent for an item. */
 function batches<T>(items: Iterable<T>, encoded: (item: T) => unknown): T[][] {
   const result: T[][] = [];
@@ -148,12 +145,11 @@ export class Session extends Lease {
   }
 
   protected renew(renewal: Renewal): void {
-    const members = new Map<string, Members>();
-    for (const tag of this.unconfirmedTags) members.set(tag, []);
-    for (const acquire of this.acquires.values()) {
-      if (acquire.state === "live" && acquire.tag) members.get(acquire.tag)?.push({ acquire, grant: acquire.grant });
+    const sums = new Map([...this.unconfirmedTags].map((tag) => [tag, 0]));
+    for (const { state, tag = "", seq } of this.acquires.values()) {
+      if (state === "live" && seq < this.checksumBelow && sums.has(tag)) sums.set(tag, sums.get(tag)! + seq);
     }
-    for (const batch of batches(members, ([tag]) => [tag, Number.MAX_SAFE_INTEGER])) this.renewTags(renewal, batch);
+    for (const batch of batches(sums, (entry) => entry)) this.renewTags(renewal, Object.fromEntries(batch));
     this.renewByName(renewal, this.affected);
   }
 
@@ -170,45 +166,45 @@ export class Session extends Lease {
   }
 
   /** Sends one KeepAlive with tags (H5). */
-  private renewTags(renewal: Renewal, batch: [string, Members][]): void {
-    const sum = (members: Members) => {
-      return members.reduce((total, { acquire: { seq } }) => total + (seq < this.checksumBelow ? seq : 0), 0);
-    };
-    const tags = Object.fromEntries(batch.map(([tag, members]) => [tag, sum(members)]));
+  private renewTags(renewal: Renewal, tags: Record<string, number>): void {
     // An acquire that ends while the call is in flight can be reported, but is not an orphan.
     const knownSeqs = new Set(this.acquires.keys());
     const firstNewSeq = this.nextSeq;
     const known = (seq: number) => knownSeqs.has(seq) || (firstNewSeq <= seq && seq < this.nextSeq);
     this.keepAlive(renewal, { tags, checksum_below: this.checksumBelow }, (response) => {
-      const affected = this.applyTags(renewal, batch, response);
+      const affected = this.applyTags(renewal, Object.keys(tags), response);
       for (const acquire of affected) this.affected.add(acquire);
       this.renewByName({ ...renewal, sent: now() }, affected);
       this.queueOrphans((response.orphans ?? []).filter(({ seq }) => !known(seq)));
     });
   }
 
-  /** Extends the grants that were renewed, and returns the holds that are newly affected (H6). */
-  private applyTags(renewal: Renewal, batch: [string, Members][], response: Responses["KeepAlive"]): Acquire[] {
-    const results = new Map((response.changed_tags ?? []).map((change) => [change.tag, change]));
-    for (const tag of response.renewed_tags ?? []) results.set(tag, { tag, next_tag: tag, affected: [] });
+  /**
+   * Extends the grants that were renewed, and returns the holds that are newly affected (H6). A result applies to
+   * whichever acquires have the tag when it arrives, because a tag states a fact that stays true.
+   */
+  private applyTags(renewal: Renewal, tags: string[], response: Responses["KeepAlive"]): Acquire[] {
+    const results = new Map<string | undefined, { nextTag?: string; seqs?: Set<number> }>();
+    for (const tag of response.renewed_tags ?? []) results.set(tag, { nextTag: tag });
+    for (const { tag, next_tag, affected } of response.changed_tags ?? []) {
+      results.set(tag, { nextTag: next_tag, seqs: new Set(affected) });
+    }
     const [deadline, time] = [leaseEnd(renewal.sent, response.lease_for_ms), now()];
     const affected: Acquire[] = [];
-    for (const [tag, members] of batch) {
-      const result = results.get(tag);
-      if (!result) continue;
-      const affectedSeqs = new Set(result.affected);
-      for (const { acquire, grant } of members) {
-        const current = acquire.tag === tag; // no other response has replaced the tag since
-        if (result.next_tag && !affectedSeqs.has(acquire.seq)) {
-          if (current) acquire.tag = result.next_tag;
-          if (grant) this.extend(grant, deadline, time);
-        } else if (current && acquire.grant && acquire.state === "live" && !this.affected.has(acquire)) {
-          affected.push(acquire);
-        }
+    for (const acquire of this.acquires.values()) {
+      const result = results.get(acquire.tag);
+      if (!result || acquire.state !== "live") continue;
+      if (result.nextTag && !result.seqs?.has(acquire.seq)) {
+        acquire.tag = result.nextTag;
+        if (acquire.grant) this.extend(acquire.grant, deadline, time);
+      } else if (acquire.grant && !this.affected.has(acquire)) {
+        affected.push(acquire);
       }
+    }
+    for (const tag of tags.filter((tag) => results.has(tag))) {
       if (renewal.sent >= this.regularStart && this.unconfirmedTags.delete(tag)) this.progress(renewal);
     }
-    if (results.size < batch.length) this.fail(new UnavailableError("the gateway did not reach all shards"));
+    if (results.size < tags.length) this.fail(new UnavailableError("the gateway did not reach all shards"));
     return affected.filter(({ state }) => state === "live"); // the listener of a loss may have released some
   }
 

@@ -168,6 +168,19 @@ scriptedTest(
   1,
 );
 
+scriptedTest("a renewal extends a grant that arrives while it is in flight", async (s) => {
+  const [early] = await s.lock("a1");
+  const gate = new AbortController();
+  const opened = once(gate.signal, "abort");
+  s.respond.KeepAlive = () => opened.then(() => renewed("a"));
+  await s.advance(intervalMs, 1);
+  s.respond.Acquire = ({ seq }) => ({ granted: true, token: seq, lease_for_ms: ttlMs / 2, tag: "a" });
+  const [slow] = await s.lock("a2");
+  gate.abort();
+  await eventually(() => fresh(early));
+  assert.ok(fresh(slow));
+});
+
 scriptedTest("a changed tag names only the affected holds", async (s) => {
   const [kept, forced, moved, late] = await s.lock("a1", "a2", "b3", "b4");
   const changed_tags = [

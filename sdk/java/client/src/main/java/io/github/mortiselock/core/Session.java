@@ -44,9 +44,6 @@ final class Session extends Lease {
         }
     }
 
-    /** An acquire that had a tag when a KeepAlive was sent, and its hold at that time, or null. */
-    private record Member(Entry entry, Hold hold) {}
-
     /** The result for a tag. Without a next tag, all acquires are affected. */
     private record TagResult(String nextTag, Set<Long> affected) {}
 
@@ -161,15 +158,14 @@ final class Session extends Lease {
 
     @Override
     void renew(Renewal renewal) {
-        Map<String, List<Member>> members = new HashMap<>();
-        unconfirmedTags.forEach(tag -> members.put(tag, new ArrayList<>()));
+        Map<String, Long> sums = new HashMap<>();
         for (Entry entry : entries.values()) {
-            if (entry.state == State.LIVE && members.containsKey(entry.tag)) {
-                members.get(entry.tag).add(new Member(entry, entry.hold));
+            if (entry.state == State.LIVE && entry.seq < checksumBelow) {
+                sums.merge(entry.tag, entry.seq, Long::sum);
             }
         }
         for (List<String> tags : Batches.of(unconfirmedTags, tag -> Map.of(tag, Long.MAX_VALUE))) {
-            renewTags(renewal, tags, members);
+            renewTags(renewal, tags, sums);
         }
         renewByName(renewal, affected);
     }
@@ -192,21 +188,18 @@ final class Session extends Lease {
     }
 
     /** Sends one KeepAlive with tags (H5). */
-    private void renewTags(Renewal renewal, List<String> tags, Map<String, List<Member>> members) {
+    private void renewTags(Renewal renewal, List<String> tags, Map<String, Long> allSums) {
         Map<String, Long> sums = new LinkedHashMap<>();
-        tags.forEach(tag -> sums.put(tag, checksum(members.get(tag))));
+        tags.forEach(tag -> sums.put(tag, allSums.getOrDefault(tag, 0L)));
         // An acquire that ends while the call is in flight can be reported, but is not an orphan.
         Set<Long> knownSeqs = new HashSet<>(entries.keySet());
         long firstNewSeq = nextSeq;
         keepAlive(renewal, Map.of("tags", sums, "checksum_below", checksumBelow), result -> {
             Map<String, TagResult> results = tagResults(result.body());
-            List<Entry> newlyAffected = new ArrayList<>();
+            List<Entry> newlyAffected = applyTags(results, result);
             for (String tag : tags) {
-                if (results.containsKey(tag)) {
-                    newlyAffected.addAll(applyTag(tag, members.get(tag), results.get(tag), result));
-                    if (renewal.current() && unconfirmedTags.remove(tag)) {
-                        renewal.progress();
-                    }
+                if (results.containsKey(tag) && renewal.current() && unconfirmedTags.remove(tag)) {
+                    renewal.progress();
                 }
             }
             renewByName(renewal, newlyAffected);
@@ -222,10 +215,6 @@ final class Session extends Lease {
         });
     }
 
-    private long checksum(List<Member> members) {
-        return members.stream().mapToLong(member -> member.entry.seq).filter(seq -> seq < checksumBelow).sum();
-    }
-
     private static Map<String, TagResult> tagResults(Json response) {
         Map<String, TagResult> results = new HashMap<>();
         response.strings("renewed_tags").forEach(tag -> results.put(tag, new TagResult(tag, Set.of())));
@@ -236,20 +225,23 @@ final class Session extends Lease {
         return results;
     }
 
-    /** Extends the holds of a tag that were renewed, and returns those that are newly affected (H6). */
-    private List<Entry> applyTag(String tag, List<Member> members, TagResult tagResult, Result result) {
+    /**
+     * Extends the holds that were renewed, and returns those that are newly affected (H6). A result applies to
+     * whichever acquires have the tag when it arrives, because a tag states a fact that stays true.
+     */
+    private List<Entry> applyTags(Map<String, TagResult> results, Result result) {
         List<Entry> newlyAffected = new ArrayList<>();
-        for (Member member : members) {
-            Entry entry = member.entry;
-            boolean current = entry.tag.equals(tag); // no other response has replaced the tag since
+        for (Entry entry : entries.values()) {
+            TagResult tagResult = results.get(entry.tag);
+            if (tagResult == null || entry.state != State.LIVE) {
+                continue;
+            }
             if (!tagResult.nextTag.isEmpty() && !tagResult.affected.contains(entry.seq)) {
-                if (current) {
-                    entry.tag = tagResult.nextTag;
+                entry.tag = tagResult.nextTag;
+                if (entry.hold != null) {
+                    extend(entry.hold, result);
                 }
-                if (member.hold != null) {
-                    extend(member.hold, result);
-                }
-            } else if (current && entry.hold != null && entry.state == State.LIVE && affected.add(entry)) {
+            } else if (entry.hold != null && affected.add(entry)) {
                 newlyAffected.add(entry);
             }
         }

@@ -380,6 +380,19 @@ class CoreTest {
     }
 
     @Test
+    void renewalExtendsAGrantThatArrivesWhileItIsInFlight() {
+        lock("early", "a");
+        start("slow");
+        Send acquire = take("Acquire");
+        runUntil(3334);
+        Send keepAlive = take("KeepAlive");
+        respond(acquire, 200, GRANT);
+        assertTrue(hold.name().equals("slow") && renewedAt(0, hold));
+        confirm(keepAlive, "a");
+        assertTrue(renewedAt(3333, hold));
+    }
+
+    @Test
     void changedTagNamesOnlyTheAffectedHolds() {
         Hold kept = lock("kept", "a");
         Hold forced = lock("forced", "a");
