@@ -187,15 +187,12 @@ func (c *call) attempt() {
 // lateAt returns the time at which the latest attempt is late. A repeat would not help if all calls are slow.
 func (c *call) lateAt() Time {
 	t, s := c.table, c.table.s
-	limit := maxLatenessFactor * s.cfg.callLateness()
-	// A round of many gateways takes long enough as it is.
-	n := len(s.gateways.all)
-	roundLimit := min(max(limit*minGateways/time.Duration(n), s.cfg.callLateness()), limit)
-	lateness := doubled(s.cfg.callLateness(), c.repeats/n, roundLimit)
+	base, n := s.cfg.callLateness(), len(s.gateways.all)
+	lateness := doubled(base, c.repeats/n, max(maxRoundFactor*base/time.Duration(n), base))
 	if s.now-t.slowestAt <= s.cfg.renewInterval() {
-		lateness = max(lateness, min(2*t.slowest, limit))
+		lateness = max(lateness, slowCallFactor*t.slowest)
 	}
-	return c.startedAt + lateness
+	return c.startedAt + min(lateness, maxLatenessFactor*base)
 }
 
 func (c *call) onTimer() {

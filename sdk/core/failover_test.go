@@ -207,7 +207,7 @@ func TestOutage(t *testing.T) {
 				dials, requests := len(w.links), len(w.requests)
 				w.run(time.Minute)
 				dials, requests = len(w.links)-dials, len(w.requests)-requests
-				if limit := 60 * (n/maxRepeatSteps + 5); dials > limit || requests > limit {
+				if limit := 60 * (n/repeatSteps + 5); dials > limit || requests > limit {
 					t.Errorf("%d dials and %d requests in a minute, want at most %d", dials, requests, limit)
 				}
 				if open := len(w.openLinks()); open > 2*Gateways(n) {

@@ -123,8 +123,8 @@ func (r *renewer) repeat() {
 	} else if lateAt := r.roundAt + s.cfg.repeatInterval(); s.now < lateAt { // only earlier rounds are late yet
 		r.repeatAt, cutoff = lateAt, r.roundAt-1
 	}
-	others, steps := len(t.all)-1, s.cfg.repeatSteps()
-	wanted := (others + steps - 1) / steps
+	others := len(t.all) - 1
+	wanted := (others + repeatSteps - 1) / repeatSteps
 	for range t.all {
 		g := r.helper
 		if wanted == 0 {

@@ -12,15 +12,18 @@ const (
 	minSchedulingMargin, schedulingMarginDivisor = 20 * time.Millisecond, 200
 	// maxRenewInterval caps the renewal interval of long TTLs, so that a stream is never idle for maxSilence.
 	maxRenewInterval = 10 * time.Second
-	// minRepeatInterval exceeds the time for which a leader collects renewals for one round.
-	minRepeatInterval = 250 * time.Millisecond
-	// maxRepeatSteps is the number of repeats within which a late renewal has gone to every gateway (H5).
-	maxRepeatSteps = 4
+	// repeatSteps is the number of repeats within which a late renewal has gone to every gateway (H5).
+	repeatSteps = 4
 	// maxCallLateness is the time after which a call is late, unless the TTL is short or all calls are slow. It exceeds
 	// a commit in another region.
 	maxCallLateness = time.Second
 	// maxLatenessFactor bounds the growth of that time, so that a call still finds a gateway that has recovered.
 	maxLatenessFactor = 4
+	// maxRoundFactor bounds it further with many gateways, so that a round of them does not take too long.
+	maxRoundFactor = 12
+	// slowCallFactor relates the time after which a call is late to the slowest recent call, so that the usual
+	// variation of a slow cluster causes no repeats.
+	slowCallFactor = 2
 	// maxSilence is the time without a frame after which a stream is closed, whether it is unused or dead. It exceeds
 	// a handshake with an overloaded gateway, and is below the gateway's own idle timeout.
 	maxSilence = 20 * time.Second
@@ -63,13 +66,8 @@ func (c *Config) leaseEnd(sentAt Time, leaseMS uint64) Time {
 // renewInterval leaves a renewal almost two thirds of the TTL to succeed (H5). It is also the length of a poll (H8).
 func (c *Config) renewInterval() time.Duration { return min(c.TTL/3, maxRenewInterval) }
 
-// repeatInterval is the time after which a renewal is late.
-func (c *Config) repeatInterval() time.Duration { return max(c.renewInterval()/3, minRepeatInterval) }
-
-// repeatSteps is maxRepeatSteps, or fewer if a short TTL cannot spare a ninth for each.
-func (c *Config) repeatSteps() int {
-	return min(max(int(maxRepeatSteps*c.TTL/9/c.repeatInterval()), 1), maxRepeatSteps)
-}
+// repeatInterval is the time after which a renewal is late. All repeatSteps then leave a fifth of the TTL (H5).
+func (c *Config) repeatInterval() time.Duration { return c.renewInterval() / 3 }
 
 // callLateness is the time after which the first attempt of a call is late (H12).
 func (c *Config) callLateness() time.Duration { return min(c.repeatInterval(), maxCallLateness) }

@@ -311,9 +311,10 @@ func (g *Gateways) do(ctx context.Context, c call) result {
 	defer close(done)
 	gw, attempts, failures := g.first(), 0, 0
 	// start returns the time after which its attempt is late.
-	start := func(rounds int) time.Duration {
+	start := func(gateways int) time.Duration {
 		request, wait := c.body(attempts)
 		r := result{gateway: gw, attempt: attempts, sent: g.now(), wait: wait}
+		lateness := lateAfter(g.cfg.TTL, attempts, gateways, g.slowestResponse(0))
 		attempts++
 		go func() {
 			r.response, r.err = g.post(attemptCtx, r.gateway, c.method, encode(request), wait)
@@ -322,9 +323,9 @@ func (g *Gateways) do(ctx context.Context, c call) result {
 			case <-done:
 			}
 		}()
-		return wait + lateAfter(g.cfg.TTL, rounds, g.slowestResponse(0))
+		return wait + lateness
 	}
-	timer := time.NewTimer(start(0))
+	timer := time.NewTimer(start(1)) // the number of gateways does not affect a first attempt
 	defer timer.Stop()
 	lastErr := errors.New("no gateway has responded")
 	for {
@@ -334,7 +335,7 @@ func (g *Gateways) do(ctx context.Context, c call) result {
 		case <-timer.C:
 			var gateways int
 			gw, gateways = g.after(gw)
-			timer.Reset(start(attempts / gateways))
+			timer.Reset(start(gateways))
 		case r := <-results:
 			if c.method == "Acquire" && g.cfg.Rejected != nil && hasStatus(r.err, http.StatusTooManyRequests) {
 				g.cfg.Rejected(c.tier)

@@ -18,6 +18,8 @@ const (
 	maxDoublings = 8
 	// maxLatenessFactor bounds the growth of the time after which an attempt is late (H12).
 	maxLatenessFactor = 4
+	// maxRoundFactor bounds it further with many gateways, so that a round of them does not take too long.
+	maxRoundFactor = 12
 )
 
 // isTransient reports whether the next gateway may succeed where an attempt has failed (H11).
@@ -54,11 +56,12 @@ func retryDelay(err error, failures int, ttl time.Duration, jitter float64) time
 	return delay
 }
 
-// lateAfter returns the time after its wait_ms at which an attempt is late, in a call that has tried every gateway the
-// given number of times (H12). slowest is the slowest recent response: if all calls are slow, repeats only add load.
-func lateAfter(ttl time.Duration, rounds int, slowest time.Duration) time.Duration {
+// lateAfter returns the time after its wait_ms at which an attempt is late, given the number of earlier ones (H12).
+// slowest is the slowest recent response: if all calls are slow, repeats only add load.
+func lateAfter(ttl time.Duration, attempts, gateways int, slowest time.Duration) time.Duration {
 	base := min(ttl/9, time.Second)
-	return min(max(base<<min(rounds, maxDoublings), 2*slowest), maxLatenessFactor*base)
+	doubled := min(base<<min(attempts/gateways, maxDoublings), maxRoundFactor*base/time.Duration(gateways))
+	return min(max(base, doubled, 2*slowest), maxLatenessFactor*base)
 }
 
 // acquireWait returns the wait_ms of an acquire. Only an attempt that directly follows a busy response waits for long,

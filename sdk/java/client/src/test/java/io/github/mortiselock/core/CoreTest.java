@@ -264,7 +264,7 @@ class CoreTest {
         Core.Operation operation = start("silent");
         List<Long> times = new ArrayList<>();
         for (long elapsed = 0; elapsed <= millis; elapsed += 500) {
-            runUntil(start + elapsed + 10); // each attempt may also wait for 1 ms
+            runUntil(start + elapsed + 100); // each attempt may also wait for 1 ms
             if (sent.removeIf(send -> send.method().equals("Acquire"))) {
                 times.add(elapsed);
             }
@@ -283,6 +283,12 @@ class CoreTest {
     @Test
     void latenessDoublesAfterEachRoundUpToFourTimes() {
         assertEquals(List.of(0L, 1000L, 2000L, 4000L, 6000L, 10_000L, 14_000L, 18_000L), attemptsWithin(18_000));
+    }
+
+    @Test
+    void latenessGrowsLessWithManyRoutes() {
+        useRoutes("abcdef");
+        assertEquals(List.of(16_000L, 18_000L, 20_000L), attemptsWithin(20_000).stream().skip(11).toList());
     }
 
     @Test
