@@ -253,8 +253,12 @@ func (c *call) onFailure(at *attempt, f failure) {
 	if c.state == callFinished || superseded {
 		return
 	}
-	c.dequeue()
-	c.pause(at, f)
+	// An earlier attempt was repeated when it became late. If its timeout caused another repeat, the attempts in flight
+	// would multiply for as long as a shard is slow.
+	if at == c.latest || f.demandsPause() {
+		c.dequeue()
+		c.pause(at, f)
+	}
 	if !c.op.onFailure(c, f) {
 		c.finish()
 	}

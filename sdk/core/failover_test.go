@@ -177,6 +177,42 @@ func TestSlowLinkCausesFewRepeats(t *testing.T) {
 	}
 }
 
+// H12: each attempt times out at its gateway, after the call has been repeated.
+func TestTimeoutsOfEarlierAttemptsCauseNoRepeats(t *testing.T) {
+	w := openWorld(t, 3)
+	timeout := rejection(codes.Unavailable, reason.NoLeader, 250*time.Millisecond)
+	w.intercept = func(r *request) bool {
+		if isAcquire(r) {
+			w.at(w.now+5*time.Second, func() { w.fail(r, timeout) })
+		}
+		return isAcquire(r)
+	}
+	l := w.acquire(Request{Name: "a", Wait: true})
+	w.run(20 * time.Second)
+	const periods = 10
+	before := len(w.sent(isAcquire))
+	w.run(periods * maxLatenessFactor * maxCallLateness)
+	if sent := len(w.sent(isAcquire)) - before; sent != periods {
+		t.Errorf("sent %d attempts, want %d", sent, periods)
+	}
+	if got := w.awaitResult(l, ResultRetrying, 0).Failure; got != timeout {
+		t.Errorf("the caller was told %v", got)
+	}
+}
+
+func TestRepeatsDoNotAccumulateDuringAHandshake(t *testing.T) {
+	w := openWorld(t, 2)
+	w.intercept = isAcquire
+	w.endpoints[1].handshake = 18 * time.Second
+	w.acquire(Request{Name: "a"})
+	isRepeat := func(r *request) bool { return isAcquire(r) && r.link.Gateway == 1 }
+	w.s.gateways.all[1].replacements = maxDoublings // so that the stream is not replaced before the next repeat
+	w.await("the handshake", maxSilence, func() bool { return len(w.sent(isRepeat)) > 0 })
+	if sent := len(w.sent(isRepeat)); sent != 1 {
+		t.Errorf("the new stream carries %d attempts of one call", sent)
+	}
+}
+
 func TestSlowHandshakeCompletes(t *testing.T) {
 	for _, n := range []int{1, 3, 12} {
 		w := newWorld(t, n)

@@ -69,8 +69,10 @@ type stream struct {
 	// reply, or 0.
 	uselessSince Time
 
-	unsent []*attempt          // until it is connected
-	sent   map[uint64]*attempt // by call ID
+	// unsent has the attempts that wait for the connection, in order, and unsentOf has them by sender.
+	unsent   []*attempt
+	unsentOf map[sender]*attempt
+	sent     map[uint64]*attempt // by call ID
 }
 
 // An attempt is one request on one stream.
@@ -168,7 +170,8 @@ func (g *gateway) responsive() bool { return g.current != nil && g.current.respo
 // needsConnection reports whether the next attempt would replace the current stream.
 func (g *gateway) needsConnection() bool { return g.current != nil && g.current.uselessForTooLong() }
 
-// send starts an attempt.
+// send starts an attempt. If the sender already has one that waits for the connection, it returns that instead, so
+// that the repeats of an outage do not all arrive at its end.
 func (g *gateway) send(from sender) *attempt {
 	if g.current == nil {
 		g.openStream(0)
@@ -176,11 +179,14 @@ func (g *gateway) send(from sender) *attempt {
 		g.replaceStream()
 	}
 	st := g.current
+	if at := st.unsentOf[from]; at != nil {
+		return at
+	}
 	at := &attempt{sender: from, stream: st}
 	if st.connected {
 		st.write(at)
 	} else {
-		st.unsent = append(st.unsent, at)
+		st.unsent, st.unsentOf[from] = append(st.unsent, at), at
 	}
 	return at
 }
@@ -188,7 +194,8 @@ func (g *gateway) send(from sender) *attempt {
 func (g *gateway) openStream(replaces StreamID) {
 	t := g.table
 	t.lastStream++
-	st := &stream{gateway: g, id: t.lastStream, replaces: replaces, sent: map[uint64]*attempt{}}
+	st := &stream{gateway: g, id: t.lastStream, replaces: replaces}
+	st.unsentOf, st.sent = map[sender]*attempt{}, map[uint64]*attempt{}
 	st.timer.owner = st
 	t.streams[st.id], g.current = st, st
 	if g.available() {
@@ -246,7 +253,7 @@ func (st *stream) onTimer() {
 
 func (st *stream) onConnected() {
 	unsent := st.unsent
-	st.connected, st.unsent, st.uselessSince = true, nil, 0
+	st.connected, st.unsent, st.unsentOf, st.uselessSince = true, nil, nil, 0
 	for _, at := range unsent {
 		st.write(at)
 	}
@@ -355,7 +362,7 @@ func (st *stream) remove() {
 	}
 	delete(g.table.streams, st.id)
 	s.timers.set(&st.timer, 0)
-	st.sent, st.unsent = nil, nil
+	st.sent, st.unsent, st.unsentOf = nil, nil, nil
 	if st.dialed {
 		s.out.Drop = append(s.out.Drop, st.id)
 	}
