@@ -36,7 +36,6 @@ func (pc *progressChecker) watchExpiry(s *Session) {
 	pc.dead[s.id] = d
 	for _, g := range s.list {
 		if g.State == Held {
-			pc.w.stats.WatchedExpiries++
 			pc.checkExpiry(d, heldToken{g.Req.Name, g.Token}, 0, 0)
 		}
 	}
@@ -69,7 +68,11 @@ func (pc *progressChecker) observeRequests(f *nodev1.ExchangeRequest) {
 // The leader at the previous poll has been in the given term since leaderSince.
 func (pc *progressChecker) checkExpiry(d *deadSession, hold heldToken, term uint64, leaderSince Time) {
 	w, id := pc.w, pc.w.shardOf(hold.name)
-	if w.hasEnded(hold) || w.rolledBack(hold.name) {
+	if w.rolledBack(hold.name) {
+		return
+	}
+	if w.hasEnded(hold) {
+		pc.countExpiry(d, hold.name)
 		return
 	}
 	leader := w.leader(id)
@@ -87,6 +90,19 @@ func (pc *progressChecker) checkExpiry(d *deadSession, hold heldToken, term uint
 		return
 	}
 	w.after(second/2, func() { pc.checkExpiry(d, hold, term, leaderSince) })
+}
+
+// countExpiry counts a hold that has ended, unless a failure would have excused its lasting longer.
+func (pc *progressChecker) countExpiry(d *deadSession, name string) {
+	w, a := pc.w, pc.w.availability
+	if !pc.keptQuorum(name, 0, d.heardAt) {
+		return
+	}
+	w.stats.JudgedExpiries++
+	e := a.log[len(a.log)-1]
+	if replicas := a.replicas(e, w.shardOf(name)); replicas&^e.voting != 0 || !a.connected(e, replicas, replicas) {
+		w.stats.DegradedExpiries++
+	}
 }
 
 // keptQuorum reports whether a name has stayed in one shard since the given time, of which one majority has worked

@@ -146,12 +146,13 @@ type Stats struct {
 	// WatchedCalls counts the calls that P12 was applied to, and SurvivingHolds the holds that were kept for a TTL
 	// after a failure.
 	WatchedCalls, SurvivingHolds uint64
-	// WatchedExpiries counts the holds of dead clients that P4 was applied to.
-	WatchedExpiries    uint64
-	RepeatedHeartbeats uint64
-	Failed             [8]uint64
-	LostBy             [16]uint64
-	Faults             [numFaults]uint64
+	// JudgedExpiries counts the holds of dead clients that ended while P4 applied to them, and DegradedExpiries those
+	// of them whose shard had a failed replica or link at that time.
+	JudgedExpiries, DegradedExpiries uint64
+	RepeatedHeartbeats               uint64
+	Failed                           [8]uint64
+	LostBy                           [16]uint64
+	Faults                           [numFaults]uint64
 	// Paths counts the rare paths of coverage.go.
 	Paths [numPaths]uint64
 }
@@ -167,7 +168,7 @@ func (s *Stats) add(o *Stats) {
 		{&s.MapChanges, &o.MapChanges}, {&s.Operators, &o.Operators}, {&s.NamedHolds, &o.NamedHolds},
 		{&s.SlowCalls, &o.SlowCalls},
 		{&s.WatchedCalls, &o.WatchedCalls}, {&s.SurvivingHolds, &o.SurvivingHolds},
-		{&s.WatchedExpiries, &o.WatchedExpiries},
+		{&s.JudgedExpiries, &o.JudgedExpiries}, {&s.DegradedExpiries, &o.DegradedExpiries},
 		{&s.RepeatedHeartbeats, &o.RepeatedHeartbeats},
 		{&s.FastGrants, &o.FastGrants}, {&s.FastLosses, &o.FastLosses},
 	} {

@@ -17,6 +17,9 @@ type FaultMix struct {
 	Weights [numFaults]float64
 	// MaxDuration bounds the duration of faults that do not choose their own.
 	MaxDuration Time
+	// DeathInterval is the mean time between two deaths of holders, or 0 for none. They are independent of the other
+	// faults, so that the two overlap.
+	DeathInterval Time
 }
 
 // injector injects faults into a World and undoes them.
@@ -69,6 +72,18 @@ func (in *injector) startPhase(c *FaultMix) {
 	if s.totalWeight > 0 {
 		s.scheduleNext()
 	}
+	if c.DeathInterval > 0 {
+		s.scheduleDeath()
+	}
+}
+
+func (s *faultPhase) scheduleDeath() {
+	s.w.after(s.w.exp(s.mix.DeathInterval), func() {
+		if s.w.faults.phase == s {
+			s.w.faults.killHolder()
+			s.scheduleDeath()
+		}
+	})
 }
 
 func (s *faultPhase) scheduleNext() {

@@ -116,6 +116,28 @@ func (in *injector) crashClient(faultArgs) bool {
 	return true
 }
 
+// killHolder starts a client that acquires a fresh lock and two of the workload's, and dies within a TTL. Another
+// client waits for the fresh lock.
+func (in *injector) killHolder() {
+	w, load := in.w, in.w.cfg.Load
+	rival, c := pick(w, w.Clients), w.AddClient()
+	w.Clients = w.Clients[:len(w.Clients)-1] // the other faults keep to the clients that live long
+	name, ttl := in.freshName(), w.randomTTL(load)
+	s := c.Open(ttl)
+	s.Acquire(exclusive(name, Wait)).onGranted = func(*Grant) {
+		if in.phase != nil {
+			in.acquireAs(rival, name, 200*ms, nil)
+		}
+	}
+	for range 2 {
+		s.Acquire(w.randomRequest(load))
+	}
+	in.undoAfter(second+w.upTo(ttl), func() {
+		w.countFault(FaultHolderDeath)
+		c.Kill(w.rng.IntN(2) == 0)
+	})
+}
+
 // jumpWallClock moves a process's wall clock by up to an hour in either direction.
 func (in *injector) jumpWallClock(faultArgs) bool {
 	pick(in.w, in.w.procs).wall += in.w.rng.Int64N(7_200_000) - 3_600_000

@@ -81,6 +81,7 @@ const (
 	FaultQuorumLoss
 	FaultRegionLoss
 	FaultRejoin
+	FaultHolderDeath
 	numFaults
 
 	// numBasicFaults is the number of kinds from which Swarm draws at random. It enables the others explicitly.
@@ -112,7 +113,7 @@ var faultTable = [numFaults]struct {
 	name  string
 	needs precondition
 	// inject returns true if the caller should count and record the fault. It returns false if the fault is not
-	// possible now or counts itself. It is nil for per-message faults, whose probabilities are in Config.
+	// possible now or counts itself. It is nil for the faults whose rates are configured separately.
 	inject func(*injector, faultArgs) bool
 }{
 	FaultCrash:                {"crash", needsNothing, (*injector).crashNode},
@@ -192,4 +193,5 @@ var faultTable = [numFaults]struct {
 	FaultQuorumLoss:           {"disaster: quorum loss", needsDriver, (*injector).loseQuorum},
 	FaultRegionLoss:           {"disaster: region loss", needsRegions, (*injector).loseRegion},
 	FaultRejoin:               {"rejoin after a wiped disk", needsMember, (*injector).rejoinNode},
+	FaultHolderDeath:          {"death of a holder", needsNothing, nil},
 }

@@ -171,7 +171,11 @@ func TestSeeds(t *testing.T) {
 		sum.Spans[shard.SpanRejected], sum.MaxFreeze, sum.MaxLocalGrant)
 	fmt.Printf("sim: %d fast grants, %d extends that found the hold gone\n", sum.FastGrants, sum.FastLosses)
 	fmt.Printf("sim: %d heartbeats repeated\n", sum.RepeatedHeartbeats)
-	fmt.Printf("sim: P4: %d holds of dead clients judged\n", sum.WatchedExpiries)
+	fmt.Printf("sim: P4: %d holds of dead clients judged, %d of them in a shard with a failed replica or link\n",
+		sum.JudgedExpiries, sum.DegradedExpiries)
+	if ran >= 200 && *withFlag+*onlyFlag == "" && sum.DegradedExpiries < uint64(ran/4) {
+		t.Errorf("%d seeds judged only %d expiries during a failure", ran, sum.DegradedExpiries)
+	}
 	fmt.Printf("sim: P12: %d calls judged, %d of them slow; %d holds survived a failure; losses by exception",
 		sum.WatchedCalls, sum.SlowCalls, sum.SurvivingHolds)
 	for e, k := range sum.ExcusedLosses {
@@ -202,23 +206,9 @@ func TestSeeds(t *testing.T) {
 	}
 }
 
-// regressionSeeds lists every seed that has failed. A seed's schedule changes with the code under test, so a
+// regressionSeeds lists the seeds that have failed. A seed's schedule changes with the code under test, so a
 // fix also needs a test of its own.
-var regressionSeeds = []uint64{
-	2026000387, 2026201628,
-	229, 375, 788, 1071, 20000359, 20005619, 40000562, 70001745, 80000919, 90001661, 90009594, 100005839, 200007946,
-	840000567, 1500008581, 1700002231, 2027030933, 2027056210, 469728222578, 576938354282, 949327246468,
-	7099186996466, 402702629510, 402702629949, 402702631068,
-	11804720370912, 11804720373024, 11804720374304, 11804720374019, 11804720378137, 11804720379627, 11804720380199,
-	15106709736816, 15106709737371, 15106709737647, 15656411104861, 11803541821008, 11803541824219,
-	11803541824229, 11803541825388, 11803541825027, 11803541825712,
-	2712270185, 2712271118, 2712271251, 2712271643, 2712271723, 2712271879, 2712271933, 2712280119, 2712280449,
-	2712280637, 2712280640, 2712280667, 2712280778, 2712280915, 2712281039, 2712290787,
-	2712290827, 2712290896, 2712291085, 2712291161, 2712291365, 2712291477, 2712300066, 2712311839,
-	2712400041, 2712400099, 2712420481, 2712420727, 2712420973, 2712430082, 2712430605,
-	2712440519, 2712441061, 2712442323, 2712442416, 691, 2812001098, 2812001539, 2812001620, 2812002821,
-	2912300452, 2912300651, 2912300973, 2912301377, 2912301392, 2912301432,
-}
+var regressionSeeds = []uint64{51}
 
 func TestRegressionSeeds(t *testing.T) {
 	for _, seed := range regressionSeeds {

@@ -158,6 +158,9 @@ func Swarm(seed uint64) Config {
 	if slow := rand.New(rand.NewPCG(seed, 0x637075)); slow.IntN(8) == 0 {
 		c.CPUCost = float64(int(1) << slow.IntN(8))
 	}
+	if deaths := rand.New(rand.NewPCG(seed, 0x6465617468)); deaths.IntN(2) == 0 {
+		c.Faults.DeathInterval = c.Faults.Length / 15
+	}
 	swarmLimits(&c)
 	return c
 }
