@@ -10,7 +10,7 @@
 //
 // A hunk without "-" lines appends to the file. A line "faults: TEXT" restricts the search to seeds that inject a
 // fault with TEXT in its name, or have such reduced limits (the simulator's flag -with). A line "test: PACKAGE NAME"
-// replaces the search by that test, for a bug that timeouts hide in nearly all random runs. All mutants are compiled
-// into one binary with `go test -overlay`, so the source tree is never modified, and a replacement must behave like the
-// original while MUTANT is false.
+// replaces the search by that test, for a bug that timeouts or a second safeguard hide in nearly all random runs. All
+// mutants are compiled together with `go test -overlay`, so the source tree is never modified, and a replacement must
+// behave like the original while MUTANT is false.
 package mutants

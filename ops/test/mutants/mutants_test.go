@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -81,28 +82,61 @@ func (m mutant) apply(t *testing.T, sources map[string]string) {
 		}
 		replacement := strings.ReplaceAll(strings.TrimSuffix(h.new, "\n"), "MUTANT", variable)
 		sources[h.file] = old.ReplaceAllLiteralString(src, replacement)
-		dir := filepath.Dir(h.file)
-		sources[filepath.Join(dir, m.name+".go")] = fmt.Sprintf(
-			`package %s; import "os"; var %s = os.Getenv("MUTANT") == %q`, filepath.Base(dir), variable, m.name)
+		sources[filepath.Join(filepath.Dir(h.file), m.name+".go")] = fmt.Sprintf(
+			`%s; import "os"; var %s = os.Getenv("MUTANT") == %q`, packageClause.FindString(src), variable, m.name)
 	}
 }
 
-// build compiles a package's tests with the given sources and returns the binary.
-func build(t *testing.T, pkg string, sources map[string]string) string {
-	dir, replace := t.TempDir(), map[string]string{}
+var packageClause = regexp.MustCompile(`(?m)^package \w+`)
+
+// checkTestExists detects a renamed directed test without compiling its package.
+func (m mutant) checkTestExists(t *testing.T) {
+	files, err := filepath.Glob(filepath.Join(root, m.testPackage, "*_test.go"))
+	check(t, err)
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		check(t, err)
+		if strings.Contains(string(text), "\nfunc "+m.test+"(") {
+			return
+		}
+	}
+	t.Errorf("%s: %s has no %s", m.name, m.testPackage, m.test)
+}
+
+// A builder compiles the tests of each package once, with all mutants.
+type builder struct {
+	dir, overlay string
+
+	mu       sync.Mutex
+	binaries map[string]string // by package
+}
+
+func (b *builder) writeOverlay(t *testing.T, sources map[string]string) {
+	replace := map[string]string{}
 	for file, src := range sources {
-		replace[file] = filepath.Join(dir, strings.ReplaceAll(file, "/", "."))
+		replace[file] = filepath.Join(b.dir, strings.ReplaceAll(file, "/", "."))
 		check(t, os.WriteFile(replace[file], []byte(src), 0o644))
 	}
 	text, err := json.Marshal(map[string]any{"Replace": replace})
 	check(t, err)
-	overlay, binary := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "mutants.test")
-	check(t, os.WriteFile(overlay, text, 0o644))
-	cmd := exec.Command("go", "test", "-vet=off", "-overlay", overlay, "-c", "-o", binary, path.Join(module, pkg))
+	b.overlay = filepath.Join(b.dir, "overlay.json")
+	check(t, os.WriteFile(b.overlay, text, 0o644))
+}
+
+// build returns the test binary of a package.
+func (b *builder) build(t *testing.T, pkg string) string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.binaries[pkg] != "" {
+		return b.binaries[pkg]
+	}
+	binary := filepath.Join(b.dir, fmt.Sprint(len(b.binaries), ".test"))
+	cmd := exec.Command("go", "test", "-vet=off", "-overlay", b.overlay, "-c", "-o", binary, path.Join(module, pkg))
 	cmd.Dir = root
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("compiling the mutants: %v\n%s", err, out)
 	}
+	b.binaries[pkg] = binary
 	return binary
 }
 
@@ -124,8 +158,7 @@ func (m mutant) search(t *testing.T, binary string) (seed int, violation string)
 }
 
 // runDirected checks that the mutant's directed test fails with the mutant and passes without it.
-func (m mutant) runDirected(t *testing.T, sources map[string]string) {
-	binary := build(t, m.testPackage, sources)
+func (m mutant) runDirected(t *testing.T, binary string) {
 	for _, enabled := range []string{m.name, ""} {
 		cmd := exec.Command(binary, "-test.run=^"+m.test+"$")
 		cmd.Env = append(os.Environ(), "MUTANT="+enabled)
@@ -139,27 +172,34 @@ func TestMutants(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	check(t, err)
 	sources := map[string]string{}
+	var mutants []mutant
 	for _, file := range files {
-		parse(t, file).apply(t, sources)
+		m := parse(t, file)
+		m.apply(t, sources)
+		if m.test != "" {
+			m.checkTestExists(t)
+		}
+		mutants = append(mutants, m)
 	}
-	binary := build(t, "./ops/test/sim", sources)
+	b := &builder{dir: t.TempDir(), binaries: map[string]string{}}
+	b.writeOverlay(t, sources)
+	binary := b.build(t, "./ops/test/sim")
 	if *seedsFlag == 0 {
 		return
 	}
 	t.Run("power-loss", func(t *testing.T) { // the real log store's crash test must detect an early ack too
 		t.Parallel()
-		cmd := exec.Command(build(t, "./ops/test/crash", sources), "-test.run=^TestPowerLoss$", "-clones=300")
+		cmd := exec.Command(b.build(t, "./ops/test/crash"), "-test.run=^TestPowerLoss$", "-clones=300")
 		cmd.Env = append(os.Environ(), "MUTANT=raft-ack-before-sync")
 		if out, _ := cmd.CombinedOutput(); !strings.Contains(string(out), "violation:") {
 			t.Errorf("not detected: %.500s", out)
 		}
 	})
-	for _, file := range files {
-		m := parse(t, file)
+	for _, m := range mutants {
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
 			if m.test != "" {
-				m.runDirected(t, sources)
+				m.runDirected(t, b.build(t, m.testPackage))
 				return
 			}
 			seed, violation := m.search(t, binary)
