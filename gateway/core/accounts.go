@@ -9,17 +9,18 @@ import (
 
 // A request is charged one unit, and another for each of these amounts. Each is about the memory of a plain request.
 const (
-	opUnitBytes   = 512      // of the name and value of an acquire on a stream
-	callUnitBytes = 16 << 10 // of a KeepAlive or CloseSession
+	opUnitBytes   = 512      // of a KeepAlive on a stream, or the name and value of an acquire there
+	callUnitBytes = 16 << 10 // of a unary KeepAlive, or a CloseSession
 )
 
 // pools has the resources that the callers of a gateway share (G14). Requests that renew or free locks, called upkeep,
-// have pools of their own, so that no account's new work competes with them.
+// have pools of their own, so that no account's new work competes with them. KeepAlives share theirs with no other
+// call, because releases can pile up behind an unavailable shard.
 type pools struct {
-	streams, listingRows   pool
-	ops, upkeepOps         pool
-	calls, upkeepCalls     pool
-	fastOps, upkeepFastOps pool
+	streams, listingRows             pool
+	ops, upkeepOps, renewalOps       pool
+	calls, upkeepCalls, renewalCalls pool
+	fastOps, upkeepFastOps           pool
 }
 
 func newPools(l Limits) pools {
@@ -28,15 +29,16 @@ func newPools(l Limits) pools {
 	}
 	return pools{
 		streams: p("streams", l.Streams()), listingRows: p("listing_rows", maxListingRows),
-		ops: p("ops", l.Ops), upkeepOps: p("upkeep_ops", l.Ops),
-		calls: p("calls", l.Calls), upkeepCalls: p("upkeep_calls", l.Calls),
+		ops: p("ops", l.Ops), upkeepOps: p("upkeep_ops", l.Ops), renewalOps: p("renewal_ops", l.Ops),
+		calls: p("calls", l.Calls), upkeepCalls: p("upkeep_calls", l.Calls), renewalCalls: p("renewal_calls", l.Calls),
 		fastOps: p("fast_ops", maxFastOps), upkeepFastOps: p("upkeep_fast_ops", maxFastOps),
 	}
 }
 
 func (p *pools) all() []*pool {
 	return []*pool{
-		&p.streams, &p.listingRows, &p.ops, &p.upkeepOps, &p.calls, &p.upkeepCalls, &p.fastOps, &p.upkeepFastOps,
+		&p.streams, &p.listingRows, &p.ops, &p.upkeepOps, &p.renewalOps, &p.calls, &p.upkeepCalls, &p.renewalCalls,
+		&p.fastOps, &p.upkeepFastOps,
 	}
 }
 

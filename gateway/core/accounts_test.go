@@ -151,10 +151,10 @@ func TestCallsDoNotStarveRenewals(t *testing.T) {
 	}
 }
 
-// A frame full of KeepAlives gets no more of the gateway than as many unary calls would.
+// A frame full of KeepAlives gets no more than its account's share of the gateway.
 func TestKeepAlivesOfStreamsAreBounded(t *testing.T) {
 	w := newSim(1, 1, 1)
-	w.core.pools = newPools(Limits{Calls: 100}.WithDefaults())
+	w.core.pools = newPools(Limits{Ops: 100}.WithDefaults())
 	w.boot()
 	greedy, modest := w.open(1), w.open(2)
 	greedy.hold(t, "greedy")

@@ -44,16 +44,16 @@ type admission struct {
 	// The sessions that were rejected since backlogStart will have retried by backlogEnd.
 	backlogStart, backlogEnd Time
 
-	unary sessionCount
+	// These count the sessions for Limits.Sessions. Existing sessions are never rejected, so an account's count stops
+	// at its share. Its sessions from other gateways would otherwise exclude the new ones of all accounts (G15).
+	streaming pool
+	unary     sessionCount
 }
 
-// admitSession returns the rejection of an account's new session, or nil. counted is 1 if the session already has a
-// stream, and otherwise 0.
-func (c *Core) admitSession(account string, counted int) *lockv1.Failure {
+// admitSession returns the rejection of an account's new session, or nil.
+func (c *Core) admitSession(account string) *lockv1.Failure {
 	a, streams, limit := &c.admission, len(c.streams.bySession), c.cfg.Limits.Sessions
-	free := limit - (c.sessionCount() - counted)
-	own := c.pools.streams.UsedBy(account) + a.unary.estimateOf(c.now(), account) - int64(counted)
-	if !share.Admits(own, 1, int64(free)) {
+	if own, free := c.countedSessions(account); !share.Admits(own, 1, free) {
 		cause := fmt.Sprintf("this gateway's limit of %d sessions", limit)
 		if free > 0 { // the other accounts are not delayed
 			return overloaded(fmt.Sprintf("%q has its share of %s", account, cause), c.jitter(maxRetrySpread))
@@ -84,19 +84,30 @@ func (c *Core) admitFirstAcquire() *lockv1.Failure {
 	return overloaded(tooFast, c.admission.pausedUntil-c.now()+c.jitter(minRetrySpread))
 }
 
-// sessionCount estimates the number of sessions that use this gateway.
-func (c *Core) sessionCount() int {
-	return len(c.streams.bySession) + c.admission.unary.estimate(c.now())
+// countedSessions returns an account's part of Limits.Sessions, and the part that no account uses.
+func (c *Core) countedSessions(account string) (own, free int64) {
+	a := &c.admission
+	own = a.streaming.UsedBy(account) + a.unary.estimateOf(c.now(), account)
+	return own, int64(c.cfg.Limits.Sessions-a.unary.estimate(c.now())) - a.streaming.Used()
 }
 
-// countUnary counts a unary OpenSession or KeepAlive.
+// countStream counts a session that has a stream, unless its account has its share.
+func (c *Core) countStream(account string) charge {
+	if own, free := c.countedSessions(account); !share.Admits(own, 1, free) {
+		return charge{}
+	}
+	c.admission.streaming.Charge(account, 1)
+	return charge{&c.admission.streaming, account, 1}
+}
+
+// countUnary counts a unary OpenSession or KeepAlive, unless its account has its share.
 func (c *Core) countUnary(account string) {
-	c.admission.unary.add(c.now(), account, c.cfg.Limits.Sessions-len(c.streams.bySession))
+	c.admission.unary.add(c.now(), account, c.cfg.Limits.Sessions-int(c.admission.streaming.Used()))
 }
 
 // manySessions reports whether the gateway has enough sessions to be the cause of queueing.
 func (c *Core) manySessions() bool {
-	return c.sessionCount() >= route.MinInFlight
+	return len(c.streams.bySession)+c.admission.unary.estimate(c.now()) >= route.MinInFlight
 }
 
 // admissionPaused reports whether admission is paused, after extending the pause if renewals are slow.
@@ -181,8 +192,7 @@ func (c *sessionCount) advance(now Time) {
 	c.period = now / sessionCountPeriod
 }
 
-// add counts a call, unless its account has its share of the given number of sessions. Renewals are not rejected, so
-// a flood of them would otherwise exclude the new sessions of all accounts (G15).
+// add counts a call, unless its account has its share of the given number of sessions.
 func (c *sessionCount) add(now Time, account string, limit int) {
 	c.advance(now)
 	c.current.Capacity = int64(limit)

@@ -186,9 +186,6 @@ func TestSessionsLimit(t *testing.T) {
 		attached = append(attached, a.attach(other.open(id)))
 		attached[id].hold(t, fmt.Sprint(id))
 	}
-	if f := a.attach(attached[0]).status; f.GetDetail().GetLimitName() != "streams" {
-		t.Errorf("beyond twice the limit: got %v, want the limit of streams", f)
-	}
 	for _, c := range attached {
 		c.disconnect()
 	}

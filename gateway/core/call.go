@@ -59,7 +59,10 @@ func (cl *call) admit(request any) (f *lockv1.Failure) {
 	p, units := &cl.pools.calls, 1
 	switch r := request.(type) {
 	case *lockv1.KeepAliveRequest:
-		p, units = &cl.pools.upkeepCalls, 1+keepAliveBytes(r)/callUnitBytes
+		p, units = &cl.pools.renewalCalls, 1+keepAliveBytes(r)/callUnitBytes
+		if cl.stream != nil {
+			p, units = &cl.pools.renewalOps, 1+keepAliveBytes(r)/opUnitBytes
+		}
 	case *lockv1.CloseSessionRequest:
 		p, units = &cl.pools.upkeepCalls, 1+(listBytes(r.Tags)+listBytes(r.Names))/callUnitBytes
 	case *lockv1.AcquireRequest:

@@ -34,7 +34,8 @@ type env struct {
 	// admitter counts sessions, and returns the rejections of new ones.
 	admitter interface {
 		countUnary(account string)
-		admitSession(account string, counted int) *lockv1.Failure
+		countStream(account string) charge
+		admitSession(account string) *lockv1.Failure
 		admitFirstAcquire() *lockv1.Failure
 	}
 }
@@ -73,8 +74,7 @@ func (c *Core) Step(in *Input, now Time, out *Output) {
 		}
 	case StreamHalfClosed:
 		if st := c.streams.byID[in.Stream]; st != nil {
-			st.halfClosed = true
-			st.endIfDrained()
+			st.drain()
 		}
 	case StreamClosed:
 		if st := c.streams.byID[in.Stream]; st != nil {

@@ -60,6 +60,7 @@ func (t *sessionTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.F
 	session, token := cl.session, r.SessionId
 	if cl.stream != nil {
 		token = cl.stream.token
+		cl.stream.countSession()
 	} else {
 		t.admitter.countUnary(cl.account)
 	}

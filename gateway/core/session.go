@@ -29,7 +29,7 @@ func (t *sessionTable) init(e *env) {
 func (t *sessionTable) open(cl *call, r *lockv1.OpenSessionRequest) *lockv1.Failure {
 	id, f := t.newIdentity(cl.owner, r.Client, r.TtlMs)
 	if f == nil {
-		f = t.admitter.admitSession(cl.account, 0)
+		f = t.admitter.admitSession(cl.account)
 	}
 	if f != nil {
 		return f

@@ -32,6 +32,8 @@ type streamTable struct {
 // multiply the cost of a hint or of a stream's end.
 type streamGroup struct {
 	size int
+	// counted is the session's part of Limits.Sessions, if its account had room.
+	counted charge
 	// latest has carried the session's latest call for the strict tier, and gets the hints. It is nil if it has ended.
 	latest *stream
 }
@@ -46,6 +48,8 @@ type stream struct {
 	// account is the identity. Without access control it is the address until the first call, then the client name.
 	account string
 	slot    charge
+	// overLimit is set if the account had its share of streams. The stream then ends with it once it is drained.
+	overLimit *lockv1.Failure
 
 	session Identity
 	group   *streamGroup // nil until the first call
@@ -59,8 +63,8 @@ type stream struct {
 
 	lastReceived Time
 	idleTimer    timer.Timer
-	frameIndex   int // index in Output.Streams; stale after the Output is reset
-	halfClosed   bool
+	frameIndex   int  // index in Output.Streams; stale after the Output is reset
+	draining     bool // it ends when it has no incomplete call
 	dropped      bool
 }
 
@@ -77,10 +81,38 @@ func (t *streamTable) open(in *Input) {
 }
 
 // charge moves the stream's charge to its current account. A returned failure must end the stream.
+//
+// Late renewals can fill the limit with the streams of all gateways' sessions, and the sessions of a failed gateway
+// must still renew. A stream beyond the limit is therefore treated like a unary KeepAlive: it is charged as one, and
+// lasts only as long as its calls.
 func (st *stream) charge() (f *lockv1.Failure) {
 	st.slot.refund()
-	st.slot, f = st.pools.streams.take(st.account, 1)
+	st.slot, st.overLimit = st.pools.streams.take(st.account, 1)
+	if st.overLimit != nil {
+		st.slot, f = st.pools.renewalCalls.take(st.account, 1)
+	}
 	return f
+}
+
+// chargeFor returns the rejection of a call for which the stream has no room. A stream beyond the limit is charged as
+// an ordinary unary call from its first call other than a KeepAlive, so that waits cannot displace renewals.
+func (st *stream) chargeFor(c *lockv1.Call) *lockv1.Failure {
+	if st.slot.pool != &st.pools.renewalCalls || c.GetKeepAlive() != nil {
+		return nil
+	}
+	slot, f := st.pools.calls.take(st.account, 1)
+	if f == nil {
+		st.slot.refund()
+		st.slot = slot
+	}
+	return f
+}
+
+// countSession counts the stream's session for Limits.Sessions. Each renewal tries again if there was no room.
+func (st *stream) countSession() {
+	if g := st.group; g.counted.units == 0 {
+		g.counted = st.admitter.countStream(st.account)
+	}
 }
 
 // shutdown ends all streams. Their clients repeat the open calls at other gateways.
@@ -106,10 +138,15 @@ func (st *stream) endIfIdle() {
 		"no frame was received on this stream for 30 s; attach the session to a new stream"))
 }
 
-// endIfDrained ends a half-closed stream with OK once all its calls are complete.
+// drain ends the stream once all its calls are complete.
+func (st *stream) drain() {
+	st.draining = true
+	st.endIfDrained()
+}
+
 func (st *stream) endIfDrained() {
-	if st.halfClosed && len(st.calls)+st.fastOps == 0 {
-		st.end(nil)
+	if st.draining && len(st.calls)+st.fastOps == 0 {
+		st.end(st.overLimit)
 	}
 }
 
@@ -200,6 +237,7 @@ func (st *stream) handleFrame(frame *lockv1.SessionRequest, rejections []*lockv1
 			fmt.Sprintf("a frame must have at most %d calls (has %d)", MaxFrameCalls, len(frame.Calls))))
 		return
 	}
+	served := false
 	for i, c := range frame.Calls {
 		var rejection *lockv1.Failure
 		if rejections != nil {
@@ -207,10 +245,16 @@ func (st *stream) handleFrame(frame *lockv1.SessionRequest, rejections []*lockv1
 		}
 		if st.token != "" {
 			st.handleCall(c, rejection)
+			served = true
 		} else if f := st.handleFirstCall(c, rejection); f != nil {
 			st.end(f)
+		}
+		if st.dropped {
 			return
 		}
+	}
+	if served && st.overLimit != nil {
+		st.drain()
 	}
 }
 
@@ -227,8 +271,12 @@ func (st *stream) handleFirstCall(c *lockv1.Call, rejection *lockv1.Failure) *lo
 		if f != nil {
 			return f
 		}
+		if f := st.attach(session); f != nil {
+			return f
+		}
 		st.token = r.Attach.SessionId
-		return st.attach(session)
+		st.countSession()
+		return nil
 	}
 	return fail(codes.InvalidArgument, reason.Protocol, "calls", "must begin with open or attach",
 		"the first call of a stream must be open or attach")
@@ -242,9 +290,10 @@ func (st *stream) openSession(id uint64, r *lockv1.OpenSessionRequest) *lockv1.F
 	if f := st.attach(session); f != nil {
 		return f
 	}
-	if f := st.admitter.admitSession(st.account, 1); f != nil {
+	if f := st.admitter.admitSession(st.account); f != nil {
 		return f
 	}
+	st.countSession()
 	st.token, st.newcomer = st.cfg.Tokens.Mint(session), true
 	st.reply(id, &lockv1.OpenSessionResponse{SessionId: st.token, TtlMs: millis(session.TTL)}, nil, false)
 	return nil
@@ -272,12 +321,17 @@ func (st *stream) detach() {
 	}
 	g.size--
 	if g.size == 0 {
+		g.counted.refund()
 		delete(st.table.bySession, st.session.Session)
 	}
 }
 
 // handleCall starts a call of the stream's session, unless it is invalid or the middleware has rejected it.
 func (st *stream) handleCall(c *lockv1.Call, rejection *lockv1.Failure) {
+	if f := st.chargeFor(c); f != nil {
+		st.reply(c.GetId(), nil, f, false)
+		return
+	}
 	if op := c.GetFast(); op != nil {
 		st.table.fast.serveStream(st, c.Id, op, rejection)
 		return

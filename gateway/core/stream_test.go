@@ -158,7 +158,7 @@ func TestSeveralStreamsOfOneSession(t *testing.T) {
 		t.Errorf("the earlier call: got %v, want CALL_SUPERSEDED", f)
 	}
 	a.hold(t, "y")
-	if n := w.core.sessionCount(); n != 2 {
+	if n := w.core.admission.streaming.Used(); n != 2 {
 		t.Errorf("three streams of two sessions count as %d sessions", n)
 	}
 	a.disconnect()

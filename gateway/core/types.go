@@ -202,18 +202,17 @@ type Config struct {
 // Limits bound the state that clients can make a gateway keep. A zero field selects its default. Accounts divide each
 // limit among them by the rule of package share.
 type Limits struct {
-	// Sessions is the number of sessions from which the gateway opens no new ones. It serves up to twice as many
-	// streams, so that the sessions of a failed gateway can continue. The default is 20,000.
+	// Sessions is the number of sessions from which the gateway opens no new ones. The default is 20,000.
 	Sessions int
-	// Ops limits the incomplete acquires of all streams and, separately, their releases and cancels. The default is
-	// 262,144.
+	// Ops limits three kinds of incomplete calls on streams, each separately: acquires, KeepAlives, and releases and
+	// cancels. The default is 262,144.
 	Ops int
-	// Calls limits the concurrent unary calls that renew or free locks, together with the renewals of streams, and
-	// separately all other unary calls. The default is 20,000.
+	// Calls limits three kinds of unary calls, each separately: KeepAlives, the other calls that renew or free locks,
+	// and the rest. The default is 20,000.
 	Calls int
 }
 
-// Streams returns the limit of open session streams.
+// Streams returns the number of session streams that may stay open between their calls.
 func (l Limits) Streams() int { return 2 * l.Sessions }
 
 // WithDefaults returns l with defaults in place of zero or negative fields.

@@ -256,17 +256,15 @@ type Limits struct {
 	BufferMiB int `yaml:"buffer_mib"`
 
 	// The number of sessions at which the gateway stops opening new ones, 1 to 1,000,000. One identity can use 80% of
-	// them. The gateway serves twice as many session streams, so that it can take over the sessions of other gateways.
-	// See docs/operate/sizing.md.
+	// them. Sessions that are already open are served regardless. See docs/operate/sizing.md.
 	Sessions int `yaml:"sessions"`
 
-	// Maximum in-flight unary gRPC and HTTP calls, 1 to 1,000,000. Those that renew or free locks have another limit of
-	// the same size, which they share with the renewals and closes of session streams. One identity can use 80% of
-	// each.
+	// Maximum in-flight unary gRPC and HTTP calls, 1 to 1,000,000. KeepAlive has another limit of the same size, and so
+	// have the other calls that renew or free locks. One identity can use 80% of each.
 	Calls int `yaml:"calls"`
 
-	// Maximum in-flight acquires across all session streams, including waits, 1 to 10,000,000. Releases and cancels
-	// have another limit of the same size. One identity can use 80% of each.
+	// Maximum in-flight acquires across all session streams, including waits, 1 to 10,000,000. KeepAlive has another
+	// limit of the same size, and so have releases and cancels. One identity can use 80% of each.
 	Ops int `yaml:"ops"`
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mortise-lock/mortise/ops/test/cluster"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
 
@@ -72,4 +73,38 @@ func TestGatewayKilled(t *testing.T) {
 	}
 	t.Logf("%d sessions continued at the other gateway; checks finished %v after the kill",
 		3*len(all), time.Since(killed).Round(time.Millisecond))
+}
+
+// TestFailoverToFullGateway kills a client's gateway while its account has no room for a stream at the other one.
+func TestFailoverToFullGateway(t *testing.T) {
+	parallelUnlessLong(t)
+	const ttl, streams = 6 * time.Second, 8 // one account's share of twice the limit
+	c := cluster.Start(t, 1)
+	killed, addr := c.StartGateway("killed", cluster.FreeAddr(t)), cluster.FreeAddr(t)
+	client := open(t, "c", ttl, killed.GRPC, addr)
+	grant := lock(t, client, "held", 20*time.Second)
+
+	full := c.StartGateway("full", addr, "limits: {sessions: 5}\n")
+	raw := locks(t, addr)
+	attach := attachCall(openUnarySession(t, raw))
+	for range streams {
+		s, _, err := startStream(t.Context(), raw, attach, keepAliveCall(new(lockv1.KeepAliveRequest)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		watchHostileStream(t, s, new(rejections))
+	}
+	c.Kill(killed)
+	time.Sleep(2 * ttl)
+	if err := grant.Err(); err != nil {
+		t.Fatal(err)
+	}
+	release(t, lock(t, client, "further", 20*time.Second))
+	release(t, grant)
+	cluster.Eventually(t, 20*time.Second, "the further streams to end", func() error {
+		if n := cluster.Metric(t, full.HTTP, "mortise_gateway_streams"); n != streams {
+			return fmt.Errorf("%v streams are open", n)
+		}
+		return nil
+	})
 }

@@ -25,15 +25,19 @@ const inboxMiB = 4
 var gatewayCases = []isolationCase{
 	{name: "sessions", quiet: true, config: "limits: {sessions: 200}", maxGrowthMiB: growthFor(0),
 		attack: (*isolationCluster).leakSessions},
-	{name: "streams", quiet: true, config: "limits: {sessions: 50}", maxGrowthMiB: growthFor(0),
+	{name: "streams", quiet: true, config: "limits: {sessions: 50, calls: 20}", maxGrowthMiB: growthFor(0),
 		attack: (*isolationCluster).leakStreams},
 	{name: "ops", quiet: true, config: "limits: {ops: 2000}", maxGrowthMiB: growthFor(8),
 		attack: (*isolationCluster).leakWaits},
 	{name: "upkeep_ops", quiet: true, config: "limits: {ops: 500}", maxGrowthMiB: growthFor(inboxMiB + 2),
 		attack: (*isolationCluster).floodCancels},
+	{name: "renewal_ops", quiet: true, config: "limits: {ops: 500}", maxGrowthMiB: growthFor(inboxMiB + 2),
+		attack: (*isolationCluster).floodStreamKeepAlives},
 	{name: "calls", quiet: true, config: "limits: {calls: 100}", maxGrowthMiB: growthFor(0),
 		attack: (*isolationCluster).leakCalls},
 	{name: "upkeep_calls", quiet: true, config: "limits: {calls: 20}", maxGrowthMiB: growthFor(inboxMiB),
+		attack: (*isolationCluster).floodCloses},
+	{name: "renewal_calls", quiet: true, config: "limits: {calls: 20}", maxGrowthMiB: growthFor(inboxMiB),
 		attack: (*isolationCluster).floodKeepAlives},
 	{name: "listing_rows", quiet: true, config: smallBuffers, maxGrowthMiB: growthFor(bufferMiB),
 		attack: (*isolationCluster).floodListings},
@@ -180,13 +184,20 @@ func (c *isolationCluster) leakSessions(t *testing.T) {
 	}
 }
 
-// leakStreams attaches all streams to one session, so that the limit of sessions does not apply.
+// leakStreams attaches all streams to one session, so that the limit of sessions does not apply. Those beyond the
+// limit still renew, and then end.
 func (c *isolationCluster) leakStreams(t *testing.T) {
 	var r rejections
 	attach, renew := attachCall(openUnarySession(t, c.hostile)), keepAliveCall(new(lockv1.KeepAliveRequest))
 	for range 120 {
-		_, _, err := startStream(t.Context(), c.hostile, attach, renew)
-		r.addError(err)
+		s, reply, err := startStream(t.Context(), c.hostile, attach, renew)
+		if reply.GetKeepAlive() == nil {
+			t.Fatalf("a renewal on a further stream: %v, %v", reply, err)
+		}
+		go func() {
+			_, err := s.Recv()
+			r.addError(err)
+		}()
 	}
 	r.await(t, "streams")
 }
@@ -254,6 +265,27 @@ func (c *isolationCluster) floodKeepAlives(t *testing.T) {
 	}
 	keepCalling(t, 16, 20*time.Millisecond, func() {
 		_, err := c.hostile.KeepAlive(t.Context(), req)
+		r.addError(err)
+	})
+	r.await(t, "renewal_calls")
+}
+
+func (c *isolationCluster) floodStreamKeepAlives(t *testing.T) {
+	var r rejections
+	s := c.openHostileStream(t, &r)
+	renew := keepAliveCall(&lockv1.KeepAliveRequest{Holds: []*lockv1.HoldRef{{Name: "hostile/1", Token: 1}}})
+	keepCalling(t, 1, 200*time.Millisecond, func() { s.send(core.MaxFrameCalls, always(renew)) })
+	r.await(t, "renewal_ops")
+}
+
+func (c *isolationCluster) floodCloses(t *testing.T) {
+	var r rejections
+	req := &lockv1.CloseSessionRequest{
+		SessionId: openUnarySession(t, c.hostile),
+		Names:     slices.Repeat([]string{"hostile/" + strings.Repeat("x", 500)}, 100),
+	}
+	keepCalling(t, 16, 20*time.Millisecond, func() {
+		_, err := c.hostile.CloseSession(t.Context(), req)
 		r.addError(err)
 	})
 	r.await(t, "upkeep_calls")

@@ -94,6 +94,11 @@ func (w *world) checkResult(cl *call, response any, f *lockv1.Failure) {
 // checkRejection checks that a call is not rejected because of other callers while a resource has room.
 func (w *world) checkRejection(rejected *call, resource string) {
 	w.rejections++
+	for _, st := range w.streams { // a stream beyond the limit is charged as a call
+		if st.c.caller == rejected.c.caller && !st.ended && strings.HasSuffix(resource, "calls") {
+			return
+		}
+	}
 	for _, cl := range w.calls {
 		if cl != rejected && cl.c.caller == rejected.c.caller && (!cl.done || outlives(cl.request)) {
 			return
@@ -156,13 +161,15 @@ func (w *world) checkBounds() {
 			open[cl.resource()]++
 		}
 	}
-	for _, resource := range []string{"streams", "ops", "upkeep_ops"} {
+	for _, resource := range []string{"ops", "upkeep_ops", "renewal_ops"} {
 		if open[resource] != used["gateway_"+resource] {
 			w.t.Fatalf("%v are charged as %v", open, used)
 		}
 	}
-	// These charges can outlive their calls.
-	if open["calls"] > used["gateway_calls"]+used["gateway_upkeep_calls"] ||
+	// These charges can outlive their calls. A stream beyond the limit is charged as a call.
+	overLimit := open["streams"] - used["gateway_streams"]
+	if overLimit < 0 ||
+		open["calls"]+overLimit > used["gateway_calls"]+used["gateway_upkeep_calls"]+used["gateway_renewal_calls"] ||
 		open["fast_ops"] > used["gateway_fast_ops"]+used["gateway_upkeep_fast_ops"] {
 		w.t.Fatalf("%v are charged as %v", open, used)
 	}
@@ -176,6 +183,8 @@ func (cl *call) resource() string {
 			return "ops"
 		case *lockv1.ReleaseRequest, *lockv1.CancelRequest:
 			return "upkeep_ops"
+		case *lockv1.KeepAliveRequest:
+			return "renewal_ops"
 		case *lockv1.FastOp:
 			return "fast_ops"
 		}

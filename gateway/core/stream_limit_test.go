@@ -1,0 +1,143 @@
+package core
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/mortise-lock/mortise/placement/tenancy/share"
+	"github.com/mortise-lock/mortise/proto/fast"
+	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
+)
+
+// fullGateway returns a gateway whose streams are used up by the sessions of another, as after a late renewal.
+func fullGateway(t *testing.T, limits Limits) (*arrivals, []*streamClient) {
+	a := &arrivals{t: t, w: newSim(1, 1, 1)}
+	a.w.core = New(Config{Tokens: plainSessions{}, Random: a.w.rng.Uint64, Limits: limits})
+	a.w.boot()
+	other := a.w.newGateway()
+	other.boot()
+	var sessions []*streamClient
+	for id := range StreamID(limits.Streams() * share.Ratio / (share.Ratio + 1)) {
+		c := a.attach(other.openAs(id, "fleet"))
+		c.hold(t, fmt.Sprint("lock/", id))
+		sessions = append(sessions, c)
+	}
+	return a, sessions
+}
+
+func (c *streamClient) mustRenew(t *testing.T) {
+	t.Helper()
+	if r := c.do(t, c.byTag()); len(r.GetKeepAlive().GetRenewedTags()) != 1 {
+		t.Fatalf("got %v, want the tag renewed", r)
+	}
+}
+
+// A stream beyond the limit serves its calls, and then ends.
+func TestStreamBeyondTheLimit(t *testing.T) {
+	a, sessions := fullGateway(t, Limits{Sessions: 5})
+	for name, use := range map[string]func(c *streamClient){
+		"renewal": func(c *streamClient) { c.mustRenew(t) },
+		"acquire": func(c *streamClient) { c.hold(t, "x") },
+		"fast":    func(c *streamClient) { c.do(t, &lockv1.FastOp{Verb: fast.Describe, Name: "x"}) },
+		"invalid": func(c *streamClient) { c.start(&lockv1.AcquireRequest{}) },
+		"several": func(c *streamClient) {
+			c.send(&lockv1.AcquireRequest{}, c.byTag(), c.nextAcquire("y", 0))
+			if a.w.settleFor(admissionRound); len(c.finals) != 3 {
+				t.Errorf("got %v, want a reply to each of three calls", c.finals)
+			}
+		},
+	} {
+		c := a.attach(sessions[0])
+		if c.ended {
+			t.Fatalf("%s: the stream was rejected with %v", name, c.status)
+		}
+		if use(c); c.status.GetDetail().GetLimitName() != "streams" {
+			t.Errorf("%s: got the status %v after the last reply, want the limit of streams", name, c.status)
+		}
+	}
+	if n := a.w.core.Stats().Streams; n != len(sessions) {
+		t.Errorf("got %d streams, want the %d within the limit", n, len(sessions))
+	}
+	for _, p := range a.w.core.pools.all() {
+		if p.limit != "streams" && p.Used() != 0 {
+			t.Errorf("%d units of %s are still charged", p.Used(), p.limit)
+		}
+	}
+}
+
+// The streams beyond the limit are bounded too, and those that wait for a lock leave room for those that renew.
+func TestStreamsBeyondTheLimitAreBounded(t *testing.T) {
+	const calls, accountShare = 10, 8
+	a, sessions := fullGateway(t, Limits{Sessions: 5, Calls: calls})
+	for range 3 * calls {
+		a.attach(sessions[0]).acquire("lock/1", 60_000)
+	}
+	if n := a.w.core.Stats().Streams - len(sessions); n != accountShare {
+		t.Errorf("%d further streams wait, want %d", n, accountShare)
+	}
+	a.attach(sessions[1]).mustRenew(t)
+	for range 3 * calls {
+		a.attach(sessions[0])
+	}
+	if n := a.w.core.Stats().Streams - len(sessions); n != 2*accountShare {
+		t.Errorf("%d further streams wait or are silent, want %d", n, 2*accountShare)
+	}
+}
+
+// An account's sessions count only up to its share, however many of them have come from other gateways.
+func TestAttachedSessionsLeaveRoomForOtherAccounts(t *testing.T) {
+	const limit = 100
+	a, sessions := fullGateway(t, Limits{Sessions: limit})
+	admitted := 0
+	for range limit {
+		if a.open() == 0 {
+			admitted++
+		}
+	}
+	if want := limit / (share.Ratio + 1); admitted != want {
+		t.Errorf("%d sessions of other accounts were admitted, want %d", admitted, want)
+	}
+	// The later sessions take the place of the earlier ones.
+	for _, c := range sessions[:len(sessions)/2] {
+		c.disconnect()
+	}
+	for _, c := range sessions[len(sessions)/2:] {
+		c.start(c.byTag())
+	}
+	if a.openUnary("fleet") == 0 {
+		t.Error("the account got a session beyond its share")
+	}
+}
+
+// Calls that wait for a shard cannot displace a KeepAlive, and neither can the KeepAlives of the other transport.
+func TestPendingCallsDoNotStarveRenewals(t *testing.T) {
+	for _, pending := range []string{"cancels", "unary renewals", "stream renewals"} {
+		w := newSim(1, 1, 1)
+		w.core.pools = newPools(Limits{Calls: 10, Ops: 10}.WithDefaults())
+		w.boot()
+		c := w.open(1)
+		c.hold(t, "x")
+		unary := &lockv1.KeepAliveRequest{SessionId: c.token, Tags: c.byTag().Tags}
+		for id := range CallID(10) {
+			switch pending {
+			case "cancels":
+				cancel := &lockv1.CancelRequest{SessionId: c.token, Name: "y", Seq: 2 + uint64(id)}
+				w.step(Input{Kind: CallStarted, Call: 10 + id, Request: cancel})
+			case "unary renewals":
+				w.step(Input{Kind: CallStarted, Call: 10 + id, Request: unary})
+			default:
+				c.start(c.byTag())
+			}
+		}
+		if pending != "stream renewals" {
+			if f := c.rejection(c.byTag()); f != nil {
+				t.Errorf("after %s: a renewal on a stream failed with %v", pending, f)
+			}
+		}
+		if pending != "unary renewals" {
+			if f := w.call(t, 1, unary).Failure; f != nil {
+				t.Errorf("after %s: a unary renewal failed with %v", pending, f)
+			}
+		}
+	}
+}
