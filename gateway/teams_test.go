@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// textStream receives a frame in the text format, and discards what is sent.
+// textStream receives a frame in the text format, and discards the replies.
 type textStream struct {
 	grpc.ServerStream
 	frame string

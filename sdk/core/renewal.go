@@ -108,7 +108,7 @@ func (r *renewer) beginRound() {
 	r.tryEarlierGateway()
 }
 
-// repeat sends what is missing to the next of the other gateways. The preferred one gets it too, unless it is still
+// repeat sends a late renewal to the next of the other gateways. The preferred one gets it too, unless it is still
 // working on it and does not need a new connection.
 func (r *renewer) repeat() {
 	s, t := r.s, &r.s.gateways

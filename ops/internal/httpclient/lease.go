@@ -211,7 +211,7 @@ func (l *leases) due() time.Duration {
 	return l.regularAt
 }
 
-// repeat returns the KeepAlive for what is still missing, if one is due (H5). It must precede renew.
+// repeat returns the KeepAlive for the missing results, if one is due (H5). It must precede renew.
 func (l *leases) repeat(now time.Duration) *renewal {
 	if l.repeatAt == 0 || now < min(l.repeatAt, l.regularAt) {
 		return nil

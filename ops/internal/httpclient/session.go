@@ -72,7 +72,7 @@ func (s *session) renewLeases() {
 	}
 }
 
-// startRenewals repeats what is missing, and then starts a regular renewal or a naming if one is due (H5).
+// startRenewals repeats a late renewal, and then starts a regular renewal or a naming if one is due (H5).
 func (s *session) startRenewals(now time.Duration) {
 	preferred := s.gateways.first()
 	var alternatives []gateway
