@@ -13,6 +13,10 @@ import type { ClientOptions, Log } from "./options.js";
 const minLookupIntervalMs = 1000;
 /** The number of steps within which a late renewal reaches every gateway. */
 const retrySteps = 4;
+/** The number of idle connections to a gateway that stay open. */
+const keptConnections = 8;
+/** How long the others do. Many polls can end together, and the next ones need their connections. */
+const surplusIdleMs = 1000;
 
 /** One request. `sent` is a time before it was sent (H2). */
 export interface Attempt {
@@ -63,7 +67,7 @@ export class Gateway {
     context: () => tls.SecureContext,
   ) {
     this.protocol = url.protocol === "https:" ? https : http;
-    this.agent = new this.protocol.Agent({ keepAlive: true, maxFreeSockets: 8 });
+    this.agent = new this.protocol.Agent({ keepAlive: true, maxFreeSockets: Infinity });
     this.agent.on("free", (socket) => this.idleSince.set(socket, now()));
     if (this.protocol === https) {
       const createConnection = (o: tls.ConnectionOptions) => tls.connect({ ...o, secureContext: context() });
@@ -75,14 +79,15 @@ export class Gateway {
   request(options: http.RequestOptions, body?: string): Promise<http.IncomingMessage> {
     const { agent, address: hostname, url } = this;
     const headers = { ...options.headers, host: url.host };
+    this.closeIdle(now() - surplusIdleMs, keptConnections);
     return new Promise((resolve, reject) => {
       this.protocol.request(url, { ...options, agent, hostname, headers }, resolve).on("error", reject).end(body);
     });
   }
 
-  /** Closes the connections that have been idle since before a time. */
-  closeIdle(before: number): void {
-    for (const socket of Object.values(this.agent.freeSockets).flat()) {
+  /** Closes the connections that have been idle since before a time, except for the `kept` most recently used. */
+  closeIdle(before: number, kept = 0): void {
+    for (const socket of Object.values(this.agent.freeSockets).flat().reverse().slice(kept)) {
       if (socket && (this.idleSince.get(socket) ?? 0) <= before) socket.destroy();
     }
   }

@@ -22,8 +22,9 @@ C = TypeVar("C")
 
 logger = logging.getLogger("mortise")
 
-_MAX_IDLE_CONNECTIONS = 8  # per gateway
 _MAX_IDLE_TIME = 60  # a gateway closes a connection after twice this, which only the next request would notice
+_KEPT_CONNECTIONS = 8  # per gateway, for _MAX_IDLE_TIME
+_SURPLUS_IDLE_TIME = 1  # of the others; many polls can end together, and the next ones need their connections
 _MAX_RESPONSE_BYTES = 64 << 20
 
 
@@ -156,17 +157,17 @@ class Pool(Generic[C]):
 
     def take(self, gateway: Gateway, now: float) -> C | None:
         for known, idle in list(self._idle.items()):
-            while idle and idle[0][0] <= max(known.failed_at, now - _MAX_IDLE_TIME):
+            while idle:
+                max_idle_time = _SURPLUS_IDLE_TIME if len(idle) > _KEPT_CONNECTIONS else _MAX_IDLE_TIME
+                if idle[0][0] > max(known.failed_at, now - max_idle_time):
+                    break
                 self._close(idle.pop(0)[1])
             if not idle:
                 del self._idle[known]
         return self._idle[gateway].pop()[1] if gateway in self._idle else None
 
     def put(self, gateway: Gateway, connection: C, now: float) -> None:
-        idle = self._idle.setdefault(gateway, [])
-        idle.append((now, connection))
-        if len(idle) > _MAX_IDLE_CONNECTIONS:
-            self._close(idle.pop(0)[1])
+        self._idle.setdefault(gateway, []).append((now, connection))
 
     def clear(self) -> None:
         while self._idle:
