@@ -7,7 +7,8 @@ import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
  * Runs tasks so that one that blocks delays no other, without a thread for each task of a burst. It requests another
- * thread from an unbounded pool only once the previous one runs. Calls of {@link #execute} must not overlap.
+ * thread from an unbounded pool only once the previous one runs. At the thread limit, a task can stay pending until
+ * {@link #resume} is called.
  */
 final class Dispatcher implements Executor {
     private final Executor pool;

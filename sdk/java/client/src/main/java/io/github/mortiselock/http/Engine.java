@@ -35,6 +35,8 @@ public final class Engine {
     private final Executor pool = new ThreadPoolExecutor(
             0, Integer.MAX_VALUE, 5, TimeUnit.SECONDS, new SynchronousQueue<>(), task -> thread("mortise-io", task));
     private final Dispatcher listeners = new Dispatcher(pool);
+    /** It is separate, so that a renewal does not wait while thousands of listeners start. */
+    private final Dispatcher requests = new Dispatcher(pool);
     /** Log handlers block each other, so more than one thread would not help. */
     private final Executor logger = new ThreadPoolExecutor(
             0, 1, 5, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), task -> thread("mortise-log", task));
@@ -47,7 +49,7 @@ public final class Engine {
     /** Creates an engine. The token supplier may be null. */
     public Engine(Core.Config config, Tls tls, Supplier<String> token) {
         core = new Core(config, new SecureRandom());
-        network = new Network(this, pool, config.routes(), tls, token);
+        network = new Network(this, requests, config.routes(), tls, token);
     }
 
     /** Returns a daemon thread that inherits no thread-local values. */
@@ -89,6 +91,7 @@ public final class Engine {
             for (Effect effect; (effect = core.effects().peek()) != null; core.effects().remove()) {
                 perform(effect);
             }
+            requests.resume();
             listeners.resume();
         } catch (OutOfMemoryError e) {
             // The process is at its thread limit. The effect stays pending, and the timer thread retries it.
