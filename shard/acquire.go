@@ -27,21 +27,8 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		res.Status = StatusStaleSeq
 		return
 	}
-	if m.numHolds+m.numWaits >= uint64(m.limits.Holds) {
-		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, limitHolds, res)
-		return
-	}
-	r := m.regs.At(slot)
-	if r.numHolds+r.numWaits >= m.limits.HoldsPerRegistration {
-		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, limitHoldsPerRegistration, res)
-		return
-	}
-	if m.limits.ContendedPerRegistration <= r.numContended+r.numWaits && c.Mode != Exclusive {
-		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, limitContendedPerRegistration, res)
-		return
-	}
-	if code := m.checkValueLimits(r, len(c.Value)); code != limitNone {
-		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, code, res)
+	if code := m.checkHoldLimits(slot, c); code != limitNone {
+		m.reportLimit(code, res)
 		return
 	}
 	lock := m.findLiveLock(c.Name)
@@ -57,11 +44,11 @@ func (m *Machine) acquire(c *Command, res *Result) {
 	}
 	if x.holders+x.waiters > 0 {
 		if modesConflict(l.mode, c.Mode) {
-			m.reject(slot, c, hash, ReasonNone, StatusModeConflict, limitNone, res)
+			m.reject(slot, c, hash, ReasonNone, StatusModeConflict, res)
 			return
 		}
 		if c.Mode == Counted && !x.acceptsLimit(c) {
-			m.reject(slot, c, hash, ReasonNone, StatusPermitLimitMismatch, limitNone, res)
+			m.reject(slot, c, hash, ReasonNone, StatusPermitLimitMismatch, res)
 			return
 		}
 	}
@@ -75,11 +62,11 @@ func (m *Machine) acquire(c *Command, res *Result) {
 		return
 	}
 	if !c.MayWait() {
-		m.reject(slot, c, hash, ReasonBusy, StatusOK, limitNone, res)
+		m.reject(slot, c, hash, ReasonBusy, StatusOK, res)
 		return
 	}
 	if code := m.checkWaitLimits(slot, l, x); code != limitNone {
-		m.reject(slot, c, hash, ReasonNone, StatusLimitExceeded, code, res)
+		m.reportLimit(code, res)
 		return
 	}
 	h := m.newAcquire(slot, c.Acquire)
@@ -96,6 +83,43 @@ func (m *Machine) acquire(c *Command, res *Result) {
 	res.State = AcquireWaiting
 	res.Position = m.queues.position(m.acqs.At(h))
 	res.Holders = m.holdersOf(m.locks.At(lock))
+}
+
+// confirm makes the lock-delay and the minimum hold of a provisional hold effective. The token distinguishes the grant
+// that the client has seen from one to a delayed copy of the same acquire.
+func (m *Machine) confirm(c *Command, res *Result) {
+	hash := HashName(c.Name)
+	if !m.serves(c.Name, hash, res) {
+		return
+	}
+	h := m.findHold(c.Name, hash, c.Token)
+	if h == none || !m.isSender(c, m.acqs.At(h)) {
+		res.Status = StatusStaleSeq
+		return
+	}
+	m.acqs.Mut(&m.cow, h).bits &^= flagProvisional
+	m.reportRegistration(m.acqs.At(h).reg, res)
+	m.reportGranted(h, res)
+}
+
+// isSender reports whether c has the session and the ID of acquire a.
+func (m *Machine) isSender(c *Command, a *acqRec) bool {
+	r := m.regs.At(a.reg)
+	return (c.Registration == r.number || c.NamesSession() && c.Session == r.session) && c.Acquire == m.acquireID(a)
+}
+
+// checkHoldLimits returns the limit that the hold of c would exceed, or limitNone.
+func (m *Machine) checkHoldLimits(slot uint32, c *Command) limitCode {
+	r := m.regs.At(slot)
+	switch {
+	case m.numHolds+m.numWaits >= uint64(m.limits.Holds):
+		return limitHolds
+	case r.numHolds+r.numWaits >= m.limits.HoldsPerRegistration:
+		return limitHoldsPerRegistration
+	case r.numContended+r.numWaits >= m.limits.ContendedPerRegistration && c.Mode != Exclusive:
+		return limitContendedPerRegistration
+	}
+	return m.checkValueLimits(r, len(c.Value))
 }
 
 // checkWaitLimits returns the limit that one more wait would exceed, or limitNone.
@@ -131,6 +155,9 @@ func (m *Machine) setParams(h uint32, c *Command) {
 	a := m.acqs.Mut(&m.cow, h)
 	a.mode = c.Mode
 	a.delay = uint16((c.LockDelay + millisecond - 1) / millisecond)
+	if c.Provisional {
+		a.bits |= flagProvisional
+	}
 	m.setOptions(h, acquireOptions{c.Value, c.MinHold})
 	m.setFingerprint(h, fingerprintOf(c))
 }
@@ -153,21 +180,18 @@ func (m *Machine) reportGranted(h uint32, res *Result) {
 }
 
 // reject rejects a new acquire and caches the result, so that a delayed duplicate is not granted after the
-// client has seen the rejection.
-func (m *Machine) reject(
-	slot uint32, c *Command, hash uint64, reason Reason, status Status, code limitCode, res *Result,
-) {
+// client has seen the rejection. A limit does not reject in this way, because a retry must succeed once there is room.
+func (m *Machine) reject(slot uint32, c *Command, hash uint64, reason Reason, status Status, res *Result) {
 	h := m.newAcquire(slot, c.Acquire)
 	m.setParams(h, c)
-	m.endAcquire(h, hash, reason, status, code)
-	m.reportEnded(c.Name, hash, reason, status, code, res)
+	m.endAcquire(h, hash, reason, status)
+	m.reportEnded(c.Name, hash, reason, status, res)
 }
 
 // reportEnded fills res for an acquire that has ended. For a busy lock, a timeout or a conflict, it includes
 // the current holders.
-func (m *Machine) reportEnded(name string, hash uint64, reason Reason, status Status, code limitCode, res *Result) {
+func (m *Machine) reportEnded(name string, hash uint64, reason Reason, status Status, res *Result) {
 	res.Status, res.State, res.Reason = status, AcquireEnded, reason
-	res.LimitName, res.LimitValue = m.limits.name(code)
 	if status != StatusModeConflict && status != StatusPermitLimitMismatch && reason != ReasonBusy &&
 		reason != ReasonWaitTimeout {
 		return
@@ -193,7 +217,7 @@ func (m *Machine) reportDuplicate(h uint32, name string, hash uint64, res *Resul
 		res.Position = m.queues.position(a)
 		res.Holders = m.holdersOf(m.locks.At(a.lock))
 	case acqCached:
-		m.reportEnded(name, hash, a.reason(), a.status(), a.limit(), res)
+		m.reportEnded(name, hash, a.reason(), a.status(), res)
 	}
 }
 

@@ -101,6 +101,12 @@ func (c *coder) command(x *Command) {
 		c.flag(&x.Poll)
 		c.varint(&x.MinHold)
 		c.text(&x.Value)
+		c.flag(&x.Provisional)
+	case KindConfirm:
+		c.sessionHeader(x)
+		c.id(&x.Acquire)
+		c.text(&x.Name)
+		c.uvarint((*uint64)(&x.Token))
 	case KindSetLimit:
 		c.text(&x.Name)
 		c.uvarint32(&x.Limit)

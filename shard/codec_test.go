@@ -12,8 +12,9 @@ func sampleBatch() Batch {
 	return Batch{Time: 5, WallMS: -3, Commands: []Command{
 		{
 			Kind: KindAcquire, Registration: 1, FirstIncompleteSeq: 3, Acquire: id, Name: "n",
-			Mode: Counted, Permits: 2, Limit: 3, Wait: 4, LockDelay: 5, MinHold: 6, Value: "v",
+			Mode: Counted, Permits: 2, Limit: 3, Wait: 4, LockDelay: 5, MinHold: 6, Value: "v", Provisional: true,
 		},
+		{Kind: KindConfirm, Registration: 1, Acquire: id, Name: "n", Token: 9},
 		{
 			Kind: KindAcquire, Session: SessionID{8}, Client: "u", TTL: 1e10, FirstIncompleteSeq: 3, Acquire: id,
 			Name: "n", Mode: Exclusive, Poll: true,

@@ -19,14 +19,16 @@ type Command struct {
 	Poll      bool  // stay queued after Wait; see acquire_poll.go
 	MinHold   int64 // ns of leader time from the grant until the lock may be granted again; exclusive mode only
 	Value     string
+	// Provisional suspends LockDelay and MinHold until KindConfirm.
+	Provisional bool
 
-	// Token selects the hold for KindRelease and KindForceRelease (where 0 selects all holds). For
+	// Token selects the hold for KindConfirm, KindRelease and KindForceRelease (where 0 selects all holds). For
 	// KindEndLockDelay it is the token of the hold that started the delay.
 	Token Token
 	// Owner, if not 0, restricts a KindRelease by token to the holds of that owner's sessions.
 	Owner Owner
 
-	// Parameters of an acquire, cancel, release or close without a Registration.
+	// Parameters of an acquire, confirmation, cancel, release or close without a Registration.
 	Session SessionID
 	Client  string
 	TTL     int64 // ns

@@ -29,7 +29,7 @@ import (
 // Commands, with the key=value options that parse and parseMigration accept:
 //
 //	expire|close|drop-idle C
-//	acquire|cancel|release C NAME
+//	acquire|confirm|cancel|release C NAME
 //	release|force-release|end-lock-delay NAME token=T
 //	set-limit NAME limit=N
 //	begin M from=S
@@ -195,6 +195,8 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 			c.LockDelay = int64(p)
 		case "min-hold":
 			c.MinHold = int64(p)
+		case "provisional":
+			c.Provisional = v == "true"
 		case "value":
 			c.Value = v
 		case "mode":
@@ -212,7 +214,7 @@ func (s *scenario) parse(t *testing.T, d *datadriven.TestData, f []string) Comma
 	kinds := map[string]Kind{
 		"acquire": KindAcquire, "cancel": KindCancel, "release": KindRelease,
 		"expire": KindExpire, "close": KindClose, "drop-idle": KindDropIdle, "end-lock-delay": KindEndLockDelay,
-		"force-release": KindForceRelease, "set-limit": KindSetLimit,
+		"force-release": KindForceRelease, "set-limit": KindSetLimit, "confirm": KindConfirm,
 	}
 	if c.Kind = kinds[f[0]]; c.Kind == 0 {
 		d.Fatalf(t, "unknown command %s", f[0])
@@ -287,6 +289,7 @@ func (s *scenario) command(c Command) string {
 		KindAcquire: "acquire", KindWaitTimeout: "wait-timeout", KindCancel: "cancel",
 		KindRelease: "release", KindExpire: "expire", KindClose: "close", KindDropIdle: "drop-idle",
 		KindEndLockDelay: "end-lock-delay", KindForceRelease: "force-release", KindSetLimit: "set-limit",
+		KindConfirm: "confirm",
 	}[c.Kind]
 	if c.Client != "" {
 		name += " " + c.Client

@@ -12,16 +12,16 @@ func (s *state) resultLive(a *acqRec) bool {
 }
 
 // endAcquire is cacheResult for an acquire that a command has ended. It keeps the registration within its limit.
-func (m *Machine) endAcquire(h uint32, hash uint64, reason Reason, status Status, code limitCode) {
+func (m *Machine) endAcquire(h uint32, hash uint64, reason Reason, status Status) {
 	slot := m.acqs.At(h).reg
-	m.cacheResult(h, hash, reason, status, code)
+	m.cacheResult(h, hash, reason, status)
 	m.evictResults(slot, bySeqList)
 	m.evictResults(slot, byRequestList)
 }
 
 // cacheResult converts an acquire into a cached result, or frees it if the client will not retry it. The
 // acquire must already be unlinked from its lock and its registration.
-func (m *Machine) cacheResult(h uint32, hash uint64, reason Reason, status Status, code limitCode) {
+func (m *Machine) cacheResult(h uint32, hash uint64, reason Reason, status Status) {
 	m.setOptions(h, acquireOptions{})
 	a := m.acqs.Mut(&m.cow, h)
 	if a.bits&flagRequestID == 0 && resultObsolete(a.id, m.regs.At(a.reg).firstIncompleteSeq, a.token, reason) {
@@ -34,7 +34,7 @@ func (m *Machine) cacheResult(h uint32, hash uint64, reason Reason, status Statu
 	a.bits &^= flagContended
 	a.at, a.aux = m.time, int64(hash)
 	a.lock, a.delay = none, 0
-	a.permits = uint32(reason) | uint32(status)<<8 | uint32(code)<<16
+	a.permits = uint32(reason) | uint32(status)<<8
 	lockChain.push(&m.acqs, &m.cow, &m.results.head, &m.results.tail, h)
 	m.linkToRegistration(h)
 	if resultIndexedByToken(m.acqs.At(h)) {

@@ -39,6 +39,25 @@ func TestCachedResultsRejectNothing(t *testing.T) {
 	}
 }
 
+func TestRetrySucceedsOnceALimitHasRoom(t *testing.T) {
+	for name, id := range map[string]func(uint64) AcquireID{"seq": numbered, "request ID": requestID} {
+		r := newRig(t)
+		r.m.limits.Holds = 1
+		release := r.occupy("other")
+		for n := range uint64(2) {
+			if res := r.do(bySession(KindAcquire, id(1+n), "x")); res.Status != StatusLimitExceeded {
+				t.Fatalf("%s: at the limit: got %+v", name, res)
+			}
+		}
+		r.do(bySession(KindCancel, id(1), "x"))
+		r.do(release)
+		if res := r.do(bySession(KindAcquire, id(1), "x")); res.Reason != ReasonCancelled {
+			t.Errorf("%s: after the cancel: got %+v", name, res)
+		}
+		r.mustHold(id(2), "x")
+	}
+}
+
 func TestEvictedSeqStaysStale(t *testing.T) {
 	r := newRigWithFewResults(t)
 	release := r.occupy("x")

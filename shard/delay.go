@@ -14,6 +14,9 @@ type delay struct {
 // returns the zero value if there is none or it has elapsed.
 func (s *state) delayAfter(h uint32, endedAt int64, reason Reason) delay {
 	a := s.acqs.At(h)
+	if a.bits&flagProvisional != 0 { // no application has acted as its holder
+		return delay{}
+	}
 	d := delay{until: endedAt, token: Token(a.token)}
 	if isInvoluntary(reason) {
 		d.until += int64(a.delay) * millisecond

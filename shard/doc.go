@@ -23,8 +23,8 @@
 // # Model
 //
 // A registration is a session's record in the shard. Each of its acquires has an AcquireID and is a hold, a
-// wait or a cached result. A retry returns the acquire's current state; a rejection is final for its ID. A
-// free lock has no record. The Kind constants describe the commands.
+// wait or a cached result. A retry returns the acquire's current state; a rejection is final for its ID,
+// unless a limit caused it. A free lock has no record. The Kind constants describe the commands.
 //
 // A client's command names its session, and an acquire, cancel or close registers that if necessary. To shorten the
 // entry, the leader may name the session's live registration instead.

@@ -101,7 +101,7 @@ func (h *history) command() Command {
 		return pick(h, h.old)
 	}
 	c := h.commandOfRegistration()
-	if !slices.Contains([]Kind{KindAcquire, KindCancel, KindRelease, KindClose}, c.Kind) ||
+	if !slices.Contains([]Kind{KindAcquire, KindConfirm, KindCancel, KindRelease, KindClose}, c.Kind) ||
 		c.Registration == 0 && c.Kind == KindRelease {
 		return c
 	}
@@ -154,6 +154,7 @@ func (h *history) commandOfRegistration() Command {
 		if c.Mode == Exclusive && r.Intn(3) == 0 {
 			c.MinHold = int64(1+r.Intn(30)) * 1e9
 		}
+		c.Provisional = r.Intn(3) == 0
 		if r.Intn(3) == 0 {
 			c.Value = fmt.Sprint(r.Intn(100_000))
 		}
@@ -195,6 +196,10 @@ func (h *history) commandOfRegistration() Command {
 			c = Command{Kind: KindRelease, Name: c.Name, Token: c.Token}
 		case 2:
 			c.Acquire = AcquireID{} // release by session and token
+		case 3:
+			if c.Acquire != (AcquireID{}) {
+				c.Kind = KindConfirm
+			}
 		}
 	case n < 86:
 		v, _ := h.rep[0].Get(reg)
@@ -527,7 +532,7 @@ func TestHistories(t *testing.T) {
 	t.Log(covered)
 	for _, label := range []string{
 		"numbered poll", "uncollected grant", "evicted seq", "evicted request ID", "live below the watermark",
-		"old seq after an expiry", "release without a registration", "affected seqs",
+		"old seq after an expiry", "release without a registration", "affected seqs", "confirmation",
 	} {
 		if covered[label] == 0 {
 			t.Errorf("no seed covered case %q", label)

@@ -127,7 +127,7 @@ func (l Limits) Validate() error {
 	return nil
 }
 
-// limitCode identifies a limit in a cached rejection. The values are persisted and must not change.
+// limitCode identifies a limit.
 type limitCode uint8
 
 const (
@@ -146,7 +146,6 @@ const (
 	limitSelectors
 	limitValueBytes
 	limitValueBytesPerRegistration
-	numLimitCodes
 )
 
 func (l *Limits) name(c limitCode) (string, uint64) {
@@ -239,10 +238,15 @@ const millisecond = int64(time.Millisecond)
 
 // exceedsLimit reports whether n exceeds a limit, and if so fills res with the rejection.
 func (m *Machine) exceedsLimit(n int, code limitCode, res *Result) bool {
-	name, limit := m.limits.name(code)
-	if uint64(n) <= limit {
+	if _, limit := m.limits.name(code); uint64(n) <= limit {
 		return false
 	}
-	res.Status, res.LimitName, res.LimitValue = StatusLimitExceeded, name, limit
+	m.reportLimit(code, res)
 	return true
+}
+
+// reportLimit fills res with a rejection by a limit.
+func (m *Machine) reportLimit(code limitCode, res *Result) {
+	res.Status = StatusLimitExceeded
+	res.LimitName, res.LimitValue = m.limits.name(code)
 }

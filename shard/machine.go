@@ -171,6 +171,8 @@ func (m *Machine) applyCommand(c *Command, res *Result) {
 	switch c.Kind {
 	case KindAcquire:
 		m.acquire(c, res)
+	case KindConfirm:
+		m.confirm(c, res)
 	case KindWaitTimeout:
 		m.waitTimeout(c, res)
 	case KindCancel:

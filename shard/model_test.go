@@ -74,8 +74,6 @@ type mAcq struct {
 	state    AcquireState
 	status   Status
 	reason   Reason
-	limit    string
-	limitVal uint64
 	request  Command
 	token    Token
 	at       int64 // time of the last state change
@@ -151,6 +149,8 @@ func (m *model) command(c Command) (res Result) {
 	switch c.Kind {
 	case KindAcquire:
 		m.acquire(c, &res)
+	case KindConfirm:
+		m.confirm(c, &res)
 	case KindWaitTimeout:
 		res.Status = StatusNoEffect
 		r := m.regs[c.Registration]
@@ -266,8 +266,11 @@ func (m *model) acquire(c Command, res *Result) {
 		reg: r, id: c.Acquire, name: c.Name, mode: c.Mode, permits: max(c.Permits, 1), delay: c.LockDelay, at: m.time,
 		request: c,
 	}
-	reject := func(st Status, reason Reason, limit string, v uint32) {
-		a.state, a.status, a.reason, a.limit, a.limitVal = AcquireEnded, st, reason, limit, uint64(v)
+	exceed := func(limit string, v uint32) {
+		res.Status, res.LimitName, res.LimitValue = StatusLimitExceeded, limit, uint64(v)
+	}
+	reject := func(st Status, reason Reason) {
+		a.state, a.status, a.reason = AcquireEnded, st, reason
 		m.cacheResult(a)
 		m.report(a, res)
 	}
@@ -285,25 +288,25 @@ func (m *model) acquire(c Command, res *Result) {
 	}
 	switch {
 	case m.count(AcquireGranted)+m.count(AcquireWaiting) >= lim.Holds:
-		reject(StatusLimitExceeded, 0, "holds", lim.Holds)
+		exceed("holds", lim.Holds)
 		return
 	case r.count(AcquireGranted, nil)+r.count(AcquireWaiting, nil) >= lim.HoldsPerRegistration:
-		reject(StatusLimitExceeded, 0, "holds_per_registration", lim.HoldsPerRegistration)
+		exceed("holds_per_registration", lim.HoldsPerRegistration)
 		return
 	case m.numContended(r) >= lim.ContendedPerRegistration && c.Mode != Exclusive:
-		reject(StatusLimitExceeded, 0, "contended_per_registration", lim.ContendedPerRegistration)
+		exceed("contended_per_registration", lim.ContendedPerRegistration)
 		return
 	case valueBytes > lim.ValueBytes:
-		reject(StatusLimitExceeded, 0, "value_bytes", lim.ValueBytes)
+		exceed("value_bytes", lim.ValueBytes)
 		return
 	case r.valueBytes()+uint32(len(c.Value)) > lim.ValueBytesPerRegistration:
-		reject(StatusLimitExceeded, 0, "value_bytes_per_registration", lim.ValueBytesPerRegistration)
+		exceed("value_bytes_per_registration", lim.ValueBytesPerRegistration)
 		return
 	case inUse && (in.mode() == Counted) != (c.Mode == Counted):
-		reject(StatusModeConflict, 0, "", 0)
+		reject(StatusModeConflict, 0)
 		return
 	case inUse && c.Mode == Counted && (!in.limitSet && in.limit != c.Limit || c.Permits > in.limit):
-		reject(StatusPermitLimitMismatch, 0, "", 0)
+		reject(StatusPermitLimitMismatch, 0)
 		return
 	}
 	if !inUse {
@@ -317,21 +320,21 @@ func (m *model) acquire(c Command, res *Result) {
 		return
 	}
 	if c.Wait == 0 && !c.Poll {
-		reject(StatusOK, ReasonBusy, "", 0)
+		reject(StatusOK, ReasonBusy)
 		return
 	}
 	switch {
 	case m.count(AcquireWaiting) >= lim.Waits:
-		reject(StatusLimitExceeded, 0, "waits", lim.Waits)
+		exceed("waits", lim.Waits)
 		return
 	case uint32(len(in.queue)) >= lim.WaitersPerName:
-		reject(StatusLimitExceeded, 0, "waiters_per_name", lim.WaitersPerName)
+		exceed("waiters_per_name", lim.WaitersPerName)
 		return
 	case r.count(AcquireWaiting, nil) >= lim.WaitsPerRegistration:
-		reject(StatusLimitExceeded, 0, "waits_per_registration", lim.WaitsPerRegistration)
+		exceed("waits_per_registration", lim.WaitsPerRegistration)
 		return
 	case m.numContended(r) >= lim.ContendedPerRegistration:
-		reject(StatusLimitExceeded, 0, "contended_per_registration", lim.ContendedPerRegistration)
+		exceed("contended_per_registration", lim.ContendedPerRegistration)
 		return
 	}
 	if len(in.queue) == 0 && len(in.holds) == 1 && in.holds[0].mode == Exclusive {
@@ -340,7 +343,7 @@ func (m *model) acquire(c Command, res *Result) {
 			n++
 		}
 		if n >= lim.ContendedPerRegistration {
-			reject(StatusLimitExceeded, 0, "contended_per_registration", lim.ContendedPerRegistration)
+			exceed("contended_per_registration", lim.ContendedPerRegistration)
 			return
 		}
 	}
@@ -354,6 +357,30 @@ func (m *model) acquire(c Command, res *Result) {
 	r.order = append(r.order, a)
 	in.queue = append(in.queue, a)
 	m.report(a, res)
+}
+
+func (m *model) confirm(c Command, res *Result) {
+	r := m.regs[c.Registration]
+	if namesSession(c) {
+		r = m.lookup(c.Session)
+	}
+	var a *mAcq
+	if r != nil {
+		a = r.acqs[c.Acquire]
+	}
+	switch {
+	case !m.owns.Contains(c.Name):
+		res.Status = StatusNotOwner
+	case a == nil || a.state != AcquireGranted || a.name != c.Name || a.token != c.Token:
+		res.Status = StatusStaleSeq
+	default:
+		if a.request.Provisional {
+			m.covered["confirmation"]++
+		}
+		a.request.Provisional = false
+		m.reportRegistration(r, res)
+		m.report(a, res)
+	}
 }
 
 // poll extends a wait with a request ID, or collects its grant.
@@ -420,7 +447,7 @@ func (m *model) emit(k EventKind, a *mAcq, reason Reason) {
 }
 
 func (m *model) report(a *mAcq, res *Result) {
-	res.State, res.Status, res.Reason, res.LimitName, res.LimitValue = a.state, a.status, a.reason, a.limit, a.limitVal
+	res.State, res.Status, res.Reason = a.state, a.status, a.reason
 	l := m.locks[a.name]
 	switch {
 	case a.state == AcquireGranted:
@@ -488,6 +515,9 @@ func (m *model) endAcquire(a *mAcq, reason Reason, notify bool) *mLock {
 
 // startDelay applies the lock-delay and the minimum hold of an ending hold.
 func (m *model) startDelay(l *mLock, a *mAcq, reason Reason) {
+	if a.request.Provisional {
+		return
+	}
 	lockDelayUntil := m.time
 	if reason == ReasonExpired || reason == ReasonRevoked {
 		lockDelayUntil += a.delay

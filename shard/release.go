@@ -160,7 +160,7 @@ func (m *Machine) retireHold(h uint32, hash uint64, reason Reason) {
 	m.extendDelay(a.lock, m.delayAfter(h, m.time, reason))
 	m.unlinkFromRegistration(h)
 	m.numHolds--
-	m.endAcquire(h, hash, reason, StatusOK, limitNone)
+	m.endAcquire(h, hash, reason, StatusOK)
 }
 
 // endWait ends a wait of a live registration and grants any waiters that it was blocking.
@@ -171,7 +171,7 @@ func (m *Machine) endWait(h uint32, hash uint64, reason Reason) {
 	m.unlinkFromRegistration(h)
 	m.numWaits--
 	m.acqs.Mut(&m.cow, h).token = 0
-	m.endAcquire(h, hash, reason, StatusOK, limitNone)
+	m.endAcquire(h, hash, reason, StatusOK)
 	m.settle(lock)
 }
 
@@ -209,7 +209,7 @@ func (m *Machine) cancel(c *Command, res *Result) {
 // cancelUnseen caches a cancel that arrived before its acquire, so that the acquire is never granted.
 func (m *Machine) cancelUnseen(slot uint32, c *Command, hash uint64) {
 	if !m.isStale(slot, c.Acquire) {
-		m.endAcquire(m.newAcquire(slot, c.Acquire), hash, ReasonCancelled, StatusOK, limitNone)
+		m.endAcquire(m.newAcquire(slot, c.Acquire), hash, ReasonCancelled, StatusOK)
 	}
 }
 

@@ -119,6 +119,7 @@ type acquireRecord struct {
 
 	pollDeadline int64
 	options      acquireOptions
+	provisional  bool
 }
 
 func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
@@ -137,6 +138,7 @@ func (c *coder) acquireRecord(k recordKind, x *acquireRecord) {
 	if k != recResult {
 		c.varint(&x.options.minHold)
 		c.text(&x.options.value)
+		c.flag(&x.provisional)
 	}
 	switch k {
 	case recHold:
@@ -207,7 +209,7 @@ func (s *state) acquireRecord(h uint32) acquireRecord {
 	r := acquireRecord{
 		reg: s.regs.At(a.reg).number, id: s.acquireID(a), token: a.token, at: a.at, aux: a.aux,
 		permits: a.permits, delay: uint32(a.delay), mode: a.mode, pollDeadline: s.pollDeadline(a),
-		options: s.optionsOf(h),
+		options: s.optionsOf(h), provisional: a.bits&flagProvisional != 0,
 	}
 	if a.bits&flagRequestID != 0 {
 		r.fingerprint = s.requests.At(uint32(a.id)).fingerprint

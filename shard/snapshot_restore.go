@@ -282,6 +282,9 @@ func (l *loader) addAcquire(k recordKind, slot uint32, x *acquireRecord) error {
 	h := m.newAcquire(slot, x.id)
 	a := m.acqs.Mut(&m.cow, h)
 	a.token, a.at, a.permits, a.mode, a.delay, a.lock = x.token, x.at, x.permits, x.mode, uint16(x.delay), l.current
+	if x.provisional {
+		a.bits |= flagProvisional
+	}
 	m.setFingerprint(h, x.fingerprint)
 	m.setPollDeadline(h, x.pollDeadline)
 	m.setOptions(h, x.options)
@@ -377,11 +380,9 @@ func (l *loader) wait(h uint32, x *acquireRecord) error {
 
 func (l *loader) cachedResult(slot uint32, x *acquireRecord) error {
 	m := l.m
-	st, code := Status(x.permits>>8), limitCode(x.permits>>16)
-	okStatus := st == StatusOK || st == StatusModeConflict || st == StatusPermitLimitMismatch ||
-		st == StatusLimitExceeded
-	if !okStatus || code >= numLimitCodes || x.permits>>24 != 0 || x.token >= m.nextToken ||
-		Reason(x.permits) > ReasonIdle {
+	st := Status(x.permits >> 8)
+	okStatus := st == StatusOK || st == StatusModeConflict || st == StatusPermitLimitMismatch
+	if !okStatus || x.permits>>16 != 0 || x.token >= m.nextToken || Reason(x.permits) > ReasonIdle {
 		return errors.New("cached result field out of range")
 	}
 	if x.at < 0 || x.at <= m.time-int64(m.limits.Retention.Results) ||
@@ -395,7 +396,7 @@ func (l *loader) cachedResult(slot uint32, x *acquireRecord) error {
 	a := m.acqs.Mut(&m.cow, h)
 	a.token, a.mode = x.token, x.mode
 	m.setFingerprint(h, x.fingerprint)
-	m.cacheResult(h, uint64(x.aux), Reason(x.permits), st, code)
+	m.cacheResult(h, uint64(x.aux), Reason(x.permits), st)
 	m.acqs.Mut(&m.cow, h).at = x.at
 	l.n.results++
 	return nil

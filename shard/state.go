@@ -59,7 +59,7 @@ type acqRec struct {
 	// lnext and lprev link the acquire into a second list: a hold into its lock's holders, a wait into its
 	// lock's queue, and a cached result into state.results.
 	lnext, lprev uint32
-	// permits is the number of permits. A cached result packs reason | status<<8 | limitCode<<16 here.
+	// permits is the number of permits. A cached result packs reason | status<<8 here.
 	permits uint32
 	delay   uint16 // lock-delay in ms
 	mode    Mode   // 0 if the acquire was cancelled before it arrived
@@ -67,11 +67,12 @@ type acqRec struct {
 }
 
 const (
-	stateMask     = 0x03
-	flagRequestID = 0x04 // id is a requestRec handle
-	flagContended = 0x08 // hold is shared, counted or has waiters, so it is in its registration's contended list
-	flagRetained  = 0x10 // the registration has ended, but the acquire is kept because its span is frozen
-	flagOptions   = 0x20 // state.options has a record for the acquire
+	stateMask       = 0x03
+	flagRequestID   = 0x04 // id is a requestRec handle
+	flagContended   = 0x08 // hold is shared, counted or has waiters, so it is in its registration's contended list
+	flagRetained    = 0x10 // the registration has ended, but the acquire is kept because its span is frozen
+	flagOptions     = 0x20 // state.options has a record for the acquire
+	flagProvisional = 0x40 // the hold or wait awaits KindConfirm, and leaves no delay until then
 )
 
 func (a *acqRec) state() acqState { return acqState(a.bits & stateMask) }
@@ -86,9 +87,8 @@ func (a *acqRec) checksum() uint64 {
 
 func (a *acqRec) setState(s acqState) { a.bits = a.bits&^stateMask | uint8(s) }
 
-func (a *acqRec) reason() Reason   { return Reason(a.permits) }
-func (a *acqRec) status() Status   { return Status(a.permits >> 8) }
-func (a *acqRec) limit() limitCode { return limitCode(a.permits >> 16) }
+func (a *acqRec) reason() Reason { return Reason(a.permits) }
+func (a *acqRec) status() Status { return Status(a.permits >> 8) }
 
 // waitRec holds the fields that only a wait needs.
 type waitRec struct {

@@ -63,6 +63,8 @@ const (
 	KindSetLimit Kind = 21
 	// KindActivate is the last command of a span's migration: the destination starts to serve it.
 	KindActivate Kind = 22
+	// KindConfirm confirms the grant of a provisional acquire, and returns it again. It never creates anything.
+	KindConfirm Kind = 23
 )
 
 // Reason is the cause for which a hold, wait or registration ended. The values are persisted.
@@ -94,7 +96,7 @@ const (
 	// StatusNoRegistration: the registration is not live. The caller should repeat the command with its session.
 	StatusNoRegistration Status = 1
 	// StatusStaleSeq: the acquire's seq is below the registration's deduplication watermark, and it has no hold, wait
-	// or cached result.
+	// or cached result. For KindConfirm, the acquire has no hold with the token.
 	StatusStaleSeq Status = 3
 	// StatusRequestMismatch: an acquire ID was reused with another name or mode, or a request ID with other
 	// parameters.
@@ -109,7 +111,7 @@ const (
 	// StatusPermitLimitMismatch: the counted lock is in use with a different permit limit. For KindSetLimit, a waiter
 	// needs more permits than the new limit.
 	StatusPermitLimitMismatch Status = 8
-	// StatusLimitExceeded: a limit of the shard was reached; see Result.LimitName.
+	// StatusLimitExceeded: a limit of the shard was reached; see Result.LimitName. The result is not cached.
 	StatusLimitExceeded Status = 9
 	// StatusNoEffect: an expiry, timer or migration command was obsolete or out of order.
 	StatusNoEffect Status = 10

@@ -14,7 +14,7 @@ func (c *Command) Validate() error {
 			require(validModeArgs(c), "mode", "must be exclusive, shared, or counted with 1 to limit permits"),
 			inRange("wait_ms", c.Wait, 0, MaxWait), inRange("lock_delay_ms", c.LockDelay, 0, MaxLockDelay),
 			acquireOptions{c.Value, c.MinHold}.validate(c.Mode))
-	case KindCancel:
+	case KindCancel, KindConfirm:
 		return cmp.Or(ValidateName(c.Name), validateID(c.Acquire), c.validateSender())
 	case KindRelease:
 		switch {
