@@ -68,7 +68,7 @@ func (g *grantStats) observe(inputs []core.Input, sent []core.NodeSend, now core
 	}
 	for i := range sent {
 		for _, q := range sent[i].Requests {
-			if _, ok := q.Op.(*nodev1.Request_Acquire); ok {
+			if a := q.GetAcquire(); a != nil && a.Token == 0 {
 				g.sent[q.Id%maxTrackedRequests] = sentAcquire{q, now}
 			}
 		}

@@ -33,7 +33,7 @@ type monitoredCall struct {
 func describeCall(req proto.Message) (c monitoredCall) {
 	switch q := req.(type) {
 	case *lockv1.AcquireRequest:
-		c.acquire = true
+		c.acquire = q.Token == nil // a confirmation repeats a grant that was counted
 		if q.Tier == lockv1.Tier_TIER_FAST {
 			c.tier = monitor.Fast
 		}

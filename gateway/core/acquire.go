@@ -68,7 +68,7 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 		if !earlier.op.params.matches(params) {
 			return fail(codes.InvalidArgument, reason.RequestIDReused, field, "must not be used for two acquires",
 				field+" is in use by an acquire with different parameters (name, mode, permits, limit, "+
-					"lock_delay_ms, poll, value, min_hold_ms, or wait_ms without poll)")
+					"lock_delay_ms, poll, value, min_hold_ms, provisional, or wait_ms without poll)")
 		}
 		earlier.fail(fail(codes.Aborted, reason.CallSuperseded, field, "",
 			"a newer call with the same "+field+" replaced this one and will receive the result"))
@@ -77,7 +77,7 @@ func (t *sessionTable) acquire(cl *call, r *lockv1.AcquireRequest) *lockv1.Failu
 	a := &acquireCall{call: cl, sessions: t, op: o,
 		pollEnd: min(cl.arrived+fromMillis(params.waitMS), cl.softDeadline)}
 	o.params, o.firstIncompleteSeq, o.call, o.acquire = params, r.FirstIncompleteSeq, cl, a
-	o.Msg.OverQuota, o.Ambiguous = cl.overQuota, earlier != nil
+	o.token, o.Msg.OverQuota, o.Ambiguous = r.GetToken(), cl.overQuota, earlier != nil
 	cl.timer.Fire, cl.onDisconnect, cl.cleanup = a.onDeadline, a.abandon, a.stop
 	t.acquires[key] = a
 	t.timers.Set(&cl.timer, cl.softDeadline)
@@ -209,7 +209,7 @@ func (a *acquireCall) endPoll() {
 func (a *acquireCall) onGranted(grant *nodev1.Granted) {
 	o := a.op
 	if o.params.poll && o.id.seq == 0 && o.Waiting {
-		o.Ambiguous = true // a grant to a queued poll is provisional until a repeated request collects it
+		o.Ambiguous = true // a grant to a queued poll is uncollected until the request is repeated
 		o.submit()
 		return
 	}

@@ -25,7 +25,7 @@ type op struct {
 	*env
 	kind               opKind
 	params             acquireParams // opAcquire only
-	token              uint64        // fencing token; opRelease only
+	token              uint64        // fencing token of a release, or of the grant that an acquire confirms
 	done               bool
 	session            *Identity
 	id                 acquireID // zero if a release does not supply it
@@ -166,7 +166,7 @@ func (o *op) encode(kind opKind) (header *nodev1.SessionHeader, id *nodev1.Acqui
 		o.Msg.Op, header, id = msg, msg.Acquire.Header, msg.Acquire.Id
 		*msg.Acquire = nodev1.Acquire{Header: header, Id: id, Name: o.Name, Mode: p.mode,
 			Permits: p.permits, Limit: p.limit, WaitMs: p.waitMS, LockDelayMs: p.delayMS, Poll: p.poll,
-			Value: p.value, MinHoldMs: p.minHoldMS}
+			Value: p.value, MinHoldMs: p.minHoldMS, Provisional: p.provisional, Token: o.token}
 	case opCancel:
 		header, id = new(nodev1.SessionHeader), new(nodev1.AcquireId)
 		o.Msg.Op = &nodev1.Request_Cancel{Cancel: &nodev1.Cancel{Header: header, Id: id, Name: o.Name}}

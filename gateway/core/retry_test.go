@@ -60,7 +60,7 @@ func TestOnlyGeneratedIDsAreCancelled(t *testing.T) {
 // retry. With a seq or a caller-supplied request ID the failure must be ambiguous. With a gateway-generated
 // ID the acquire must be cancelled.
 func TestRetryNotAdmitted(t *testing.T) {
-	for _, cause := range []string{"DISK_FULL", "SHARD_OVERLOADED"} {
+	for _, cause := range []string{"DISK_FULL", "SHARD_OVERLOADED", "LIMIT_REACHED"} {
 		for _, via := range []string{"stream", "unary", "unary with request ID"} {
 			w := newSim(13, 1, 3)
 			w.boot()

@@ -88,15 +88,16 @@ func checkToken(token uint64) *lockv1.Failure {
 
 // acquireParams are the validated fields of an acquire.
 type acquireParams struct {
-	name      string
-	mode      lockv1.Mode
-	permits   uint32
-	limit     uint32
-	waitMS    uint64
-	delayMS   uint64
-	minHoldMS uint64
-	value     string
-	poll      bool
+	name        string
+	mode        lockv1.Mode
+	permits     uint32
+	limit       uint32
+	waitMS      uint64
+	delayMS     uint64
+	minHoldMS   uint64
+	value       string
+	poll        bool
+	provisional bool
 }
 
 // matches reports whether q is a valid retry of p under the same request ID. A poll may change its wait.
@@ -111,7 +112,7 @@ func checkAcquire(m *lockv1.AcquireRequest) (acquireParams, *lockv1.Failure) {
 	permits, limit := m.Permits, m.Limit
 	p := acquireParams{
 		name: m.GetName(), mode: m.GetMode(), permits: 1, waitMS: m.GetWaitMs(), delayMS: m.GetLockDelayMs(),
-		minHoldMS: m.GetMinHoldMs(), value: m.GetValue(), poll: m.GetPoll(),
+		minHoldMS: m.GetMinHoldMs(), value: m.GetValue(), poll: m.GetPoll(), provisional: m.GetProvisional(),
 	}
 	if f := checkName(p.name); f != nil {
 		return p, f
@@ -152,6 +153,10 @@ func checkAcquire(m *lockv1.AcquireRequest) (acquireParams, *lockv1.Failure) {
 	case len(p.value) > lockv1.MaxValueBytes || !utf8.ValidString(p.value):
 		return p, invalid("value", fmt.Sprintf("must be at most %d bytes of UTF-8 (is %d bytes)",
 			lockv1.MaxValueBytes, len(p.value)))
+	case m.Seq == 0 && (p.provisional || m.Token != nil):
+		return p, invalid("seq", "is required with provisional or token")
+	case m.Token != nil:
+		return p, checkToken(*m.Token)
 	}
 	return p, nil
 }

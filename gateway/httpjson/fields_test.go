@@ -25,7 +25,8 @@ var allCalls = []callFields{
 	{"CloseSession", false, []string{"session_id"}, nil},
 	{"Acquire", false, []string{"session_id", "name", "request_id", "value"}, map[string]string{
 		"permits": "1 to 1048576", "limit": "1 to 1048576", "wait_ms": "0 to 30000", "lock_delay_ms": "0 to 60000",
-		"min_hold_ms": "0 to 604800000", "seq": seqRange, "first_incomplete_seq": watermarkRange}},
+		"min_hold_ms": "0 to 604800000", "seq": seqRange, "first_incomplete_seq": watermarkRange,
+		"token": "1 to 9007199254740991"}},
 	{"SetLimit", false, []string{"name", "reason"}, map[string]string{"limit": "1 to 1048576"}},
 	{
 		"Release", false, []string{"session_id", "name", "request_id"},

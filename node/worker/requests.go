@@ -126,12 +126,7 @@ func (r *shardEnv) command(req *nodev1.Request, c *shard.Command) *lockv1.Failur
 	switch op := req.Op.(type) {
 	case *nodev1.Request_Acquire:
 		q := op.Acquire
-		c.Kind, c.Name, c.Poll, c.Value = shard.KindAcquire, q.Name, q.Poll, q.Value
-		c.Mode = narrow[shard.Mode](q.Mode)
-		c.Wait, c.LockDelay, c.MinHold = nanos(q.WaitMs), nanos(q.LockDelayMs), nanos(q.MinHoldMs)
-		if c.Mode == shard.Counted {
-			c.Permits, c.Limit = q.Permits, q.Limit
-		}
+		copyAcquire(q, c)
 		f = cmp.Or(r.copySender(q.Header, c), copyAcquireID(q.Id, c))
 	case *nodev1.Request_Cancel:
 		c.Kind, c.Name = shard.KindCancel, op.Cancel.Name
@@ -157,6 +152,20 @@ func (r *shardEnv) command(req *nodev1.Request, c *shard.Command) *lockv1.Failur
 		return invalid("op", "must be an operation that this node supports")
 	}
 	return cmp.Or(f, ruleFailure(c.Validate()))
+}
+
+// copyAcquire sets the kind and the parameters of an acquire, or of its confirmation.
+func copyAcquire(q *nodev1.Acquire, c *shard.Command) {
+	if q.Token != 0 {
+		c.Kind, c.Name, c.Token = shard.KindConfirm, q.Name, shard.Token(q.Token)
+		return
+	}
+	c.Kind, c.Name, c.Poll, c.Value = shard.KindAcquire, q.Name, q.Poll, q.Value
+	c.Mode, c.Provisional = narrow[shard.Mode](q.Mode), q.Provisional
+	c.Wait, c.LockDelay, c.MinHold = nanos(q.WaitMs), nanos(q.LockDelayMs), nanos(q.MinHoldMs)
+	if c.Mode == shard.Counted {
+		c.Permits, c.Limit = q.Permits, q.Limit
+	}
 }
 
 // copySender identifies the session of a command, if h has one. It uses the session's live registration, which shortens

@@ -74,7 +74,7 @@ func (rs *responder) complete(o *op, res *shard.Result, proposedAt Time) {
 	case shard.KindSetLimit:
 		resp.Result = &nodev1.Response_SetLimit{SetLimit: &lockv1.SetLimitResponse{
 			PreviousLimit: res.Limit, PermitsHeld: res.Permits}}
-	case shard.KindAcquire:
+	case shard.KindAcquire, shard.KindConfirm:
 		o.reg = res.Registration // the command may have created it
 		if res.State == shard.AcquireWaiting {
 			rs.stats.recordQueued()

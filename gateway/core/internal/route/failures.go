@@ -13,12 +13,12 @@ import (
 // RetryAfterMS is the delay, in milliseconds, that a gateway suggests to clients in its retryable failures.
 const RetryAfterMS = 250
 
-// IsNotAdmitted reports whether a node's admission control rejected a request. Admission precedes deduplication, so the
-// rejection of a retry says nothing about earlier attempts.
+// IsNotAdmitted reports whether a node's admission control or a shard's limit rejected a request. Such a rejection is
+// not cached, so that of a retry says nothing about earlier attempts.
 func IsNotAdmitted(f *lockv1.Failure) bool {
 	r := reason.Of(f)
 	return r == reason.Overloaded || r == reason.ShardOverloaded || r == reason.DiskFull || r == reason.MemoryLow ||
-		r == reason.QuotaExceeded
+		r == reason.QuotaExceeded || r == reason.LimitReached
 }
 
 // NoMap returns the failure for a request that cannot be routed because the gateway has no placement map.

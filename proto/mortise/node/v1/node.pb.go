@@ -1173,8 +1173,8 @@ type Acquire struct {
 	Limit       uint32                 `protobuf:"varint,6,opt,name=limit,proto3" json:"limit,omitempty"`
 	WaitMs      uint64                 `protobuf:"varint,7,opt,name=wait_ms,json=waitMs,proto3" json:"wait_ms,omitempty"`
 	LockDelayMs uint64                 `protobuf:"varint,8,opt,name=lock_delay_ms,json=lockDelayMs,proto3" json:"lock_delay_ms,omitempty"`
-	// As in AcquireRequest. A grant to a queued poll with a request_id is provisional until the request is sent again
-	// to collect it.
+	// As in AcquireRequest. A grant to a queued poll with a request_id is uncollected until the request is sent
+	// again.
 	Poll        bool   `protobuf:"varint,12,opt,name=poll,proto3" json:"poll,omitempty"`
 	Value       string `protobuf:"bytes,13,opt,name=value,proto3" json:"value,omitempty"`
 	MinHoldMs   uint64 `protobuf:"varint,14,opt,name=min_hold_ms,json=minHoldMs,proto3" json:"min_hold_ms,omitempty"`
