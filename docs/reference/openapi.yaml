@@ -26,7 +26,7 @@ paths:
         "200":
           description: The session.
           content: {application/json: {schema: {$ref: "#/components/schemas/OpenSessionResponse"}}}
-        default: {$ref: "#/components/responses/Error"}
+        default: &error {$ref: "#/components/responses/Error"}
   /v1/LockService/KeepAlive:
     post:
       operationId: KeepAlive
@@ -38,7 +38,7 @@ paths:
         "200":
           description: The result, which may cover only some shards.
           content: {application/json: {schema: {$ref: "#/components/schemas/KeepAliveResponse"}}}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
   /v1/LockService/CloseSession:
     post:
       operationId: CloseSession
@@ -48,7 +48,7 @@ paths:
         content: {application/json: {schema: {$ref: "#/components/schemas/CloseSessionRequest"}}}
       responses:
         "200": {$ref: "#/components/responses/Empty"}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
   /v1/LockService/Acquire:
     post:
       operationId: Acquire
@@ -60,7 +60,7 @@ paths:
         "200":
           description: A grant, or the holder of a busy lock.
           content: {application/json: {schema: {$ref: "#/components/schemas/AcquireResponse"}}}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
   /v1/LockService/Extend:
     post:
       operationId: Extend
@@ -72,7 +72,7 @@ paths:
         "200":
           description: The new lease.
           content: {application/json: {schema: {$ref: "#/components/schemas/ExtendResponse"}}}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
   /v1/LockService/Release:
     post:
       operationId: Release
@@ -82,7 +82,7 @@ paths:
         content: {application/json: {schema: {$ref: "#/components/schemas/ReleaseRequest"}}}
       responses:
         "200": {$ref: "#/components/responses/Empty"}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
   /v1/LockService/Cancel:
     post:
       operationId: Cancel
@@ -92,7 +92,7 @@ paths:
         content: {application/json: {schema: {$ref: "#/components/schemas/CancelRequest"}}}
       responses:
         "200": {$ref: "#/components/responses/Empty"}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
   /v1/LockService/CheckToken:
     post:
       operationId: CheckToken
@@ -104,7 +104,7 @@ paths:
         "200":
           description: The result.
           content: {application/json: {schema: {$ref: "#/components/schemas/CheckTokenResponse"}}}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
   /v1/LockService/Describe:
     get:
       operationId: Describe
@@ -116,12 +116,12 @@ paths:
         - name: wait_ms
           in: query
           schema: {type: integer, minimum: 0, maximum: 30000}
-          description: Block for up to this long while the lock's version equals `version`. Strict tier only.
+          description: Block this long while the version equals `version`. Strict tier only.
       responses:
         "200":
           description: The lock's state.
           content: {application/json: {schema: {$ref: "#/components/schemas/DescribeResponse"}}}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
   /v1/LockService/List:
     get:
       operationId: List
@@ -134,7 +134,7 @@ paths:
         "200":
           description: One page.
           content: {application/json: {schema: {$ref: "#/components/schemas/ListResponse"}}}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
   /v1/LockService/ForceRelease:
     post:
       operationId: ForceRelease
@@ -146,7 +146,7 @@ paths:
         "200":
           description: The ended holds.
           content: {application/json: {schema: {$ref: "#/components/schemas/ForceReleaseResponse"}}}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
   /v1/LockService/SetLimit:
     post:
       operationId: SetLimit
@@ -158,7 +158,7 @@ paths:
         "200":
           description: The lock's state.
           content: {application/json: {schema: {$ref: "#/components/schemas/SetLimitResponse"}}}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
   /v1/LockService/ListSessions:
     post:
       operationId: ListSessions
@@ -170,7 +170,7 @@ paths:
         "200":
           description: The sessions.
           content: {application/json: {schema: {$ref: "#/components/schemas/ListSessionsResponse"}}}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
   /v1/LockService/RevokeSession:
     post:
       operationId: RevokeSession
@@ -185,7 +185,7 @@ paths:
         "200":
           description: The ended session.
           content: {application/json: {schema: {$ref: "#/components/schemas/RevokeSessionResponse"}}}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
   /livez:
     get:
       operationId: Live
@@ -207,7 +207,7 @@ paths:
       summary: Prometheus metrics
       responses:
         "200": {description: The metrics in the text exposition format.}
-        default: {$ref: "#/components/responses/Error"}
+        default: *error
 
 components:
   securitySchemes:
@@ -217,7 +217,7 @@ components:
       description: Success.
       content: {application/json: {schema: {type: object}}}
     Error:
-      description: A failure, with the standard HTTP status of its gRPC code. After 499 or 5xx it may have been applied.
+      description: A failure, with the HTTP status of its gRPC code. After 499 or 5xx it may have been applied.
       content: {application/json: {schema: {$ref: "#/components/schemas/Error"}}}
   schemas:
     Name: {type: string, description: A lock name of 1 to 512 bytes of UTF-8 without control characters.}
@@ -247,12 +247,9 @@ components:
     Tier: {type: string, enum: [strict, fast], default: strict}
     FastTTL: {type: integer, minimum: 100, maximum: 600000, default: 8000, description: The TTL of a fast lock.}
     Lease: {type: integer, description: The lease from the time at which the request was sent.}
-    Value: {type: string, description: Up to 1024 bytes that the acquire attached to its hold. Omitted if empty.}
+    Value: {type: string, description: Up to 1024 bytes from the hold's acquire. Omitted if empty.}
     Justification: {type: string, description: 1 to 512 bytes for the audit log.}
-    UnreachableShards:
-      type: array
-      items: {type: integer}
-      description: The result is complete only if this is empty.
+    UnreachableShards: {type: array, items: {type: integer}, description: The result is complete only if this is empty.}
 
     OpenSessionRequest:
       type: object
@@ -325,9 +322,9 @@ components:
           description: "Only held renews the lease. After unknown, the previous lease applies."
         tag: {$ref: "#/components/schemas/Tag"}
         reason: {$ref: "#/components/schemas/LostReason"}
-        actor: {type: string, description: Present if lost; see LostHold.}
+        actor: {type: string, description: As in LostHold.}
         comment: {type: string}
-    LostReason: {type: string, enum: [expired, forced, revoked, released_by_token, closed, idle, unspecified]}
+    LostReason: {type: string, enum: [expired, forced, revoked, released_by_token, closed, unspecified]}
     LostHold:
       type: object
       required: [name, token, reason, actor, comment]
@@ -348,11 +345,11 @@ components:
       type: object
       required: [name]
       properties:
-        session_id: {type: string, description: Required in the strict tier. In the fast tier it only names the holder.}
+        session_id: {type: string, description: Optional for a fast lock.}
         name: {$ref: "#/components/schemas/Name"}
         mode: {$ref: "#/components/schemas/Mode"}
         tier: {$ref: "#/components/schemas/Tier"}
-        permits: {type: integer, minimum: 1, maximum: 1048576, description: The permits to take of a counted lock.}
+        permits: {type: integer, minimum: 1, maximum: 1048576, description: Taken from a counted lock.}
         limit: {type: integer, minimum: 1, maximum: 1048576, description: The capacity of a counted lock.}
         wait_ms: {type: integer, minimum: 0, maximum: 30000, description: 0 does not queue.}
         poll: {type: boolean, description: Stay queued after wait_ms. Needs seq or request_id.}
@@ -361,11 +358,9 @@ components:
         first_incomplete_seq: {$ref: "#/components/schemas/Watermark"}
         first_attempt: {type: boolean, description: "Not a retry, so overload can reject it sooner."}
         lock_delay_ms: {type: integer, minimum: 0, maximum: 60000, description: The delay of grants after an expiry.}
-        min_hold_ms:
-          type: integer
-          minimum: 0
-          maximum: 604800000
-          description: "How long after the grant an exclusive lock stays unavailable, even if the hold ends."
+        min_hold_ms: {type: integer, minimum: 0, maximum: 604800000, description: The least time between grants.}
+        provisional: {type: boolean, description: Both apply only after a repeat with the grant's token.}
+        token: {$ref: "#/components/schemas/Token"}
         value: {$ref: "#/components/schemas/Value"}
         ttl_ms: {$ref: "#/components/schemas/FastTTL"}
     AcquireResponse:
@@ -430,9 +425,7 @@ components:
       type: object
       required: [holder, token, held_for_ms, mode, holders, limit, waiters, queue, delayed_ms, version]
       properties:
-        holder:
-          type: string
-          description: "Of the first hold, like token, held_for_ms and value. Empty if there is none."
+        holder: {type: string, description: "Of the first hold, if any, like token, held_for_ms and value."}
         token: {type: integer, format: int64}
         held_for_ms: {type: integer, format: int64}
         value: {$ref: "#/components/schemas/Value"}
@@ -442,10 +435,7 @@ components:
         waiters: {type: integer}
         queue: {type: array, items: {$ref: "#/components/schemas/Waiter"}, description: The first 100 waiters.}
         delayed_ms: {type: integer, description: The remaining lock-delay or minimum hold of an ended hold.}
-        min_hold_token:
-          type: integer
-          format: int64
-          description: The token of the ended hold whose minimum hold is running.
+        min_hold_token: {type: integer, format: int64, description: Of the ended hold whose minimum hold is running.}
         version: {type: string, description: Identifies the set of holds. Empty in the fast tier.}
     Holder:
       type: object
@@ -550,11 +540,7 @@ components:
         shards: {type: integer}
         released: {type: array, items: {$ref: "#/components/schemas/LostHold"}}
         unreachable_shards: {$ref: "#/components/schemas/UnreachableShards"}
-    Error:
-      type: object
-      required: [error]
-      properties:
-        error: {$ref: "#/components/schemas/ErrorDetail"}
+    Error: {type: object, required: [error], properties: {error: {$ref: "#/components/schemas/ErrorDetail"}}}
     ErrorDetail:
       type: object
       required: [code, reason, message, field, retry_after_ms]

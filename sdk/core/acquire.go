@@ -40,7 +40,7 @@ func (t *acquireTable) firstIncomplete() uint64 {
 type phase uint8
 
 const (
-	phasePending   phase = iota // its call asks for the lock
+	phasePending   phase = iota // its call asks for the lock or, once it has a token, confirms the grant
 	phaseGranted                // it has too little lease to be delivered, and awaits a renewal (H7)
 	phaseHeld                   // delivered
 	phaseDelayed                // lost; it is released after its lock-delay
@@ -155,6 +155,18 @@ func (a *Acquire) recheck() {
 	a.call.restart(&a.s.calls.prompt)
 }
 
+// provisional reports whether the acquire's grant must be confirmed before it is delivered (H7).
+func (a *Acquire) provisional() bool { return a.req.MinHold > 0 || a.req.LockDelay > 0 }
+
+// confirm repeats the acquire with the token of its grant. That is a new call, because a reply to an attempt without
+// the token confirms nothing.
+func (a *Acquire) confirm(grant *lockv1.AcquireResponse) {
+	a.join(a.s.leases.received(grant.Tag))
+	a.token = grant.Token
+	a.newCall().unresolved = 1
+	a.call.restart(&a.s.calls.prompt)
+}
+
 // startAgain continues under a new seq, at the end of the lock's queue (H8).
 func (a *Acquire) startAgain() {
 	s, old := a.s, a.seq
@@ -171,7 +183,7 @@ func (a *Acquire) startAgain() {
 func (a *Acquire) dropSeq() {
 	a.join(&a.s.leases.untagged)
 	a.s.acquires.complete(a.seq)
-	a.seq, a.ownEnd = 0, 0
+	a.seq, a.token, a.ownEnd = 0, 0, 0
 }
 
 // acquireOp asks for the lock, and polls while it is queued.
@@ -205,12 +217,18 @@ func (a acquireOp) encode(c *call) *lockv1.Call {
 	if req.MinHold > 0 {
 		r.MinHoldMs = compat.New(toMillis(req.MinHold))
 	}
+	r.Provisional = a.provisional()
+	if a.token != 0 {
+		r.Token = compat.New(a.token)
+	}
 	return &m.call
 }
 
 func (a acquireOp) onResult(c *call, at *attempt, reply *lockv1.Reply) {
 	a.s.acquires.complete(a.seq)
 	switch r := reply.GetAcquire(); {
+	case r.GetGranted() && a.provisional() && a.token == 0:
+		a.confirm(r)
 	case r.GetGranted():
 		a.onGranted(r, at.sentAt)
 	case r.GetQueued():

@@ -63,6 +63,47 @@ func TestEndedAcquireTakesANewSeq(t *testing.T) {
 	}
 }
 
+func isConfirmation(r *request) bool { return r.GetAcquire().GetToken() != 0 }
+
+// H7: the repeat of a late attempt is granted too, and must not be taken for the confirmation.
+func TestGrantIsDeliveredAfterItsConfirmation(t *testing.T) {
+	for _, req := range []Request{{Name: "a", MinHold: time.Hour}, {Name: "a", LockDelay: time.Minute, Wait: true}} {
+		w := openWorld(t, 3)
+		w.intercept = isAcquire
+		l := w.acquire(req)
+		w.await("a repeat", ttl, func() bool { return len(w.sent(isAcquire)) == 2 })
+		w.intercept = isConfirmation
+		for _, r := range w.sent(isAcquire) {
+			w.serve(r)
+		}
+		w.run(2 * ttl)
+		if len(l.results) != 0 {
+			t.Fatalf("before the confirmation: got %+v", l.results)
+		}
+		w.intercept = nil
+		if r := w.awaitResult(l, ResultGranted, ttl); r.Seq != 1 {
+			t.Errorf("got %+v, want the first grant, renewed meanwhile", r)
+		}
+		w.model.Expire(w.s.cfg.Client, w.now)
+		if d := w.model.Describe("a"); d.DelayedMs == 0 {
+			t.Errorf("%+v left no delay", req)
+		}
+	}
+}
+
+// H7, H8.
+func TestFailedConfirmationTakesANewSeq(t *testing.T) {
+	w := openWorld(t, 1)
+	w.intercept = isConfirmation
+	l := w.acquire(Request{Name: "a", MinHold: time.Hour})
+	w.await("the confirmation", ttl, func() bool { return len(w.sent(isConfirmation)) > 0 })
+	w.model.Expire(w.s.cfg.Client, w.now)
+	w.intercept = nil
+	if r := w.awaitResult(l, ResultGranted, ttl); r.Seq != 2 {
+		t.Errorf("got %+v", l.results)
+	}
+}
+
 func TestWaitOutlastsItsLease(t *testing.T) {
 	w := openWorld(t, 1)
 	w.occupy("a")

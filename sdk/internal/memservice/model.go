@@ -46,6 +46,7 @@ type acquire struct {
 	reg       *registration
 	token     uint64 // 0 while it waits
 	grantedAt Time
+	confirmed bool  // its lock-delay and minimum hold apply
 	call      *call // the latest request, until it has its last reply
 }
 
@@ -128,8 +129,15 @@ func (m *Model) grantWaits() {
 
 func (m *Model) grant(w *acquire) {
 	w.token, w.grantedAt = m.nextNumber(), m.now
-	if w.MinHoldMs != nil {
-		m.reserved[w.Name] = m.now + fromMillis(w.GetMinHoldMs())
+	if !w.Provisional {
+		m.confirm(w)
+	}
+}
+
+func (m *Model) confirm(h *acquire) {
+	h.confirmed = true
+	if h.MinHoldMs != nil {
+		m.reserved[h.Name] = h.grantedAt + fromMillis(h.GetMinHoldMs())
 	}
 }
 
@@ -160,7 +168,7 @@ func (m *Model) lose(a *acquire, cause lockv1.LostReason) {
 func (m *Model) expire(selected func(*acquire) bool) {
 	for _, a := range m.filter(selected) {
 		delete(a.reg.session.regs, a.reg.shard)
-		if a.token != 0 {
+		if a.confirmed {
 			m.delayed[a.Name] = max(m.delayed[a.Name], m.now+fromMillis(a.GetLockDelayMs()))
 		}
 		m.lose(a, lockv1.LostReason_LOST_REASON_EXPIRED)

@@ -170,6 +170,13 @@ func (m *Model) acquire(c *call, r *lockv1.AcquireRequest) {
 	s := c.stream.session
 	s.watermark = max(s.watermark, r.FirstIncompleteSeq)
 	a := m.find(s, r.Seq)
+	if r.Token != nil {
+		if a == nil || a.token != *r.Token {
+			c.fail(failure(codes.FailedPrecondition, reason.StaleRequest))
+			return
+		}
+		m.confirm(a)
+	}
 	if a == nil {
 		if f := s.admit(r.Seq); f != nil {
 			c.fail(f)

@@ -142,6 +142,26 @@ def test_idle_session_sends_no_renewal_and_closes_without_a_search(w):
     assert w.sent("Acquire")[-1].fields["session_id"] == "session2"
 
 
+@pytest.mark.parametrize("option", ["min_hold", "lock_delay"])
+def test_provisional_grant_is_returned_after_its_confirmation(w, option):
+    w.ignores = lambda attempt: "token" in attempt.fields
+    task = w.start(lambda engine: engine.acquire("a", {option: 1}, lambda _: None))
+    w.rejections.append(Rejection(400, "STALE_REQUEST"))
+    for _ in range(2):
+        assert not task.done.is_set
+        w.answer(w.sent("Acquire")[-1])
+        w.run_until(0)
+    assert task.result().token == 2
+    assert all(a.fields["provisional"] for a in w.sent("Acquire"))
+    assert [(a.fields["seq"], a.fields.get("token")) for a in w.sent("Acquire")] == [
+        (1, None),
+        (1, 1),
+        (2, None),
+        (2, 2),
+    ]
+    assert [a.fields["seq"] for a in w.sent("Cancel")] == [1]
+
+
 def test_watermark_passes_only_answered_and_abandoned_acquires(w):
     w.ignores = lambda attempt: attempt.fields.get("name") == "slow"
     w.busy.add("queued")
@@ -354,6 +374,14 @@ def test_lateness_doubles_after_each_round_up_to_four_times(w):
     w.acquire("silent")
     w.run_until(19)
     assert attempt_times(w, "silent") == [0, 1, 2, 4, 6, 10, 14, 18]
+
+
+def test_lateness_grows_less_with_many_gateways():
+    w = World(gateways=6)
+    w.ignores = lambda attempt: attempt.method == "Acquire"
+    w.acquire("silent")
+    w.run_until(21)
+    assert attempt_times(w, "silent")[11:] == [16, 18, 20]
 
 
 @pytest.mark.parametrize(("latency", "age", "late_after"), [(1.5, 0, 3), (2.5, 3, 4), (1.5, 3.5, 1)])

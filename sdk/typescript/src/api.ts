@@ -9,6 +9,8 @@ export interface AcquireRequest extends Fields {
   name: string;
   tier: Tier;
   poll: boolean;
+  /** The grant must be confirmed (H7). */
+  provisional?: true;
   /** Identifies a strict acquire within its session. */
   seq?: number;
   /** Identifies a fast acquire. */

@@ -115,6 +115,7 @@ export class Client implements AsyncDisposable {
     const fields = {
       ...{ name, mode, permits, limit, tier, value, poll: tier === "strict" && timeoutMs > 0 },
       ...{ ttl_ms: ttlMs, lock_delay_ms: options.lockDelayMs, min_hold_ms: options.minHoldMs },
+      provisional: options.lockDelayMs || options.minHoldMs ? (true as const) : undefined,
     };
     const [started, signals] = [now(), [signal, this.#closed.signal]];
     const waitUntil = started + timeoutMs;
@@ -167,10 +168,11 @@ export class Client implements AsyncDisposable {
   /** Runs one acquire to its grant or its end. */
   async #acquire(lease: Lease, request: AcquireRequest, options: LockOptions, bounds: Bounds): Promise<Grant> {
     let block = false; // the next attempt waits at the gateway; any other shows at once whether the gateway works (H8)
+    let token: number | undefined; // of the provisional grant that the next attempt confirms (H7)
     const body = () => {
       const wait = block ? Math.min(bounds.waitUntil - now(), this.#ttlMs / 3, 10_000) : 0;
       block = false;
-      return lease.sign({ ...request, wait_ms: Math.max(Math.ceil(wait), Number(request.poll)) });
+      return lease.sign({ ...request, token, wait_ms: Math.max(Math.ceil(wait), Number(request.poll)) });
     };
     let pending = true; // the service may have a hold or wait that no Grant represents
     let staleUntil = Infinity;
@@ -180,6 +182,10 @@ export class Client implements AsyncDisposable {
         for (const signal of bounds.signals) signal?.throwIfAborted();
         lease.answered(request, response.tag);
         block = !response.granted && (!!response.queued || request.tier === "fast");
+        if (response.granted && request.provisional && !token) {
+          token = response.token;
+          continue;
+        }
         if (response.granted) {
           const deadline = leaseEnd(sent, response.lease_for_ms);
           if (deadline - now() <= lease.ttlMs / 3) {

@@ -99,6 +99,17 @@ const tagsOf = ({ body }: Call) => Object.keys(body.tags).sort().join("");
 /** Whether a grant was received or extended at the current time. */
 const fresh = (grant: Grant) => Math.round(grant.remainingMs) === 0.97 * ttlMs - 25;
 
+for (const option of ["minHoldMs", "lockDelayMs"]) {
+  scriptedTest(`a grant with ${option} is returned after its confirmation`, async (s) => {
+    const grant = s.respond.Acquire;
+    s.respond.Acquire = (body, gateway) => (body.token === 1 ? rejection(400, "STALE_REQUEST") : grant(body, gateway));
+    assert.equal((await s.client.lock("a", { [option]: 1000 })).token, 2);
+    assert.ok(s.sent("Acquire").every(({ provisional }) => provisional));
+    const sent = s.sent("Acquire").map(({ seq, token }) => `${seq}:${token ?? ""}`);
+    assert.deepEqual(sent, ["1:", "1:1", "2:", "2:2"]);
+  });
+}
+
 scriptedTest("a busy client names no holds", async (s) => {
   const grants = await s.lock(...Array.from({ length: 200 }, (_, i) => "ab"[i % 2] + i));
   s.respond.KeepAlive = async ({ tags }) => {
@@ -116,6 +127,30 @@ scriptedTest("a busy client names no holds", async (s) => {
     { session_id: "s1", checksum_below: 202, tags: { a: 10_000, b: 10_100 } },
   ]);
 });
+
+scriptedTest(
+  "connections that become idle together are reused, and the surplus is closed later",
+  async (s) => {
+    const burst = 50;
+    let [opened, closed] = [0, 0];
+    s.servers[0].on("connection", (socket) => {
+      opened++;
+      socket.on("close", () => closed++);
+    });
+    const grant = s.respond.Acquire;
+    for (const round of [1, 2]) {
+      s.respond.Acquire = async (body, gateway) => {
+        await eventually(() => s.sent("Acquire").length >= round * burst);
+        return grant(body, gateway);
+      };
+      await Promise.all(Array.from({ length: burst }, (_, i) => s.client.lock(`a${round}/${i}`)));
+    }
+    assert.deepEqual([opened, closed], [burst, 0]);
+    await s.advance(intervalMs, 1);
+    await eventually(() => opened - closed <= 8);
+  },
+  1,
+);
 
 scriptedTest("only unknown tags are retried, and the others keep their schedule", async (s) => {
   const [a, b] = await s.lock("a", "b");

@@ -72,6 +72,7 @@ class Engine:
         fields: Json = {key: options.get(key) for key in ("mode", "permits", "limit", "value")}
         fields.update(ttl_ms=_ms(options.get("ttl")), min_hold_ms=_ms(options.get("min_hold")))
         fields.update(lock_delay_ms=_ms(options.get("lock_delay")), poll=tier == "strict" and timeout != 0)
+        fields["provisional"] = bool(fields["min_hold_ms"] or fields["lock_delay_ms"]) or None
         wait_until = math.inf if timeout is None else started + timeout
         until = max(wait_until + 1, self.transport.soon())
         while True:
@@ -129,12 +130,13 @@ class Engine:
         scheduler, session = self.scheduler, lease if isinstance(lease, Session) else None
         block = False  # the next attempt waits at the gateway; any other shows at once whether the gateway works (H8)
         pending = True  # the service may have a hold or wait
+        token: int | None = None  # of the provisional grant that the next attempt confirms (H7)
         stale_until = math.inf
 
         def body() -> Json:
             nonlocal block
             wait, block = min(wait_until - scheduler.now, self._config.ttl / 3, 10) if block else 0, False
-            fields = {**request, "wait_ms": max(math.ceil(wait * 1000), int(request["poll"]))}
+            fields = {**request, "token": token, "wait_ms": max(math.ceil(wait * 1000), int(request["poll"]))}
             return session.sign(fields) if session else fields
 
         try:
@@ -143,7 +145,9 @@ class Engine:
                 if session:
                     session.answered(request["seq"], response.get("tag", ""))
                 busy = block = response.get("queued", not session and not response["granted"])
-                if response["granted"]:
+                if response["granted"] and request["provisional"] and not token:
+                    token = response["token"]
+                elif response["granted"]:
                     deadline = lease_end(sent, response["lease_for_ms"])
                     if deadline - scheduler.now > lease.ttl / 3:  # H7
                         return response["token"], deadline

@@ -24,6 +24,7 @@ final class Acquire implements Core.Operation {
     private final Loop.Timer sessionTimeout;
 
     private long seq;
+    private long token; // of the provisional grant that the next attempt confirms, or 0
     private Lease lease; // set while the service may have a hold or wait that no Hold represents
     private Transport.Call call;
     private boolean justBusy;
@@ -45,6 +46,7 @@ final class Acquire implements Core.Operation {
     /** Starts with a new seq, or in the fast tier with a new request ID. */
     void start() {
         leave();
+        token = 0;
         staleUntil = Core.FOREVER;
         lease = request.fastTtl() > 0 ? new FastLease(core, request.fastTtl()) : core.usableSession();
         if (lease != null) {
@@ -67,6 +69,12 @@ final class Acquire implements Core.Operation {
         Map<String, Object> body = new HashMap<>(request.fields());
         body.put("poll", poll);
         body.put("wait_ms", Math.max((wait + MILLISECOND - 1) / MILLISECOND, poll ? 1 : 0));
+        if (request.provisional()) {
+            body.put("provisional", true);
+        }
+        if (token != 0) {
+            body.put("token", token);
+        }
         return lease.sign(body, seq);
     }
 
@@ -76,10 +84,13 @@ final class Acquire implements Core.Operation {
             return;
         }
         lease.answered(seq, result.body().string("tag"));
-        if (result.body().bool("granted")) {
-            onGrant(result);
-        } else {
+        if (!result.body().bool("granted")) {
             onBusy(result.body());
+        } else if (request.provisional() && token == 0) { // H7
+            token = result.body().number("token");
+            send();
+        } else {
+            onGrant(result);
         }
     }
 

@@ -7,4 +7,10 @@ import java.util.Map;
  * the maximum hold may be {@link Core#FOREVER}.
  */
 public record Request(
-        String name, Map<String, Object> fields, long fastTtl, long timeout, long lockDelay, long maxHold) {}
+        String name, Map<String, Object> fields, long fastTtl, long timeout, long lockDelay, long maxHold) {
+
+    /** Reports whether the grant must be confirmed (H7). */
+    boolean provisional() {
+        return lockDelay > 0 || fields.get("min_hold_ms") instanceof Long millis && millis > 0;
+    }
+}

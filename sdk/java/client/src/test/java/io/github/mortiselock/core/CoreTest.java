@@ -323,11 +323,31 @@ class CoreTest {
     void maximumHoldReleasesAfterTheLockDelay() {
         start(2 * SECOND, SECOND);
         respond(take("Acquire"), 200, GRANT);
+        respond(take("Acquire"), 200, GRANT);
         runUntil(2999);
         assertEquals(LossReason.MAX_HOLD, hold.cause().lossReason());
         assertEquals(0, count("Release"));
         runUntil(3000);
         assertEquals(1, count("Release"));
+    }
+
+    @Test
+    void grantWithAMinimumHoldIsReturnedAfterItsConfirmation() {
+        Request request = new Request("job", Map.of("name", "job", "min_hold_ms", 1L), 0, 0, 0, Core.FOREVER);
+        core.acquire(request, granted -> hold = granted, error -> failure = error);
+        step();
+        respond(take("OpenSession"), 200, "{'session_id':'s'}");
+        respond(take("Acquire"), 200, GRANT.replace('7', '6'));
+        reject(take("Acquire"), 400, "STALE_REQUEST");
+        Send second = take("Acquire");
+        assertEquals(true, second.body().get("provisional"));
+        assertNull(second.body().get("token"));
+        respond(second, 200, GRANT);
+        assertNull(hold);
+        Send confirmation = take("Acquire");
+        assertEquals(List.of(2L, 7L), List.of(confirmation.body().get("seq"), confirmation.body().get("token")));
+        respond(confirmation, 200, GRANT);
+        assertEquals(7L, hold.token());
     }
 
     @Test
