@@ -167,30 +167,51 @@ func (st *stream) reply(id uint64, response any, f *lockv1.Failure, more bool) {
 	if st.dropped {
 		return
 	}
-	r := &lockv1.Reply{Id: id, More: more}
 	if f != nil {
 		response = f
 	}
-	switch m := response.(type) {
-	case *lockv1.Failure:
-		r.Result = &lockv1.Reply_Failure{Failure: m}
-	case *lockv1.OpenSessionResponse:
-		r.Result = &lockv1.Reply_Open{Open: m}
-	case *lockv1.KeepAliveResponse:
-		r.Result = &lockv1.Reply_KeepAlive{KeepAlive: m}
-	case *lockv1.AcquireResponse:
-		r.Result = &lockv1.Reply_Acquire{Acquire: m}
-	case *lockv1.ReleaseResponse:
-		r.Result = &lockv1.Reply_Release{Release: m}
-	case *lockv1.CancelResponse:
-		r.Result = &lockv1.Reply_Cancel{Cancel: m}
-	case *lockv1.CloseSessionResponse:
-		r.Result = &lockv1.Reply_Close{Close: m}
-	case *lockv1.FastResult:
-		r.Result = &lockv1.Reply_Fast{Fast: m}
-	}
+	r := newReply(response)
+	r.Id, r.More = id, more
 	frame := st.frame()
 	frame.Replies = append(frame.Replies, r)
+}
+
+// newReply wraps a response or a failure. The frequent replies take one allocation.
+func newReply(response any) *lockv1.Reply {
+	switch m := response.(type) {
+	case *lockv1.AcquireResponse:
+		r, result := newPair[lockv1.Reply, lockv1.Reply_Acquire]()
+		r.Result, result.Acquire = result, m
+		return r
+	case *lockv1.ReleaseResponse:
+		r, result := newPair[lockv1.Reply, lockv1.Reply_Release]()
+		r.Result, result.Release = result, m
+		return r
+	case *lockv1.FastResult:
+		r, result := newPair[lockv1.Reply, lockv1.Reply_Fast]()
+		r.Result, result.Fast = result, m
+		return r
+	case *lockv1.Failure:
+		return &lockv1.Reply{Result: &lockv1.Reply_Failure{Failure: m}}
+	case *lockv1.OpenSessionResponse:
+		return &lockv1.Reply{Result: &lockv1.Reply_Open{Open: m}}
+	case *lockv1.KeepAliveResponse:
+		return &lockv1.Reply{Result: &lockv1.Reply_KeepAlive{KeepAlive: m}}
+	case *lockv1.CancelResponse:
+		return &lockv1.Reply{Result: &lockv1.Reply_Cancel{Cancel: m}}
+	case *lockv1.CloseSessionResponse:
+		return &lockv1.Reply{Result: &lockv1.Reply_Close{Close: m}}
+	}
+	return &lockv1.Reply{}
+}
+
+// newPair allocates two values together.
+func newPair[A, B any]() (*A, *B) {
+	x := new(struct {
+		a A
+		b B
+	})
+	return &x.a, &x.b
 }
 
 // complete sends the final reply to a call.
