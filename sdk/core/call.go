@@ -59,6 +59,7 @@ type call struct {
 	element      *list.Element // in next.queue
 	slot         *window       // in which it has a slot, or nil
 
+	first  attempt  // saves an allocation, since most calls need no other
 	latest *attempt // nil if the next attempt goes to the preferred gateway
 	// startedAt is when the latest attempt started, plus the time for which the gateway is known to hold it.
 	startedAt Time
@@ -214,6 +215,13 @@ func (c *call) useRepeatsWindow() {
 	if c.window == &c.table.blocking || c.window == &c.table.prompt {
 		c.next = &c.table.repeats
 	}
+}
+
+func (c *call) newAttempt() *attempt {
+	if c.first.sender == nil {
+		return &c.first
+	}
+	return new(attempt)
 }
 
 func (c *call) encode(*attempt) *lockv1.Call {

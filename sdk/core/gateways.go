@@ -89,6 +89,8 @@ type attempt struct {
 
 // A sender owns attempts.
 type sender interface {
+	// newAttempt returns a zero attempt.
+	newAttempt() *attempt
 	// encode returns the request when the stream can take it, or nil if it is no longer needed.
 	encode(*attempt) *lockv1.Call
 	// onReply receives a reply other than a failure, and reports whether it shows that the gateway is useful.
@@ -182,7 +184,8 @@ func (g *gateway) send(from sender) *attempt {
 	if at := st.unsentOf[from]; at != nil {
 		return at
 	}
-	at := &attempt{sender: from, stream: st}
+	at := from.newAttempt()
+	at.sender, at.stream = from, st
 	if st.connected {
 		st.write(at)
 	} else {

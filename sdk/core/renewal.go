@@ -171,6 +171,8 @@ func (r *renewer) tryEarlierGateway() {
 	}
 }
 
+func (k *renewal) newAttempt() *attempt { return new(attempt) }
+
 func (k *renewal) encode(*attempt) *lockv1.Call {
 	request := &lockv1.KeepAliveRequest{}
 	if k.named != nil {
