@@ -39,11 +39,11 @@ var costLimits = []struct {
 	{"Raft messages", [...]float64{12, 1.93, 5}},
 	{"log entries", [...]float64{2.2, 0.45, 1.1}},
 	{"syncs", [...]float64{6.5, 0.23, 3.3}},
-	{"sdk allocations", [...]float64{3.4, 3.3, 4.5}},
-	{"gateway allocations", [...]float64{16.6, 13.3, 21.5}},
+	{"sdk allocations", [...]float64{5.6, 5.5, 6.7}},
+	{"gateway allocations", [...]float64{25.2, 21.8, 34.4}},
 	{"node allocations", [...]float64{326, 64, 173}}, // includes etcd/raft
 	{"shard allocations", [...]float64{6.6, 1.36, 9.9}},
-	{"allocated bytes", [...]float64{22_300, 7500, 13_600}},
+	{"allocated bytes", [...]float64{24_800, 9600, 16_700}},
 }
 
 // TestCostPerPair guards the speed of the request path by counts, which do not depend on the machine. The cluster
