@@ -163,6 +163,51 @@ func TestUnseenGrantLeavesNoMinHold(t *testing.T) {
 	endAndCheck(t, w)
 }
 
+// TestOrphanLeavesNoDelay lets a gateway that was cut off repeat a cancelled acquire in the destination of a migration,
+// which knows nothing of the cancel. The orphan must block the lock for no longer than a TTL (P6).
+func TestOrphanLeavesNoDelay(t *testing.T) {
+	const ttl = 10 * second
+	for name, req := range map[string]Request{
+		"minimum hold": {Name: "x", Wait: Wait, MinHold: hour},
+		"lock-delay":   {Name: "x", Wait: Wait, LockDelay: 60 * second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := scenario(t, Config{Seed: 28, Shards: 2, Gateways: 2, Driver: true})
+			a, b := w.AddClient().Open(ttl), w.AddClient().Open(ttl)
+			w.Lock(a, exclusive("x", 0), 5*second).Release()
+			cutOff := a.current().c.listener.p.id
+			heals := []func(){w.CutLink(b.c.Host(), cutOff)}
+			blocker := w.Lock(b, exclusive("x", Wait), 5*second)
+
+			for node := 1; node <= 3; node++ {
+				heals = append(heals, w.CutLink(cutOff, w.Node(node)))
+			}
+			g := a.Acquire(req)
+			if !w.Until(5*second, func() bool { return g.Queued }) {
+				t.Fatal("the acquire was not repeated at the other gateway")
+			}
+			g.Cancel()
+			w.Run(100 * ms)
+			blocker.Release()
+			source := w.shardOf("x")
+			migrate(w, "x")
+			w.Until(5*second, func() bool { return w.shardOf("x") != source })
+			for _, heal := range heals {
+				heal()
+			}
+			w.Run(2 * second)
+			if len(w.Holders(b.c, "x", 5*second)) != 1 {
+				t.Fatal("the gateway's repeat was not granted")
+			}
+
+			if next := w.Lock(b, exclusive("x", Wait), ttl+second); next.State != Held {
+				t.Error("the lock is still blocked after a TTL")
+			}
+			endAndCheck(t, w)
+		})
+	}
+}
+
 // TestMinHoldsAreBounded checks one client's share of the locks that are recorded only for their minimum hold.
 func TestMinHoldsAreBounded(t *testing.T) {
 	w := scenario(t, Config{Seed: 27, Shards: 1, Limits: worker.Limits{MinHolds: 3}})
