@@ -75,8 +75,9 @@ func (c *Cluster) AddNodes(specs ...NodeSpec) (added []*Server) {
 	return added
 }
 
-// StartGateway starts a standalone gateway with the given gRPC address and waits until it is ready.
-func (c *Cluster) StartGateway(name, grpcAddr string) *Server {
+// StartGateway starts a standalone gateway with the given gRPC address and further lines of its config file, and waits
+// until it is ready.
+func (c *Cluster) StartGateway(name, grpcAddr string, extraConfig ...string) *Server {
 	c.T.Helper()
 	var seeds []string
 	for _, s := range c.Servers {
@@ -85,7 +86,7 @@ func (c *Cluster) StartGateway(name, grpcAddr string) *Server {
 		}
 	}
 	s := c.add(c.writeConfig(name, "", fmt.Sprintf("mode: gateway\ngateway:\n  grpc: %s\n  http: %s\n  seeds: [%s]\n",
-		grpcAddr, FreeAddr(c.T), strings.Join(seeds, ", "))))
+		grpcAddr, FreeAddr(c.T), strings.Join(seeds, ", "))+strings.Join(extraConfig, "")))
 	c.Restart(s)
 	return s
 }

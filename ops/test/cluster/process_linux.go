@@ -245,3 +245,35 @@ func CLI(t *testing.T, env []string, args ...string) (stdout, stderr string, sta
 	}
 	return out.String(), errs.String(), cmd.ProcessState.ExitCode()
 }
+
+// LimitCPU limits the process to a fraction of one core, with cgroup v1 or v2.
+func (p *Process) LimitCPU(t *testing.T, share float64) {
+	t.Helper()
+	if os.Getuid() != 0 {
+		t.Skip("run as root to enable: the test creates a cgroup")
+	}
+	const period = 20_000 // µs; short, so that throttling slows the process without pausing it
+	quota := int(share * period)
+	dir, limits := "/sys/fs/cgroup", map[string]string{"cpu.max": fmt.Sprint(quota, " ", period)}
+	if _, err := os.Stat(filepath.Join(dir, "cpu", "cpu.cfs_quota_us")); err == nil { // version 1
+		dir, limits = filepath.Join(dir, "cpu"), map[string]string{
+			"cpu.cfs_period_us": strconv.Itoa(period), "cpu.cfs_quota_us": strconv.Itoa(quota),
+		}
+	}
+	dir = filepath.Join(dir, fmt.Sprintf("mortise-test-%d", p.PID))
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		t.Skip("needs a writable /sys/fs/cgroup:", err)
+	}
+	t.Cleanup(func() {
+		p.Kill() // only an empty cgroup can be removed
+		if err := os.Remove(dir); err != nil {
+			t.Error(err)
+		}
+	})
+	limits["cgroup.procs"] = strconv.Itoa(p.PID)
+	for file, value := range limits {
+		if err := os.WriteFile(filepath.Join(dir, file), []byte(value), 0); err != nil {
+			t.Skip("needs the cgroup cpu controller:", err)
+		}
+	}
+}

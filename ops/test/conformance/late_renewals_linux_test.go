@@ -26,7 +26,7 @@ func TestLateRenewals(t *testing.T) {
 	for name, run := range map[string]func(*testing.T){
 		"stalled-node-stream": stalledNodeStream,
 		"large-packets":       largePackets,
-		"full-gateways":       fullGateways,
+		"waiting-newcomers":   waitingNewcomers,
 		"silent-endpoints":    silentEndpoints,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -127,43 +127,54 @@ func largePackets(t *testing.T) {
 	})
 }
 
-// fullGateways kills the clients' gateway while the others are at their limit of sessions, and newcomers wait there.
-func fullGateways(t *testing.T) {
-	const nodes, limit, newcomers = 3, 16, 100
-	specs := cluster.NodeSpecs(nodes)
-	for i := range specs {
-		specs[i].ExtraConfig = fmt.Sprintf("limits: {sessions: %d}\n", limit)
-	}
-	w := startOnLoopback(cluster.New(t), specs...)
-	full := slices.Clone(w.Servers)
-	killed := w.StartGateway("gateway", cluster.FreeAddr(t))
-	h, _ := w.holdAtFirst(slices.Concat([]*cluster.Server{killed}, full)...)
+// waitingNewcomers kills the clients' gateway while the other one is short of CPU, and keeps rejecting newcomers. The
+// clients' new connections compete with theirs.
+func waitingNewcomers(t *testing.T) {
+	const (
+		cores, limit = 0.08, 400
+		// The sessions have one identity, whose share of the limit is two thirds. The established ones almost fill it.
+		established, newcomers = 260, 300
+	)
+	w := startOnLoopback(cluster.New(t), cluster.NodeSpecs(1)...)
+	killed := w.StartGateway("killed", cluster.FreeAddr(t))
+	full := w.StartGateway("full", cluster.FreeAddr(t), fmt.Sprintf("limits: {sessions: %d}\n", limit))
+	h, _ := w.holdAtFirst(killed, full)
 
 	var (
-		waiting  sync.WaitGroup
+		clients  sync.WaitGroup
 		admitted atomic.Int64
 	)
-	t.Cleanup(waiting.Wait)
-	for i := range newcomers {
-		client := w.openClient(full...)
-		waiting.Go(func() {
-			if _, err := client.Lock(t.Context(), fmt.Sprint("newcomer/", i)); err == nil {
-				admitted.Add(1)
-			} else if t.Context().Err() == nil {
-				t.Errorf("a newcomer stopped waiting: %v", err)
-			}
-		})
+	t.Cleanup(clients.Wait)
+	arrive := func(n int) {
+		for range n {
+			clients.Go(func() {
+				client, err := mortise.Open(t.Context(), mortise.Config{Endpoints: []string{full.GRPC}})
+				if err == nil {
+					defer client.Close(t.Context())
+					_, err = client.Lock(t.Context(), fmt.Sprint("other/", lastID.Add(1)))
+				}
+				if err == nil {
+					admitted.Add(1)
+				} else if t.Context().Err() == nil {
+					t.Errorf("a newcomer stopped waiting: %v", err)
+				}
+				<-t.Context().Done()
+			})
+		}
 	}
-	// The newcomers have one identity, whose share of the limit is a little more than two thirds.
-	cluster.Eventually(t, stepTimeout, "the gateways to fill", func() error {
-		if got := admitted.Load(); got < nodes*limit*2/3 {
-			return fmt.Errorf("%d newcomers have a lock", got)
+	arrive(established)
+	cluster.Eventually(t, 2*stepTimeout, "the gateway to fill", func() error {
+		if got := admitted.Load(); got < established {
+			return fmt.Errorf("%d clients have a lock", got)
 		}
 		return nil
 	})
+	full.Proc.LimitCPU(t, cores)
+	arrive(newcomers)
+	time.Sleep(2 * linkTTL) // for their first attempts; the later ones are spread over time
 	h.survive(func() { w.Kill(killed) })
-	if got := admitted.Load(); got > nodes*limit {
-		t.Errorf("%d gateways with a limit of %d sessions admitted %d newcomers", nodes, limit, got)
+	if got := admitted.Load(); got > limit {
+		t.Errorf("a gateway with a limit of %d sessions admitted %d", limit, got)
 	}
 }
 

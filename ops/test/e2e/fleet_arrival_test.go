@@ -59,7 +59,7 @@ func TestFleetNewcomers(t *testing.T) {
 	f := startFleetClusterWith(t, 3, fmt.Sprintf("limits: {sessions: %.0f}\n", cores*sessionsPerCore))
 	f.fill(t, arrivals(200))
 	for _, n := range f.nodes {
-		limitCPU(t, n.Proc, cores)
+		n.Proc.LimitCPU(t, cores)
 	}
 	f.checkNoLoss(t, f.offer(t, "limited", 0, f.cfg.TTL))
 

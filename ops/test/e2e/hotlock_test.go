@@ -6,8 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
-	"path/filepath"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -65,38 +63,6 @@ func contend(s holderSpec) error {
 	return nil
 }
 
-// limitCPU limits a process to a fraction of one core, with cgroup v1 or v2.
-func limitCPU(t *testing.T, p *cluster.Process, share float64) {
-	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("run as root to enable: the test creates a cgroup")
-	}
-	const period = 20_000 // µs; short, so that throttling slows the clients without pausing them
-	quota := int(share * period)
-	dir, limits := "/sys/fs/cgroup", map[string]string{"cpu.max": fmt.Sprint(quota, " ", period)}
-	if _, err := os.Stat(filepath.Join(dir, "cpu", "cpu.cfs_quota_us")); err == nil { // version 1
-		dir, limits = filepath.Join(dir, "cpu"), map[string]string{
-			"cpu.cfs_period_us": strconv.Itoa(period), "cpu.cfs_quota_us": strconv.Itoa(quota),
-		}
-	}
-	dir = filepath.Join(dir, fmt.Sprintf("mortise-e2e-%d", p.PID))
-	if err := os.Mkdir(dir, 0o755); err != nil {
-		t.Skip("needs a writable /sys/fs/cgroup:", err)
-	}
-	t.Cleanup(func() {
-		p.Kill() // only an empty cgroup can be removed
-		if err := os.Remove(dir); err != nil {
-			t.Error(err)
-		}
-	})
-	limits["cgroup.procs"] = strconv.Itoa(p.PID)
-	for file, value := range limits {
-		if err := os.WriteFile(filepath.Join(dir, file), []byte(value), 0); err != nil {
-			t.Skip("needs the cgroup cpu controller:", err)
-		}
-	}
-}
-
 // TestHotLockIsIsolated has 300 clients, limited to 0.3 cores in total, contend for one lock. The balancer
 // must move the lock to its own shard. With a quota on the lock, the contention must then barely affect the latency of
 // other locks.
@@ -117,7 +83,7 @@ func TestHotLockIsIsolated(t *testing.T) {
 	const name = "hot"
 	contenders := startHelper(t, holderSpec{Endpoints: c.Endpoints(), Owner: "contender-", TTL: 30 * time.Second,
 		Names: []string{name}, Contenders: 300}, input)
-	limitCPU(t, contenders.Process, 0.3)
+	contenders.LimitCPU(t, 0.3)
 	contenders.next(t, "ready", time.Minute)
 	toggle := func() {
 		t.Helper()
