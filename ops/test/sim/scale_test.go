@@ -2,7 +2,6 @@ package sim
 
 import (
 	"flag"
-	"fmt"
 	"runtime"
 	"runtime/debug"
 	"slices"
@@ -12,9 +11,6 @@ import (
 	"github.com/mortise-lock/mortise/ops/internal/loadgen"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protopath"
-	"google.golang.org/protobuf/reflect/protorange"
-	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 var (
@@ -85,46 +81,34 @@ func TestScaleOverload(t *testing.T) {
 	}
 }
 
-// TestScaleIdleTraffic counts all traffic between idle clients, gateways and nodes, whatever its type.
+// TestScaleIdleTraffic counts all traffic between idle clients, gateways and nodes, whatever its type. Only the bytes
+// may grow with the shards, and nothing with the locks.
 func TestScaleIdleTraffic(t *testing.T) {
-	const sessions, window = 100, 120 * second
-	rates := map[string][]float64{}
-	for _, size := range []struct{ shards, locks int }{{16, 100}, {256, 100}, {16, 2000}, {256, 2000}} {
+	const (
+		sessions, rounds, interval = 100, 36, 10 * second / 3
+		// The limits are per session and renewal. A real cluster has larger registration numbers than a simulated one,
+		// which adds about 28 bytes per tag.
+		maxFrames, maxFixedBytes, maxTagBytes = 7.5, 220, 40
+	)
+	// Each session has locks in nearly every shard.
+	for _, size := range []struct{ shards, locks int }{{6, 50}, {16, 100}, {16, 2000}, {256, 2000}} {
 		w := scaleScenario(t, Config{Shards: size.shards})
 		f := newFleet(t, w, sessions, size.locks)
 		w.Run(30 * second)
-		totals := map[string]int{}
+		var frames, bytes float64
 		w.onFrame = func(frame any) {
-			totals["frames"]++
-			totals["messages"] += nestedMessages(frame.(proto.Message))
-			totals["bytes"] += proto.Size(frame.(proto.Message))
+			frames += 1.0 / (sessions * rounds)
+			bytes += float64(proto.Size(frame.(proto.Message))) / (sessions * rounds)
 		}
-		w.Run(window)
-		line := ""
-		for _, unit := range []string{"frames", "messages", "bytes"} {
-			rate := float64(totals[unit]) / sessions / window.Seconds()
-			rates[unit] = append(rates[unit], rate)
-			line += fmt.Sprintf(" %8.1f %s", rate, unit)
+		w.Run(rounds * interval)
+		t.Logf("%3d shards, %4d locks per session: %.1f frames and %.0f bytes per session and renewal",
+			size.shards, size.locks, frames, bytes)
+		maxBytes := float64(maxFixedBytes + maxTagBytes*size.shards)
+		if frames == 0 || frames > maxFrames || bytes > maxBytes {
+			t.Errorf("want at most %v frames and %v bytes, and more than 0", maxFrames, maxBytes)
 		}
-		t.Logf("%3d shards, %4d locks per session:%s per session and second", size.shards, size.locks, line)
 		f.checkDrained()
 	}
-	for unit, r := range rates {
-		if low, high := slices.Min(r), slices.Max(r); low == 0 || high > 1.5*low {
-			t.Errorf("%s vary by a factor of %.2f, want at most 1.5", unit, high/low)
-		}
-	}
-}
-
-// nestedMessages counts the protobuf messages inside a frame at any depth, so that batching does not hide them.
-func nestedMessages(frame proto.Message) (n int) {
-	_ = protorange.Range(frame.ProtoReflect(), func(v protopath.Values) error {
-		if _, ok := v.Index(-1).Value.Interface().(protoreflect.Message); ok && v.Len() > 1 {
-			n++
-		}
-		return nil
-	})
-	return n
 }
 
 // TestScaleNodes applies the same load to clusters of 3 to 15 nodes. docs/operate/sizing.md has the result.
