@@ -72,7 +72,7 @@ func settledTotal(t *testing.T, c *cluster.Cluster, metric string) int {
 func awaitWaits(t *testing.T, c *cluster.Cluster, want int) {
 	t.Helper()
 	cluster.Eventually(t, stepTimeout, fmt.Sprint(want, " waits"), func() error {
-		time.Sleep(100 * time.Millisecond)
+		time.Sleep(500 * time.Millisecond) // scrapes are expensive, and nodes sample once a second
 		if got := total(t, c, "mortise_node_waits"); got != want {
 			return fmt.Errorf("got %d", got)
 		}

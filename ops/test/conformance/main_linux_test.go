@@ -124,10 +124,12 @@ var (
 	python     = language{name: "python", dir: "python", driver: []string{"python3", "driver.py"}}
 	asyncio    = language{name: "asyncio", dir: "python", driver: []string{"python3", "async_driver.py"}}
 	typescript = language{name: "typescript", dir: "node", driver: []string{"node", "driver.js"}}
-	// The flags save CPU time and memory, and turn the JVM's DNS cache off.
+	// The flags save CPU time and memory, and turn the JVM's DNS cache off. With the default parallelism of two CPUs,
+	// the JDK starts a thread for each response.
 	java = language{name: "java", dir: "java", driver: []string{
 		"java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx64m", "-Dsun.net.inetaddr.ttl=0",
-		"-Dsun.net.inetaddr.negative.ttl=0", "-cp", ".", "conformance.Driver",
+		"-Dsun.net.inetaddr.negative.ttl=0", "-Djava.util.concurrent.ForkJoinPool.common.parallelism=2",
+		"-cp", ".", "conformance.Driver",
 	}}
 	languages = []language{golang, python, asyncio, typescript, java}
 )
