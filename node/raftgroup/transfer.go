@@ -42,6 +42,17 @@ func (l *Leader) BestTransferee(attempt int, filter func(Peer) bool) uint64 {
 	return best[(int(l.g.shard)+attempt)%len(best)]
 }
 
+// Replaceable reports whether the other voters that are active, and that the filter accepts, form a majority.
+func (l *Leader) Replaceable(filter func(Peer) bool) bool {
+	voters := 0
+	for _, p := range l.g.Peers {
+		if p.Replica != l.g.ID && l.g.IsIncomingVoter(p.Replica) && l.active(p.Replica) && filter(p) {
+			voters++
+		}
+	}
+	return voters > len(l.g.Log.Conf.Voters)/2
+}
+
 // Transferring reports whether raft has a leadership transfer in progress.
 func (l *Leader) Transferring() bool { return l.g.Raft.BasicStatus().LeadTransferee != raft.None }
 

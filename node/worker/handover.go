@@ -24,6 +24,9 @@ const (
 	settleTicks, maxHandoverDoublings = 5, 7
 	// An isolated or relayed leader waits linkTicks for the reports of followers that the same failure affects.
 	linkTicks = 10
+	// stuckTicks is the time without a commit after which a leader resigns. It allows for the replacement of a failed
+	// connection, and for a follower's report of a stalled disk.
+	stuckTicks = 50
 	// slowCandidateTicks is the time without a leader for which a voter ignores candidates behind slow links.
 	slowCandidateTicks = 50
 	// A drain gives up on a shard after drainAttemptsPerPeer transfers per replica or after maxDrainTicks.
@@ -46,6 +49,9 @@ type handover struct {
 	notBefore uint64 // tick
 	// The ticks for which the leader has been isolated, and isolated or relayed.
 	isolatedFor, relayedFor int
+	// stuckFor is the ticks for which the commit index has stayed at stuckAt; see leader.observeCommit.
+	stuckFor int
+	stuckAt  uint64
 }
 
 type impairmentReport struct {
@@ -241,6 +247,21 @@ func (w *Worker) handOver() {
 	c.handingOver = active > 0
 }
 
+// observeCommit counts the ticks for which the leader commits nothing, although a majority of other voters responds.
+// Appends have their own connection, which can fail while heartbeats keep those voters from electing another leader.
+func (l *leader) observeCommit() {
+	h, commit := &l.handover, l.group.Log.Hard.Commit
+	switch {
+	case commit != h.stuckAt || commit == l.raft.LastIndex:
+		h.stuckFor, h.stuckAt = 0, commit
+	case h.stuckFor >= stuckTicks: // followers stop responding to a leader that is resigning
+	case l.raft.Replaceable(func(p Peer) bool { return l.reportOf(p.Node) < load.Isolated }):
+		h.stuckFor++
+	default:
+		h.stuckFor = 0
+	}
+}
+
 // maybeResign gives up leadership without a planned transfer, which needs a working disk and timely responses. It must
 // be called on every tick.
 func (l *leader) maybeResign() {
@@ -252,18 +273,24 @@ func (l *leader) maybeResign() {
 		h.relayedFor = 0
 	}
 	// Followers stop responding to a leader that is resigning, so its successor then no longer looks available.
+	isolated := h.isolatedFor >= linkTicks && (l.raft.Resigning() || l.successor(load.Isolated, 0) != 0)
 	stalled := l.diskStalled() && !l.alone()
-	if !stalled && (h.isolatedFor < linkTicks || !l.raft.Resigning() && l.successor(load.Isolated, 0) == 0) {
+	l.observeCommit()
+	if !stalled && !isolated && h.stuckFor < stuckTicks {
 		l.raft.CancelResign()
 		return
 	}
 	if !l.raft.Resigning() {
-		if stalled {
+		switch {
+		case stalled:
 			l.counters.DiskStalls++
 			l.Log(raftgroup.LevelWarn, "disk is slow: giving up the leadership",
 				"stalled_ms", l.group.SyncDelay().Milliseconds())
-		} else {
+		case isolated:
 			l.Log(raftgroup.LevelWarn, "the links to a majority are slow: giving up the leadership")
+		default:
+			l.condition.recoveredAt = l.ticks + recoveryTicks
+			l.Log(raftgroup.LevelWarn, "the followers respond but store no entries: giving up the leadership")
 		}
 		if l.transfer.active() {
 			l.transfer.abort(ErrTransferFailed)

@@ -41,6 +41,7 @@ type sim struct {
 	delayMax    Time
 	delay       func() Time // additional delay, or nil
 	cut         map[[2]NodeID]bool
+	dropAppends NodeID // the node whose appends are lost, or 0
 	shards      []shard.ID
 	responses   map[uint64][]*nodev1.Response
 	onReply     func(n *simNode, r Reply)
@@ -338,6 +339,9 @@ func (s *sim) post(from *simNode, m RaftMessage) {
 		if p.content == nil {
 			s.t.Fatalf("node %d shard %d sends a snapshot whose file %q is gone", from.id, m.Shard, m.SnapshotFile)
 		}
+	}
+	if from.id == s.dropAppends && m.Msg.GetType() == raftpb.MsgApp {
+		return
 	}
 	if s.isCut(from.id, p.to) || s.rng.Float64() < s.drop || p.content != nil && s.snapshotOK != nil &&
 		!s.snapshotOK(p.to) {
