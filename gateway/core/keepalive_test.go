@@ -323,8 +323,10 @@ func TestNamedHoldFollowsMigrations(t *testing.T) {
 	}
 	checkRenewed(t, c.keepAlive(c.byTag()), h)
 
-	w.down(w.nodes[2])
-	checkStates(t, c.keepAlive(c.byName(h)), unknown)
+	for _, n := range []*modelNode{w.nodes[2], w.nodes[0]} { // after a redirect, and without any response
+		w.down(n)
+		checkStates(t, c.keepAlive(c.byName(h)), unknown)
+	}
 	w.checkNoLeaks(t)
 }
 
