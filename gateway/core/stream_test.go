@@ -87,6 +87,7 @@ func TestInvalidCallsDoNotEndStream(t *testing.T) {
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: 9}, "mode"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", WaitMs: new(millis(lockv1.MaxWait) + 1)}, "wait_ms"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", LockDelayMs: new(millis(lockv1.MaxLockDelay) + 1)}, "lock_delay_ms"},
+		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Token: new(uint64(0))}, "token"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: counted}, "limit"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: counted, Limit: three, Permits: new(uint32(0))}, "permits"},
 		{&lockv1.AcquireRequest{Seq: 1, Name: "x", Mode: counted, Limit: three, Permits: new(uint32(4))}, "permits"},
