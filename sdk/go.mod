@@ -8,6 +8,7 @@ replace github.com/mortise-lock/mortise/proto => ../proto
 require (
 	github.com/mortise-lock/mortise/proto v0.1.0
 	google.golang.org/grpc v1.66.3
+	google.golang.org/protobuf v1.36.0
 )
 
 require (
@@ -15,5 +16,4 @@ require (
 	golang.org/x/sys v0.21.0 // indirect
 	golang.org/x/text v0.16.0 // indirect
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20240604185151-ef581f913117 // indirect
-	google.golang.org/protobuf v1.36.0 // indirect
 )
