@@ -22,6 +22,7 @@ var costCases = []struct {
 	run  func(*testing.T, *cluster.Cluster, *process, *spy)
 }{
 	{"pair", longTTL, pairCost},
+	{"minimum hold", longTTL, minHoldCost},
 	{"fresh names", longTTL, freshNames},
 	{"polls", linkTTL, pollCost},
 	{"overlapping holds", linkTTL, overlappingHolds},
@@ -99,6 +100,17 @@ func pairCost(t *testing.T, c *cluster.Cluster, p *process, _ *spy) {
 	t.Logf("figure: %s: %d commands for %d pairs", p.Name, commands, pairs)
 	if commands < 2*pairs || commands > 2*pairs+pairs/10 { // a late attempt is repeated
 		t.Errorf("got %d commands, want about %d", commands, 2*pairs)
+	}
+}
+
+// minHoldCost requires that a grant with a minimum hold is confirmed by a second acquire, which makes that effective.
+func minHoldCost(t *testing.T, _ *cluster.Cluster, p *process, spy *spy) {
+	p.start(command{Name: "job", MinHoldMS: time.Hour.Milliseconds()}).granted(t).unlock(t)
+	if n := spy.seen().acquires; n < 2 {
+		t.Errorf("got %d acquires, want the first and its confirmation", n)
+	}
+	if next := p.start(command{Name: "job", Try: true}); !isClosed(next.returned, stepTimeout) || next.token != 0 {
+		t.Error("the lock was not busy within its minimum hold")
 	}
 }
 

@@ -22,8 +22,8 @@
 //	{"id":1,"op":"acquire","name":"job","mode":"counted","limit":2,"timeout_ms":500,"try":false,"signal":false}
 //	{"id":1,"op":"release"}
 //
-// With "try" the acquire does not queue, and "max_hold_ms" limits its hold. A release that precedes the grant cancels
-// the acquire, if the SDK can do that.
+// With "try" the acquire does not queue, and "min_hold_ms" and "max_hold_ms" bound its hold. A release that precedes
+// the grant cancels the acquire, if the SDK can do that.
 //
 // The other events have "id", "event", and "at_us", which is CLOCK_MONOTONIC in microseconds. A non-empty "error" fails
 // the test. An acquire yields either the first of these events, or the others in order:

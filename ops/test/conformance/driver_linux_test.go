@@ -68,6 +68,9 @@ func (d *goDriver) acquire(ctx context.Context, c command) (*mortise.Grant, erro
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(c.TimeoutMS)*time.Millisecond)
 	defer cancel()
 	opts := []mortise.AcquireOption{mortise.WithOnSuspect(func(mortise.Suspect) { d.emit(c, event{Event: "suspect"}) })}
+	if c.MinHoldMS > 0 {
+		opts = append(opts, mortise.WithMinHold(time.Duration(c.MinHoldMS)*time.Millisecond))
+	}
 	if c.MaxHoldMS > 0 {
 		opts = append(opts, mortise.WithMaxHold(time.Duration(c.MaxHoldMS)*time.Millisecond))
 	}

@@ -48,6 +48,7 @@ type command struct {
 	Limit     uint32 `json:"limit,omitempty"`
 	TimeoutMS int64  `json:"timeout_ms"`
 	Try       bool   `json:"try"`
+	MinHoldMS int64  `json:"min_hold_ms,omitempty"`
 	MaxHoldMS int64  `json:"max_hold_ms,omitempty"`
 	Signal    bool   `json:"signal"`
 }

@@ -33,6 +33,7 @@ def options(command, stop):
         "mode": command["mode"],
         "limit": command.get("limit"),
         "timeout": 0 if command["try"] else command["timeout_ms"] / 1000,
+        "min_hold": command.get("min_hold_ms", 0) / 1000 or None,
         "max_hold": command.get("max_hold_ms", 0) / 1000 or None,
         "on_suspect": lambda _: emit(command, "suspect"),
         "on_lost": lambda _: command["signal"] and stop.set(),

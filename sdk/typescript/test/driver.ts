@@ -13,6 +13,7 @@ interface Command {
   limit?: number;
   timeout_ms: number;
   try: boolean;
+  min_hold_ms?: number;
   max_hold_ms?: number;
   signal: boolean;
 }
@@ -30,6 +31,7 @@ async function hold(client: Client, command: Command, stop: AbortSignal) {
   try {
     grant = await client.lock(command.name, {
       ...{ mode: command.mode, limit: command.limit, maxHoldMs: command.max_hold_ms, signal: acquiring.signal },
+      minHoldMs: command.min_hold_ms,
       ...{ timeoutMs: command.try ? 0 : undefined, onSuspect: () => emit("suspect") },
     });
   } catch (e) {

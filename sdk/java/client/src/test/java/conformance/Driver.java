@@ -66,6 +66,9 @@ public final class Driver {
             case "counted" -> LockOptions.counted(1, (int) command.number("limit"));
             default -> LockOptions.exclusive();
         };
+        if (command.number("min_hold_ms") > 0) {
+            options = options.withMinHold(Duration.ofMillis(command.number("min_hold_ms")));
+        }
         if (command.number("max_hold_ms") > 0) {
             options = options.withMaxHold(Duration.ofMillis(command.number("max_hold_ms")));
         }
