@@ -79,7 +79,11 @@ func (t *sessionTable) keepAlive(cl *call, r *lockv1.KeepAliveRequest) *lockv1.F
 		k.startSearch()
 	}
 	k.nameHolds(r.Holds)
-	k.forwardTags()
+	if len(r.Tags) > 0 && len(r.Holds) == 0 {
+		t.forwardSoon(k)
+	} else { // probes are not delayed, and their results start the stragglerTimer
+		k.forwardTags()
+	}
 	return nil
 }
 

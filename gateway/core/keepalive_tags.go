@@ -17,6 +17,10 @@ import (
 // maxOrphans is the number of orphans from which a response takes those of no further shard.
 const maxOrphans = 4096
 
+// forwardInterval is the least time between the frames that carry new KeepAlives to a node. A frame costs far more CPU
+// time than a renewal, and the delay is small compared with the wait for the leader's next round.
+const forwardInterval = 25 * time.Millisecond
+
 // resendDelay lets one pass over the KeepAlives serve many changes of routes, as after the failure of a node.
 const resendDelay = 25 * time.Millisecond
 
@@ -63,6 +67,27 @@ func parseListedTags(checksums map[string]uint64) ([]listedTag, *lockv1.Failure)
 		return a.compare(b.tag)
 	})
 	return tags, nil
+}
+
+// forwardSoon forwards the tags of a new KeepAlive within forwardInterval. Simultaneous ones share their frames anyway.
+func (t *sessionTable) forwardSoon(k *keepAlive) {
+	t.unforwarded = append(t.unforwarded, k)
+	if due := t.forwardedAt + forwardInterval; t.forwardedAt < t.now() && t.now() < due {
+		t.timers.Set(&t.forwardTimer, due)
+	} else {
+		t.forwardWaiting()
+	}
+}
+
+func (t *sessionTable) forwardWaiting() {
+	waiting := t.unforwarded
+	t.unforwarded, t.forwardedAt = nil, t.now()
+	t.timers.Stop(&t.forwardTimer)
+	for _, k := range waiting {
+		if !k.done {
+			k.forwardTags()
+		}
+	}
 }
 
 // observeRoutes schedules resendTags if the map, a leader or a connection may have changed.

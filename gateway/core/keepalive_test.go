@@ -155,6 +155,37 @@ func TestKeepAliveWaitsWhileResultsArrive(t *testing.T) {
 	checkRenewed(t, success[lockv1.KeepAliveResponse](t, w.await(t, call)), holds...)
 }
 
+func TestKeepAlivesShareFrames(t *testing.T) {
+	w, _ := newCluster(1)
+	c := w.openUnary(t)
+	holds := c.acquireIn(1)
+	w.run(forwardInterval)
+	n := w.nodes[0]
+	w.start(c.byTag())
+	if len(n.renew) != 1 {
+		t.Fatalf("got %v, want the first renewal at once", n.renew)
+	}
+	const gap = 5 * time.Millisecond
+	var calls []CallID
+	for range 3 {
+		w.now += gap
+		calls = append(calls, w.start(c.byTag()))
+	}
+	w.step(Input{Kind: CallDisconnected, Call: calls[1]})
+	if len(n.renew) != 1 {
+		t.Fatalf("got %v, want no further renewal within the interval", n.renew)
+	}
+	w.now += forwardInterval - 3*gap
+	w.step(Input{Kind: Tick})
+	if len(n.renew) != 3 || n.renew[1].AgeMs != millis(forwardInterval-gap) {
+		t.Fatalf("got %v, want those of the connected callers, with their ages", n.renew)
+	}
+	checkRenewed(t, success[lockv1.KeepAliveResponse](t, w.await(t, calls[0])), holds...)
+	checkRenewed(t, success[lockv1.KeepAliveResponse](t, w.await(t, calls[2])), holds...)
+	w.settle()
+	w.checkNoLeaks(t)
+}
+
 func TestKeepAliveResendsAfterRouteChange(t *testing.T) {
 	announce := func(w *sim, node uint64) {
 		w.elect(w.shards[0], node)

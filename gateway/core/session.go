@@ -14,6 +14,10 @@ type sessionTable struct {
 	keepAlives map[CallID]*keepAlive
 	batches    map[uint64]*tagBatch // by Renew.number
 	lastBatch  uint64
+	// unforwarded has the KeepAlives that wait for forwardTimer. forwardedAt is when others were last forwarded.
+	unforwarded  []*keepAlive
+	forwardTimer timer.Timer
+	forwardedAt  Time
 	// resendTimer forwards the tags again after a change of routes. routeVersion is the last version that started it.
 	resendTimer  timer.Timer
 	routeVersion uint64
@@ -22,7 +26,7 @@ type sessionTable struct {
 func (t *sessionTable) init(e *env) {
 	*t = sessionTable{env: e, acquires: map[acquireKey]*acquireCall{},
 		keepAlives: map[CallID]*keepAlive{}, batches: map[uint64]*tagBatch{}}
-	t.resendTimer.Fire = t.resendTags
+	t.forwardTimer.Fire, t.resendTimer.Fire = t.forwardWaiting, t.resendTags
 }
 
 // open handles OpenSession (T1).
