@@ -87,8 +87,10 @@ func (t *sessionTable) cancel(cl *call, r *lockv1.CancelRequest) *lockv1.Failure
 		return f
 	}
 	cl.onDisconnect = func() {
-		// Finishing the cancel is best effort: the caller got no acknowledgement and is expected to retry.
-		if p := &t.pools.calls; share.Admits(p.UsedBy(cl.account), 1, p.Capacity-p.Used()) {
+		// Finishing the cancel is best effort: the caller got no acknowledgement and is expected to retry. The
+		// client of a stream always does, so each stream that it replaces in an outage would leave a further copy (G7).
+		p := &t.pools.calls
+		if cl.stream == nil && share.Admits(p.UsedBy(cl.account), 1, p.Capacity-p.Used()) {
 			o.moveToBackground()
 		}
 	}

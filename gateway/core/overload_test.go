@@ -170,7 +170,7 @@ func TestClosedStreamKeepsItsWindow(t *testing.T) {
 	first, second, n := w.openAs(1, "same"), w.openAs(2, "same"), w.nodes[0]
 	first.hold(t, "a")
 	second.hold(t, "b")
-	for range route.Window { // unlike cancels, acquires do not outlive their stream
+	for range route.Window {
 		first.acquire("a", 0)
 	}
 	first.disconnect()
@@ -179,6 +179,18 @@ func TestClosedStreamKeepsItsWindow(t *testing.T) {
 	}
 	if respondDone(w, n, n.in[0]); len(n.in) != route.Window+1 {
 		t.Errorf("the node has %d requests after one response, want one more than a window", len(n.in))
+	}
+}
+
+// The client of a stream repeats its cancels elsewhere, so the gateway keeps no copy (G7).
+func TestCancelEndsWithItsStream(t *testing.T) {
+	w := newSim(1, 1, 1)
+	w.boot()
+	c := w.open(1)
+	fillWindow(c, 1)
+	c.disconnect()
+	if used := w.core.pools.calls.Used(); used != 0 {
+		t.Errorf("%d cancels continue in the background", used)
 	}
 }
 

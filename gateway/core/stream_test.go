@@ -291,20 +291,18 @@ func TestEndOfStreamCancelsNothing(t *testing.T) {
 	}
 }
 
-// A client may disconnect directly after it has sent a cancel or a close.
-func TestCancelAndCloseOutliveStream(t *testing.T) {
-	for _, request := range []any{&lockv1.CancelRequest{Name: "x", Seq: 1}, &lockv1.CloseSessionRequest{}} {
-		w, _ := newCluster(1)
-		c := w.open(1)
-		c.hold(t, "x")
-		w.down(w.nodes[0])
-		c.start(request)
-		c.disconnect()
-		w.up(w.nodes[0])
-		w.settle()
-		w.checkEmpty(t)
-		w.checkNoLeaks(t)
-	}
+// A client may disconnect directly after it has sent a close.
+func TestCloseOutlivesStream(t *testing.T) {
+	w, _ := newCluster(1)
+	c := w.open(1)
+	c.hold(t, "x")
+	w.down(w.nodes[0])
+	c.start(&lockv1.CloseSessionRequest{})
+	c.disconnect()
+	w.up(w.nodes[0])
+	w.settle()
+	w.checkEmpty(t)
+	w.checkNoLeaks(t)
 }
 
 // The calls of a stream wait for a map, or beyond the window, in any number. Its end must free all of them.
