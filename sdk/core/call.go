@@ -10,8 +10,8 @@ import (
 const (
 	// maxInFlight is the limit of a window. It bounds the time for which a renewal queues behind calls on its stream.
 	maxInFlight = 1024
-	// maxCleanups is the limit for the releases of lost holds. All holds of all clients may be lost at once, and
-	// releasing them at full speed would keep the cluster overloaded.
+	// maxCleanups is the limit for the releases of lost holds and the repeats of cancels. An outage leaves any number
+	// of both at all clients, and sending them at full speed would keep the cluster overloaded.
 	maxCleanups = 16
 )
 
@@ -56,6 +56,7 @@ type call struct {
 
 	// window is where the call starts, and next is where it queues next. The call that opens the session has none.
 	window, next *window
+	repeatWindow *window       // where it queues after an attempt that was late or may have taken effect
 	element      *list.Element // in next.queue
 	slot         *window       // in which it has a slot, or nil
 
@@ -80,7 +81,10 @@ func (t *callTable) init(s *Session) {
 }
 
 func (t *callTable) newCall(op operation, w *window) *call {
-	c := &call{table: t, op: op, window: w, next: w}
+	c := &call{table: t, op: op, window: w, next: w, repeatWindow: w}
+	if w == &t.blocking || w == &t.prompt {
+		c.repeatWindow = &t.repeats
+	}
 	c.timer.owner = c
 	return c
 }
@@ -189,11 +193,11 @@ func (c *call) attempt() {
 func (c *call) lateAt() Time {
 	t, s := c.table, c.table.s
 	base, n := s.cfg.callLateness(), len(s.gateways.all)
-	lateness := doubled(base, c.repeats/n, max(maxRoundFactor*base/time.Duration(n), base))
+	lateness := doubled(base, c.repeats/n, max(maxRoundTime/time.Duration(n), base))
 	if s.now-t.slowestAt <= s.cfg.renewInterval() {
 		lateness = max(lateness, slowCallFactor*t.slowest)
 	}
-	return c.startedAt + min(lateness, maxLatenessFactor*base)
+	return c.startedAt + min(lateness, maxLateness)
 }
 
 func (c *call) onTimer() {
@@ -206,14 +210,8 @@ func (c *call) onTimer() {
 	case s.now < c.lateAt():
 		s.timers.set(&c.timer, c.lateAt())
 	default:
-		c.useRepeatsWindow()
+		c.next = c.repeatWindow
 		c.start()
-	}
-}
-
-func (c *call) useRepeatsWindow() {
-	if c.window == &c.table.blocking || c.window == &c.table.prompt {
-		c.next = &c.table.repeats
 	}
 }
 
@@ -288,7 +286,7 @@ func (c *call) pause(at *attempt, f failure) {
 		c.leaveSlot()
 	}
 	if f.inconclusive() && !f.congested() {
-		c.useRepeatsWindow()
+		c.next = c.repeatWindow
 	} else { // another gateway would reject it too
 		c.next, c.latest, c.repeats = c.window, nil, 0
 	}

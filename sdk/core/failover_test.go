@@ -136,7 +136,7 @@ func TestCallMovesToTheGatewayThatResponds(t *testing.T) {
 	w := openWorld(t, 3)
 	w.intercept = func(r *request) bool { return isAcquire(r) && r.link.Gateway == 0 }
 	l := w.acquire(Request{Name: "a"})
-	w.awaitResult(l, ResultGranted, maxCallLateness+tickInterval)
+	w.awaitResult(l, ResultGranted, usualLateness+tickInterval)
 	sent := w.sent(isAcquire)
 	first, repeat := sent[0].GetAcquire(), sent[1].GetAcquire()
 	if repeat.Seq != first.Seq || !first.FirstAttempt || repeat.FirstAttempt || w.s.Gateway() != 1 {
@@ -177,9 +177,10 @@ func TestSlowLinkCausesFewRepeats(t *testing.T) {
 	}
 }
 
-// H12: each attempt times out at its gateway, after the call has been repeated.
-func TestTimeoutsOfEarlierAttemptsCauseNoRepeats(t *testing.T) {
-	w := openWorld(t, 3)
+// H12: each attempt times out at its gateway, after the call has been repeated. Neither those timeouts nor a short TTL
+// raise the rate of repeats.
+func TestRepeatsSlowDownDuringAnOutage(t *testing.T) {
+	w := openWorld(t, 3, withTTL(2*time.Second))
 	timeout := rejection(codes.Unavailable, reason.NoLeader, 250*time.Millisecond)
 	w.intercept = func(r *request) bool {
 		if isAcquire(r) {
@@ -188,10 +189,10 @@ func TestTimeoutsOfEarlierAttemptsCauseNoRepeats(t *testing.T) {
 		return isAcquire(r)
 	}
 	l := w.acquire(Request{Name: "a", Wait: true})
-	w.run(20 * time.Second)
+	w.run(time.Minute)
 	const periods = 10
 	before := len(w.sent(isAcquire))
-	w.run(periods * maxLatenessFactor * maxCallLateness)
+	w.run(periods * maxLateness)
 	if sent := len(w.sent(isAcquire)) - before; sent != periods {
 		t.Errorf("sent %d attempts, want %d", sent, periods)
 	}

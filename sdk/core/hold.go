@@ -166,6 +166,9 @@ func (a *Acquire) end(p phase, w *window) {
 		a.req.Owner = nil
 	}
 	a.phase, a.call = p, s.calls.newCall(endOp{a}, w)
+	if p == phaseEnding { // no caller limits the number of these calls
+		a.call.repeatWindow = &s.calls.cleanup
+	}
 	a.call.start()
 }
 

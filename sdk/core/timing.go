@@ -14,13 +14,14 @@ const (
 	maxRenewInterval = 10 * time.Second
 	// repeatSteps is the number of repeats within which a late renewal has gone to every gateway (H5).
 	repeatSteps = 4
-	// maxCallLateness is the time after which a call is late, unless the TTL is short or all calls are slow. It exceeds
+	// usualLateness is the time after which a call is late, unless the TTL is short or all calls are slow. It exceeds
 	// a commit in another region.
-	maxCallLateness = time.Second
-	// maxLatenessFactor bounds the growth of that time, so that a call still finds a gateway that has recovered.
-	maxLatenessFactor = 4
-	// maxRoundFactor bounds it further with many gateways, so that a round of them does not take too long.
-	maxRoundFactor = 12
+	usualLateness = time.Second
+	// maxLateness bounds the growth of that time, so that a call still finds a gateway that has recovered. A short TTL
+	// does not lower it: gateways retry an attempt for seconds, so more frequent repeats would only add load.
+	maxLateness = 4 * time.Second
+	// maxRoundTime bounds it further with many gateways, so that a round of them does not take too long.
+	maxRoundTime = 12 * time.Second
 	// slowCallFactor relates the time after which a call is late to the slowest recent call, so that the usual
 	// variation of a slow cluster causes no repeats.
 	slowCallFactor = 2
@@ -70,7 +71,7 @@ func (c *Config) renewInterval() time.Duration { return min(c.TTL/3, maxRenewInt
 func (c *Config) repeatInterval() time.Duration { return c.renewInterval() / 3 }
 
 // callLateness is the time after which the first attempt of a call is late (H12).
-func (c *Config) callLateness() time.Duration { return min(c.repeatInterval(), maxCallLateness) }
+func (c *Config) callLateness() time.Duration { return min(c.repeatInterval(), usualLateness) }
 
 // uselessTime is the time for which a stream may be useless. It lets a new connection still save a lease.
 func (c *Config) uselessTime() time.Duration { return max(c.renewInterval(), minUselessTime) }

@@ -54,14 +54,14 @@ func TestCallsToADeadShardDoNotBlockOthers(t *testing.T) {
 	w := openWorld(t, 3)
 	w.intercept = func(r *request) bool { return strings.HasPrefix(r.GetAcquire().GetName(), "dead") }
 	w.acquireMany("dead", 3*maxInFlight, true)
-	w.run(4 * maxCallLateness)
+	w.run(4 * usualLateness)
 	sent := len(w.requests)
 	for range 10 {
 		l := w.acquire(Request{Name: "a", Wait: true})
 		w.awaitResult(l, ResultGranted, tickInterval)
 		w.release(l)
 		w.awaitResult(l, ResultReleased, tickInterval)
-		w.run(maxCallLateness)
+		w.run(usualLateness)
 	}
 	if repeats := len(w.requests) - sent; repeats > 11*maxInFlight {
 		t.Errorf("sent %d repeats in 10 s", repeats)
@@ -122,6 +122,23 @@ func TestReleasesAfterAMassLossAreBounded(t *testing.T) {
 	if sent := len(w.sent(isRelease)); sent != len(locks) {
 		t.Errorf("sent %d releases for %d holds", sent, len(locks))
 	}
+	w.requireIdle()
+}
+
+// K4: every cancel is sent at once and repeated until it succeeds, but the rate of repeats is bounded.
+func TestRepeatsOfCancelsAreBounded(t *testing.T) {
+	w := openWorld(t, 3)
+	w.intercept = func(r *request) bool { return isAcquire(r) || isCancel(r) }
+	locks := w.acquireMany("", 500, true)
+	for _, l := range locks {
+		w.cancel(l)
+	}
+	w.run(10 * usualLateness)
+	if repeats := len(w.sent(isCancel)) - len(locks); repeats <= 0 || repeats > 10*maxCleanups {
+		t.Errorf("sent %d repeats", repeats)
+	}
+	w.intercept = nil
+	w.run(ttl)
 	w.requireIdle()
 }
 

@@ -16,10 +16,10 @@ const (
 	statusCancelled = 499
 	// maxDoublings keeps the exponential delays from overflowing.
 	maxDoublings = 8
-	// maxLatenessFactor bounds the growth of the time after which an attempt is late (H12).
-	maxLatenessFactor = 4
-	// maxRoundFactor bounds it further with many gateways, so that a round of them does not take too long.
-	maxRoundFactor = 12
+	// maxLateness bounds the growth of the time after which an attempt is late (H12).
+	maxLateness = 4 * time.Second
+	// maxRoundTime bounds it further with many gateways, so that a round of them does not take too long.
+	maxRoundTime = 12 * time.Second
 )
 
 // isTransient reports whether the next gateway may succeed where an attempt has failed (H11).
@@ -60,8 +60,8 @@ func retryDelay(err error, failures int, ttl time.Duration, jitter float64) time
 // slowest is the slowest recent response: if all calls are slow, repeats only add load.
 func lateAfter(ttl time.Duration, attempts, gateways int, slowest time.Duration) time.Duration {
 	base := min(ttl/9, time.Second)
-	doubled := min(base<<min(attempts/gateways, maxDoublings), maxRoundFactor*base/time.Duration(gateways))
-	return min(max(base, doubled, 2*slowest), maxLatenessFactor*base)
+	doubled := min(base<<min(attempts/gateways, maxDoublings), maxRoundTime/time.Duration(gateways))
+	return min(max(base, doubled, 2*slowest), maxLateness)
 }
 
 // acquireWait returns the wait_ms of an acquire. Only an attempt that directly follows a busy response waits for long,

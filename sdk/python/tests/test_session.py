@@ -369,7 +369,7 @@ def attempt_times(w, name):
     return [round(a.sent, 1) for a in w.sent("Acquire") if a.fields["name"] == name]
 
 
-def test_lateness_doubles_after_each_round_up_to_four_times(w):
+def test_lateness_doubles_after_each_round_up_to_four_seconds(w):
     w.ignores = lambda attempt: attempt.method == "Acquire"
     w.acquire("silent")
     w.run_until(19)

@@ -24,9 +24,9 @@ interface CallAttempt extends Attempt {
 /** How long an attempt stays in flight after its wait_ms. */
 const attemptTimeoutMs = 10_000;
 /** Bounds the time after which an attempt is late, so that a call still finds a gateway that has recovered. */
-const maxLatenessFactor = 4;
+const maxLatenessMs = 4000;
 /** Bounds it further with many gateways, so that a round of them does not take too long. */
-const maxRoundFactor = 12;
+const maxRoundMs = 12_000;
 const clusterHeader = "mortise-cluster-id";
 
 /** Resolves after ms, or as soon as the signal aborts. */
@@ -98,9 +98,9 @@ export class Transport {
   private lateAfter(earlierAttempts: number): number {
     const base = Math.min(this.ttlMs / 9, 1000);
     const { count } = this.gateways;
-    const doubled = base * Math.min(2 ** Math.floor(earlierAttempts / count), maxRoundFactor / count);
+    const doubled = Math.min(base * 2 ** Math.floor(earlierAttempts / count), maxRoundMs / count);
     const slowest = now() <= this.slowestUntil ? this.slowestMs : 0;
-    return Math.min(Math.max(base, doubled, 2 * slowest), maxLatenessFactor * base);
+    return Math.min(Math.max(base, doubled, 2 * slowest), maxLatenessMs);
   }
 
   /**

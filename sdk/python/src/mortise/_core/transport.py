@@ -18,8 +18,8 @@ Json = dict[str, Any]
 
 _MIN_LOOKUP_INTERVAL = 1
 _ATTEMPT_TIMEOUT = 10  # after wait_ms
-_MAX_LATENESS_FACTOR = 4  # lets a call still find a gateway that has recovered
-_MAX_ROUND_FACTOR = 12  # likewise, among many gateways
+_MAX_LATENESS = 4  # lets a call still find a gateway that has recovered
+_MAX_ROUND_TIME = 12  # likewise, among many gateways
 _RETRY_STEPS = 4  # within which a late renewal reaches every gateway
 
 
@@ -221,9 +221,9 @@ class Transport:
         """
         base = min(self._config.ttl / 9, 1)
         gateways = len(self._gateways())
-        doubled = base * min(2.0 ** min(earlier_attempts // gateways, 8), _MAX_ROUND_FACTOR / gateways)
+        doubled = min(base * 2.0 ** min(earlier_attempts // gateways, 8), _MAX_ROUND_TIME / gateways)
         slowest = self._slowest if self._scheduler.now <= self._slowest_until else 0
-        return min(max(base, doubled, 2 * slowest), _MAX_LATENESS_FACTOR * base)
+        return min(max(base, doubled, 2 * slowest), _MAX_LATENESS)
 
     async def call(self, method: str, body: Callable[[], Json], until: float | None = None) -> tuple[Json, float]:
         """Return the first definite response, and the time before its request was sent.

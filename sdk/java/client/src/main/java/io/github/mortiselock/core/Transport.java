@@ -35,8 +35,8 @@ final class Transport {
     }
 
     private static final long ATTEMPT_TIMEOUT = 10 * SECOND; // after its wait
-    private static final int MAX_LATENESS_FACTOR = 4; // lets a call still find a gateway that has recovered
-    private static final int MAX_ROUND_FACTOR = 12; // likewise, among many routes
+    private static final long MAX_LATENESS = 4 * SECOND; // lets a call still find a gateway that has recovered
+    private static final long MAX_ROUND_TIME = 12 * SECOND; // likewise, among many routes
     private static final int RETRY_STEPS = 4; // within which a late renewal reaches every gateway
 
     final long requestTimeout;
@@ -167,9 +167,9 @@ final class Transport {
      */
     private long lateAfter(int earlierAttempts) {
         long doubled = firstLateAfter << Math.min(earlierAttempts / routes.size(), 8);
-        long bounded = Math.min(doubled, MAX_ROUND_FACTOR * firstLateAfter / routes.size());
+        long bounded = Math.min(doubled, MAX_ROUND_TIME / routes.size());
         long allowed = Math.max(firstLateAfter, loop.now <= slowestUntil ? 2 * slowest : 0);
-        return Math.min(Math.max(bounded, allowed), MAX_LATENESS_FACTOR * firstLateAfter);
+        return Math.min(Math.max(bounded, allowed), MAX_LATENESS);
     }
 
     /** Sends one request. */

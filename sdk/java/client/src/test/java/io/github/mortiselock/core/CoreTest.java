@@ -281,7 +281,7 @@ class CoreTest {
     }
 
     @Test
-    void latenessDoublesAfterEachRoundUpToFourTimes() {
+    void latenessDoublesAfterEachRoundUpToFourSeconds() {
         assertEquals(List.of(0L, 1000L, 2000L, 4000L, 6000L, 10_000L, 14_000L, 18_000L), attemptsWithin(18_000));
     }
 
