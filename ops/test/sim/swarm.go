@@ -1,10 +1,14 @@
 package sim
 
 import (
+	"cmp"
 	"math/rand/v2"
 
 	"github.com/mortise-lock/mortise/node/worker"
 )
+
+// productionStepRequests is the default of worker.Limits.StepRequests.
+const productionStepRequests = 2048
 
 // Swarm derives a Config from a seed: cluster size, latencies, workload and a subset of the faults. Varying
 // the subset reaches states that one fixed mix rarely does (Groce et al., "Swarm Testing", ISSTA 2012).
@@ -156,7 +160,9 @@ func Swarm(seed uint64) Config {
 		c.Gateways = 6 + many.IntN(9)
 	}
 	if slow := rand.New(rand.NewPCG(seed, 0x637075)); slow.IntN(8) == 0 {
-		c.CPUCost = float64(int(1) << slow.IntN(8))
+		// The cost stands for as many times more clients, so a full step must take as long as in production.
+		cost := 1 << slow.IntN(8)
+		c.CPUCost, c.Limits.StepRequests = float64(cost), cmp.Or(c.Limits.StepRequests, productionStepRequests/cost)
 	}
 	if deaths := rand.New(rand.NewPCG(seed, 0x6465617468)); deaths.IntN(2) == 0 {
 		c.Faults.DeathInterval = c.Faults.Length / 15
