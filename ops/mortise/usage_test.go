@@ -223,9 +223,9 @@ func TestMisspeltVariables(t *testing.T) {
 	for variable, want := range map[string]string{
 		"MORTISE_ENDPOINT":        "did you mean MORTISE_ENDPOINTS?",
 		"MORTISE_CLUSTER_KYE":     "did you mean MORTISE_CLUSTER_KEY?",
-		"MORTISE_LIMITS_SESSION":   "did you mean MORTISE_LIMITS_SESSIONS?",
+		"MORTISE_LIMITS_SESSION":  "did you mean MORTISE_LIMITS_SESSIONS?",
 		"MORTISE_ENDPOINTS":       "",
-		"MORTISE_LIMITS_SESSIONS":  "",
+		"MORTISE_LIMITS_SESSIONS": "",
 		"MORTISE_DEADLINE_FILE":   "",
 		"MORTISE_TOKEN":           "",
 		"MORTISE_LOCK":            "",

@@ -84,9 +84,11 @@ func (pc *progressChecker) checkExpiry(d *deadSession, hold heldToken, term uint
 	if w.now-leaderSince > lease {
 		limit, required = lease, leader.p.server
 	}
-	if from := w.now - limit; from > d.heardAt && w.currentState(id) != nil && pc.keptQuorum(hold.name, required, from) {
-		w.violate("P4", fmt.Sprintf("shard %d still has the hold of %s (token %d) by %s (TTL %v), whose client died at %v "+
-			"and was last heard at %v", id, hold.name, hold.token, d.name, d.ttl, d.diedAt, d.heardAt))
+	from := w.now - limit
+	if from > d.heardAt && w.currentState(id) != nil && pc.keptQuorum(hold.name, required, from) {
+		w.violate("P4", fmt.Sprintf("shard %d still has the hold of %s (token %d) by %s (TTL %v), "+
+			"whose client died at %v and was last heard at %v",
+			id, hold.name, hold.token, d.name, d.ttl, d.diedAt, d.heardAt))
 		return
 	}
 	w.after(second/2, func() { pc.checkExpiry(d, hold, term, leaderSince) })
