@@ -133,7 +133,9 @@ func waitingNewcomers(t *testing.T) {
 	const (
 		cores, limit = 0.08, 400
 		// The sessions have one identity, whose share of the limit is two thirds. The established ones almost fill it.
-		established, newcomers = 260, 300
+		established = 260
+		// The handshakes of about twice as many would use up the gateway's CPU for a whole lease.
+		newcomers = 200
 	)
 	w := startOnLoopback(cluster.New(t), cluster.NodeSpecs(1)...)
 	killed := w.StartGateway("killed", cluster.FreeAddr(t))
