@@ -139,12 +139,13 @@ func (c *call) hold(at *attempt, d time.Duration) {
 	c.table.s.timers.set(&c.timer, c.lateAt())
 }
 
-// finish ends the call. If it is waiting out a rejection for overload, it keeps its slot for that time.
+// finish ends the call. A blocking one keeps its slot while it awaits a reply or waits out a rejection for overload.
+// Otherwise callers that give up soon after their turn would start calls and cancels at any rate.
 func (c *call) finish() {
 	if c.state == callFinished {
 		return
 	}
-	if c.state != callPaused || c.slot == nil {
+	if c.slot != &c.table.blocking {
 		c.leaveSlot()
 		c.table.s.timers.set(&c.timer, 0)
 	}
@@ -232,6 +233,9 @@ func (c *call) encode(*attempt) *lockv1.Call {
 }
 
 func (c *call) onReply(at *attempt, r *lockv1.Reply) (useful bool) {
+	if at == c.latest {
+		c.leaveSlot()
+	}
 	if c.state == callFinished {
 		return true
 	}
@@ -253,6 +257,10 @@ func (c *call) onReply(at *attempt, r *lockv1.Reply) (useful bool) {
 func (c *call) onFailure(at *attempt, f failure) {
 	if at.sent && !at.held && !f.inconclusive() {
 		c.unresolved--
+	}
+	if c.state == callFinished && c.slot != nil && at == c.latest { // the window still adapts
+		c.pause(at, f)
+		c.finish()
 	}
 	// An earlier attempt may have failed only because a later one has superseded it.
 	superseded := f.transient() && (c.state != callInFlight || at != c.latest && f.hint() == 0)

@@ -102,6 +102,29 @@ func TestWindowUnderOverload(t *testing.T) {
 	w.await("all grants", ttl, func() bool { return allHeld(locks) })
 }
 
+// Callers that give up while their acquires are in flight neither free the window nor hide the rejections from it.
+func TestWindowLimitsCallersThatGiveUp(t *testing.T) {
+	w := openWorld(t, 3)
+	w.s.calls.blocking = newWindow(4)
+	w.reject(isAcquire, overloaded)
+	for _, l := range w.acquireMany("", 100, true) {
+		w.cancel(l)
+	}
+	if sent := len(w.sent(isAcquire)); sent != 4 {
+		t.Errorf("sent %d acquires, want the window's 4", sent)
+	}
+	w.run(tickInterval)
+	if limit := w.s.calls.blocking.limit; limit != 2 {
+		t.Errorf("the window's limit is %d after the rejections, want 2", limit)
+	}
+	w.intercept = nil
+	w.run(ttl)
+	if inUse := w.s.calls.blocking.inUse; inUse != 0 {
+		t.Errorf("%d slots are still in use", inUse)
+	}
+	w.requireIdle()
+}
+
 // loseMany acquires n locks, and then pauses the session until they are lost.
 func (w *world) loseMany(n int) []*lock {
 	locks := w.acquireMany("", n, false)

@@ -76,6 +76,7 @@ func TestScaleOverload(t *testing.T) {
 		t.Errorf("%d unplanned leader changes", n)
 	}
 	f.checkDrained()
+	w.Run(3 * second) // with pairTimeout, the longest retry delay of a rejected client
 	if counts, _ := f.offer(sustainable/2, 2*second); !counts.Sustained() {
 		t.Errorf("the cluster has not recovered: %+v", counts)
 	}
