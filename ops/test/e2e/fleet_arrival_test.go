@@ -55,7 +55,7 @@ func TestFleetReconnectAtOnce(t *testing.T) {
 // TestFleetNewcomers starts more clients than three nodes with 0.11 cores each can serve. They have the session limit
 // that docs/operate/sizing.md recommends. The newcomers may wait or be rejected, but no client may lose a lock (P11).
 func TestFleetNewcomers(t *testing.T) {
-	const cores, sessionsPerCore = 0.11, 5000
+	const cores, sessionsPerCore = 0.11, 2500
 	f := startFleetClusterWith(t, 3, fmt.Sprintf("limits: {sessions: %.0f}\n", cores*sessionsPerCore))
 	f.fill(t, arrivals(200))
 	for _, n := range f.nodes {

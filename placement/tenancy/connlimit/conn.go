@@ -79,6 +79,9 @@ func (c *conn) Read(b []byte) (int, error) {
 		c.mu.Lock()
 		c.add(int64(n) * c.weight)
 		c.mu.Unlock()
+		if c.stage.Load() == handshaking && !c.released.Load() {
+			c.limiter.awaitTurn()
+		}
 	}
 	return n, err
 }
