@@ -167,8 +167,13 @@ func (k *keepAlive) finishIfComplete() {
 	}
 }
 
-// onStragglerTimeout responds, unless an awaited shard is remote and needs more time.
+// onStragglerTimeout responds, unless an awaited shard is remote and needs more time. A changed tag does not wait for
+// that, because the client needs a further round trip to renew the affected holds (H6).
 func (k *keepAlive) onStragglerTimeout() {
+	if len(k.resp.ChangedTags) > 0 {
+		k.finish()
+		return
+	}
 	due := k.now()
 	for _, id := range k.awaited() {
 		if sh := k.routes.Shard(id); sh != nil && sh.Leader() != nil {

@@ -141,6 +141,21 @@ func TestKeepAliveStopsWaitingForStraggler(t *testing.T) {
 	}
 }
 
+// The holds of a changed tag are not renewed yet, so a remote shard must not use up their lease.
+func TestChangedTagDoesNotWaitForRemoteShard(t *testing.T) {
+	w, _ := newCluster(2)
+	c := w.openUnary(t)
+	released := c.acquireIn(1, 2)[0]
+	w.do(t, &lockv1.ReleaseRequest{Name: released.name, Token: released.token})
+	w.step(Input{Kind: NodeFrame, Node: 2, Response: &nodev1.ExchangeResponse{}, RTT: 300 * time.Millisecond})
+	start, call := w.now, w.start(c.byTag())
+	w.nodes[1].intercept()
+	r := success[lockv1.KeepAliveResponse](t, w.await(t, call))
+	if took := w.now - start; len(r.ChangedTags) != 1 || took > stragglerTimeout(lockv1.DefaultTTL)+transit {
+		t.Errorf("got %v after %v", r, took)
+	}
+}
+
 // Each result restarts the wait, so shards that respond one after another are all included.
 func TestKeepAliveWaitsWhileResultsArrive(t *testing.T) {
 	w, _ := newCluster(3)
