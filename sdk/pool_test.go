@@ -62,8 +62,8 @@ func TestSlowGatewaysGetFewHandshakes(t *testing.T) {
 		must(t, g, err)
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
-		if dials.Load() > 9 || open.Load() != 1 {
-			t.Errorf("got %d dials and %d open connections, want at most 9 and 1", dials.Load(), open.Load())
+		if dials.Load() > 6 || open.Load() != 1 {
+			t.Errorf("got %d dials and %d open connections, want at most 6 and 1", dials.Load(), open.Load())
 		}
 	})
 }

@@ -223,13 +223,17 @@ func (g *gateway) replaceStream() {
 	}
 }
 
-// uselessForTooLong reports whether the stream has been useless for long enough to try a new connection.
+// uselessForTooLong reports whether the stream has been useless for long enough to try a new connection. A session that
+// is not open has no lease to save, and its handshakes would delay those of the sessions that do.
 func (st *stream) uselessForTooLong() bool {
 	s, limit := st.gateway.table.s, maxSilentUselessTime
 	if st.responded {
 		limit = maxUselessTime
 	}
-	allowed := doubled(s.cfg.uselessTime(), st.gateway.replacements, limit)
+	allowed := limit
+	if s.isOpen() {
+		allowed = doubled(s.cfg.uselessTime(), st.gateway.replacements, limit)
+	}
 	return st.uselessSince != 0 && s.now-st.uselessSince > allowed
 }
 
