@@ -2,6 +2,7 @@ package conformance
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"slices"
 	"strings"
@@ -16,6 +17,9 @@ import (
 	"github.com/mortise-lock/mortise/ops/test/wan"
 	mortise "github.com/mortise-lock/mortise/sdk"
 )
+
+// The default leaves a reserve for a slow host. The handshakes of 1,000 can use up the gateway's CPU for a whole lease.
+var newcomers = flag.Int("newcomers", 200, "the number of waiting clients in TestLateRenewals/waiting-newcomers")
 
 // TestLateRenewals checks H5 with all SDKs and default settings. In each case the clients' gateway stops renewing some
 // or all of their locks, and another gateway works.
@@ -134,8 +138,6 @@ func waitingNewcomers(t *testing.T) {
 		cores, limit = 0.08, 400
 		// The sessions have one identity, whose share of the limit is two thirds. The established ones almost fill it.
 		established = 260
-		// The handshakes of about twice as many would use up the gateway's CPU for a whole lease.
-		newcomers = 200
 	)
 	w := startOnLoopback(cluster.New(t), cluster.NodeSpecs(1)...)
 	killed := w.StartGateway("killed", cluster.FreeAddr(t))
@@ -172,8 +174,8 @@ func waitingNewcomers(t *testing.T) {
 		return nil
 	})
 	full.Proc.LimitCPU(t, cores)
-	arrive(newcomers)
-	time.Sleep(2 * linkTTL) // for their first attempts; the later ones are spread over time
+	arrive(*newcomers)
+	time.Sleep(linkTTL) // for their first attempts; the later ones are spread over time
 	h.survive(func() { w.Kill(killed) })
 	if got := admitted.Load(); got > limit {
 		t.Errorf("a gateway with a limit of %d sessions admitted %d", limit, got)
