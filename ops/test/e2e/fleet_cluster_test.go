@@ -20,6 +20,7 @@ var (
 	fleetScaleFlag       = flag.Float64("scale", 1, "factor for the clients, locks and rate of the fleet scenarios")
 	fleetProfilesFlag    = flag.String("profiles", "", "directory for profiles and node logs of the fleet scenarios")
 	fleetLocksFlag       = flag.Int("locks", 0, "long-lived locks of the fleet scenarios; 0: their full number")
+	fleetHTTPRateFlag    = flag.Int("http-rate", 1000, "pairs/s of TestFleetHTTP")
 	fleetTTLFlag         = flag.Duration("ttl", 0, "session TTL of the fleet scenarios; 0: their own")
 	fleetConnectionsFlag = flag.Int("connections", 1250, "clients of TestFleetManySessions; a divisor of 10,000")
 	fleetSustainableFlag = flag.Int("sustainable", 0, "pairs/s that TestFleetOverload triples; 0: search for the rate")

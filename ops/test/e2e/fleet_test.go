@@ -138,7 +138,7 @@ func TestFleetHTTP(t *testing.T) {
 	cfg.MaxPending = loadgen.HTTPMaxPending
 	cfg.Processes = 6 // with more locks, a process can pause for most of a lease to collect garbage
 	f.fill(t, cfg)
-	f.checkNodeRestart(t, scaled(1000), fleetDuration(5*time.Minute))
+	f.checkNodeRestart(t, scaled(*fleetHTTPRateFlag), fleetDuration(5*time.Minute))
 }
 
 // TestFleetOverload offers three times the sustainable rate while 60,000 locks are held.
