@@ -23,6 +23,8 @@ type deadSession struct {
 	name string
 	id   shard.SessionID
 	ttl  Time
+	// names has the locks that it held or requested when it died.
+	names []string
 	// diedAt is the time of death, and heardAt that of the latest request that has reached a node within maxTransit.
 	diedAt, heardAt Time
 }
@@ -34,6 +36,9 @@ func (pc *progressChecker) watchExpiry(s *Session) {
 	}
 	d := &deadSession{name: s.Name, id: s.id, ttl: s.core.TTL(), diedAt: pc.w.now, heardAt: pc.w.now}
 	pc.dead[s.id] = d
+	for _, g := range s.list {
+		d.names = append(d.names, g.Req.Name)
+	}
 	for _, g := range s.list {
 		if g.State == Held {
 			pc.checkExpiry(d, heldToken{g.Req.Name, g.Token}, 0, 0)
@@ -85,13 +90,30 @@ func (pc *progressChecker) checkExpiry(d *deadSession, hold heldToken, term uint
 		limit, required = lease, leader.p.server
 	}
 	from := w.now - limit
-	if from > d.heardAt && w.currentState(id) != nil && pc.keptQuorum(hold.name, required, from) {
+	if from > d.heardAt && w.currentState(id) != nil && pc.keptQuorum(hold.name, required, from) &&
+		!pc.importedLease(d, id, from) {
 		w.violate("P4", fmt.Sprintf("shard %d still has the hold of %s (token %d) by %s (TTL %v), "+
 			"whose client died at %v and was last heard at %v",
 			id, hold.name, hold.token, d.name, d.ttl, d.diedAt, d.heardAt))
 		return
 	}
 	w.after(second/2, func() { pc.checkExpiry(d, hold, term, leaderSince) })
+}
+
+// importedLease reports whether a lock of the session has migrated to a shard since the given time. All its holds there
+// then share the lease from the source, which a new leader may have extended (W15).
+func (pc *progressChecker) importedLease(d *deadSession, id shard.ID, from Time) bool {
+	for _, name := range d.names {
+		wasElsewhere := false
+		for _, e := range pc.w.availability.since(from) {
+			owner, frozen := e.owner(name)
+			if owner == id && wasElsewhere {
+				return true
+			}
+			wasElsewhere = owner != id || frozen
+		}
+	}
+	return false
 }
 
 // countExpiry counts a hold that has ended, unless a failure would have excused its lasting longer.
