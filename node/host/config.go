@@ -80,7 +80,7 @@ type Config struct {
 	now func() worker.Time
 	// wall overrides time.Now in tests, where clocks are compared.
 	wall func() time.Time
-	// cloneTimeout overrides cloneProbeTimeout in tests.
+	// cloneTimeout overrides the timeouts of the checks for a copied directory at startup, in tests.
 	cloneTimeout time.Duration
 	// driverHook modifies the placement driver's environment in tests.
 	driverHook func(*driver.Env)

@@ -16,14 +16,15 @@ import (
 // and its followers write in parallel.
 func (n *Node) dispatch(l *loop, out *worker.Output) {
 	mb := n.member.Load()
-	if len(out.Messages) > 0 {
-		mb.transport.Send(out.Messages)
+	if errors.Is(out.Fatal, logstore.ErrCorrupt) {
+		out.Fatal = n.quarantine(out.Fatal)
 	}
+	n.send(out.Messages)
 	if len(out.Appends) > 0 {
 		// Clone the slice, because the worker reuses it in its next step.
 		n.storage.log.Submit(slices.Clone(out.Appends))
 	}
-	if len(out.Replies) > 0 {
+	if len(out.Replies) > 0 && !n.proc.failed.Load() {
 		n.gateways.deliver(out.Replies)
 	}
 	if len(out.Leaders) > 0 {
@@ -61,11 +62,15 @@ func (n *Node) dispatch(l *loop, out *worker.Output) {
 			g.Args...)...)
 	}
 	l.drained.Store(out.Drained)
-	if errors.Is(out.Fatal, logstore.ErrCorrupt) {
-		out.Fatal = n.storage.quarantine.impose(out.Fatal)
-	}
 	if out.Fatal != nil {
 		n.fatal(out.Fatal)
+	}
+}
+
+// send passes Raft messages to the transport, unless the node has failed. Its workers run until the process exits.
+func (n *Node) send(messages []worker.RaftMessage) {
+	if len(messages) > 0 && !n.proc.failed.Load() {
+		n.member.Load().transport.Send(messages)
 	}
 }
 

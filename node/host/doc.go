@@ -8,8 +8,9 @@
 // gossip, or waits to be bootstrapped by `mortise server init`.
 //
 // A replica that has lost its votes must never run again under its ID. So an empty directory always gets a new
-// node ID, even under a known name (join.go, docs/internals/recovery.md). A node exits if a peer proves that its
-// directory was rolled back (witness.go, quarantine.go), or if an earlier process has the same identity (identity.go).
+// node ID, even under a known name (join.go, docs/internals/recovery.md). A node exits if a peer or its lease file
+// proves that its directory was rolled back (witness.go, quarantine.go), or if an earlier process has the same identity
+// (identity.go).
 //
 // # Goroutines
 //

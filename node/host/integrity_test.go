@@ -2,7 +2,6 @@ package host
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"os"
 	"strings"
@@ -71,35 +70,6 @@ func mustNotOpen(t *testing.T, cfg Config, want string) {
 	if err == nil || !strings.Contains(err.Error(), want) {
 		t.Fatalf("Open: %v, want %q", err, want)
 	}
-}
-
-func TestRestoredDirectoryIsQuarantined(t *testing.T) {
-	t.Parallel()
-	c := newTestCluster(t, 3)
-	m := c.init(4)
-	old := c.copyNode(2)
-	g := &testGateway{c: c}
-	for i := range 16 {
-		g.acquire(m, 1, fmt.Sprint("lock", i))
-	}
-	c.eventually("n3 has applied the grants", func() bool {
-		holds := uint64(0)
-		for _, r := range c.nodes[2].status().Replicas {
-			holds += r.Holds
-		}
-		return holds == 16
-	})
-	c.shutDown(2)
-	c.runUntilFatal(old, func(*Node) {}, "lost entries that it acknowledged")
-	n, err := Open(old)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = n.Kill() }()
-	if q := n.status().Quarantine; n.clusterID() != "" || !strings.Contains(q.GetReason(), "lost entries") {
-		t.Errorf("after a restart the node is in cluster %q, and has set aside %v", n.clusterID(), q)
-	}
-	g.acquire(m, 1, "afterwards")
 }
 
 func TestCloneDoesNotStart(t *testing.T) {

@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -18,9 +16,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/observe/health"
 	"github.com/mortise-lock/mortise/proto/await"
-	lockv1 "github.com/mortise-lock/mortise/proto/mortise/lock/v1"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/pki"
@@ -64,8 +60,6 @@ type leaseFile struct {
 	proc    *process
 	witness *witness
 	wake    chan struct{}
-	// restored is set if the data directory is older than the file.
-	restored atomic.Bool
 
 	demandMu sync.Mutex // never held during I/O
 	demand   leaseDemand
@@ -101,36 +95,29 @@ func (f *leaseFile) read() (r leaseRecord) {
 	return r
 }
 
-// load reads the file once the run has begun.
-func (f *leaseFile) load(id disk.Identity) {
+// load reads the file once the run has begun. It returns an error if the data directory is older than the file.
+func (f *leaseFile) load(id disk.Identity) error {
 	r := f.read()
+	if r.Cluster == id.ClusterID && r.Node == id.NodeID && !f.witness.contains(r.Position) {
+		return oldCopyError("lease_file " + f.proc.cfg.LeaseFile)
+	}
 	f.record = r
-	f.restored.Store(r.Cluster == id.ClusterID && r.Node == id.NodeID && !f.witness.contains(r.Position))
+	return nil
 }
 
-// admit returns the requests that the node may serve, and the rejections of the others.
-func (f *leaseFile) admit(stream worker.StreamID, requests []*nodev1.Request) ([]*nodev1.Request, []worker.Reply) {
-	if !f.restored.Load() {
-		return requests, nil
+// recordRun writes the file before the replicas run, so that it disproves every copy from before their votes.
+func (f *leaseFile) recordRun(m *placementv1.Map) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.proc.cfg.LeaseFile != "" {
+		f.write(m, f.record.Until)
 	}
-	var rejected []worker.Reply
-	requests = slices.DeleteFunc(slices.Clone(requests), func(q *nodev1.Request) bool {
-		if q.GetAcquire() != nil {
-			rejected = append(rejected, worker.Reply{Stream: stream, Response: &nodev1.Response{
-				Id: q.Id, Failure: &lockv1.Failure{Code: int32(codes.FailedPrecondition),
-					Message: "node " + f.proc.cfg.Name + " grants no locks: " + health.OldCopy +
-						"; see mortise cluster diagnose"},
-			}})
-		}
-		return q.GetAcquire() != nil
-	})
-	return requests, rejected
 }
 
 // observe notes the requests of a frame, and starts an update if the file does not cover them. It divides them into
 // those that are ready, and the acquires that must be delayed until done is closed.
 func (f *leaseFile) observe(requests []*nodev1.Request) (ready, delayed []*nodev1.Request, done <-chan struct{}) {
-	if f.proc.cfg.LeaseFile == "" || f.restored.Load() {
+	if f.proc.cfg.LeaseFile == "" {
 		return requests, nil, nil
 	}
 	var ttl, tail uint64
@@ -186,10 +173,6 @@ func leaseEnd(length time.Duration) time.Time { return time.Now().Add(length * 5
 func (f *leaseFile) run(maps *mapStore, workers *workerPool) {
 	ticker := time.NewTicker(leaseFileInterval)
 	defer ticker.Stop()
-	_, _, tokens := leasesOf(workers)
-	f.mu.Lock()
-	f.tokens = tokens
-	f.mu.Unlock()
 	for f.proc.cfg.LeaseFile != "" {
 		f.update(maps.get(), workers, false)
 		select {
@@ -260,9 +243,6 @@ func (f *leaseFile) update(m *placementv1.Map, workers *workerPool, stopped bool
 
 // write requires mu. A node runs without the file, for example on a read-only root file system.
 func (f *leaseFile) write(m *placementv1.Map, until time.Time) {
-	if f.restored.Load() {
-		return
-	}
 	now, path := time.Now(), f.proc.cfg.LeaseFile
 	id, _ := f.witness.storage.log.Identity()
 	f.record = leaseRecord{

@@ -82,10 +82,9 @@ func Open(cfg Config) (*Node, error) {
 	proc := newProcess(cfg, n.fatal)
 	n.proc, n.storage.proc, n.beacons.n = proc, proc, n
 	n.maps = &mapStore{storage: &n.storage, changed: make(chan struct{})}
-	n.peers = &peerDirectory{proc: proc, maps: n.maps, conns: newPool(proc)}
+	n.peers = &peerDirectory{proc: proc, storage: &n.storage, maps: n.maps, conns: newPool(proc)}
 	n.witness = &witness{storage: &n.storage, maps: n.maps, rolledBack: func(err error) {
-		err = n.storage.quarantine.impose(err)
-		go n.fatal(err) // which waits for the transport, the caller
+		go n.fatal(n.quarantine(err)) // fatal waits for the transport, the caller
 	}}
 	n.leases = &leaseFile{proc: proc, witness: n.witness, wake: make(chan struct{}, 1)}
 	n.gateways = &nodeService{leases: n.leases, proc: proc, maps: n.maps, leaders: &n.leaders, member: n.member.Load,
@@ -125,6 +124,9 @@ func (n *Node) open() error {
 	}
 	states, err := n.storage.log.Load()
 	if err != nil {
+		return err
+	}
+	if err := n.witness.begin(); err != nil {
 		return err
 	}
 	limiter := cmp.Or(n.proc.cfg.PeerLimiter, connlimit.New(connlimit.Config{}))
@@ -219,10 +221,11 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	if err := n.identity.checkName(m); err != nil {
 		return err
 	}
-	if err := n.witness.begin(); err != nil {
+	if err := cmp.Or(n.leases.load(id), n.witness.checkPeers(id, m, n.peers)); err != nil {
+		err = n.quarantine(err)
+		n.reportExit(m, err)
 		return err
 	}
-	n.leases.load(id)
 	proc, cfg := n.proc, &n.proc.cfg
 	mb := &member{
 		clusterID: id.ClusterID, node: worker.NodeID(id.NodeID), replicas: n.storage.replicaManager(id.NodeID),
@@ -233,6 +236,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 		return explainLoadError(err, cfg.DataDir, id)
 	}
 	m = lifecycle.StartupMap(m, replicas)
+	n.leases.recordRun(m)
 	n.leaders.reset(replicas)
 	workers, err := eventloop.NewWorkers(worker.Config{Node: mb.node, Replicas: replicas, Snapshots: cfg.Snapshots,
 		MemoryBytes: int64(cfg.Memory().GetLimitBytes()) / int64(cfg.Workers), Limits: cfg.WorkerLimits,
@@ -264,7 +268,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	n.sampleFitness()
 	mb.workers.start(n.dispatch, n.metrics.stepSeconds)
 	proc.every(fitnessInterval, n.sampleFitness)
-	mb.workers.repeatHeartbeats(mb.transport.Send)
+	mb.workers.repeatHeartbeats(n.send)
 	n.peers.gossip.SetSelf(func(g *gossip.Member) {
 		g.ClusterID, g.Node, g.MapGeneration, g.Nonce = id.ClusterID, id.NodeID, m.Generation, 0
 	})

@@ -257,11 +257,7 @@ func (ns *nodeService) route(ctx context.Context, s *stream, f *nodev1.ExchangeR
 	if len(f.Requests) == 0 {
 		return
 	}
-	requests, rejected := ns.leases.admit(s.id, f.Requests)
-	if len(rejected) > 0 {
-		ns.deliver(rejected)
-	}
-	ready, delayed, done := ns.leases.observe(requests)
+	ready, delayed, done := ns.leases.observe(f.Requests)
 	if len(delayed) > 0 {
 		// Other requests may overtake these acquires, because the calls of a session have no order.
 		ns.proc.work.Go(func() {

@@ -3,6 +3,8 @@ package host
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"github.com/mortise-lock/mortise/placement/relay"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/reason"
 	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -25,10 +28,11 @@ const locateTimeout = 2 * time.Second
 // peerDirectory resolves node addresses through gossip and the placement map, and provides connections for unary calls.
 // Raft traffic uses them only through relays. It is safe for concurrent use.
 type peerDirectory struct {
-	proc   *process
-	maps   *mapStore
-	gossip *gossip.Gossip
-	conns  *relay.Pool
+	proc    *process
+	storage *storage
+	maps    *mapStore
+	gossip  *gossip.Gossip
+	conns   *relay.Pool
 }
 
 // addressOf prefers the address in gossip to the one in the map: a node that restarted at a new address cannot update
@@ -119,6 +123,11 @@ func (d *peerDirectory) noClusterError() error {
 				"its log; meanwhile use the gateway of a member, such as %s (%s)",
 				d.proc.cfg.Name, g.ClusterID, g.Name, cmp.Or(g.GatewayAddress, g.Address))
 		}
+	}
+	if q := d.storage.setAside.Load(); q != nil {
+		return reason.Error(codes.Unavailable, reason.NotInitialized, fmt.Sprintf("node %s has quarantined its data "+
+			"and finds no cluster to rejoin: start the other nodes, or if all are quarantined, run mortise server "+
+			"init --from %s", d.proc.cfg.Name, filepath.Join(q.Path, exportFile)))
 	}
 	return errNoCluster
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
@@ -21,10 +22,12 @@ const (
 	quarantineFile = "QUARANTINED"
 	// quarantineDir has one subdirectory for each time that the node has set its files aside.
 	quarantineDir = "quarantine"
+	// exportFile is the input for `mortise server init --from` in each of those subdirectories.
+	exportFile = "cluster.json"
 )
 
-// quarantine marks a data directory that a peer has proven to be rolled back or diverged. The next start sets its files
-// aside, and the node rejoins as an empty one. The files are never deleted: they may be the best copy that is left.
+// quarantine marks a data directory that is proven to be rolled back or diverged. The next start sets its files aside,
+// and the node rejoins as an empty one. The files are never deleted: they may be the best copy that is left.
 type quarantine struct {
 	fs   vfs.FS
 	dir  string
@@ -41,13 +44,22 @@ func (q *quarantine) reason(dir string) (string, error) {
 	return string(reason), errors.Join(err, f.Close())
 }
 
+// writeExport writes the file that setAside moves along with the data.
+func (q *quarantine) writeExport(e *placementv1.ClusterExport) error {
+	text, err := protojson.MarshalOptions{UseProtoNames: true, Multiline: true}.Marshal(e)
+	if err != nil {
+		return err
+	}
+	return disk.WriteFile(q.fs, q.fs.PathJoin(q.dir, exportFile), text)
+}
+
 // setAside moves the files of a marked directory, which must be closed. The mark moves last, so a crash repeats this.
 func (q *quarantine) setAside(now time.Time) (string, error) {
 	to := q.fs.PathJoin(q.dir, quarantineDir, now.UTC().Format("20060102T150405.000Z"))
 	if err := q.fs.MkdirAll(to, 0o700); err != nil {
 		return "", err
 	}
-	for _, name := range []string{snapshotDir, logDir, quarantineFile} {
+	for _, name := range []string{exportFile, snapshotDir, logDir, quarantineFile} {
 		err := q.fs.Rename(q.fs.PathJoin(q.dir, name), q.fs.PathJoin(to, name))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue

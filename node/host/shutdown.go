@@ -10,6 +10,7 @@ import (
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
 const (
@@ -22,6 +23,13 @@ const (
 	leaderPollInterval = 20 * time.Millisecond
 )
 
+// quarantine stops the node's votes and acknowledgements at once, and then marks its data directory, which can be slow.
+// The caller must stop the node with the returned error.
+func (n *Node) quarantine(reason error) error {
+	n.proc.failed.Store(true)
+	return n.storage.quarantine.impose(reason)
+}
+
 // fatal reports an unrecoverable error. It closes the connections first: a process that is blocked in a system call on
 // a stalled disk cannot exit, and its sockets would stay open.
 func (n *Node) fatal(err error) {
@@ -33,7 +41,7 @@ func (n *Node) fatal(err error) {
 			done, reported := make(chan struct{}), make(chan struct{})
 			go func() {
 				defer close(reported)
-				n.reportExit(mb, err)
+				n.reportExit(n.maps.get(), err)
 			}()
 			go func() {
 				defer close(done)
@@ -52,17 +60,18 @@ func (n *Node) fatal(err error) {
 	})
 }
 
-// reportExit tells the other nodes why this one exits, so that diagnosis can name the cause.
-func (n *Node) reportExit(mb *member, cause error) {
+// reportExit tells the other nodes of m why this one exits, so that diagnosis can name the cause.
+func (n *Node) reportExit(m *placementv1.Map, cause error) {
 	conns := newPool(n.proc)
 	defer conns.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), reportExitTimeout)
 	defer cancel()
 	reason := cause.Error()
-	q := &nodev1.ReportExitRequest{ClusterId: mb.clusterID, Node: uint64(mb.node), RunId: n.proc.id,
+	id, _ := n.storage.log.Identity()
+	q := &nodev1.ReportExitRequest{ClusterId: id.ClusterID, Node: id.NodeID, RunId: n.proc.id,
 		Reason: strings.ToValidUTF8(reason[:min(len(reason), maxExitReason)], "?")}
 	var wg sync.WaitGroup
-	for _, p := range n.maps.get().GetNodes() {
+	for _, p := range m.GetNodes() {
 		if p.Id != q.Node {
 			wg.Go(func() { _, _ = nodev1.NewPeerServiceClient(conns.Conn(n.peers.addressOf(p))).ReportExit(ctx, q) })
 		}

@@ -13,7 +13,6 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
-	"github.com/mortise-lock/mortise/placement/observe/health"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
@@ -29,9 +28,6 @@ func (n *Node) Ready() bool { return n.Unready() == "" }
 func (n *Node) Unready() string {
 	if cause := n.condition().Ineligible(); cause != "" {
 		return cause
-	}
-	if n.leases.restored.Load() {
-		return health.OldCopy
 	}
 	if hosted, withLeader, _ := n.leaders.counts(); withLeader < hosted {
 		return fmt.Sprintf("%d of the %d lock shards with a replica on this node have no leader",

@@ -19,6 +19,7 @@ import (
 	"github.com/mortise-lock/mortise/node/lifecycle"
 	"github.com/mortise-lock/mortise/node/logstore"
 	"github.com/mortise-lock/mortise/node/logstore/disk"
+	"github.com/mortise-lock/mortise/placement"
 	"github.com/mortise-lock/mortise/proto/await"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/shard"
@@ -32,11 +33,11 @@ const (
 
 // Keys of the node's metadata in the log store.
 const (
-	metaMap  = "map"       // the newest known placement map
-	metaInit = "init-plan" // the progress of a `mortise server init` started on this node
-	metaJoin = "join"      // the nonce that identifies this directory until it has a node ID
-	// metaPositions has this directory's runs, and the positions of its peers.
-	metaPositions = "positions"
+	metaMap   = "map"       // the newest known placement map
+	metaInit  = "init-plan" // the progress of a `mortise server init` started on this node
+	metaJoin  = "join"      // the nonce that identifies this directory until it has a node ID
+	metaRuns  = "runs"      // the latest runs of this directory
+	metaPeers = "peers"     // the positions of the peers' directories
 )
 
 // startupSyncTimeout bounds the wait for the writes of a bootstrap or a recovery.
@@ -65,6 +66,9 @@ func (s *storage) openLog(o disk.Options) (err error) {
 		s.setAside.Store(s.quarantine.latest())
 		return nil
 	}
+	if err == nil {
+		s.exportQuarantined()
+	}
 	if err := errors.Join(err, s.log.Close()); err != nil {
 		return err
 	}
@@ -74,6 +78,18 @@ func (s *storage) openLog(o disk.Options) (err error) {
 	}
 	s.proc.log.Warn("moved the quarantined files; rejoining without them", "to", path, "reason", reason)
 	return s.openLog(o)
+}
+
+// exportQuarantined writes the cluster's configuration next to the quarantined files. If all nodes are quarantined,
+// none is left to serve `mortise cluster export`. A failure does not prevent the node from rejoining.
+func (s *storage) exportQuarantined() {
+	m, err := (&mapStore{storage: s}).load()
+	if err == nil {
+		err = s.quarantine.writeExport(placement.Export(m, nil, time.Now()))
+	}
+	if err != nil {
+		s.proc.log.Warn("failed to export the configuration from the quarantined files", "error", err)
+	}
 }
 
 // refreshSetAside notices that an admin has removed the quarantined files. Status requests must not wait for the disk.

@@ -1,21 +1,29 @@
 package host
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/mortise-lock/mortise/node/internal/transport"
+	"github.com/mortise-lock/mortise/node/lifecycle"
+	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/placement"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
+	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"google.golang.org/protobuf/proto"
 )
 
 const (
-	// maxRuns bounds the runs that a directory remembers. A peer that has missed more restarts proves nothing.
-	maxRuns = 64
+	// maxRuns bounds the runs that a directory remembers. A peer that has missed more restarts proves nothing, so the
+	// limit must outlast a crash loop.
+	maxRuns = 4096
 	// witnessInterval is how often the positions of peers are stored. After a crash of all peers, a younger copy
 	// passes for the original.
 	witnessInterval = time.Second
@@ -26,7 +34,7 @@ const (
 type witness struct {
 	storage *storage
 	maps    *mapStore
-	// rolledBack stops the node. It must not block.
+	// rolledBack stops the running node. It must not wait for the transport.
 	rolledBack func(error)
 	runs       []*nodev1.Position // immutable after begin
 
@@ -36,25 +44,24 @@ type witness struct {
 	exits   map[uint64]*nodev1.ReportExitRequest // of the peers that have not run since
 }
 
-// begin durably starts a new run.
+// begin durably starts a new run. It must precede all other writes of the process. They would count as part of the
+// previous run, and take the place of the batches that a copy lacks.
 func (w *witness) begin() error {
-	var stored nodev1.Positions
-	if err := w.storage.get(metaPositions, &stored); err != nil {
+	var stored, seen nodev1.Positions
+	if err := errors.Join(w.storage.get(metaRuns, &stored), w.storage.get(metaPeers, &seen)); err != nil {
 		return err
 	}
 	run := &nodev1.Position{Run: 1, RunId: w.storage.proc.id, Batch: w.Batch()}
 	if k := len(stored.Runs); k > 0 {
 		run.Run += stored.Runs[k-1].Run
 	}
-	w.mu.Lock()
 	w.runs = append(stored.Runs[max(len(stored.Runs)+1-maxRuns, 0):], run)
-	w.peers, w.exits, w.changed = map[uint64]*nodev1.Position{}, map[uint64]*nodev1.ReportExitRequest{}, true
-	maps.Copy(w.peers, stored.Peers)
-	w.mu.Unlock()
-	return w.save()
+	w.peers, w.exits = map[uint64]*nodev1.Position{}, map[uint64]*nodev1.ReportExitRequest{}
+	maps.Copy(w.peers, seen.Peers)
+	return w.storage.put(metaRuns, &nodev1.Positions{Runs: w.runs})
 }
 
-// save stores the positions if they have changed. Calls must not overlap.
+// save stores the positions of the peers if they have changed. Calls must not overlap.
 func (w *witness) save() error {
 	w.mu.Lock()
 	if !w.changed {
@@ -66,13 +73,13 @@ func (w *witness) save() error {
 			return id < m.NextNodeId && placement.NodeByID(m, id) == nil
 		})
 	}
-	b, err := proto.Marshal(&nodev1.Positions{Runs: w.runs, Peers: w.peers})
+	b, err := proto.Marshal(&nodev1.Positions{Peers: w.peers})
 	w.changed = false
 	w.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	return w.storage.log.PutMeta(metaPositions, b)
+	return w.storage.log.PutMeta(metaPeers, b)
 }
 
 func (w *witness) Batch() uint64 { return w.storage.log.Batch() }
@@ -88,7 +95,7 @@ func (w *witness) LastSeen(peer worker.NodeID) *nodev1.Position {
 	return proto.CloneOf(w.peers[uint64(peer)])
 }
 
-func (w *witness) Saw(peer worker.NodeID, run *nodev1.Position, batch uint64) {
+func (w *witness) Saw(peer worker.NodeID, run *nodev1.Position, batch uint64) bool {
 	id := uint64(peer)
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -101,16 +108,44 @@ func (w *witness) Saw(peer worker.NodeID, run *nodev1.Position, batch uint64) {
 	case last != nil && run.GetRunId() == last.RunId && batch > last.Batch:
 		last.Batch, w.changed = batch, true
 	}
+	return w.peers[id].GetRunId() == run.GetRunId()
 }
 
 func (w *witness) Check(peer worker.NodeID, seen *nodev1.Position) error {
 	if w.contains(seen) {
 		return nil
 	}
-	err := fmt.Errorf("node %s has seen a later state of it, so it is an old copy and has lost entries that it "+
-		"acknowledged", placement.NodeName(w.maps.get(), uint64(peer)))
+	err := oldCopyError("node " + placement.NodeName(w.maps.get(), uint64(peer)))
 	w.rolledBack(err)
 	return err
+}
+
+// checkPeers returns an error if a running node of m has seen a position that this directory lacks. The handshakes of
+// the Raft streams find that too, but a peer that knows less can finish its handshake first, and obtain a vote.
+func (w *witness) checkPeers(id disk.Identity, m *placementv1.Map, peers *peerDirectory) error {
+	proc := w.storage.proc
+	timeout := cmp.Or(proc.cfg.cloneTimeout, lifecycle.CatchUpTimeout(m, proc.cfg.Region))
+	ctx, cancel := context.WithTimeout(proc.ctx, timeout)
+	defer cancel()
+	errs := make([]error, len(m.Nodes))
+	var calls sync.WaitGroup
+	for i, p := range m.Nodes {
+		if p.Id == id.NodeID {
+			continue
+		}
+		calls.Go(func() {
+			if !w.contains(transport.AskLastSeen(ctx, peers.conn(p), id.ClusterID, id.NodeID, p.Id)) {
+				errs[i] = oldCopyError("node " + p.Name)
+			}
+		})
+	}
+	calls.Wait()
+	return cmp.Or(errs...)
+}
+
+func oldCopyError(source string) error {
+	return fmt.Errorf("%s has recorded a later state of it, so it is an old copy and has lost entries that it "+
+		"acknowledged", source)
 }
 
 // contains reports whether the directory has passed through p, or p is too old to tell.

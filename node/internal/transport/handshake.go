@@ -1,14 +1,17 @@
 package transport
 
 import (
+	"context"
 	"fmt"
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/mortise-lock/mortise/node/worker"
+	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 )
 
 // checkHandshake rejects a stream that is misaddressed (invariant TR1). Its errors are written for admins.
@@ -68,6 +71,19 @@ func admit[Q any, O handshake](
 		return o, status.Errorf(codes.InvalidArgument, "the first frame must be a %s", frameName)
 	}
 	return o, t.checkHandshake(o.GetClusterId(), o.GetFromNode(), o.GetToNode())
+}
+
+// AskLastSeen returns the latest position that node to has seen of node from, or nil if it has seen none or does not
+// respond. It performs only the handshake of a Raft stream, so it needs no Transport. The stream ends with ctx.
+func AskLastSeen(ctx context.Context, cc grpc.ClientConnInterface, cluster string, from, to uint64) *nodev1.Position {
+	s, err := nodev1.NewPeerServiceClient(cc).Raft(ctx)
+	if err != nil {
+		return nil
+	}
+	hello := &nodev1.RaftHello{ClusterId: cluster, FromNode: from, ToNode: to, Class: classNames[classControl]}
+	_ = s.Send(&nodev1.RaftRequest{Hello: hello}) // if Send fails, so does Recv
+	r, _ := s.Recv()
+	return r.GetLastSeen()
 }
 
 // isPermanent reports whether err is a rejection that will persist until an admin intervenes.

@@ -281,11 +281,11 @@ func (n *node) list() []string {
 // noWitness accepts every directory.
 type noWitness struct{}
 
-func (noWitness) Position() *nodev1.Position                  { return nil }
-func (noWitness) LastSeen(worker.NodeID) *nodev1.Position     { return nil }
-func (noWitness) Saw(worker.NodeID, *nodev1.Position, uint64) {}
-func (noWitness) Check(worker.NodeID, *nodev1.Position) error { return nil }
-func (noWitness) Batch() uint64                               { return 0 }
+func (noWitness) Position() *nodev1.Position                       { return nil }
+func (noWitness) LastSeen(worker.NodeID) *nodev1.Position          { return nil }
+func (noWitness) Saw(worker.NodeID, *nodev1.Position, uint64) bool { return true }
+func (noWitness) Check(worker.NodeID, *nodev1.Position) error      { return nil }
+func (noWitness) Batch() uint64                                    { return 0 }
 
 type peerService struct {
 	nodev1.UnimplementedPeerServiceServer

@@ -90,7 +90,11 @@ func (t *Transport) ServeRaft(s grpc.BidiStreamingServer[nodev1.RaftRequest, nod
 		if err != nil {
 			return err
 		}
-		if t.cfg.Witness.Saw(from, h.Position, f.Batch); len(f.Messages) == 0 {
+		if !t.cfg.Witness.Saw(from, h.Position, f.Batch) {
+			// If the sender is a copy, its next handshake tells it so.
+			return status.Errorf(codes.Aborted, "another process has run as node %d", h.FromNode)
+		}
+		if len(f.Messages) == 0 {
 			continue
 		}
 		batch, err := decodeMessages(nil, f.Messages, from)

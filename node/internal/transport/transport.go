@@ -74,8 +74,9 @@ type Witness interface {
 	Position() *nodev1.Position
 	// LastSeen returns the latest position from which a peer has sent a message, or nil.
 	LastSeen(peer worker.NodeID) *nodev1.Position
-	// Saw records that a peer has sent a message at the given batch of a run.
-	Saw(peer worker.NodeID, run *nodev1.Position, batch uint64)
+	// Saw records that a peer has sent a message at the given batch of a run. It returns false if another run of the
+	// peer has taken the place of that one. The message must then be dropped.
+	Saw(peer worker.NodeID, run *nodev1.Position, batch uint64) bool
 	// Check returns an error if this node's directory lacks a position that a peer has seen, which may be nil.
 	Check(peer worker.NodeID, seen *nodev1.Position) error
 	// Batch is Position().Batch.

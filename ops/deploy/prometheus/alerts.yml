@@ -406,16 +406,6 @@ groups:
           cluster_name: *name
           summary: A node has rejoined without its data, which was an old copy or had diverged.
           runbook_url: '{{ or $externalLabels.console_url "http://127.0.0.1:7421" }}/ui/docs/operate/runbook.md#quarantined'
-      - alert: MortiseOldCopy
-        expr: |
-          max by (cluster, namespace, job, mortise_cluster) (
-            max_over_time(mortise_cluster_findings{finding="old-copy"}[3m])
-          ) > 0
-        labels: {severity: critical}
-        annotations:
-          cluster_name: *name
-          summary: A node runs on an old copy of its data, and grants no locks.
-          runbook_url: '{{ or $externalLabels.console_url "http://127.0.0.1:7421" }}/ui/docs/operate/runbook.md#old-copy'
   - name: mortise-maintenance
     rules:
       # The regions of a cluster are often upgraded separately, so this compares across jobs and Kubernetes clusters.

@@ -617,15 +617,13 @@ tests:
         expr: *fired
         exp_samples:
           - {value: 1, labels: '{alertname="MortiseOperationStuck", mortise_cluster="a"}'}
-  - name: one node is restored in one cluster, and all in another
+  - name: a node is restored
     interval: 1m
     input_series:
       - {series: 'mortise_cluster_findings{mortise_cluster="a", finding="quarantined"}', values: 0 0 1}
-      - {series: 'mortise_cluster_findings{mortise_cluster="b", finding="old-copy"}', values: 0 0 1}
     promql_expr_test:
       - {eval_time: 1m, expr: *fired}
       - eval_time: 2m
         expr: *fired
         exp_samples:
           - {value: 1, labels: '{alertname="MortiseQuarantined", mortise_cluster="a"}'}
-          - {value: 1, labels: '{alertname="MortiseOldCopy", mortise_cluster="b"}'}

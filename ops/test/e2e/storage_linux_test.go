@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -108,8 +109,8 @@ func TestReinstall(t *testing.T) {
 }
 
 // TestRestoredNodes restarts all nodes at once, some on old copies of their directories. Of the intact nodes, only n1
-// has the last grant, so the others could elect a leader that contradicts it. The test then follows the advice of
-// cluster diagnose.
+// has the last grant, so the others could elect a leader that contradicts it. The lease files are gone, as in pods. The
+// test then follows the advice of cluster diagnose.
 func TestRestoredNodes(t *testing.T) {
 	for _, count := range []int{1, 2} {
 		t.Run(fmt.Sprint(count), func(t *testing.T) {
@@ -127,6 +128,7 @@ func TestRestoredNodes(t *testing.T) {
 			for _, restore := range restores {
 				restore()
 			}
+			c.check(os.RemoveAll(filepath.Join(c.Dir, "mortise")))
 			c.Launch(c.Servers[2], c.Servers[1], c.Servers[0])
 			cluster.Eventually(t, time.Minute, "the restored nodes to exit", func() error {
 				if i := slices.IndexFunc(intact, quarantined); i >= 0 {
@@ -162,6 +164,43 @@ func TestRestoredNodes(t *testing.T) {
 	}
 }
 
+// TestRestoredNodeWithLaggingPeer starts an old copy of n1 together with n3, which has missed a grant and knows no
+// later state of n1. Only the lease file of n1 keeps the two from electing a leader that lacks the grant.
+func TestRestoredNodeWithLaggingPeer(t *testing.T) {
+	c := startStorageCluster(t)
+	n1, n2, n3 := c.Servers[0], c.Servers[1], c.Servers[2]
+	c.stop(n3)
+	restore := c.backUp(n1)
+	c.hold("pay", "10m")
+	c.stop(n1, n2)
+	restore()
+
+	c.GRPC = n3.GRPC
+	requireNoGrant := func() {
+		t.Helper()
+		out, _, status := cluster.CLI(t, []string{"MORTISE_ENDPOINTS=" + c.GRPC},
+			strings.Fields("lock run pay --timeout 3s -- printenv MORTISE_TOKEN")...)
+		if status == 0 {
+			t.Fatalf("the lock has a second holder, with token %s", out)
+		}
+	}
+	c.Launch(n1, n3)
+	cluster.Eventually(t, time.Minute, "n1 to exit", func() error {
+		if requireNoGrant(); n1.Proc.Running() {
+			return errors.New("it is running")
+		}
+		return nil
+	})
+	c.Launch(n1)
+	requireMatch(t, c.await("cluster diagnose", "n1 has moved its data"), "lease_file")
+	requireNoGrant()
+
+	c.Launch(n2)
+	c.await("cluster diagnose", "n1 has rejoined without the data")
+	c.await("cluster status --wait 1m", "healthy")
+	requireNoGrant()
+}
+
 // TestRestoredCluster restores all nodes to one instant, and follows the advice of cluster diagnose.
 func TestRestoredCluster(t *testing.T) {
 	c := startStorageCluster(t)
@@ -170,27 +209,16 @@ func TestRestoredCluster(t *testing.T) {
 		c.check(os.CopyFS(s.DataDir+".copy", os.DirFS(s.DataDir)))
 	}
 	c.Restart(c.Servers...)
-	// The followers do not see so brief a hold, but must not lead afterwards and repeat its token.
 	before := c.token("pay")
-	cluster.Eventually(t, time.Minute, "a lease file of each node", func() error {
-		if files := must(filepath.Glob(filepath.Join(c.Dir, "mortise", "*.json")))(t); len(files) != 3 {
-			return fmt.Errorf("got %q", files)
-		}
-		return nil
-	})
 	c.Kill(c.Servers...)
 	for _, s := range c.Servers {
 		c.check(errors.Join(os.RemoveAll(s.DataDir), os.Rename(s.DataDir+".copy", s.DataDir)))
 	}
 	c.Launch(c.Servers...)
-	requireMatch(t, c.await("cluster diagnose", "nodes n1, n2, n3 is an old copy"), "mortise server init --from")
-	file := filepath.Join(c.Dir, "cluster.json")
-	c.await("cluster export "+file, "1 pin")
-	c.Kill(c.Servers...)
-	for _, s := range c.Servers {
-		c.check(os.Rename(s.DataDir, s.DataDir+".old"))
-	}
+	c.WaitExited(c.Servers...)
 	c.Launch(c.Servers...)
+	advice := c.await("cluster diagnose", "mortise server init --from")
+	file := regexp.MustCompile(`\S+cluster\.json`).FindString(advice)
 	c.Init("--from", file, "--longest-ttl", "1s")
 	if after := c.token("pay"); after <= before {
 		t.Errorf("got token %d after %d", after, before)

@@ -56,7 +56,6 @@ const (
 	NodeExited          Kind = "node-exited"
 	DataLost            Kind = "data-lost"
 	Quarantined         Kind = "quarantined"
-	OldCopy             Kind = "old-copy"
 	DiskFull            Kind = "disk-full"
 	MemoryLow           Kind = "memory-low"
 	NodeNotReady        Kind = "node-not-ready"
@@ -128,7 +127,6 @@ var rules = []struct {
 	{NodeExited, eachNode(nodeExited)},
 	{DataLost, eachNode(dataLost)},
 	{Quarantined, eachNode(quarantined)},
-	{OldCopy, oldCopies},
 	{DiskFull, eachNode(diskFull)},
 	{MemoryLow, eachNode(memoryLow)},
 	{NodeNotReady, eachNode(nodeNotReady)},

@@ -94,8 +94,6 @@ func TestFindings(t *testing.T) {
 			atRisk + "warning data-lost: cluster status --wait 5m"},
 		{"quarantined files", func(f *fixture) { f.nodes[2].Quarantine = &placementv1.Quarantine{Path: "old"} },
 			"warning quarantined: "},
-		{"old copy", func(f *fixture) { f.nodes[2].NotReady = health.OldCopy },
-			"critical old-copy: cluster export cluster.json"},
 		{"sole relay", func(f *fixture) { f.fail(1, 2, unreachable, false); f.fail(2, 1, unreachable, false) },
 			atRisk + "warning link-down: node show n1"},
 		{"no quorum", func(f *fixture) { f.kill(2); f.kill(3); f.nodes[0].NotReady = "no leader" },

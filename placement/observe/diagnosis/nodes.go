@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mortise-lock/mortise/placement/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -60,8 +59,7 @@ func diskFull(_ *State, n node) *Finding {
 }
 
 func nodeNotReady(s *State, n node) *Finding {
-	if why := n.status.GetNotReady(); why == "" || why == health.OldCopy || s.unavailable() || s.hasLinkFailure() ||
-		len(wrongKeys(s)) > 0 {
+	if n.status.GetNotReady() == "" || s.unavailable() || s.hasLinkFailure() || len(wrongKeys(s)) > 0 {
 		return nil
 	}
 	return &Finding{

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/mortise-lock/mortise/placement/observe/health"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 )
 
@@ -63,26 +62,4 @@ func quarantined(_ *State, n node) *Finding {
 		Advice: "Find out what restored a data directory or lost its writes. Then move that subdirectory to your " +
 			"archive, which ends this finding.",
 	}
-}
-
-// oldCopies reports the nodes that were restored to a state that no peer can disprove. They keep their leaders on
-// purpose: a peer that knows nothing newer may be as old, and would repeat tokens.
-func oldCopies(s *State) []Finding {
-	old := s.nodes(func(n node) bool { return n.status.GetNotReady() == health.OldCopy })
-	if len(old) == 0 {
-		return nil
-	}
-	p := s.placeOf(old)
-	f := Finding{
-		Severity: Critical, Object: p.name, Nodes: names(old),
-		Cause: fmt.Sprintf("The data directory of %v is an old copy, so the shards that it leads grant no locks.", p),
-		Advice: "If several nodes were restored, fencing tokens could repeat. Export the configuration, stop all " +
-			"nodes, rename their data directories, start them, and run mortise server init --from cluster.json.",
-		Commands: []string{command("cluster export", "", "cluster.json")},
-	}
-	if len(old) == 1 && len(s.Cluster.Map.Nodes) > 1 {
-		f.Advice = "If no other node was restored, stop this one, rename its data directory and start it; it then " +
-			"rejoins. " + f.Advice
-	}
-	return []Finding{f}
 }

@@ -29,9 +29,6 @@ func NodeState(n *placementv1.Node, s *placementv1.NodeStatus) string {
 // OtherNodeAtAddress is the NodeStatus.error of a node at whose address another one responds.
 const OtherNodeAtAddress = "a different node is running at its address"
 
-// OldCopy is the NodeStatus.not_ready of a node whose data directory is older than its lease file.
-const OldCopy = "its data directory is an old copy, so it could repeat fencing tokens"
-
 // gatewaySilenceMS allows a gateway to miss a few reports while it changes nodes.
 const gatewaySilenceMS = 10_000
 
