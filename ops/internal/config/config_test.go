@@ -142,6 +142,20 @@ func TestErrorsShowNoSecret(t *testing.T) {
 	}
 }
 
+func TestLeasePath(t *testing.T) {
+	for value, want := range map[string]string{"": "/state/mortise/127.0.0.1:7422.json", "/a": "/a", "none": ""} {
+		l, err := Load(Sources{Env: []string{"XDG_STATE_HOME=/state"}, Set: []string{
+			"name=n1", "listen=127.0.0.1:7422", "cluster_key=" + strings.Repeat("01", 32), "lease_file=" + value,
+		}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if l.LeasePath != want {
+			t.Errorf("lease_file=%s: got %q, want %q", value, l.LeasePath, want)
+		}
+	}
+}
+
 func TestNearest(t *testing.T) {
 	for key, want := range map[string]string{
 		"lisen": "listen", "gatway.grpc": "gateway.grpc", "Nmae": "name", "zzzzzzzz": "",

@@ -39,7 +39,7 @@ type Loaded struct {
 	Keys clusterkey.Keys
 	// RedisClient is the redis section with its files read. Its Primaries are empty for the embedded backend.
 	RedisClient redislock.Config
-	// LeasePath is LeaseFile or its default, which is empty without a state directory.
+	// LeasePath is LeaseFile or its default, and is empty if the node keeps no such file.
 	LeasePath string
 	// Origin maps each explicitly set key to its source: "file:line", an environment variable or a flag.
 	Origin map[string]string
@@ -91,6 +91,9 @@ func Load(s Sources) (*Loaded, error) {
 		return nil, &Error{l.problems}
 	}
 	l.LeasePath = cmp.Or(l.LeaseFile, DefaultLeaseFile(s.Env, cmp.Or(l.Advertise, l.Listen)))
+	if l.LeaseFile == "none" {
+		l.LeasePath = ""
+	}
 	return &l.Loaded, nil
 }
 

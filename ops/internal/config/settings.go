@@ -102,7 +102,7 @@ type Config struct {
 	// A file outside `data_dir` in which a node records how long its leases can last. After a reinstallation with empty
 	// data directories, `mortise server init` waits until they have ended. The default is named after the node's
 	// address, and is in `$XDG_STATE_HOME/mortise` or `~/.local/state/mortise`. The file also exposes a data directory
-	// that was restored from a copy, so never restore the file itself.
+	// that was restored from a copy, so never restore the file itself. With `none`, the node keeps no such file.
 	LeaseFile string `yaml:"lease_file"`
 
 	// Logging. Logs go to standard error.
