@@ -26,7 +26,7 @@ FUZZTIME := 20s
 MODULE := github.com/mortise-lock/mortise
 # The packages of ops/test that start real processes, and those that need other programs or many minutes.
 PROCESSES := e2e browser chaos conformance wan adapters
-SLOW := lint mutants model fence modules sim deploy release
+SLOW := lint mutants model fence modules sim deploy release kube
 UNITS = $$(go list $(MODULE)/... | grep -vE '/ops/test/($(subst $() ,|,$(PROCESSES) $(SLOW)))$$')
 # The race detector would add minutes to these packages. They are single-threaded, except ops/test/crash, whose node code
 # is race-tested in node/host.
@@ -73,16 +73,31 @@ release-test: release ## Install the artifacts of `make release` and take locks 
 	PATH=$$($(RELEASE_PATH)) MORTISE_BIN=$(CURDIR)/dist/mortise-linux-$$(go env GOARCH) \
 	  go test -count=1 -v -timeout 30m ./ops/test/release
 
+# Debian installs the network plugins in /usr/lib/cni.
+KUBE_PATH = PATH=$$PATH:/usr/lib/cni ops/deploy/tools.sh $(CURDIR)/.cache/deploy helm:kubernetes-helm etcd:etcd \
+  kubectl:kubernetes-client kube-apiserver:kubernetes-server=1.34 kubelet:kubernetes-node=1.34 coredns:coredns -- \
+  containerd:containerd runc:runc host-local:containernetworking-plugins iptables:iptables conntrack:conntrack \
+  busybox:busybox-static openssl:openssl ip:iproute2 unshare:util-linux
+.PHONY: kube-test
+kube-test: ## Install the image and chart of `make release` under a real kubelet, in the tests matching RUN (needs root)
+	@$(KUBE_PATH) >/dev/null
+	$(MAKE) release PLATFORMS=linux/$$(go env GOARCH)
+	PATH=$$($(KUBE_PATH)) MORTISE_BIN=$(CURDIR)/dist/mortise-linux-$$(go env GOARCH) \
+	  go test -count=1 -v -timeout 60m -run '$(RUN)' ./ops/test/kube \
+	  -exec "$(CURDIR)/ops/test/kube/kubernetes.sh $(CURDIR)/dist/mortise-$$(<VERSION)-image-$$(go env GOARCH).tar"
+
 .PHONY: baselines
 baselines: tools ## Rewrite the protocols, the Go API and the data directory with which later builds must be compatible
 	go test -count=1 ./ops/test/lint -run '^Test(GoAPI|ToolBufBreaking)$$' -args -baselines
 	go test -count=1 ./ops/test/e2e -run '^TestBaselineDataDirectory$$' -args -baselines
 
+DEPLOY_PATH = ops/deploy/tools.sh $(CURDIR)/.cache/deploy helm:kubernetes-helm docker-compose:docker-compose -- \
+  systemd-analyze:systemd promtool:prometheus ip:iproute2 unshare:util-linux
 .PHONY: deploy-check
 deploy-check: ## Validate ops/deploy with the real tools, and run the processes that it describes (needs root)
-	@ops/deploy/tools.sh $(CURDIR)/.cache/deploy >/dev/null
+	@$(DEPLOY_PATH) >/dev/null
 	$(MAKE) binaries PLATFORMS=linux/$$(go env GOARCH)
-	PATH=$$(ops/deploy/tools.sh $(CURDIR)/.cache/deploy) MORTISE_BIN=$(CURDIR)/dist/mortise-linux-$$(go env GOARCH) \
+	PATH=$$($(DEPLOY_PATH)) MORTISE_BIN=$(CURDIR)/dist/mortise-linux-$$(go env GOARCH) \
 	  go test -count=1 -v -timeout 20m ./ops/test/deploy
 
 .PHONY: run

@@ -1,22 +1,24 @@
 #!/usr/bin/env bash
-# Usage: tools.sh DIRECTORY [PROGRAM:PACKAGE...]
-# Prints a PATH with the given programs, by default those of `make deploy-check`. It installs missing ones from
-# conda-forge into the directory if micromamba is available, and otherwise lists them and fails.
+# Usage: tools.sh DIRECTORY PROGRAM:PACKAGE... [-- PROGRAM:DEBIAN_PACKAGE...]
+# Prints a PATH with the given programs. It installs missing ones from conda-forge into the directory if micromamba is
+# available, and otherwise lists them and fails. It only lists Debian packages, because some would start a service.
 set -euo pipefail
 prefix=$1
 PATH=$PATH:$prefix/bin
 shift
-debian=()
-if (($# == 0)); then
-  set -- helm:kubernetes-helm docker-compose:docker-compose kubectl:kubernetes-client etcd:etcd \
-    kube-apiserver:kubernetes-server
-  debian=(systemd-analyze:systemd promtool:prometheus ip:iproute2 unshare:util-linux)
-fi
 
-packages=()
+packages=() debian=() list=packages
 for pair in "$@"; do
-  command -v "${pair%:*}" >/dev/null || packages+=("${pair#*:}")
+  if [ "$pair" = -- ]; then
+    list=debian
+  elif ! command -v "${pair%:*}" >/dev/null; then
+    if [ $list = packages ]; then packages+=("${pair#*:}"); else debian+=("${pair#*:}"); fi
+  fi
 done
+if ((${#debian[@]})); then
+  echo "install these Debian packages, or their equivalents: ${debian[*]}" >&2
+  exit 1
+fi
 if ((${#packages[@]})); then
   if ! command -v micromamba >/dev/null; then
     echo "install these conda-forge packages, or put their programs on PATH: ${packages[*]}" >&2
@@ -26,10 +28,4 @@ if ((${#packages[@]})); then
   micromamba "$verb" -y -q -p "$prefix" -c conda-forge "${packages[@]}" >&2
 fi
 
-for pair in "${debian[@]}"; do
-  if ! command -v "${pair%:*}" >/dev/null; then
-    echo "${pair%:*} is missing: install the Debian package ${pair#*:}" >&2
-    exit 1
-  fi
-done
 echo "$PATH"

@@ -17,7 +17,7 @@ fleet=$(sed -nE 's/^func TestFleet([A-Za-z0-9]+)\(.*/fleet-\1/p' ops/test/e2e/fl
 # The seeds are divided into ten parts, so that an interruption repeats only a tenth of them.
 seeds=$(echo seeds-{0..9})
 seeds_per_part=$(((${SEEDS:-10000} + 9) / 10))
-all="release $seeds mutants power-loss chaos links sim-scale $fleet"
+all="release kube $seeds mutants power-loss chaos links sim-scale $fleet"
 
 # select_command sets cmd to the command of a part.
 select_command() {
@@ -27,6 +27,7 @@ select_command() {
 		cmd=(make sim "SEEDS=$seeds_per_part" "FIRST=$((16#${commit:0:11} + ${1#seeds-} * seeds_per_part))" ARGS=-all)
 		;;
 	release) cmd=(make release-test) ;;
+	kube) cmd=(make kube-test RUN=) ;;
 	mutants) cmd=(make sim-mutants ${MUTANT:+"MUTANT=$MUTANT"}) ;;
 	power-loss) cmd=(make power-loss "CLONES=${CLONES:-1000}") ;;
 	chaos) cmd=(make chaos "DURATION=${DURATION:-30m}" ARGS=-tls) ;;

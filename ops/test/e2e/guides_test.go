@@ -27,7 +27,7 @@ var guides = map[string][]string{
 		"docs/operate/quotas.md", "docs/use/teams.md", "docs/use/tiers.md", "docs/operate/upgrades.md",
 	},
 	"regions": {"docs/operate/regions.md"},
-	// TestReadme runs the first three, and the tests of sdk/fence and ops/test/deploy the next two. The incident tests
+	// TestReadme runs the first three, and the tests of sdk/fence and ops/test/kube the next two. The incident tests
 	// fill in the runbook's placeholders, and TestTutorial runs the last.
 	"": {
 		"README.md", "docs/use/http-api.md", "docs/use/cli.md", "docs/use/fencing.md", "docs/operate/kubernetes.md",

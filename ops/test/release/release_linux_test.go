@@ -86,7 +86,7 @@ func adapterScript(module string) string {
 		java example.Main`
 }
 
-// TestChartUsesTheImage leaves the installation on Kubernetes to `make deploy-check`.
+// TestChartUsesTheImage leaves the installation on Kubernetes to `make kube-test`.
 func TestChartUsesTheImage(t *testing.T) {
 	shell(t, nil, `
 		image=$(helm template "$DIST/mortise-$VERSION-chart.tgz" | sed -n 's/^ *image: //p' | sort -u)

@@ -4,11 +4,22 @@
 image:
   repository: mortise
   tag: "0.1.0"
+  # Pins the image, such as sha256:0123….
+  digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
 # The number of nodes: 1, or at least 3. Decommission a node before you lower it.
 replicas: 3
+
+# The update strategy of the nodes' StatefulSet. With the type OnDelete an upgrade restarts no node, so the chart accepts it
+# while the cluster cannot lose one.
+updateStrategy:
+  type: RollingUpdate
+
+# Before an upgrade changes anything, jobs check the new configuration with the new image and secrets.
+configCheck:
+  enabled: true
 
 # A cluster with several regions has one release for each. The region cannot change later, and becomes part of FULLNAME.
 region: ""
@@ -24,12 +35,24 @@ gateways:
     limits: {memory: 2Gi}
   # Settings that override those of `config`.
   config: {}
+  podTemplate: {}
+  container: {}
 
-# One pod that uses up the disruption budget while a shard cannot lose another voter.
+# One pod that blocks evictions and upgrades while a shard cannot lose another voter.
 guard:
   resources:
     requests: {cpu: 50m, memory: 256Mi}
     limits: {memory: 256Mi}
+  podTemplate: {}
+  container: {}
+
+# The init job and the jobs of configCheck.
+jobs:
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {memory: 256Mi}
+  podTemplate: {}
+  container: {}
 
 # The secret with the cluster key, under the key cluster.key. Default: FULLNAME-key.
 clusterKeySecret: ""
@@ -79,6 +102,11 @@ persistence:
   size: 20Gi
   # Every grant waits for an fsync, so choose a class with low write latency. Empty selects the default class.
   storageClass: ""
+  # Of the volume claims. Like the size and the class, they cannot change later.
+  labels: {}
+  annotations: {}
+  # The StatefulSet's persistentVolumeClaimRetentionPolicy. By default, claims are never deleted.
+  retentionPolicy: {}
 
 # There is no CPU limit, because throttling delays lease renewals. Nodes reject new locks near the memory limit;
 # docs/operate/sizing.md has a sizing table.
@@ -88,27 +116,74 @@ resources:
 
 service:
   type: ClusterIP
+  labels: {}
+  annotations: {}
+  # Further fields of the service, such as loadBalancerSourceRanges.
+  spec: {}
+
+# The headless service.
+peersService:
+  labels: {}
   annotations: {}
 
-# Admit only the chart's pods to the internal ports. The client and metrics ports stay open.
+podDisruptionBudget:
+  enabled: true
+
+# Admit only the chart's pods to the nodes' internal ports. The metrics port stays open.
 networkPolicy:
   enabled: true
   # The servers of the other regions, as NetworkPolicyPeers, such as [{ipBlock: {cidr: 10.2.0.0/16}}].
   peers: []
+  # Who may connect to the nodes' client ports, in the same form. Empty admits everyone.
+  clients: []
 
 # A PodMonitor for the Prometheus operator.
 podMonitor:
   enabled: false
   labels: {}
+  # Further fields of its endpoint, such as interval and relabelings.
+  endpoint: {}
 
 clusterDomain: cluster.local
 fullnameOverride: ""
+
+# For all objects.
+commonLabels: {}
+commonAnnotations: {}
+
+# For all pods.
 podAnnotations: {}
 podLabels: {}
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []
+# The pods do not call the Kubernetes API, and mount no token. `extraObjects` can create the account.
+serviceAccountName: ""
+# On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+containerSecurityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
+# For the nodes, the gateways and the guard.
 affinity: {}
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
+extraContainers: []
+
+# Any other field of the nodes' pod template and of its first container, such as {spec: {initContainers: [...]}} and
+# {livenessProbe: {failureThreshold: 3}}. Maps are merged into those of the chart, and lists replace them. `gateways`,
+# `guard` and `jobs` have the same two values for their own pods.
+podTemplate: {}
+container: {}
+
+# Further objects, such as an Ingress or a Certificate. They are rendered as templates.
+extraObjects: []

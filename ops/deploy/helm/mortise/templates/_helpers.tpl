@@ -9,31 +9,6 @@ the region, because the names of the nodes must differ between the releases of o
 {{- default $name .Values.fullnameOverride | trunc 40 | trimSuffix "-" -}}
 {{- end -}}
 
-{{/*
-`helm upgrade --reuse-values` ignores values.yaml, so the values that were added to it since the first version of the
-chart need their defaults here too. Each template that uses one includes this first.
-*/}}
-{{- define "mortise.addedValues" -}}
-join: []
-gateways:
-  replicas: 0
-  resources: {requests: {cpu: "1", memory: 2Gi}, limits: {memory: 2Gi}}
-  config: {}
-guard:
-  resources: {requests: {cpu: 50m, memory: 256Mi}, limits: {memory: 256Mi}}
-init: {longestTTLSeconds: 660}
-{{- end -}}
-
-{{- define "mortise.fillValues" -}}
-{{- range $key, $default := include "mortise.addedValues" . | fromYaml -}}
-{{- if not (hasKey $.Values $key) }}{{ $_ := set $.Values $key $default }}{{ end -}}
-{{- if kindIs "map" $default -}}
-{{- $section := get $.Values $key -}}
-{{- range $k, $v := $default }}{{ if not (hasKey $section $k) }}{{ $_ := set $section $k $v }}{{ end }}{{ end -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-
 {{/* The DNS name of the headless service. Each pod has a name below it. */}}
 {{- define "mortise.peers" -}}
 {{ include "mortise.fullname" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
@@ -49,7 +24,18 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
-{{/* Selects the nodes, but not the pod of the init job. */}}
+{{/* The metadata of an object. The argument has the keys root, and optionally suffix, labels and annotations. */}}
+{{- define "mortise.metadata" -}}
+name: {{ include "mortise.fullname" .root }}{{ with .suffix }}-{{ . }}{{ end }}
+namespace: {{ .root.Release.Namespace | quote }}
+{{- $labels := include "mortise.labels" .root | fromYaml }}
+labels: {{- mergeOverwrite (dict) .root.Values.commonLabels (default (dict) .labels) $labels | toYaml | nindent 2 }}
+{{- with mergeOverwrite (dict) .root.Values.commonAnnotations (default (dict) .annotations) }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end -}}
+
+{{/* Selects the nodes. */}}
 {{- define "mortise.selector" -}}
 {{ include "mortise.componentSelector" (dict "root" . "component" "node") }}
 {{- end -}}
@@ -66,21 +52,21 @@ matchLabels:
   app.kubernetes.io/name: mortise
   app.kubernetes.io/instance: {{ .Release.Name | quote }}
 matchExpressions:
-  - {key: app.kubernetes.io/component, operator: NotIn, values: [init]}
+  - {key: app.kubernetes.io/component, operator: In, values: [node, gateway, guard]}
+{{- end -}}
+
+{{/* The labels of a pod. The argument has the keys root and component. */}}
+{{- define "mortise.podLabels" -}}
+{{- $selector := include "mortise.componentSelector" . | fromYaml -}}
+{{- mergeOverwrite (dict) .root.Values.commonLabels .root.Values.podLabels $selector | toYaml -}}
 {{- end -}}
 
 {{/* The fields that all pods share. */}}
 {{- define "mortise.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
-{{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" "serviceAccountName" }}
 {{- with get $.Values $key }}
 {{ dict $key . | toYaml }}
 {{- end }}
@@ -88,18 +74,24 @@ securityContext:
 {{- end -}}
 
 {{- define "mortise.container" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}{{ with .Values.image.digest }}@{{ . }}{{ end }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
+securityContext: {{- toYaml .Values.containerSecurityContext | nindent 2 }}
+{{- end -}}
+
+{{/* Applies the values podTemplate and container of a section to a pod template. The keys are section and pod. */}}
+{{- define "mortise.override" -}}
+{{- $pod := fromYaml .pod -}}
+{{- $_ := mergeOverwrite (first $pod.spec.containers) (deepCopy .section.container) -}}
+{{- mergeOverwrite $pod (deepCopy .section.podTemplate) | toYaml -}}
 {{- end -}}
 
 {{/* The chart's server settings. They do not depend on the number of pods, so scaling restarts none. */}}
 {{- define "mortise.defaultConfig" -}}
 data_dir: /var/lib/mortise/data
+# No file of a pod outlives its volume. history.yaml records an earlier installation instead.
+lease_file: none
 cluster_key_file: /etc/mortise/key/cluster.key
 {{- with .Values.region }}
 region: {{ . | quote }}

@@ -1,22 +1,26 @@
-{{/*
-The pod template of a server. The argument has the keys root (the chart's context), component (node, or the name of a
-kind of standalone gateway), resources, and optionally readyPath.
-*/}}
+{{/* The pod template of a server. The keys are root (the chart's context) and component (node, gateway or guard). */}}
 {{- define "mortise.server" -}}
+{{- $values := .root.Values }}
+{{- $section := get (dict "node" $values "gateway" $values.gateways "guard" $values.guard) .component }}
+{{- $pod := include "mortise.defaultServer" (dict "root" .root "component" .component "resources" $section.resources) }}
+{{- include "mortise.override" (dict "section" $section "pod" $pod) }}
+{{- end -}}
+
+{{- define "mortise.defaultServer" -}}
 {{- $node := eq .component "node" }}
+{{- $guard := eq .component "guard" }}
 {{- $selector := include "mortise.componentSelector" . }}
+{{- $labels := include "mortise.podLabels" . }}
 {{- $resources := .resources }}
-{{- $readyPath := default "/readyz" .readyPath }}
 {{- with .root }}
 {{- $name := include "mortise.fullname" . }}
 {{- $config := include (ternary "mortise.config" "mortise.gatewayConfig" $node) . }}
 {{- $host := printf "$(MORTISE_NAME).%s" (include "mortise.peers" .) }}
 {{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled -}}
 metadata:
-  labels: {{- merge ($selector | fromYaml) .Values.podLabels | toYaml | nindent 4 }}
-  annotations:
-    checksum/config: {{ $config | sha256sum | quote }}
-    {{- with .Values.podAnnotations }}{{ toYaml . | nindent 4 }}{{ end }}
+  labels: {{- $labels | nindent 4 }}
+  # The configuration is part of the pod, so a pod keeps it until it is replaced. Old pods would share a ConfigMap.
+  annotations: {{- merge (dict "mortise/config" $config) .Values.podAnnotations | toYaml | nindent 4 }}
 spec:
   {{- include "mortise.pod" . | nindent 2 }}
   # On SIGTERM a server moves its clients and leaders away, so it needs no preStop hook.
@@ -39,7 +43,7 @@ spec:
   containers:
     - name: mortise
       {{- include "mortise.container" . | nindent 6 }}
-      args: [server, run, --config, /etc/mortise/config/{{ ternary "mortise" "gateway" $node }}.yaml]
+      args: [server, run, --config, /etc/mortise/config/mortise.yaml]
       env:
         - name: MORTISE_NAME
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -87,10 +91,10 @@ spec:
         timeoutSeconds: 5
         failureThreshold: 6
       readinessProbe:
-        httpGet: {path: {{ $readyPath }}, port: metrics, scheme: {{ $scheme }}}
+        httpGet: {path: {{ ternary "/readyz/fault-tolerance" "/readyz" $guard }}, port: metrics, scheme: {{ $scheme }}}
         periodSeconds: 2
-        timeoutSeconds: {{ ternary 2 6 (eq $readyPath "/readyz") }}
-        failureThreshold: {{ ternary 5 1 (eq $readyPath "/readyz") }}
+        timeoutSeconds: {{ ternary 6 2 $guard }}
+        failureThreshold: {{ ternary 1 5 $guard }}
       resources: {{- toYaml $resources | nindent 8 }}
       volumeMounts:
         {{- if $node }}
@@ -102,9 +106,11 @@ spec:
         - {name: tls, mountPath: /etc/mortise/tls, readOnly: true}
         {{- end }}
         {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
+    {{- with .Values.extraContainers }}{{ toYaml . | nindent 4 }}{{ end }}
   volumes:
     - name: config
-      configMap: {name: {{ $name }}}
+      downwardAPI:
+        items: [{path: mortise.yaml, fieldRef: {fieldPath: "metadata.annotations['mortise/config']"}}]
     - name: key
       secret: {secretName: {{ default (printf "%s-key" $name) .Values.clusterKeySecret }}, defaultMode: 288} # 0440
     {{- if .Values.tls.enabled }}

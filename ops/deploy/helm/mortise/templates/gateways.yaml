@@ -1,12 +1,8 @@
-{{- include "mortise.fillValues" . -}}
 {{- if .Values.gateways.replicas }}
-{{- $name := printf "%s-gateway" (include "mortise.fullname" .) }}
-{{- $gateway := dict "root" . "component" "gateway" "resources" .Values.gateways.resources }}
+{{- $gateway := dict "root" . "component" "gateway" }}
 apiVersion: apps/v1
 kind: Deployment
-metadata:
-  name: {{ $name }}
-  labels: {{- include "mortise.labels" . | nindent 4 }}
+metadata: {{- include "mortise.metadata" (dict "root" . "suffix" "gateway") | nindent 2 }}
 spec:
   replicas: {{ .Values.gateways.replicas }}
   # The clients of a stopping gateway need a ready one to renew their leases.
@@ -17,14 +13,14 @@ spec:
     matchLabels: {{- include "mortise.componentSelector" $gateway | nindent 6 }}
   template:
     {{- include "mortise.server" $gateway | nindent 4 }}
+{{- if .Values.podDisruptionBudget.enabled }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: {{ $name }}
-  labels: {{- include "mortise.labels" . | nindent 4 }}
+metadata: {{- include "mortise.metadata" (dict "root" . "suffix" "gateway") | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "mortise.componentSelector" $gateway | nindent 6 }}
+{{- end }}
 {{- end }}

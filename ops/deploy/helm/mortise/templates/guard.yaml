@@ -1,13 +1,10 @@
-{{- include "mortise.fillValues" . -}}
 {{- if gt (int .Values.replicas) 1 }}
-{{- $guard := dict "root" . "component" "guard" "resources" .Values.guard.resources "readyPath" "/readyz/fault-tolerance" }}
-# The disruption budget counts this pod with the nodes. It serves no clients, and is ready only while every shard can
-# lose a voter. Kubernetes cannot know that, for example after the StatefulSet was scaled down.
+{{- $guard := dict "root" . "component" "guard" }}
+# The disruption budget and the check of an upgrade count this pod with the nodes. It serves no clients, and is ready only
+# while every shard can lose a voter. Kubernetes cannot know that, for example after the StatefulSet was scaled down.
 apiVersion: apps/v1
 kind: Deployment
-metadata:
-  name: {{ include "mortise.fullname" . }}-guard
-  labels: {{- include "mortise.labels" . | nindent 4 }}
+metadata: {{- include "mortise.metadata" (dict "root" . "suffix" "guard") | nindent 2 }}
 spec:
   replicas: 1
   selector:

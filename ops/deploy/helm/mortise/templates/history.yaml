@@ -6,11 +6,8 @@ clients may still hold the locks of an earlier cluster.
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: {{ include "mortise.fullname" $ }}-{{ $name }}
-  labels: {{- include "mortise.labels" $ | nindent 4 }}
-  annotations:
-    helm.sh/hook: {{ $hook }}
+{{- $annotations := dict "helm.sh/hook" $hook }}
+metadata: {{- include "mortise.metadata" (dict "root" $ "suffix" $name "annotations" $annotations) | nindent 2 }}
 data:
   note: Keeps a reinstallation from granting locks that old clients still hold. See docs/operate/kubernetes.md.
 {{- end }}

@@ -1,8 +1,7 @@
+{{- if .Values.podDisruptionBudget.enabled }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: {{ include "mortise.fullname" . }}
-  labels: {{- include "mortise.labels" . | nindent 4 }}
+metadata: {{- include "mortise.metadata" (dict "root" .) | nindent 2 }}
 spec:
   # A shard with three replicas tolerates one missing node, whatever the size of the cluster.
   maxUnavailable: 1
@@ -12,3 +11,4 @@ spec:
       app.kubernetes.io/instance: {{ .Release.Name | quote }}
     matchExpressions:
       - {key: app.kubernetes.io/component, operator: In, values: [node, guard]}
+{{- end }}

@@ -1,15 +1,14 @@
 {{- if .Values.podMonitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
-metadata:
-  name: {{ include "mortise.fullname" . }}
-  labels: {{- merge (include "mortise.labels" . | fromYaml) .Values.podMonitor.labels | toYaml | nindent 4 }}
+metadata: {{- include "mortise.metadata" (dict "root" . "labels" .Values.podMonitor.labels) | nindent 2 }}
 spec:
   # A job name with "mortise" lets the alert rules recognize a pod that has never been scraped.
   jobLabel: app.kubernetes.io/name
   selector: {{- include "mortise.servers" . | nindent 4 }}
   podMetricsEndpoints:
     - port: metrics
+      {{- with .Values.podMonitor.endpoint }}{{ toYaml . | nindent 6 }}{{ end }}
       {{- if .Values.tls.enabled }}
       scheme: https
       tlsConfig:

@@ -1,14 +1,10 @@
-{{- include "mortise.fillValues" . -}}
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ include "mortise.fullname" . }}
-  labels: {{- include "mortise.labels" . | nindent 4 }}
-  {{- with .Values.service.annotations }}
-  annotations: {{- toYaml . | nindent 4 }}
-  {{- end }}
+{{- $metadata := dict "root" . "labels" .Values.service.labels "annotations" .Values.service.annotations }}
+metadata: {{- include "mortise.metadata" $metadata | nindent 2 }}
 spec:
   type: {{ .Values.service.type }}
+  {{- with .Values.service.spec }}{{ toYaml . | nindent 2 }}{{ end }}
   {{- $component := empty .Values.gateways.replicas | ternary "node" "gateway" }}
   selector: {{- include "mortise.componentSelector" (dict "root" . "component" $component) | nindent 4 }}
   ports:
@@ -17,9 +13,8 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ include "mortise.fullname" . }}-peers
-  labels: {{- include "mortise.labels" . | nindent 4 }}
+{{- $metadata = merge (dict "suffix" "peers") .Values.peersService }}
+metadata: {{- include "mortise.metadata" (set $metadata "root" .) | nindent 2 }}
 spec:
   clusterIP: None
   # Nodes must find each other in order to become ready.

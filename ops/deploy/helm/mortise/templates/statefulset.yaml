@@ -1,4 +1,3 @@
-{{- include "mortise.fillValues" . -}}
 {{- if eq (int .Values.replicas) 2 }}
 {{- fail "replicas must be 1, or at least 3: two nodes lose quorum if either fails" }}
 {{- end }}
@@ -6,11 +5,13 @@
 {{- fail "join needs region: each release of a cluster is one region" }}
 {{- end }}
 {{- $name := include "mortise.fullname" . }}
+{{- $template := include "mortise.server" (dict "root" . "component" "node") }}
+{{- $rollout := print $template (toYaml .Values.updateStrategy) | sha256sum }}
+{{- $annotations := dict "checksum/rollout" $rollout }}
+{{- if .Release.IsUpgrade }}{{ include "mortise.checkUpgrade" (dict "root" . "rollout" $rollout) }}{{ end }}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  name: {{ $name }}
-  labels: {{- include "mortise.labels" . | nindent 4 }}
+metadata: {{- include "mortise.metadata" (dict "root" . "annotations" $annotations) | nindent 2 }}
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.replicas }}
@@ -18,13 +19,20 @@ spec:
   podManagementPolicy: Parallel
   # A restarted node is ready once it knows its leaders. This gives its replicas time to catch up.
   minReadySeconds: 10
+  updateStrategy: {{- toYaml .Values.updateStrategy | nindent 4 }}
+  {{- with .Values.persistence.retentionPolicy }}
+  persistentVolumeClaimRetentionPolicy: {{- toYaml . | nindent 4 }}
+  {{- end }}
   selector:
     matchLabels: {{- include "mortise.selector" . | nindent 6 }}
   template:
-    {{- include "mortise.server" (dict "root" . "component" "node" "resources" .Values.resources) | nindent 4 }}
+    {{- $template | nindent 4 }}
   volumeClaimTemplates:
     - metadata:
         name: data
+        {{- range $key := list "labels" "annotations" }}
+        {{- with get $.Values.persistence $key }}{{ dict $key . | toYaml | nindent 8 }}{{ end }}
+        {{- end }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.persistence.storageClass }}

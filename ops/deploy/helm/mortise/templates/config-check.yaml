@@ -1,0 +1,37 @@
+{{- /*
+A pod that is deleted during a rollout can return with the new template, so a template that cannot start must never
+reach the StatefulSet. Each job runs a server's pod with `server check-config` as its command, which also tests the
+image, the secrets and the other volumes.
+*/ -}}
+{{- define "mortise.checkPod" -}}
+{{- $server := include "mortise.server" . | fromYaml }}
+{{- $container := omit (first $server.spec.containers) "ports" "startupProbe" "livenessProbe" "readinessProbe" "lifecycle" }}
+{{- $_ := set $container "args" (concat (list "server" "check-config") (slice $container.args 2)) }}
+{{- $_ = set $container "resources" .root.Values.jobs.resources }}
+metadata:
+  labels: {{- include "mortise.podLabels" (dict "root" .root "component" "check") | nindent 4 }}
+  annotations: {{- toYaml $server.metadata.annotations | nindent 4 }}
+spec:
+  {{- omit $server.spec "containers" "volumes" "affinity" "topologySpreadConstraints" | toYaml | nindent 2 }}
+  restartPolicy: Never
+  containers: {{- list $container | toYaml | nindent 4 }}
+  volumes: {{- append $server.spec.volumes (dict "name" "data" "emptyDir" (dict)) | toYaml | nindent 4 }}
+{{- end -}}
+
+{{- if .Values.configCheck.enabled }}
+{{- $annotations := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-output-log-policy" "hook-failed" }}
+{{- $_ := set $annotations "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- /* The guard has the configuration of the gateways. */}}
+{{- range $component := list "node" (empty .Values.gateways.replicas | ternary "guard" "gateway") }}
+{{- $metadata := dict "root" $ "suffix" (printf "check-%s" $component) "annotations" $annotations }}
+{{- $pod := include "mortise.checkPod" (dict "root" $ "component" $component) }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {{- include "mortise.metadata" $metadata | nindent 2 }}
+spec:
+  backoffLimit: 0
+  ttlSecondsAfterFinished: 3600
+  template: {{- include "mortise.override" (dict "section" $.Values.jobs "pod" $pod) | nindent 4 }}
+{{- end }}
+{{- end }}

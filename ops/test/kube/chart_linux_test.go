@@ -1,0 +1,224 @@
+package kube
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+const (
+	// shortTTL is for the steps that must keep a quorum, and longTTL for those that stop two nodes.
+	shortTTL = 15 * time.Second
+	longTTL  = 5 * time.Minute
+)
+
+// TestChart installs the chart, and runs the steps while clients hold locks. Each step leaves a healthy cluster, so
+// -run can select any of them.
+func TestChart(t *testing.T) {
+	g := newGuide(t, "mortise.locks.svc")
+	g.run(t, g.scripts[installScript])
+	g.awaitHealthy(t)
+	for _, step := range []struct {
+		name string
+		ttl  time.Duration
+		run  func(*testing.T, *guide)
+	}{
+		{"Values", shortTTL, testValues},
+		{"Upgrade", shortTTL, testUpgrade},
+		{"DeletedPod", shortTTL, testDeletedPod},
+		{"Eviction", shortTTL, testEviction},
+		{"InvalidConfig", shortTTL, testInvalidConfig},
+		{"UncheckedConfig", longTTL, testUncheckedConfig},
+		{"HungNode", shortTTL, testHungNode},
+		{"SwappedAddresses", longTTL, testSwappedAddresses},
+		{"LostVolume", shortTTL, testLostVolume},
+		{"Scaling", shortTTL, testScaling},
+		{"Gateways", shortTTL, testGateways},
+	} {
+		passed := t.Run(step.name, func(t *testing.T) {
+			check := g.hold(t, step.ttl)
+			step.run(t, g)
+			g.awaitHealthy(t)
+			check()
+		})
+		if !passed {
+			return
+		}
+	}
+	t.Run("Reinstall", func(t *testing.T) { testReinstall(t, g) })
+}
+
+// testValues has the API server validate the branches of the templates that the guide does not use.
+func testValues(t *testing.T, g *guide) {
+	values, err := filepath.Abs("../deploy/testdata/overrides.yaml")
+	must(t, err)
+	for _, args := range []string{"--set tls.enabled=false", "--set podMonitor.enabled=false -f " + values} {
+		g.run(t, "helm template other "+chart+" -n locks "+args+
+			" | kubectl apply --dry-run=server --validate=strict --warnings-as-errors -f -")
+	}
+	logs := g.run(t, "kubectl -n locks logs -l app.kubernetes.io/component=node --tail -1")
+	if line := regexp.MustCompile(".*lease_file.*").FindString(logs); line != "" {
+		t.Errorf("with the default values, a node logs %s", line)
+	}
+}
+
+func testUpgrade(t *testing.T, g *guide) {
+	before := g.podUIDs(t)
+	g.run(t, g.scripts[upgradeScript])
+	for i, uid := range g.podUIDs(t) {
+		if uid == before[i] {
+			t.Errorf("mortise-%d was not replaced", i)
+		}
+	}
+}
+
+func testDeletedPod(t *testing.T, g *guide) { g.run(t, "kubectl -n locks delete pod mortise-1") }
+
+func testEviction(t *testing.T, g *guide) {
+	g.run(t, "evict mortise-2")
+	g.refuse(t, "evict mortise-0", "disruption budget")
+}
+
+// testInvalidConfig checks that a misspelled setting reaches no pod, not even one that is created afterwards.
+func testInvalidConfig(t *testing.T, g *guide) {
+	before := g.podUIDs(t)
+	g.refuse(t, upgrade+"--set config.log.levl=warn", "mortise-check-node")
+	if log := g.run(t, "kubectl -n locks logs job/mortise-check-node"); !strings.Contains(log, "levl") {
+		t.Errorf("the job does not name the setting:\n%s", log)
+	}
+	g.refuse(t, upgrade+"--set gateways.config.log.levl=warn", "mortise-check-guard")
+	if after := g.podUIDs(t); !slices.Equal(after, before) {
+		t.Errorf("pods were replaced: %v, then %v", before, after)
+	}
+	g.run(t, "kubectl -n locks delete pod mortise-0")
+}
+
+// testUncheckedConfig lets a misspelled setting reach the StatefulSet. The old pods must restart with their own.
+func testUncheckedConfig(t *testing.T, g *guide) {
+	const restarted = "kubectl -n locks wait --for='jsonpath={.status.containerStatuses[0].lastState.terminated}' pod/"
+	g.run(t, upgrade+"--set config.log.levl=warn,configCheck.enabled=false")
+	g.await(t, restarted+"mortise-2 --timeout 1s")
+	signalPod(t, "mortise-0", syscall.SIGKILL)
+	g.await(t, restarted+"mortise-0 --timeout 1s")
+	g.run(t, `kubectl -n locks wait --for=condition=Ready pod/mortise-0 --timeout 2m
+		helm rollback mortise -n locks --wait`)
+}
+
+// testHungNode checks that no upgrade stops a second node, and that the guide's commands repair the first.
+func testHungNode(t *testing.T, g *guide) {
+	before := g.podUIDs(t)
+	signalPod(t, "mortise-0", syscall.SIGSTOP)
+	g.awaitProtected(t, "mortise-1")
+	g.refuse(t, upgrade+"--set config.log.level=debug", "the cluster cannot lose one")
+	override, rest, _ := strings.Cut(g.scripts[repairScript], "kubectl")
+	g.run(t, override)
+	g.refuse(t, upgrade+"--set updateStrategy.type=RollingUpdate", "the cluster cannot lose one")
+	if after := g.podUIDs(t); !slices.Equal(after, before) {
+		t.Fatalf("pods were replaced: %v, then %v", before, after)
+	}
+	g.run(t, "kubectl"+rest)
+	for i, uid := range g.podUIDs(t) {
+		if uid == before[i] {
+			t.Errorf("mortise-%d was not replaced", i)
+		}
+	}
+}
+
+// testSwappedAddresses restarts two nodes on each other's IP address, while DNS has the old ones for 8 s longer.
+func testSwappedAddresses(t *testing.T, g *guide) {
+	const peers = "mortise-peers.locks.svc.cluster.local"
+	var old [3]netip.Addr
+	var hosts []byte
+	for i := range old {
+		ip := g.run(t, fmt.Sprintf("kubectl -n locks get pod mortise-%d -o 'jsonpath={.status.podIP}'", i))
+		old[i] = netip.MustParseAddr(ip)
+		hosts = fmt.Appendf(hosts, "%s mortise-%d.%s %[3]s\n", ip, i, peers)
+	}
+	hostsFile := filepath.Join(os.Getenv("MORTISE_KUBE_DIR"), "hosts")
+	must(t, os.WriteFile(hostsFile, hosts, 0o644))
+	restore := `: >"$MORTISE_KUBE_DIR/hosts"; kubectl uncordon host`
+	t.Cleanup(func() { g.run(t, restore) })
+
+	// The new pods stay pending until the test binds them, one at a time.
+	g.run(t, "kubectl cordon host; kubectl -n locks delete pod mortise-1 mortise-2")
+	for pod, ip := range map[string]netip.Addr{"mortise-1": old[2], "mortise-2": old[1]} {
+		// The network plugin assigns the first free address after this one.
+		must(t, os.WriteFile("/var/lib/cni/networks/pods/last_reserved_ip.0", []byte(ip.Prev().String()), 0o644))
+		g.await(t, fmt.Sprintf(`kubectl -n locks create -f - <<<'{"apiVersion": "v1", "kind": "Binding",
+			"metadata": {"name": %q}, "target": {"name": "host"}}'`, pod))
+		g.run(t, fmt.Sprintf("kubectl -n locks wait --for='jsonpath={.status.podIP}=%s' pod/%s --timeout 1m", ip, pod))
+	}
+	g.run(t, "sleep 8; "+restore)
+}
+
+// testLostVolume destroys the volume of the pod that the init job addresses, and runs that job again.
+func testLostVolume(t *testing.T, g *guide) {
+	const volume = "kubectl -n locks get pvc data-mortise-0 -o 'jsonpath={.spec.volumeName}'"
+	before := g.run(t, volume)
+	g.run(t, g.scripts[lostVolumeScript])
+	g.awaitProtected(t, "mortise-1")
+	g.run(t, upgrade+"--set init.when=always --wait --wait-for-jobs")
+	// The pod is ready only once its replicas are rebuilt, so no waiting is needed.
+	if nodes := g.run(t, "mortise cluster status"); strings.Contains(nodes, ".lost-") {
+		t.Errorf("the pod is ready before the rebuild has finished:\n%s", nodes)
+	}
+	if g.run(t, volume) == before {
+		t.Errorf("the pod still has %s", before)
+	}
+}
+
+func testScaling(t *testing.T, g *guide) {
+	g.refuse(t, upgrade+"--set replicas=1", "can stop a quorum")
+	g.refuse(t, upgrade+"--set region=eu", "cannot change")
+	// All remaining pods of the StatefulSet are ready, so only the guard shows that none may stop.
+	g.run(t, `kubectl -n locks scale statefulset mortise --replicas 2
+		kubectl -n locks wait --for=delete pod/mortise-2 --timeout 1m
+		kubectl -n locks wait --for=jsonpath={.status.expectedPods}=3 pdb/mortise`)
+	g.awaitProtected(t, "mortise-1")
+	g.refuse(t, upgrade+"--set config.log.level=debug", "not ready: mortise-guard")
+	g.run(t, "kubectl -n locks scale statefulset mortise --replicas 3")
+}
+
+func testGateways(t *testing.T, g *guide) {
+	g.run(t, g.scripts[gatewaysScript])
+	endpoints := g.run(t, `kubectl -n locks get endpointslices -l kubernetes.io/service-name=mortise \
+		-o 'jsonpath={.items[*].endpoints[*].targetRef.name}'`)
+	if !regexp.MustCompile(`^mortise-gateway-\S+ mortise-gateway-\S+$`).MatchString(endpoints) {
+		t.Errorf("the service leads to %s", endpoints)
+	}
+}
+
+func testReinstall(t *testing.T, g *guide) {
+	uninstalled := time.Now()
+	g.run(t, "helm uninstall mortise -n locks; kubectl -n locks delete pods,pvc --all")
+	g.run(t, "helm install mortise "+chart+" -n locks --set init.longestTTLSeconds=20 --wait --wait-for-jobs")
+	if args := g.run(t, "kubectl -n locks get jobs -o yaml"); !strings.Contains(args, "--longest-ttl=50s") {
+		t.Errorf("the init job does not wait for the old leases:\n%s", args)
+	}
+	if elapsed := time.Since(uninstalled); elapsed < 50*time.Second {
+		t.Errorf("the new cluster is ready after %v, before the old leases have ended", elapsed)
+	}
+}
+
+// TestRegions installs two releases as one cluster, and takes the locks of one region through the other's service.
+func TestRegions(t *testing.T) {
+	g := newGuide(t, "mortise-eu.locks.svc")
+	credentials, _, _ := strings.Cut(g.scripts[installScript], "helm install")
+	g.run(t, credentials+g.scripts[regionsScript])
+	g.run(t, "mortise cluster status --wait 3m; mortise pin set "+t.Name()+"/ us --yes --wait")
+	check := g.hold(t, shortTTL)
+	status := g.run(t, "mortise cluster status --wait 3m")
+	for _, node := range []string{`mortise-eu-2 .*\beu\b`, `mortise-us-2 .*\bus\b`} {
+		if !regexp.MustCompile(node).MatchString(status) {
+			t.Errorf("no node matches %s:\n%s", node, status)
+		}
+	}
+	check()
+}
