@@ -86,14 +86,23 @@ func testEviction(t *testing.T, g *guide) {
 	g.refuse(t, "evict mortise-0", "disruption budget")
 }
 
+// rollbackCommand returns the command that restores the current revision.
+func rollbackCommand(t *testing.T, g *guide) string {
+	return "helm rollback -n locks --wait mortise " + g.run(t,
+		"kubectl -n locks get secrets -l owner=helm,status=deployed -o 'jsonpath={.items[0].metadata.labels.version}'")
+}
+
 // testInvalidConfig checks that a misspelled setting reaches no pod, not even one that is created afterwards.
 func testInvalidConfig(t *testing.T, g *guide) {
-	before := g.podUIDs(t)
+	before, rollBack := g.podUIDs(t), rollbackCommand(t, g)
 	g.refuse(t, upgrade+"--set config.log.levl=warn", "mortise-check-node")
 	if log := g.run(t, "kubectl -n locks logs job/mortise-check-node"); !strings.Contains(log, "levl") {
 		t.Errorf("the job does not name the setting:\n%s", log)
 	}
 	g.refuse(t, upgrade+"--set gateways.config.log.levl=warn", "mortise-check-guard")
+	// The previous revision is the one with the first mistake.
+	g.refuse(t, "helm rollback mortise -n locks", "mortise-check-node")
+	g.run(t, rollBack)
 	if after := g.podUIDs(t); !slices.Equal(after, before) {
 		t.Errorf("pods were replaced: %v, then %v", before, after)
 	}
@@ -102,13 +111,15 @@ func testInvalidConfig(t *testing.T, g *guide) {
 
 // testUncheckedConfig lets a misspelled setting reach the StatefulSet. The old pods must restart with their own.
 func testUncheckedConfig(t *testing.T, g *guide) {
-	const restarted = "kubectl -n locks wait --for='jsonpath={.status.containerStatuses[0].lastState.terminated}' pod/"
+	const restarted = `kubectl -n locks wait --timeout 1s \
+		--for='jsonpath={.status.containerStatuses[0].lastState.terminated.exitCode}' `
+	rollBack := rollbackCommand(t, g)
 	g.run(t, upgrade+"--set config.log.levl=warn,configCheck.enabled=false")
-	g.await(t, restarted+"mortise-2 --timeout 1s")
+	g.await(t, restarted+"pod/mortise-2")
 	signalPod(t, "mortise-0", syscall.SIGKILL)
-	g.await(t, restarted+"mortise-0 --timeout 1s")
-	g.run(t, `kubectl -n locks wait --for=condition=Ready pod/mortise-0 --timeout 2m
-		helm rollback mortise -n locks --wait`)
+	g.await(t, restarted+"pod/mortise-0")
+	g.run(t, "kubectl -n locks wait --for=condition=Ready pod/mortise-0 --timeout 2m")
+	g.run(t, rollBack)
 }
 
 // testHungNode checks that no upgrade stops a second node, and that the guide's commands repair the first.

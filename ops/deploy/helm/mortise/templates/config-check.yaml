@@ -1,7 +1,7 @@
 {{- /*
 A pod that is deleted during a rollout can return with the new template, so a template that cannot start must never
 reach the StatefulSet. Each job runs a server's pod with `server check-config` as its command, which also tests the
-image, the secrets and the other volumes.
+image, the secrets and the other volumes. A rollback needs the check too: its target can be a revision that failed it.
 */ -}}
 {{- define "mortise.checkPod" -}}
 {{- $server := include "mortise.server" . | fromYaml }}
@@ -19,7 +19,7 @@ spec:
 {{- end -}}
 
 {{- if .Values.configCheck.enabled }}
-{{- $annotations := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-output-log-policy" "hook-failed" }}
+{{- $annotations := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-output-log-policy" "hook-failed" }}
 {{- $_ := set $annotations "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- /* The guard has the configuration of the gateways. */}}
 {{- range $component := list "node" (empty .Values.gateways.replicas | ternary "guard" "gateway") }}
