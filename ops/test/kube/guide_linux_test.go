@@ -196,7 +196,7 @@ func (g *guide) hold(t *testing.T, ttl time.Duration) (check func()) {
 	tokens := map[string]string{}
 	for p, names := range holders {
 		for _, name := range names {
-			grant := fmt.Sprintf(`"name":%q,"token":(\d+)`, name)
+			grant := fmt.Sprintf(`"name":%q.*"token":(\d+)`, name)
 			tokens[name] = regexp.MustCompile(grant).FindStringSubmatch(p.WaitLog(t, grant, time.Minute))[1]
 		}
 	}
