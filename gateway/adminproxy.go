@@ -77,6 +77,8 @@ func (g *Gateway) checkNotCutOff() error {
 	}
 	cause := "no packet arrives from them; repair this gateway's network or firewall, unless their hosts are down"
 	switch failed[0].Failure {
+	case placementv1.LinkFailure_LINK_FAILURE_UNRESOLVED:
+		cause = "their addresses do not lead to them (" + failed[0].Error + "); check DNS and gateway.seeds"
 	case placementv1.LinkFailure_LINK_FAILURE_REFUSED:
 		cause = "they are not running; start them with their data directories"
 	case placementv1.LinkFailure_LINK_FAILURE_NOT_ANSWERING:

@@ -18,6 +18,7 @@ import (
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
 	"github.com/mortise-lock/mortise/proto/reason"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -120,12 +121,16 @@ func (f *fakeNode) serve(q *nodev1.Request) *nodev1.Response {
 }
 
 func (f *fakeNode) run(t testing.TB, lis net.Listener) {
-	srv := grpc.NewServer()
+	srv := grpc.NewServer(identifyAs(rpc.Identity{Cluster: f.m.ClusterId, Address: lis.Addr().String()}))
 	nodev1.RegisterNodeServiceServer(srv, f)
 	placementv1.RegisterPlacementServiceServer(srv, f)
 	healthpb.RegisterHealthServer(srv, health.NewServer())
 	go srv.Serve(lis)
 	t.Cleanup(srv.Stop)
+}
+
+func identifyAs(id rpc.Identity) grpc.ServerOption {
+	return grpc.Creds(rpc.Identifying(insecure.NewCredentials(), func() rpc.Identity { return id }))
 }
 
 // start runs a fake node and a gateway over it.

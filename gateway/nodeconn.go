@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -32,6 +33,8 @@ type NodeStream = rpc.Stream[nodev1.ExchangeResponse, nodev1.ExchangeRequest]
 type LocalNode interface {
 	// Address returns the node's address in the placement map.
 	Address() string
+	// KnownHosts returns IP addresses at which the node that advertises address has been seen.
+	KnownHosts(address string) []string
 	// Exchange opens a stream that ends with ctx.
 	Exchange(ctx context.Context) NodeStream
 }
@@ -88,10 +91,16 @@ func (nc *nodeConn) checkKey(check string) {
 }
 
 func newPool(g *Gateway) *relay.Pool {
-	return relay.NewPool(relay.Config{
+	cfg := relay.Config{
 		NodeOptions: rpc.NodeOptions{TLS: g.cfg.NodeTLS, AckTimeout: nodeAckTimeout, Dialer: g.cfg.Dial},
-		Logger:      g.log,
-	})
+		// Admin calls do not name their cluster.
+		ClusterID: g.clusterID, OwnClusterOnly: true,
+		Seeds: slices.DeleteFunc(slices.Clone(g.cfg.Seeds), g.isLocal), Logger: g.log,
+	}
+	if g.cfg.Local != nil {
+		cfg.KnownHosts = g.cfg.Local.KnownHosts
+	}
+	return relay.NewPool(cfg)
 }
 
 func (g *Gateway) isLocal(addr string) bool {

@@ -46,7 +46,7 @@ func (in *initializer) checkStopped(ctx context.Context, e *placementv1.ClusterE
 	if len(e.NodeAddresses) > placement.MaxNodes {
 		return status.Errorf(codes.InvalidArgument, "node_addresses must be at most %d", placement.MaxNodes)
 	}
-	conns := newPool(in.proc)
+	conns := newPool(in.proc, e.NodeAddresses...)
 	defer conns.Close()
 	errs := make([]error, len(e.NodeAddresses))
 	var wg sync.WaitGroup

@@ -144,6 +144,7 @@ func (n *Node) open() error {
 	id, known := n.storage.log.Identity()
 	if known {
 		self.ClusterID, self.Node = id.ClusterID, id.NodeID
+		n.proc.identity.Store(&id)
 	} else if err := n.boot.loadNonce(); err != nil {
 		return err
 	}
@@ -152,6 +153,7 @@ func (n *Node) open() error {
 		Self: self, Listen: n.proc.cfg.Gossip.Listen, Advertise: n.proc.cfg.Gossip.Advertise,
 		Join: n.proc.cfg.Gossip.Join, Keys: n.proc.cfg.Gossip.Keys, Logger: n.proc.log,
 		Limiter: n.proc.cfg.GossipLimiter, OnMessage: n.beacons.receive, Locate: n.peers.locateMissing,
+		OnSighting: n.proc.sightings.record,
 	})
 	if err != nil {
 		return err
@@ -183,7 +185,7 @@ func (n *Node) open() error {
 
 func (n *Node) serve() {
 	n.server = rpc.NewNodeServer(n.proc.cfg.ServerTLS, n.peers.conns.ServerOption(),
-		connlimit.PeerOption(n.proc.cfg.ServerTLS), grpc.ChainUnaryInterceptor(n.peers.forwardToMetaLeader))
+		connlimit.PeerOption(n.proc.cfg.ServerTLS, n.proc.self), grpc.ChainUnaryInterceptor(n.peers.forwardToMetaLeader))
 	healthpb.RegisterHealthServer(n.server, n.health)
 	nodev1.RegisterNodeServiceServer(n.server, n.gateways)
 	nodev1.RegisterPeerServiceServer(n.server, peerService{n: n})
@@ -227,6 +229,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 		return err
 	}
 	proc, cfg := n.proc, &n.proc.cfg
+	proc.identity.Store(&id)
 	mb := &member{
 		clusterID: id.ClusterID, node: worker.NodeID(id.NodeID), replicas: n.storage.replicaManager(id.NodeID),
 	}
@@ -253,6 +256,7 @@ func (n *Node) start(id disk.Identity, states []logstore.ReplicaState) error {
 	mb.transport = transport.New(transport.Config{
 		ClusterID: id.ClusterID, Node: mb.node, TLS: cfg.ClientTLS, Logger: proc.log, Files: n.storage.snapshots,
 		Deliver: mb.workers.deliver, Install: n.installSnapshot, Witness: n.witness, Relays: n.peers.conns,
+		KnownHosts: proc.sightings.hostsOf,
 		SnapshotSent: func(s worker.SnapshotSent) {
 			mb.workers.loopOf(s.Shard).post(func(in *worker.Input) { in.SnapshotsSent = append(in.SnapshotsSent, s) })
 		},

@@ -132,9 +132,13 @@ func (d *peerDirectory) noClusterError() error {
 	return errNoCluster
 }
 
-func newPool(proc *process) *relay.Pool {
+// newPool returns a pool for the advertised addresses of nodes, and for the given seeds, at which any node may answer.
+func newPool(proc *process, seeds ...string) *relay.Pool {
 	return relay.NewPool(relay.Config{
-		NodeOptions: rpc.NodeOptions{TLS: proc.cfg.ClientTLS, AckTimeout: 5 * time.Second}, Logger: proc.log,
+		NodeOptions: rpc.NodeOptions{
+			TLS: proc.cfg.ClientTLS, AckTimeout: 5 * time.Second, KnownHosts: proc.sightings.hostsOf,
+		},
+		ClusterID: func() string { return proc.self().Cluster }, Seeds: seeds, Logger: proc.log,
 	})
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/mortise-lock/mortise/proto/await"
 	nodev1 "github.com/mortise-lock/mortise/proto/mortise/node/v1"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/rpc"
 	"github.com/mortise-lock/mortise/shard"
 )
 
@@ -145,6 +146,8 @@ func (a placementService) refreshStatus(ctx context.Context, m *placementv1.Map,
 			}
 			r, err := nodev1.NewPeerServiceClient(a.n.peers.conn(p)).Status(ctx, &nodev1.StatusRequest{})
 			switch {
+			case rpc.IsWrongNode(err):
+				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: health.OtherNodeAtAddress}
 			case err != nil:
 				statuses[i] = &placementv1.NodeStatus{Node: p.Id, Error: status.Convert(err).Message()}
 			case r.ClusterId == "":

@@ -13,6 +13,7 @@ import (
 	"github.com/mortise-lock/mortise/node/logstore/disk"
 	"github.com/mortise-lock/mortise/node/worker"
 	"github.com/mortise-lock/mortise/proto/await"
+	"github.com/mortise-lock/mortise/proto/rpc"
 )
 
 // process is the context that all components of a node share: configuration, clock, lifetime and health flags.
@@ -22,6 +23,9 @@ type process struct {
 	id      uint64 // random; distinguishes processes with the same node identity
 	address string // advertised
 	started worker.Time
+	// identity holds the IDs of the cluster and the node. It is nil until they are known.
+	identity  atomic.Pointer[disk.Identity]
+	sightings sightings
 
 	// ctx is canceled when the node stops. The node then waits for the goroutines in the work group.
 	ctx    context.Context
@@ -47,6 +51,15 @@ func newProcess(cfg Config, fatal func(error)) *process {
 	p.fitness.Store(new(fitness))
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	return p
+}
+
+// self returns what the node answers to a peer that asks who it is.
+func (p *process) self() rpc.Identity {
+	self := rpc.Identity{Address: p.address}
+	if id := p.identity.Load(); id != nil {
+		self.Cluster, self.Node = id.ClusterID, id.NodeID
+	}
+	return self
 }
 
 // randomID returns a random nonzero number.

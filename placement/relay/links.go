@@ -14,6 +14,7 @@ import (
 
 	"github.com/mortise-lock/mortise/placement/relay/paths"
 	placementv1 "github.com/mortise-lock/mortise/proto/mortise/placement/v1"
+	"github.com/mortise-lock/mortise/proto/rpc"
 )
 
 const (
@@ -21,8 +22,6 @@ const (
 	examineAfter = 3 * paths.ProbeInterval
 	// rttSamples is the number of probes whose minimum is the RTT. The minimum excludes scheduling delays.
 	rttSamples = 8
-	// clientPreface opens an HTTP/2 connection.
-	clientPreface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 )
 
 // link records the state of a direct path, for diagnosis only. Routing does not depend on it.
@@ -90,7 +89,7 @@ func (p *Pool) examine(ctx context.Context, e *peer) {
 	}
 }
 
-// connect opens a connection, waits for the server's first byte, and classifies the step that failed.
+// connect opens a connection, asks for the node's identity, and classifies the step that failed.
 func (p *Pool) connect(ctx context.Context, address string) (placementv1.LinkFailure, error) {
 	dial := p.cfg.Dialer
 	if dial == nil {
@@ -122,14 +121,21 @@ func (p *Pool) connect(ctx context.Context, address string) (placementv1.LinkFai
 		}
 		c = secure
 	}
-	_, _ = c.Write([]byte(clientPreface)) // the read reports any failure
-	switch _, err = c.Read(make([]byte, 1)); {
+	id, err := rpc.AskIdentity(c)
+	switch {
+	case errors.Is(err, rpc.ErrNotNode): // the link works
+		return placementv1.LinkFailure_LINK_FAILURE_UNSPECIFIED, nil
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return placementv1.LinkFailure_LINK_FAILURE_NOT_ANSWERING, nil
 	case err != nil && !isTransportError(err): // in TLS 1.3, a client learns only now that it was rejected
 		return placementv1.LinkFailure_LINK_FAILURE_TLS, err
 	case err != nil:
 		return placementv1.LinkFailure_LINK_FAILURE_CLOSED, err
+	}
+	if verify := p.verifier(connKey{address: address}); verify != nil {
+		if err := verify(id); err != nil {
+			return placementv1.LinkFailure_LINK_FAILURE_UNRESOLVED, err
+		}
 	}
 	return placementv1.LinkFailure_LINK_FAILURE_UNSPECIFIED, nil
 }

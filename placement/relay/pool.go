@@ -4,7 +4,9 @@ package relay
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,9 +19,19 @@ import (
 	"google.golang.org/grpc/status"
 )
 
+// seedRefresh is how often the host name of a seed is resolved. No check can tell that a seed's IP address is stale.
+const seedRefresh = 5 * time.Second
+
 // Config configures a Pool.
 type Config struct {
+	// NodeOptions apply to all connections. The pool sets Verify and Refresh.
 	rpc.NodeOptions
+	// ClusterID, if set, returns the caller's cluster, or "" while it has none. It must be safe for concurrent use.
+	ClusterID func() string
+	// OwnClusterOnly refuses connections to the nodes of other clusters, even at their advertised addresses.
+	OwnClusterOnly bool
+	// Seeds are addresses at which any node may answer. All others are the advertised address of one node.
+	Seeds []string
 	// Logger is optional.
 	Logger *slog.Logger
 }
@@ -55,12 +67,17 @@ type peer struct {
 type connKey struct {
 	address string
 	streams bool
+	// seed is set if any node may answer. Such a connection must not be used once the address is known to be a node's.
+	seed bool
 }
 
 // NewPool returns a pool that knows no nodes, and therefore calls all addresses directly.
 func NewPool(cfg Config) *Pool {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	if cfg.ClusterID == nil {
+		cfg.ClusterID = func() string { return "" }
 	}
 	p := &Pool{cfg: cfg, conns: map[connKey]*grpc.ClientConn{}}
 	p.table = paths.New(p.pathChanged)
@@ -90,7 +107,7 @@ func (p *Pool) SetNodes(nodes []Node) {
 			e.endPath()
 		}
 		// Unary calls may finish: the one that removed the node may still be running there.
-		if key := (connKey{address, true}); byAddress[address] == nil && p.conns[key] != nil {
+		if key := (connKey{address: address, streams: true}); byAddress[address] == nil && p.conns[key] != nil {
 			_ = p.conns[key].Close()
 			delete(p.conns, key)
 		}
@@ -180,11 +197,41 @@ func (p *Pool) dial(key connKey) (*grpc.ClientConn, error) {
 	if cc := p.conns[key]; cc != nil {
 		return cc, nil
 	}
-	cc, err := rpc.DialNode(key.address, p.cfg.NodeOptions)
+	o := p.cfg.NodeOptions
+	o.Verify = p.verifier(key)
+	if key.seed {
+		o.Refresh = seedRefresh
+	}
+	cc, err := rpc.DialNode(key.address, o)
 	if err == nil {
 		p.conns[key] = cc
 	}
 	return cc, err
+}
+
+// verifier returns the check of the node that answers a connection, or nil if there is nothing to check. An IP address
+// has no alternative, so the calls themselves find out which node has it.
+func (p *Pool) verifier(key connKey) func(rpc.Identity) error {
+	named := !key.seed && rpc.HasHostName(key.address)
+	if !named && !p.cfg.OwnClusterOnly {
+		return nil
+	}
+	return func(got rpc.Identity) error {
+		want := rpc.Identity{Cluster: p.cfg.ClusterID(), Address: key.address}
+		if p.cfg.OwnClusterOnly && want.Cluster != "" && got.Cluster != "" && got.Cluster != want.Cluster {
+			return fmt.Errorf("%w, which belongs to cluster %.64s instead of %s",
+				rpc.ErrWrongNode, got.Cluster, want.Cluster)
+		}
+		if !named {
+			return nil
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if e := p.byAddress[key.address]; e != nil {
+			want.Node = e.ID
+		}
+		return want.Verify(got)
+	}
 }
 
 // Close closes all connections. Later calls fail with UNAVAILABLE.
@@ -260,7 +307,8 @@ func (c conn) resolve(method string, stream bool) (*grpc.ClientConn, string, con
 		address, method = c.p.route(e, c.p.table.Via(e.ID), method)
 		path = e.path
 	}
-	cc, err := c.p.dial(connKey{address, stream})
+	seed := c.p.byAddress[address] == nil && slices.Contains(c.p.cfg.Seeds, address)
+	cc, err := c.p.dial(connKey{address, stream, seed})
 	return cc, method, path, err
 }
 

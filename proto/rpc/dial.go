@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/tls"
 	"net"
+	"net/netip"
 	"net/url"
 	"time"
 
@@ -45,8 +46,22 @@ type NodeOptions struct {
 	// Without it, TCP's exponential backoff could stall the connection long after a partition has healed.
 	// Required.
 	AckTimeout time.Duration
-	// Dialer, if set, replaces TCP and name resolution.
+	// Verify, if set, decides whether the node that has answered is the right one. If not, the attempt fails.
+	Verify func(Identity) error
+	// KnownHosts, if set, returns IP addresses at which the node with the given host name and port has been seen. They
+	// are tried after those from DNS, and only with Verify.
+	KnownHosts func(address string) []string
+	// Refresh, if not 0, is how often the host name is resolved even while the connection works. The connection is
+	// replaced once the name no longer lists its IP address. It suits a name that stands for any of several nodes.
+	Refresh time.Duration
+	// Dialer, if set, replaces TCP, name resolution and Verify.
 	Dialer func(ctx context.Context, address string) (net.Conn, error)
+}
+
+// HasHostName reports whether address (host:port) needs name resolution.
+func HasHostName(address string) bool {
+	_, err := netip.ParseAddrPort(address)
+	return err != nil
 }
 
 // DialNode returns a connection to a node's internal listener (host:port). It connects on first use and reconnects
@@ -56,12 +71,19 @@ func DialNode(address string, o NodeOptions) (*grpc.ClientConn, error) {
 }
 
 func newClient(address string, o NodeOptions, lookup lookupFunc) (*grpc.ClientConn, error) {
-	route := grpc.WithResolvers(resolverBuilder{address, lookup})
+	creds, hosts := credentialsOf(o.TLS), resolverBuilder{address: address, lookup: lookup, refresh: o.Refresh}
+	if o.Verify != nil && o.Dialer == nil {
+		creds = verifying{creds, o.Verify}
+		if HasHostName(address) {
+			hosts.known = o.KnownHosts
+		}
+	}
+	route := grpc.WithResolvers(hosts)
 	if o.Dialer != nil {
 		route = grpc.WithContextDialer(o.Dialer)
 	}
 	return grpc.NewClient(scheme+":///"+address, route,
-		withTLS(o.TLS),
+		grpc.WithTransportCredentials(creds),
 		grpc.WithNoProxy(),
 		grpc.WithDisableServiceConfig(),
 		grpc.WithConnectParams(grpc.ConnectParams{
@@ -107,8 +129,12 @@ func SDKDialOptions(config *tls.Config) []grpc.DialOption {
 }
 
 func withTLS(config *tls.Config) grpc.DialOption {
+	return grpc.WithTransportCredentials(credentialsOf(config))
+}
+
+func credentialsOf(config *tls.Config) credentials.TransportCredentials {
 	if config == nil {
-		return grpc.WithTransportCredentials(insecure.NewCredentials())
+		return insecure.NewCredentials()
 	}
-	return grpc.WithTransportCredentials(credentials.NewTLS(config))
+	return credentials.NewTLS(config)
 }

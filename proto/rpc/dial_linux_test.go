@@ -10,8 +10,10 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
 )
 
 func TestMain(m *testing.M) {
@@ -111,4 +113,92 @@ func TestLookupSlowerThanConnectTimeout(t *testing.T) {
 		<-time.After(ConnectTimeout + 200*time.Millisecond)
 		return []string{"127.0.0.1"}, ctx.Err()
 	})()
+}
+
+// serveNode starts a node that advertises the given host name. Its health service knows only that name.
+func serveNode(t *testing.T, address, host string) (port string) {
+	t.Helper()
+	lis, err := net.Listen("tcp", address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, port, _ = net.SplitHostPort(lis.Addr().String())
+	s := NewNodeServer(nil, grpc.Creds(Identifying(credentialsOf(nil), func() Identity {
+		return Identity{Address: host + ":" + port}
+	})))
+	h := health.NewServer()
+	h.SetServingStatus(host, healthpb.HealthCheckResponse_SERVING)
+	healthpb.RegisterHealthServer(s, h)
+	go s.Serve(lis)
+	t.Cleanup(s.Stop)
+	return port
+}
+
+func TestLeavesWrongNode(t *testing.T) {
+	t.Parallel()
+	const wrong, right = "127.0.0.5", "127.0.0.6"
+	port := serveNode(t, wrong+":0", "n2.test")
+	serveNode(t, right+":"+port, "n1.test")
+	verify := Identity{Address: "n1.test:" + port}.Verify
+	known := func(string) []string { return []string{right} }
+	staleAtFirst := func() lookupFunc {
+		var lookups atomic.Int32
+		return func(context.Context, string) ([]string, error) {
+			if lookups.Add(1) < 3 {
+				return []string{wrong}, nil
+			}
+			return []string{right}, nil
+		}
+	}
+	for name, c := range map[string]struct {
+		options NodeOptions
+		lookup  lookupFunc
+	}{
+		"DNS catches up": {NodeOptions{Verify: verify}, staleAtFirst()},
+		"seed":           {NodeOptions{Refresh: time.Second}, staleAtFirst()},
+		"DNS stays stale": {NodeOptions{Verify: verify, KnownHosts: known},
+			func(context.Context, string) ([]string, error) { return []string{wrong}, nil }},
+		"DNS fails": {NodeOptions{Verify: verify, KnownHosts: known},
+			func(context.Context, string) ([]string, error) { return nil, errors.New("server failure") }},
+		"DNS hangs": {NodeOptions{Verify: verify, KnownHosts: known},
+			func(ctx context.Context, _ string) ([]string, error) { <-ctx.Done(); return nil, ctx.Err() }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c.options.AckTimeout = time.Minute
+			cc, err := newClient("n1.test:"+port, c.options, c.lookup)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer cc.Close()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			for {
+				_, err := healthpb.NewHealthClient(cc).Check(ctx, &healthpb.HealthCheckRequest{Service: "n1.test"})
+				if err == nil {
+					return
+				}
+				if ctx.Err() != nil || c.options.Verify != nil && status.Code(err) != codes.Unavailable {
+					t.Fatal(err)
+				}
+				<-time.After(10 * time.Millisecond)
+			}
+		})
+	}
+}
+
+func TestVerifyIdentity(t *testing.T) {
+	want := Identity{Cluster: "a", Node: 1, Address: "n1:1"}
+	for got, ok := range map[Identity]bool{
+		want:                     true,
+		{Address: "n1:1"}:        true, // it has lost its data directory
+		{"a", 1, "n1.renamed:1"}: true,
+		{"a", 2, "n2:1"}:         false,
+		{"b", 1, "other:1"}:      false,
+		{Address: "new:1"}:       false,
+	} {
+		if err := want.Verify(got); (err == nil) != ok {
+			t.Errorf("%+v: %v", got, err)
+		}
+	}
 }

@@ -17,6 +17,9 @@ func IsWrongProtocol(err error) bool {
 	return unavailableWith(err, "frame too large") || unavailableWith(err, "server preface")
 }
 
+// IsWrongNode reports whether a call failed because the last connection attempt ended with ErrWrongNode.
+func IsWrongNode(err error) bool { return unavailableWith(err, wrongNodeText) }
+
 func unavailableWith(err error, text string) bool {
 	return status.Code(err) == codes.Unavailable && strings.Contains(status.Convert(err).Message(), text)
 }

@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"net"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/resolver"
@@ -13,6 +14,8 @@ const (
 	scheme = "passthrough"
 	// minLookupInterval limits the DNS traffic of a connection whose node is down.
 	minLookupInterval = time.Second
+	// lookupWait is how long a lookup may delay the use of the known addresses.
+	lookupWait = time.Second
 )
 
 type lookupFunc func(ctx context.Context, host string) ([]string, error)
@@ -23,6 +26,8 @@ type lookupFunc func(ctx context.Context, host string) ([]string, error)
 type resolverBuilder struct {
 	address string
 	lookup  lookupFunc
+	known   func(address string) []string // may be nil
+	refresh time.Duration
 }
 
 func (resolverBuilder) Scheme() string { return scheme }
@@ -35,17 +40,28 @@ func (b resolverBuilder) Build(
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	r := &hostResolver{host: host, port: port, lookup: b.lookup, cc: cc, cancel: cancel, stale: make(chan struct{}, 1)}
+	r := &hostResolver{
+		resolverBuilder: b, host: host, port: port, cc: cc, cancel: cancel, stale: make(chan struct{}, 1),
+	}
 	go r.run(ctx)
 	return r, nil
 }
 
 type hostResolver struct {
+	resolverBuilder
 	host, port string
-	lookup     lookupFunc
 	cc         resolver.ClientConn
 	cancel     context.CancelFunc
 	stale      chan struct{}
+
+	// The remaining fields belong to run.
+	resolved []string          // by the last successful lookup
+	pending  chan lookupResult // nil unless a lookup is running
+}
+
+type lookupResult struct {
+	ips []string
+	err error
 }
 
 // ResolveNow is called by gRPC whenever a connection breaks or an attempt fails.
@@ -59,6 +75,10 @@ func (r *hostResolver) ResolveNow(resolver.ResolveNowOptions) {
 func (r *hostResolver) Close() { r.cancel() }
 
 func (r *hostResolver) run(ctx context.Context) {
+	var refresh <-chan time.Time
+	if r.refresh > 0 {
+		refresh = time.Tick(r.refresh)
+	}
 	for {
 		r.resolve(ctx)
 		select {
@@ -70,20 +90,45 @@ func (r *hostResolver) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-r.stale:
+		case <-refresh:
 		}
 	}
 }
 
+// resolve passes the addresses from DNS and the known ones to gRPC. A slow lookup continues in the background.
 func (r *hostResolver) resolve(ctx context.Context) {
-	ips, err := r.lookup(ctx, r.host)
-	if err != nil {
-		r.cc.ReportError(err) // gRPC keeps using the previous addresses
-		r.ResolveNow(resolver.ResolveNowOptions{})
-		return
+	if r.pending == nil {
+		results := make(chan lookupResult, 1)
+		r.pending = results
+		go func() {
+			ips, err := r.lookup(ctx, r.host)
+			results <- lookupResult{ips, err}
+		}()
+	}
+	select {
+	case result := <-r.pending:
+		r.pending = nil
+		if result.err == nil {
+			r.resolved = result.ips
+		} else if len(r.hosts()) == 0 {
+			r.cc.ReportError(result.err)
+		}
+	case <-time.After(lookupWait):
 	}
 	var state resolver.State
-	for _, ip := range ips {
+	for _, ip := range r.hosts() {
 		state.Addresses = append(state.Addresses, resolver.Address{Addr: net.JoinHostPort(ip, r.port)})
 	}
-	_ = r.cc.UpdateState(state) // rejects only an empty list, for which lookup returns an error
+	if len(state.Addresses) == 0 {
+		r.ResolveNow(resolver.ResolveNowOptions{}) // gRPC makes no attempt whose failure would do so
+		return
+	}
+	_ = r.cc.UpdateState(state) // rejects only an empty list, and removes duplicates
+}
+
+func (r *hostResolver) hosts() []string {
+	if r.known == nil {
+		return r.resolved
+	}
+	return slices.Concat(r.resolved, r.known(r.address))
 }

@@ -62,6 +62,9 @@ type Config struct {
 	Limiter *connlimit.Limiter
 	// OnMessage, if set, receives the data of other nodes' Send calls. It must not block or retain the data.
 	OnMessage func([]byte)
+	// OnSighting, if set, receives each announcement of a node. That includes outdated ones, and those from a new
+	// address, which Members lists only once the old one is declared dead. It must not block.
+	OnSighting func(Member)
 
 	transport memberlist.Transport // replaces UDP and TCP in tests
 }
@@ -73,7 +76,8 @@ type Gossip struct {
 	cancel context.CancelFunc
 	done   chan struct{} // closed when the background goroutines have returned
 
-	onMessage func([]byte)
+	onMessage  func([]byte)
+	onSighting func(Member)
 
 	mu   sync.Mutex
 	self Member
@@ -109,7 +113,7 @@ func Start(cfg Config) (*Gossip, error) {
 	}
 	g := &Gossip{log: cfg.Logger, self: cfg.Self, members: map[string]Member{},
 		suspects: map[string]NameConflict{}, conflicts: map[string]NameConflict{}, done: make(chan struct{})}
-	g.strangers, g.onMessage = map[string]stranger{}, cfg.OnMessage
+	g.strangers, g.onMessage, g.onSighting = map[string]stranger{}, cfg.OnMessage, cfg.OnSighting
 	const maxMeta = memberlist.MetaMaxSize - 100 // the cluster ID and node ID are added later
 	if g.NodeMeta(memberlist.MetaMaxSize) == nil || cfg.Self.ClusterID == "" && g.NodeMeta(maxMeta) == nil {
 		return nil, fmt.Errorf("gossip: the metadata of node %s exceeds %d bytes; use shorter names and addresses",

@@ -63,6 +63,9 @@ func (g *Gossip) NotifyAlive(n *memberlist.Node) error {
 	own := g.self.ClusterID
 	g.mu.Unlock()
 	if !otherCluster(own, m.ClusterID) {
+		if g.onSighting != nil {
+			g.onSighting(m)
+		}
 		return nil
 	}
 	if g.recordStranger(m) {

@@ -47,8 +47,12 @@ func newOutbox() *outbox {
 	return &outbox{wake: make(chan struct{}, 1), retry: make(chan struct{}, 1)}
 }
 
-func (t *Transport) dial(address string) (*grpc.ClientConn, error) {
-	return rpc.DialNode(address, rpc.NodeOptions{TLS: t.cfg.TLS, AckTimeout: 3 * time.Second, Dialer: t.cfg.Dial})
+func (t *Transport) dial(node worker.NodeID, address string) (*grpc.ClientConn, error) {
+	o := rpc.NodeOptions{TLS: t.cfg.TLS, AckTimeout: 3 * time.Second, KnownHosts: t.cfg.KnownHosts, Dialer: t.cfg.Dial}
+	if rpc.HasHostName(address) {
+		o.Verify = rpc.Identity{Cluster: t.cfg.ClusterID, Node: uint64(node), Address: address}.Verify
+	}
+	return rpc.DialNode(address, o)
 }
 
 // client returns a client on the connection with the given index, or through a relay if the direct link has failed. It

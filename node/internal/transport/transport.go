@@ -88,6 +88,8 @@ type Config struct {
 	ClusterID string
 	Node      worker.NodeID
 	TLS       *tls.Config // nil means plaintext
+	// KnownHosts is optional; see rpc.NodeOptions.
+	KnownHosts func(address string) []string
 	// Dial, if set, replaces TCP for connections to peers.
 	Dial    func(ctx context.Context, address string) (net.Conn, error)
 	Logger  *slog.Logger
@@ -181,7 +183,7 @@ func (t *Transport) setPeer(node worker.NodeID, address string) (moved bool, err
 	}
 	p := &peer{t: t, node: node, address: address, snapshot: make(chan struct{}, 1)}
 	for i := range p.conns {
-		c, err := t.dial(address)
+		c, err := t.dial(node, address)
 		if err != nil {
 			p.closeConns()
 			return false, err

@@ -79,16 +79,22 @@ func (c *Cluster) AddNodes(specs ...NodeSpec) (added []*Server) {
 // until it is ready.
 func (c *Cluster) StartGateway(name, grpcAddr string, extraConfig ...string) *Server {
 	c.T.Helper()
+	s := c.AddGateway(name, grpcAddr, extraConfig...)
+	c.Restart(s)
+	return s
+}
+
+// AddGateway is like StartGateway, but does not launch the gateway.
+func (c *Cluster) AddGateway(name, grpcAddr string, extraConfig ...string) *Server {
+	c.T.Helper()
 	var seeds []string
 	for _, s := range c.Servers {
 		if s.Mode == config.ModeNode {
 			seeds = append(seeds, s.Listen)
 		}
 	}
-	s := c.add(c.writeConfig(name, "", fmt.Sprintf("mode: gateway\ngateway:\n  grpc: %s\n  http: %s\n  seeds: [%s]\n",
+	return c.add(c.writeConfig(name, "", fmt.Sprintf("mode: gateway\ngateway:\n  grpc: %s\n  http: %s\n  seeds: [%s]\n",
 		grpcAddr, FreeAddr(c.T), strings.Join(seeds, ", "))+strings.Join(extraConfig, "")))
-	c.Restart(s)
-	return s
 }
 
 // writeConfig writes a config file with the settings common to all servers, followed by text, and returns its path.

@@ -1,6 +1,7 @@
 package diagnosis
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/mortise-lock/mortise/placement"
@@ -16,7 +17,7 @@ const (
 	stopped              // its host refuses connections
 	frozen               // its host accepts connections, but the process does not answer
 	silent               // no packet arrives from it
-	displaced            // another node answers at its address
+	displaced            // its address leads to another node, or its name does not resolve
 	running              // another node reaches it or hears its beacons; the rules for links apply
 )
 
@@ -42,6 +43,8 @@ func (s *State) symptomOf(n node) (symptom, *placementv1.Link) {
 		return frozen, evidence
 	case alive || f == placementv1.LinkFailure_LINK_FAILURE_TLS:
 		return running, evidence
+	case f == placementv1.LinkFailure_LINK_FAILURE_UNRESOLVED:
+		return displaced, evidence
 	case f == placementv1.LinkFailure_LINK_FAILURE_REFUSED || f == placementv1.LinkFailure_LINK_FAILURE_CLOSED:
 		return stopped, evidence
 	}
@@ -141,7 +144,7 @@ func (s *State) nodeDown(n node, x symptom) Finding {
 	switch x {
 	case stopped:
 		f.Cause = fmt.Sprintf("is not running: its host is up, but nothing serves %s (%s)", n.Address, evidence.Error)
-		f.Advice = "Start it with its data directory. If it exits, the last lines of its log give the reason."
+		f.Advice = "Start it with its data directory. If it exits or waits, the last lines of its log give the reason."
 	case frozen:
 		f.Kind = NodeFrozen
 		f.Cause = fmt.Sprintf("is frozen: its host accepts connections at %s, but the process does not answer",
@@ -155,9 +158,9 @@ func (s *State) nodeDown(n node, x symptom) Finding {
 		f.Advice = "If the node is running, repair its network or firewall; a restart will not help. Otherwise " +
 			"start its host, and the node with its data directory."
 	case displaced:
-		f.Cause = fmt.Sprintf("is not running at %s: another node, or one with another data directory, answers there",
-			n.Address)
-		f.Advice = "Stop that process, and start this node with its own data directory."
+		f.Cause = fmt.Sprintf("is not found at %s: %s", n.Address,
+			cmp.Or(evidence.GetError(), "another node, or one with another data directory, answers there"))
+		f.Advice = "If it is not running, start it with its own data directory, at a free address. " + addressAdvice
 	default:
 		f.Cause = fmt.Sprintf("does not report its status at %s (%s), and the cause is not known yet",
 			n.Address, n.status.GetError())

@@ -44,8 +44,8 @@ func faultyGateways(s *State) (found []Finding) {
 			continue
 		case len(missing) > 0:
 			f.Cause = fmt.Sprintf("Gateway %s cannot connect to %v (%s).", g.Name, s.placeOf(missing), evidence)
-			f.Advice = "Repair the route or the firewall from the gateway to those nodes or, after a TLS error, " +
-				"its certificate." + noRestart
+			f.Advice = "Repair what the error names: DNS, the gateway's certificate, or the route or the firewall " +
+				"from the gateway to those nodes." + noRestart
 		case state == health.Unready && !s.unavailable() && millis(g.UptimeMs) >= health.SettleTime:
 			f.Cause = fmt.Sprintf("Gateway %s is not ready: %s.", g.Name, g.NotReady)
 			f.Advice = "Read the gateway's log."

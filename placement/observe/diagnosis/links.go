@@ -68,11 +68,18 @@ var (
 		"Give both a valid certificate from a CA in the other's tls.ca_file, with a name in its tls.peer_names. " +
 			"They reload the files without a restart.",
 	}
+	wrongAddress = &linkFault{
+		NodeUnreachable, false, "The advertised address %[3]s does not lead from %[1]v to %[2]v: %[4]s.", addressAdvice,
+	}
 	linkFaults = []*linkFault{
-		tlsFails, linkBroken, packetsDropped, connectsOneWay, portClosed, gossipBlocked, gossipOneWay, linkSlow,
-		linkLossy,
+		tlsFails, wrongAddress, linkBroken, packetsDropped, connectsOneWay, portClosed, gossipBlocked, gossipOneWay,
+		linkSlow, linkLossy,
 	}
 )
+
+// addressAdvice must not blame a node that answers at the address, which may be a healthy member.
+const addressAdvice = "If it is running, wait for DNS to catch up, or correct its DNS record or advertised address. " +
+	"The other nodes keep trying; leave them running."
 
 const gossipAdvice = "Allow UDP and TCP to each node's gossip port in the firewall, or correct gossip.advertise." +
 	noRestart
@@ -143,6 +150,8 @@ func (s *State) failureBetween(a, b node) *edge {
 		if e.fault = tlsFails; s.explainsTLS(a) || s.explainsTLS(b) {
 			e.fault = nil
 		}
+	case out.Failure == placementv1.LinkFailure_LINK_FAILURE_UNRESOLVED:
+		e.fault = wrongAddress
 	case answers(back):
 		e.fault = connectsOneWay
 	case in && through:

@@ -36,16 +36,17 @@ func ClientOptions(config *tls.Config) []grpc.ServerOption {
 
 // PeerOption makes a server from rpc.NewNodeServer, whose listener must come from a Limiter, exempt each connection
 // that completes its handshake. The config must therefore admit only peers. A nil config means plaintext, and exempts
-// all.
-func PeerOption(config *tls.Config) grpc.ServerOption {
-	return grpc.Creds(newHandshake(config, func(c *conn, secured net.Conn) net.Conn {
+// all. Peers that ask for the node's identity get the result of self.
+func PeerOption(config *tls.Config, self func() rpc.Identity) grpc.ServerOption {
+	creds := newHandshake(config, func(c *conn, secured net.Conn) net.Conn {
 		c.reset(0, 0)
 		c.forget()
 		if config == nil {
 			return c.Conn
 		}
 		return secured
-	}))
+	})
+	return grpc.Creds(rpc.Identifying(creds, self))
 }
 
 // handshake is gRPC's hook for replacing a connection above TLS.
