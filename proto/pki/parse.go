@@ -16,10 +16,13 @@ import (
 // maxFileBytes is several times the size of an operating system's CA bundle.
 const maxFileBytes = 1 << 20
 
+// ErrNotPath means that the content of a file was given in place of its path.
+var ErrNotPath = errors.New("expected the path of a file")
+
 // ReadFile reads a file of at most 1 MiB.
 func ReadFile(path string) ([]byte, error) {
 	if strings.Contains(path, "-----BEGIN") { // the error of Open would repeat a private key
-		return nil, errors.New("expected the path of a file, got PEM text")
+		return nil, fmt.Errorf("%w, got PEM text", ErrNotPath)
 	}
 	f, err := os.Open(path)
 	if err != nil {

@@ -3,11 +3,7 @@ package gossip
 import (
 	"fmt"
 	"net"
-	"time"
 )
-
-// resolveTimeout bounds the retries at startup. Orchestrators often publish a host's name after starting its process.
-const resolveTimeout = 15 * time.Second
 
 // resolveAddresses returns the addresses to bind and to advertise; advertise is nil if it is not configured.
 // Memberlist accepts only IP literals: given a host name, it binds every interface and fails to advertise.
@@ -25,13 +21,8 @@ func resolveAddresses(cfg Config) (bind, advertise *net.TCPAddr, err error) {
 	if bind.IP.To4() == nil && !bind.IP.IsUnspecified() {
 		network = "tcp6"
 	}
-	for deadline := time.Now().Add(resolveTimeout); ; time.Sleep(time.Second) {
-		if advertise, err = net.ResolveTCPAddr(network, cfg.Advertise); err == nil {
-			return bind, advertise, nil
-		}
-		if time.Now().After(deadline) {
-			return nil, nil, fmt.Errorf("gossip.advertise must be a host:port that resolves: %w", err)
-		}
-		cfg.Logger.Warn("gossip.advertise does not resolve; retrying", "error", err)
+	if advertise, err = net.ResolveTCPAddr(network, cfg.Advertise); err != nil {
+		return nil, nil, fmt.Errorf("gossip.advertise must be a host:port that resolves: %w", err)
 	}
+	return bind, advertise, nil
 }

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/mortise-lock/mortise/placement/clusterkey"
+	"github.com/mortise-lock/mortise/proto/pki"
 	"github.com/mortise-lock/mortise/sdk/redislock"
 	"go.yaml.in/yaml/v3"
 )
@@ -52,6 +53,8 @@ type Problem struct {
 	// Message names the setting and the violated rule.
 	Message string
 	line    int
+	// transient is set for a problem in a file that a setting names.
+	transient bool
 }
 
 func (p Problem) String() string {
@@ -62,7 +65,20 @@ func (p Problem) String() string {
 }
 
 // Error lists all problems of a configuration. Those with a line number come first, in file order.
-type Error struct{ Problems []Problem }
+type Error struct {
+	Problems []Problem
+	log      Log
+}
+
+// Transient reports whether an error of Load concerns only the files that the settings name, and so can end without a
+// change of the settings. If so, it also returns the settings of the log.
+func Transient(err error) (Log, bool) {
+	e, ok := errors.AsType[*Error](err)
+	if !ok || slices.ContainsFunc(e.Problems, func(p Problem) bool { return !p.transient }) {
+		return Log{}, false
+	}
+	return e.log, true
+}
 
 func (e *Error) Error() string {
 	var lines []string
@@ -88,7 +104,7 @@ func Load(s Sources) (*Loaded, error) {
 	}
 	if len(l.problems) > 0 {
 		slices.SortStableFunc(l.problems, func(a, b Problem) int { return rank(a) - rank(b) })
-		return nil, &Error{l.problems}
+		return nil, &Error{l.problems, l.Log}
 	}
 	l.LeasePath = cmp.Or(l.LeaseFile, DefaultLeaseFile(s.Env, cmp.Or(l.Advertise, l.Listen)))
 	if l.LeaseFile == "none" {
@@ -135,14 +151,22 @@ type loader struct {
 
 // errorAtLine reports a problem at a line of the file.
 func (l *loader) errorAtLine(line int, format string, args ...any) {
-	l.problems = append(l.problems, Problem{fmt.Sprintf("%s:%d", l.name, line), fmt.Sprintf(format, args...), line})
+	l.problems = append(l.problems, Problem{
+		Source: fmt.Sprintf("%s:%d", l.name, line), Message: fmt.Sprintf(format, args...), line: line,
+	})
 }
 
 // errorAtSetting reports a problem at the source of the setting with the given path.
 func (l *loader) errorAtSetting(path, format string, args ...any) {
 	l.problems = append(l.problems, Problem{
-		cmp.Or(l.Origin[path], l.name), fmt.Sprintf(format, args...), l.lines[path],
+		Source: cmp.Or(l.Origin[path], l.name), Message: fmt.Sprintf(format, args...), line: l.lines[path],
 	})
+}
+
+// errorInFile is like errorAtSetting, for an error in reading or checking the file that the setting names.
+func (l *loader) errorInFile(path string, err error) {
+	l.errorAtSetting(path, "%v", err)
+	l.problems[len(l.problems)-1].transient = !errors.Is(err, pki.ErrNotPath)
 }
 
 func (l *loader) file(path string) error {
@@ -323,7 +347,7 @@ func (l *loader) flags(set []string) {
 				hint = "; use --set key=value"
 			}
 			// Omit the value, which may be a secret.
-			l.problems = append(l.problems, Problem{"--set " + path, "unknown setting " + path + hint, 0})
+			l.problems = append(l.problems, Problem{Source: "--set " + path, Message: "unknown setting " + path + hint})
 			continue
 		}
 		l.override(find(path), "--set "+path, value)
@@ -334,6 +358,6 @@ func (l *loader) override(f field, where, value string) {
 	l.Origin[f.path] = where
 	delete(l.lines, f.path)
 	if err := f.set(&l.Config, value); err != nil {
-		l.problems = append(l.problems, Problem{where, err.Error(), 0})
+		l.problems = append(l.problems, Problem{Source: where, Message: err.Error()})
 	}
 }

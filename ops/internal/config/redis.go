@@ -70,9 +70,9 @@ func (l *loader) readSetting(path string, file *string) []byte {
 	b, err := os.ReadFile(*file)
 	switch {
 	case err != nil:
-		l.errorAtSetting(path, "cannot read %s: %v", path, err)
+		l.errorInFile(path, fmt.Errorf("cannot read %s: %w", path, err))
 	case len(b) == 0:
-		l.errorAtSetting(path, "%s is an empty file (%s)", path, *file)
+		l.errorInFile(path, fmt.Errorf("%s is an empty file (%s)", path, *file))
 	default:
 		return b
 	}
@@ -90,7 +90,7 @@ func (l *loader) loadRedisTLS() *tls.Config {
 	config := &tls.Config{ServerName: c.ServerName, MinVersion: tls.VersionTLS12}
 	if ca := l.readSetting("redis.ca_file", &c.CAFile); ca != nil {
 		if config.RootCAs = x509.NewCertPool(); !config.RootCAs.AppendCertsFromPEM(ca) {
-			l.errorAtSetting("redis.ca_file", "redis.ca_file must contain a PEM certificate (%s)", c.CAFile)
+			l.errorInFile("redis.ca_file", fmt.Errorf("redis.ca_file must contain a PEM certificate (%s)", c.CAFile))
 		}
 	}
 	if (c.CertFile == "") != (c.KeyFile == "") {
@@ -100,7 +100,8 @@ func (l *loader) loadRedisTLS() *tls.Config {
 	if cert != nil && key != nil {
 		pair, err := tls.X509KeyPair(cert, key)
 		if err != nil {
-			l.errorAtSetting("redis.cert_file", "redis.cert_file and redis.key_file are not a key pair: %v", err)
+			l.errorInFile("redis.cert_file",
+				fmt.Errorf("redis.cert_file and redis.key_file are not a key pair: %w", err))
 		}
 		config.Certificates = []tls.Certificate{pair}
 	}

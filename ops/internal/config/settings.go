@@ -120,7 +120,7 @@ type Gossip struct {
 	Listen string `yaml:"listen"`
 
 	// The gossip address to advertise, host:port. Defaults to `gossip.listen`. A host name is resolved once,
-	// at startup; the server exits if it does not resolve within 15 s.
+	// at startup; the server waits until it resolves. Use an IP address if the name can be stale.
 	Advertise string `yaml:"advertise"`
 
 	// Gossip addresses, host:port, of nodes to join. The list may include this node, so all nodes can share

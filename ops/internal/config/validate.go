@@ -1,7 +1,6 @@
 package config
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"path/filepath"
@@ -128,7 +127,7 @@ func (l *loader) checkTLS() {
 	}
 	if t.Enabled() && len(l.problems) == before {
 		if err := t.Files().Check(); err != nil {
-			l.errorAtSetting("tls.cert_file", "tls: %v", err)
+			l.errorInFile("tls.cert_file", fmt.Errorf("tls: %w", err))
 		}
 	}
 }
@@ -303,7 +302,7 @@ func (l *loader) loadKey() {
 		}
 	case c.ClusterKeyFile != "":
 		if l.Keys, err = ReadKeyFile(c.ClusterKeyFile); err != nil {
-			l.errorAtSetting("cluster_key_file", "cannot read cluster_key_file: %v", err)
+			l.errorInFile("cluster_key_file", fmt.Errorf("cannot read cluster_key_file: %w", err))
 		}
 	default:
 		l.errorAtSetting("cluster_key_file", "cluster_key_file is required (or MORTISE_CLUSTER_KEY), and must be "+
@@ -316,7 +315,7 @@ func ReadKeyFile(path string) (clusterkey.Keys, error) {
 	text, err := pki.ReadFile(path)
 	if err != nil {
 		if _, notKey := clusterkey.Parse(filepath.Base(path)); notKey == nil {
-			return nil, errors.New("expected the path of a file, got a key")
+			return nil, fmt.Errorf("%w, got a key", pki.ErrNotPath)
 		}
 		return nil, err
 	}

@@ -198,7 +198,7 @@ func (s *State) certificateFinding(v server, c *placementv1.Certificate, owners 
 		f.Commands = []string{command("cert create-node", "--overwrite", append([]string{v.name}, c.Hosts...)...)}
 	}
 	if !v.running && left <= 0 {
-		f.Advice += " The node is down, and cannot start with these files: start it afterwards."
+		f.Advice += " The node waits for valid files. If it is not running, start it afterwards."
 	}
 	return f
 }

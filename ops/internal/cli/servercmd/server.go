@@ -34,8 +34,8 @@ func newServer(a app) *cobra.Command {
 		newServerRun(a), newServerInit(a), newServerCheck(a), newServerPrint(a))
 }
 
-// withConfig completes a command that loads a server's configuration, and adds the flags that select its sources.
-func (a app) withConfig(c *cobra.Command, run func(config.Sources, *config.Loaded) error) *cobra.Command {
+// withSources completes a command that uses a server's configuration, and adds the flags that select its sources.
+func (a app) withSources(c *cobra.Command, run func(config.Sources) error) *cobra.Command {
 	s := config.Sources{Env: a.Environ}
 	c.Flags().StringVar(&s.File, "config", "", "configuration file (YAML)")
 	_ = c.MarkFlagFilename("config", "yaml", "yml") // fails only for unknown flags
@@ -45,17 +45,35 @@ func (a app) withConfig(c *cobra.Command, run func(config.Sources, *config.Loade
 		s.Set = append(s.Set, "insecure="+strconv.FormatBool(on))
 		return err
 	})
-	c.RunE = func(*cobra.Command, []string) error {
-		l, err := config.Load(s)
-		if all, ok := errors.AsType[*config.Error](err); ok && len(all.Problems) > 1 {
-			err = fmt.Errorf("%d problems:\n%w", len(all.Problems), err)
-		}
-		if err != nil {
-			return cli.Errorf(cli.BadConfig, "mortise server check-config --config FILE", "%w", err)
-		}
-		return run(s, l)
-	}
+	c.RunE = func(*cobra.Command, []string) error { return run(s) }
 	return c
+}
+
+// withConfig is like withSources, for a command that needs a valid configuration at once.
+func (a app) withConfig(c *cobra.Command, run func(*config.Loaded) error) *cobra.Command {
+	return a.withSources(c, func(s config.Sources) error {
+		l, err := config.Load(s)
+		if err != nil {
+			return badConfig(err)
+		}
+		return run(l)
+	})
+}
+
+func badConfig(err error) error {
+	if all, ok := errors.AsType[*config.Error](err); ok && len(all.Problems) > 1 {
+		err = fmt.Errorf("%d problems:\n%w", len(all.Problems), err)
+	}
+	return cli.Errorf(cli.BadConfig, "mortise server check-config --config FILE", "%w", err)
+}
+
+// startError classifies a server's failure to load its configuration. A service manager gives up after BadConfig, which
+// therefore excludes a file that cannot be read.
+func startError(err error) error {
+	if _, invalid := errors.AsType[*config.Error](err); invalid {
+		return badConfig(err)
+	}
+	return err
 }
 
 func newServerRun(a app) *cobra.Command {
@@ -66,6 +84,10 @@ func newServerRun(a app) *cobra.Command {
 			`Runs a node with its embedded gateway, or a standalone gateway, depending on the
 configured mode.
 
+If a file that the configuration names is missing or invalid, or the host lacks one of
+its addresses, the server logs the cause and waits. That includes a certificate that
+is not valid by the host's clock.
+
 SIGTERM or SIGINT shuts down gracefully: clients move to other gateways and leaders
 to other nodes. A second signal exits immediately, without data loss.
 
@@ -74,27 +96,39 @@ effect, and the log lists changes that require a restart. An invalid configurati
 is logged and ignored.
 ` + cli.ExitCodes(78),
 	}
-	return a.withConfig(c, func(s config.Sources, l *config.Loaded) error {
-		return WithLogSink(a.App, l.Log, func() error { return a.runServer(c.Context(), s, l) })
+	return a.withSources(c, func(s config.Sources) error {
+		l, err := config.Load(s)
+		logConfig, transient := config.Transient(err)
+		if err == nil {
+			logConfig = l.Log
+		} else if !transient {
+			return startError(err)
+		}
+		return WithLogSink(a.App, logConfig, func() error { return a.runServer(c.Context(), s, logConfig) })
 	})
 }
 
-func (a app) runServer(ctx context.Context, s config.Sources, l *config.Loaded) error {
+func (a app) runServer(ctx context.Context, s config.Sources, logConfig config.Log) error {
+	hups := make(chan struct{}, 1)
+	ctx, stop := a.UntilSignal(ctx, func() { await.Notify(hups) })
+	defer stop()
+	bootLog, _ := server.LeveledLogger(logConfig, a.Err)
+	l, err := server.AwaitEnvironment(ctx, s, bootLog)
+	if errors.Is(err, context.Canceled) {
+		return nil
+	} else if err != nil {
+		return startError(err)
+	}
 	log, level := server.LeveledLogger(l.Log, a.Err)
 	server.RouteGRPCLogs(log)
 	reloads := server.NewReloader(s, l, log, level)
 	// Reload on a separate goroutine, so that a blocked file read cannot delay SIGTERM. SIGHUPs during a
 	// reload coalesce into one more reload.
-	hups := make(chan struct{}, 1)
-	running, cancel := context.WithCancel(ctx)
-	defer cancel()
 	go func() {
-		for await.Receive(running, hups) {
+		for await.Receive(ctx, hups) {
 			reloads.Reload()
 		}
 	}()
-	ctx, stop := a.UntilSignal(ctx, func() { await.Notify(hups) })
-	defer stop()
 	srv, err := server.Start(l, a.Build().Version, log)
 	if err != nil {
 		return err
@@ -129,7 +163,7 @@ its file and line.
 		}
 		return nil
 	}
-	return a.withConfig(c, func(config.Sources, *config.Loaded) error { return a.Print(nil, "ok") })
+	return a.withConfig(c, func(*config.Loaded) error { return a.Print(nil, "ok") })
 }
 
 func newServerPrint(a app) *cobra.Command {
@@ -141,7 +175,7 @@ func newServerPrint(a app) *cobra.Command {
 flags. Flags override the environment, which overrides the file.
 ` + cli.ExitCodes(78),
 	}
-	return a.withConfig(c, func(_ config.Sources, l *config.Loaded) error {
+	return a.withConfig(c, func(l *config.Loaded) error {
 		b, err := l.Print()
 		if err != nil {
 			return err
