@@ -425,8 +425,10 @@ type HistoryPoint struct {
 	Holds uint64 `protobuf:"varint,6,opt,name=holds,proto3" json:"holds,omitempty"`
 	Waits uint64 `protobuf:"varint,7,opt,name=waits,proto3" json:"waits,omitempty"`
 	// As in NodeActivity.
-	HoldsExpired  uint64 `protobuf:"varint,8,opt,name=holds_expired,json=holdsExpired,proto3" json:"holds_expired,omitempty"`
-	HoldsForced   uint64 `protobuf:"varint,9,opt,name=holds_forced,json=holdsForced,proto3" json:"holds_forced,omitempty"`
+	HoldsExpired uint64 `protobuf:"varint,8,opt,name=holds_expired,json=holdsExpired,proto3" json:"holds_expired,omitempty"`
+	HoldsForced  uint64 `protobuf:"varint,9,opt,name=holds_forced,json=holdsForced,proto3" json:"holds_forced,omitempty"`
+	// The growth per second of GatewayStatus.failed_requests, over all gateways and both tiers.
+	FailureRate   float64 `protobuf:"fixed64,10,opt,name=failure_rate,json=failureRate,proto3" json:"failure_rate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -520,6 +522,13 @@ func (x *HistoryPoint) GetHoldsExpired() uint64 {
 func (x *HistoryPoint) GetHoldsForced() uint64 {
 	if x != nil {
 		return x.HoldsForced
+	}
+	return 0
+}
+
+func (x *HistoryPoint) GetFailureRate() float64 {
+	if x != nil {
+		return x.FailureRate
 	}
 	return 0
 }
@@ -631,7 +640,7 @@ const file_mortise_placement_v1_activity_proto_rawDesc = "" +
 	"\rwith_heat_map\x18\x02 \x01(\bR\vwithHeatMap\"\x8a\x01\n" +
 	"\x12GetHistoryResponse\x12:\n" +
 	"\x06points\x18\x01 \x03(\v2\".mortise.placement.v1.HistoryPointR\x06points\x128\n" +
-	"\bheat_map\x18\x02 \x03(\v2\x1d.mortise.placement.v1.HeatRowR\aheatMap\"\x8b\x02\n" +
+	"\bheat_map\x18\x02 \x03(\v2\x1d.mortise.placement.v1.HeatRowR\aheatMap\"\xae\x02\n" +
 	"\fHistoryPoint\x12\x17\n" +
 	"\aunix_ms\x18\x01 \x01(\x03R\x06unixMs\x12!\n" +
 	"\facquire_rate\x18\x02 \x01(\x01R\vacquireRate\x12\x1d\n" +
@@ -642,7 +651,9 @@ const file_mortise_placement_v1_activity_proto_rawDesc = "" +
 	"\x05holds\x18\x06 \x01(\x04R\x05holds\x12\x14\n" +
 	"\x05waits\x18\a \x01(\x04R\x05waits\x12#\n" +
 	"\rholds_expired\x18\b \x01(\x04R\fholdsExpired\x12!\n" +
-	"\fholds_forced\x18\t \x01(\x04R\vholdsForced\"\x9e\x01\n" +
+	"\fholds_forced\x18\t \x01(\x04R\vholdsForced\x12!\n" +
+	"\ffailure_rate\x18\n" +
+	" \x01(\x01R\vfailureRate\"\x9e\x01\n" +
 	"\aHeatRow\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12\x1f\n" +
 	"\vfirst_shard\x18\x02 \x01(\rR\n" +

@@ -585,7 +585,7 @@ type Link struct {
 	GossipGaps     uint32 `protobuf:"varint,8,opt,name=gossip_gaps,json=gossipGaps,proto3" json:"gossip_gaps,omitempty"`
 	// How far the node's clock is ahead, according to its beacons.
 	ClockOffsetMs *int64 `protobuf:"zigzag64,9,opt,name=clock_offset_ms,json=clockOffsetMs,proto3,oneof" json:"clock_offset_ms,omitempty"`
-	// The node's last beacon; set only with a failure.
+	// The node's last beacon; set only with a failure, or if the node is slow.
 	Beacon *Beacon `protobuf:"bytes,10,opt,name=beacon,proto3" json:"beacon,omitempty"`
 	// The fatal error that the node has reported to this one, unless it has run since.
 	ExitReason    string `protobuf:"bytes,11,opt,name=exit_reason,json=exitReason,proto3" json:"exit_reason,omitempty"`
@@ -712,7 +712,9 @@ type Beacon struct {
 	GossipAddress string         `protobuf:"bytes,5,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
 	Certificates  []*Certificate `protobuf:"bytes,6,rep,name=certificates,proto3" json:"certificates,omitempty"`
 	// The sender's view of the receiver. Only failure, silent_ms and gossip_silent_ms are set.
-	Link          *Link `protobuf:"bytes,7,opt,name=link,proto3" json:"link,omitempty"`
+	Link *Link `protobuf:"bytes,7,opt,name=link,proto3" json:"link,omitempty"`
+	// Set while the sender is slow.
+	Slowness      *Slowness `protobuf:"bytes,8,opt,name=slowness,proto3" json:"slowness,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -796,6 +798,77 @@ func (x *Beacon) GetLink() *Link {
 	return nil
 }
 
+func (x *Beacon) GetSlowness() *Slowness {
+	if x != nil {
+		return x.Slowness
+	}
+	return nil
+}
+
+// Slowness describes a node that loses at least half of its time to waiting.
+type Slowness struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The part of the last few seconds that was lost.
+	LostPercent uint32 `protobuf:"varint,1,opt,name=lost_percent,json=lostPercent,proto3" json:"lost_percent,omitempty"`
+	// The node mostly waited for its disk. Otherwise its process did not run.
+	Disk bool `protobuf:"varint,2,opt,name=disk,proto3" json:"disk,omitempty"`
+	// Why the process did not run, if the node knows.
+	Cause         string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Slowness) Reset() {
+	*x = Slowness{}
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Slowness) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Slowness) ProtoMessage() {}
+
+func (x *Slowness) ProtoReflect() protoreflect.Message {
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Slowness.ProtoReflect.Descriptor instead.
+func (*Slowness) Descriptor() ([]byte, []int) {
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *Slowness) GetLostPercent() uint32 {
+	if x != nil {
+		return x.LostPercent
+	}
+	return 0
+}
+
+func (x *Slowness) GetDisk() bool {
+	if x != nil {
+		return x.Disk
+	}
+	return false
+}
+
+func (x *Slowness) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
 // Stranger is a node that has gossiped with a member in the last 30 s, but does not belong to its cluster.
 type Stranger struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -809,7 +882,7 @@ type Stranger struct {
 
 func (x *Stranger) Reset() {
 	*x = Stranger{}
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[8]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -821,7 +894,7 @@ func (x *Stranger) String() string {
 func (*Stranger) ProtoMessage() {}
 
 func (x *Stranger) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[8]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -834,7 +907,7 @@ func (x *Stranger) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stranger.ProtoReflect.Descriptor instead.
 func (*Stranger) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{8}
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Stranger) GetAddress() string {
@@ -873,7 +946,7 @@ type ProcessStatus struct {
 
 func (x *ProcessStatus) Reset() {
 	*x = ProcessStatus{}
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -885,7 +958,7 @@ func (x *ProcessStatus) String() string {
 func (*ProcessStatus) ProtoMessage() {}
 
 func (x *ProcessStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[9]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -898,7 +971,7 @@ func (x *ProcessStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessStatus.ProtoReflect.Descriptor instead.
 func (*ProcessStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{9}
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ProcessStatus) GetCpuCores() float64 {
@@ -950,6 +1023,8 @@ type GatewayStatus struct {
 	// Open session streams.
 	Streams  uint64           `protobuf:"varint,12,opt,name=streams,proto3" json:"streams,omitempty"`
 	Failures []*FailureStreak `protobuf:"bytes,13,rep,name=failures,proto3" json:"failures,omitempty"`
+	// The requests that have failed through no fault of their client since the gateway started.
+	FailedRequests uint64 `protobuf:"varint,19,opt,name=failed_requests,json=failedRequests,proto3" json:"failed_requests,omitempty"`
 	// Set in the last report of a gateway that shuts down.
 	Stopped bool `protobuf:"varint,14,opt,name=stopped,proto3" json:"stopped,omitempty"`
 	// The node that received the report, the time since then, and how far the gateway's clock is ahead of that node's.
@@ -962,7 +1037,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -974,7 +1049,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[10]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -987,7 +1062,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{10}
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GatewayStatus) GetName() string {
@@ -1088,6 +1163,13 @@ func (x *GatewayStatus) GetFailures() []*FailureStreak {
 	return nil
 }
 
+func (x *GatewayStatus) GetFailedRequests() uint64 {
+	if x != nil {
+		return x.FailedRequests
+	}
+	return 0
+}
+
 func (x *GatewayStatus) GetStopped() bool {
 	if x != nil {
 		return x.Stopped
@@ -1128,7 +1210,7 @@ type FailureStreak struct {
 
 func (x *FailureStreak) Reset() {
 	*x = FailureStreak{}
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1140,7 +1222,7 @@ func (x *FailureStreak) String() string {
 func (*FailureStreak) ProtoMessage() {}
 
 func (x *FailureStreak) ProtoReflect() protoreflect.Message {
-	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[11]
+	mi := &file_mortise_placement_v1_diagnosis_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1153,7 +1235,7 @@ func (x *FailureStreak) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailureStreak.ProtoReflect.Descriptor instead.
 func (*FailureStreak) Descriptor() ([]byte, []int) {
-	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{11}
+	return file_mortise_placement_v1_diagnosis_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FailureStreak) GetReason() string {
@@ -1235,7 +1317,7 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	" \x01(\v2\x1c.mortise.placement.v1.BeaconR\x06beacon\x12\x1f\n" +
 	"\vexit_reason\x18\v \x01(\tR\n" +
 	"exitReasonB\x12\n" +
-	"\x10_clock_offset_ms\"\x84\x02\n" +
+	"\x10_clock_offset_ms\"\xc0\x02\n" +
 	"\x06Beacon\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -1244,7 +1326,12 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\aunix_ms\x18\x04 \x01(\x03R\x06unixMs\x12%\n" +
 	"\x0egossip_address\x18\x05 \x01(\tR\rgossipAddress\x12E\n" +
 	"\fcertificates\x18\x06 \x03(\v2!.mortise.placement.v1.CertificateR\fcertificates\x12.\n" +
-	"\x04link\x18\a \x01(\v2\x1a.mortise.placement.v1.LinkR\x04link\"W\n" +
+	"\x04link\x18\a \x01(\v2\x1a.mortise.placement.v1.LinkR\x04link\x12:\n" +
+	"\bslowness\x18\b \x01(\v2\x1e.mortise.placement.v1.SlownessR\bslowness\"W\n" +
+	"\bSlowness\x12!\n" +
+	"\flost_percent\x18\x01 \x01(\rR\vlostPercent\x12\x12\n" +
+	"\x04disk\x18\x02 \x01(\bR\x04disk\x12\x14\n" +
+	"\x05cause\x18\x03 \x01(\tR\x05cause\"W\n" +
 	"\bStranger\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -1254,7 +1341,7 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\tcpu_cores\x18\x01 \x01(\x01R\bcpuCores\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\rR\x04cpus\x12%\n" +
 	"\x0eresident_bytes\x18\x03 \x01(\x04R\rresidentBytes\x12#\n" +
-	"\rreload_errors\x18\x04 \x03(\tR\freloadErrors\"\xbe\x05\n" +
+	"\rreload_errors\x18\x04 \x03(\tR\freloadErrors\"\xe7\x05\n" +
 	"\rGatewayStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x18\n" +
@@ -1270,7 +1357,8 @@ const file_mortise_placement_v1_diagnosis_proto_rawDesc = "" +
 	"\ffailed_links\x18\v \x03(\v2\x1a.mortise.placement.v1.LinkR\vfailedLinks\x12I\n" +
 	"\x0efull_resources\x18\x12 \x03(\v2\".mortise.placement.v1.FullResourceR\rfullResources\x12\x18\n" +
 	"\astreams\x18\f \x01(\x04R\astreams\x12?\n" +
-	"\bfailures\x18\r \x03(\v2#.mortise.placement.v1.FailureStreakR\bfailures\x12\x18\n" +
+	"\bfailures\x18\r \x03(\v2#.mortise.placement.v1.FailureStreakR\bfailures\x12'\n" +
+	"\x0ffailed_requests\x18\x13 \x01(\x04R\x0efailedRequests\x12\x18\n" +
 	"\astopped\x18\x0e \x01(\bR\astopped\x12\x1f\n" +
 	"\vreported_to\x18\x0f \x01(\x04R\n" +
 	"reportedTo\x12\x15\n" +
@@ -1307,7 +1395,7 @@ func file_mortise_placement_v1_diagnosis_proto_rawDescGZIP() []byte {
 }
 
 var file_mortise_placement_v1_diagnosis_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_mortise_placement_v1_diagnosis_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_mortise_placement_v1_diagnosis_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_mortise_placement_v1_diagnosis_proto_goTypes = []any{
 	(MemoryPressure)(0),           // 0: mortise.placement.v1.MemoryPressure
 	(LinkFailure)(0),              // 1: mortise.placement.v1.LinkFailure
@@ -1319,29 +1407,31 @@ var file_mortise_placement_v1_diagnosis_proto_goTypes = []any{
 	(*FullResource)(nil),          // 7: mortise.placement.v1.FullResource
 	(*Link)(nil),                  // 8: mortise.placement.v1.Link
 	(*Beacon)(nil),                // 9: mortise.placement.v1.Beacon
-	(*Stranger)(nil),              // 10: mortise.placement.v1.Stranger
-	(*ProcessStatus)(nil),         // 11: mortise.placement.v1.ProcessStatus
-	(*GatewayStatus)(nil),         // 12: mortise.placement.v1.GatewayStatus
-	(*FailureStreak)(nil),         // 13: mortise.placement.v1.FailureStreak
-	nil,                           // 14: mortise.placement.v1.GetDebugFilesResponse.FilesEntry
+	(*Slowness)(nil),              // 10: mortise.placement.v1.Slowness
+	(*Stranger)(nil),              // 11: mortise.placement.v1.Stranger
+	(*ProcessStatus)(nil),         // 12: mortise.placement.v1.ProcessStatus
+	(*GatewayStatus)(nil),         // 13: mortise.placement.v1.GatewayStatus
+	(*FailureStreak)(nil),         // 14: mortise.placement.v1.FailureStreak
+	nil,                           // 15: mortise.placement.v1.GetDebugFilesResponse.FilesEntry
 }
 var file_mortise_placement_v1_diagnosis_proto_depIdxs = []int32{
 	0,  // 0: mortise.placement.v1.MemoryStatus.pressure:type_name -> mortise.placement.v1.MemoryPressure
-	14, // 1: mortise.placement.v1.GetDebugFilesResponse.files:type_name -> mortise.placement.v1.GetDebugFilesResponse.FilesEntry
+	15, // 1: mortise.placement.v1.GetDebugFilesResponse.files:type_name -> mortise.placement.v1.GetDebugFilesResponse.FilesEntry
 	1,  // 2: mortise.placement.v1.Link.failure:type_name -> mortise.placement.v1.LinkFailure
 	9,  // 3: mortise.placement.v1.Link.beacon:type_name -> mortise.placement.v1.Beacon
 	2,  // 4: mortise.placement.v1.Beacon.certificates:type_name -> mortise.placement.v1.Certificate
 	8,  // 5: mortise.placement.v1.Beacon.link:type_name -> mortise.placement.v1.Link
-	11, // 6: mortise.placement.v1.GatewayStatus.process:type_name -> mortise.placement.v1.ProcessStatus
-	2,  // 7: mortise.placement.v1.GatewayStatus.certificates:type_name -> mortise.placement.v1.Certificate
-	8,  // 8: mortise.placement.v1.GatewayStatus.failed_links:type_name -> mortise.placement.v1.Link
-	7,  // 9: mortise.placement.v1.GatewayStatus.full_resources:type_name -> mortise.placement.v1.FullResource
-	13, // 10: mortise.placement.v1.GatewayStatus.failures:type_name -> mortise.placement.v1.FailureStreak
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	10, // 6: mortise.placement.v1.Beacon.slowness:type_name -> mortise.placement.v1.Slowness
+	12, // 7: mortise.placement.v1.GatewayStatus.process:type_name -> mortise.placement.v1.ProcessStatus
+	2,  // 8: mortise.placement.v1.GatewayStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	8,  // 9: mortise.placement.v1.GatewayStatus.failed_links:type_name -> mortise.placement.v1.Link
+	7,  // 10: mortise.placement.v1.GatewayStatus.full_resources:type_name -> mortise.placement.v1.FullResource
+	14, // 11: mortise.placement.v1.GatewayStatus.failures:type_name -> mortise.placement.v1.FailureStreak
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_diagnosis_proto_init() }
@@ -1357,7 +1447,7 @@ func file_mortise_placement_v1_diagnosis_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_mortise_placement_v1_diagnosis_proto_rawDesc), len(file_mortise_placement_v1_diagnosis_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

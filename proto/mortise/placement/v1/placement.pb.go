@@ -562,8 +562,10 @@ type AppliedRequest struct {
 	Subject uint64 `protobuf:"fixed64,2,opt,name=subject,proto3" json:"subject,omitempty"`
 	// The generation that the change created.
 	Generation uint64 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
-	// The operator or migration that the change started, or 0.
-	Operator      uint64 `protobuf:"varint,4,opt,name=operator,proto3" json:"operator,omitempty"`
+	// The operator that the change started, or 0.
+	Operator uint64 `protobuf:"varint,4,opt,name=operator,proto3" json:"operator,omitempty"`
+	// The migration that the change started, as it was then. A retry may arrive after its end.
+	Migration     *Migration `protobuf:"bytes,5,opt,name=migration,proto3" json:"migration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -624,6 +626,13 @@ func (x *AppliedRequest) GetOperator() uint64 {
 		return x.Operator
 	}
 	return 0
+}
+
+func (x *AppliedRequest) GetMigration() *Migration {
+	if x != nil {
+		return x.Migration
+	}
+	return nil
 }
 
 // Settings is the cluster-wide configuration that admins change online. Gateways enforce it from their copy of the
@@ -4329,6 +4338,8 @@ type NodeStatus struct {
 	WriteError string `protobuf:"bytes,85,opt,name=write_error,json=writeError,proto3" json:"write_error,omitempty"`
 	// Between nodes only: the reports that gateways have sent to this node.
 	Gateways []*GatewayStatus `protobuf:"bytes,86,rep,name=gateways,proto3" json:"gateways,omitempty"`
+	// Set while the node is slow.
+	Slowness *Slowness `protobuf:"bytes,87,opt,name=slowness,proto3" json:"slowness,omitempty"`
 	// The disk is nearly full: the shards that this node leads reject new locks.
 	LowOnSpace bool `protobuf:"varint,11,opt,name=low_on_space,json=lowOnSpace,proto3" json:"low_on_space,omitempty"`
 	// Bytes available on the data directory's file system; 0 if unknown.
@@ -4512,6 +4523,13 @@ func (x *NodeStatus) GetWriteError() string {
 func (x *NodeStatus) GetGateways() []*GatewayStatus {
 	if x != nil {
 		return x.Gateways
+	}
+	return nil
+}
+
+func (x *NodeStatus) GetSlowness() *Slowness {
+	if x != nil {
+		return x.Slowness
 	}
 	return nil
 }
@@ -6970,14 +6988,15 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"token_mark\x18F \x01(\x04R\ttokenMark\x12@\n" +
 	"\brequests\x18G \x03(\v2$.mortise.placement.v1.AppliedRequestR\brequests\x12%\n" +
-	"\x0epredecessor_id\x18  \x01(\tR\rpredecessorId\"v\n" +
+	"\x0epredecessor_id\x18  \x01(\tR\rpredecessorId\"\xb5\x01\n" +
 	"\x0eAppliedRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
 	"\asubject\x18\x02 \x01(\x06R\asubject\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x03 \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
-	"\boperator\x18\x04 \x01(\x04R\boperator\"\xc5\x02\n" +
+	"\boperator\x18\x04 \x01(\x04R\boperator\x12=\n" +
+	"\tmigration\x18\x05 \x01(\v2\x1f.mortise.placement.v1.MigrationR\tmigration\"\xc5\x02\n" +
 	"\bSettings\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12A\n" +
 	"\vstrict_only\x18\x02 \x01(\v2 .mortise.placement.v1.StrictOnlyR\n" +
@@ -7269,7 +7288,7 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"leaderNode\x12\x1d\n" +
 	"\n" +
 	"down_nodes\x18\x04 \x03(\x04R\tdownNodes\x12#\n" +
-	"\rlagging_nodes\x18\x05 \x03(\x04R\flaggingNodes\"\x9e\n" +
+	"\rlagging_nodes\x18\x05 \x03(\x04R\flaggingNodes\"\xda\n" +
 	"\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
@@ -7297,7 +7316,8 @@ const file_mortise_placement_v1_placement_proto_rawDesc = "" +
 	"keyDiffers\x12\x1f\n" +
 	"\vwrite_error\x18U \x01(\tR\n" +
 	"writeError\x12?\n" +
-	"\bgateways\x18V \x03(\v2#.mortise.placement.v1.GatewayStatusR\bgateways\x12 \n" +
+	"\bgateways\x18V \x03(\v2#.mortise.placement.v1.GatewayStatusR\bgateways\x12:\n" +
+	"\bslowness\x18W \x01(\v2\x1e.mortise.placement.v1.SlownessR\bslowness\x12 \n" +
 	"\flow_on_space\x18\v \x01(\bR\n" +
 	"lowOnSpace\x12&\n" +
 	"\x0fdisk_free_bytes\x18\x14 \x01(\x04R\rdiskFreeBytes\x12E\n" +
@@ -7686,19 +7706,20 @@ var file_mortise_placement_v1_placement_proto_goTypes = []any{
 	(*ProcessStatus)(nil),           // 97: mortise.placement.v1.ProcessStatus
 	(*Link)(nil),                    // 98: mortise.placement.v1.Link
 	(*Stranger)(nil),                // 99: mortise.placement.v1.Stranger
-	(*Certificate)(nil),             // 100: mortise.placement.v1.Certificate
-	(*MemoryStatus)(nil),            // 101: mortise.placement.v1.MemoryStatus
-	(*NodeActivity)(nil),            // 102: mortise.placement.v1.NodeActivity
-	(*FullResource)(nil),            // 103: mortise.placement.v1.FullResource
-	(*ReplicaHash)(nil),             // 104: mortise.placement.v1.ReplicaHash
-	(*GetDebugFilesRequest)(nil),    // 105: mortise.placement.v1.GetDebugFilesRequest
-	(*GetHistoryRequest)(nil),       // 106: mortise.placement.v1.GetHistoryRequest
-	(*ListLossesRequest)(nil),       // 107: mortise.placement.v1.ListLossesRequest
-	(*GetUsageRequest)(nil),         // 108: mortise.placement.v1.GetUsageRequest
-	(*GetDebugFilesResponse)(nil),   // 109: mortise.placement.v1.GetDebugFilesResponse
-	(*GetHistoryResponse)(nil),      // 110: mortise.placement.v1.GetHistoryResponse
-	(*ListLossesResponse)(nil),      // 111: mortise.placement.v1.ListLossesResponse
-	(*GetUsageResponse)(nil),        // 112: mortise.placement.v1.GetUsageResponse
+	(*Slowness)(nil),                // 100: mortise.placement.v1.Slowness
+	(*Certificate)(nil),             // 101: mortise.placement.v1.Certificate
+	(*MemoryStatus)(nil),            // 102: mortise.placement.v1.MemoryStatus
+	(*NodeActivity)(nil),            // 103: mortise.placement.v1.NodeActivity
+	(*FullResource)(nil),            // 104: mortise.placement.v1.FullResource
+	(*ReplicaHash)(nil),             // 105: mortise.placement.v1.ReplicaHash
+	(*GetDebugFilesRequest)(nil),    // 106: mortise.placement.v1.GetDebugFilesRequest
+	(*GetHistoryRequest)(nil),       // 107: mortise.placement.v1.GetHistoryRequest
+	(*ListLossesRequest)(nil),       // 108: mortise.placement.v1.ListLossesRequest
+	(*GetUsageRequest)(nil),         // 109: mortise.placement.v1.GetUsageRequest
+	(*GetDebugFilesResponse)(nil),   // 110: mortise.placement.v1.GetDebugFilesResponse
+	(*GetHistoryResponse)(nil),      // 111: mortise.placement.v1.GetHistoryResponse
+	(*ListLossesResponse)(nil),      // 112: mortise.placement.v1.ListLossesResponse
+	(*GetUsageResponse)(nil),        // 113: mortise.placement.v1.GetUsageResponse
 }
 var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	11,  // 0: mortise.placement.v1.Map.nodes:type_name -> mortise.placement.v1.Node
@@ -7708,142 +7729,144 @@ var file_mortise_placement_v1_placement_proto_depIdxs = []int32{
 	13,  // 4: mortise.placement.v1.Map.migrations:type_name -> mortise.placement.v1.Migration
 	8,   // 5: mortise.placement.v1.Map.settings:type_name -> mortise.placement.v1.Settings
 	7,   // 6: mortise.placement.v1.Map.requests:type_name -> mortise.placement.v1.AppliedRequest
-	10,  // 7: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
-	94,  // 8: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
-	95,  // 9: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
-	14,  // 10: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
-	9,   // 11: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
-	0,   // 12: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
-	1,   // 13: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
-	2,   // 14: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
-	17,  // 15: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
-	17,  // 16: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
-	18,  // 17: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
-	16,  // 18: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
-	21,  // 19: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
-	34,  // 20: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	34,  // 21: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
-	33,  // 22: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
-	19,  // 23: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
-	8,   // 24: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
-	37,  // 25: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
-	38,  // 26: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
-	40,  // 27: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
-	41,  // 28: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
-	19,  // 29: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
-	39,  // 30: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
-	43,  // 31: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
-	46,  // 32: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
-	47,  // 33: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
-	48,  // 34: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
-	13,  // 35: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
-	33,  // 36: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
-	6,   // 37: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 38: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 39: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
-	6,   // 40: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
-	60,  // 41: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
-	58,  // 42: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
-	58,  // 43: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
-	59,  // 44: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
-	96,  // 45: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
-	3,   // 46: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
-	4,   // 47: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
-	62,  // 48: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
-	63,  // 49: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
-	97,  // 50: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
-	98,  // 51: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
-	99,  // 52: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
-	96,  // 53: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
-	100, // 54: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
-	101, // 55: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
-	102, // 56: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
-	103, // 57: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
-	61,  // 58: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
-	64,  // 59: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
-	14,  // 60: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
-	70,  // 61: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
-	89,  // 62: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
-	71,  // 63: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
-	72,  // 64: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
-	69,  // 65: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
-	13,  // 66: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
-	12,  // 67: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
-	76,  // 68: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
-	77,  // 69: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
-	78,  // 70: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
-	78,  // 71: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
-	75,  // 72: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
-	75,  // 73: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
-	75,  // 74: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
-	75,  // 75: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
-	0,   // 76: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
-	8,   // 77: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
-	8,   // 78: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
-	89,  // 79: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
-	5,   // 80: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
-	104, // 81: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
-	17,  // 82: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
-	17,  // 83: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
-	50,  // 84: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
-	52,  // 85: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
-	54,  // 86: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
-	56,  // 87: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
-	92,  // 88: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
-	105, // 89: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
-	106, // 90: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
-	107, // 91: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
-	65,  // 92: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
-	67,  // 93: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
-	73,  // 94: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
-	108, // 95: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
-	79,  // 96: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
-	81,  // 97: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
-	83,  // 98: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
-	85,  // 99: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
-	87,  // 100: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
-	90,  // 101: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
-	45,  // 102: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
-	20,  // 103: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
-	23,  // 104: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
-	25,  // 105: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
-	27,  // 106: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
-	29,  // 107: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
-	31,  // 108: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
-	35,  // 109: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
-	42,  // 110: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
-	51,  // 111: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
-	53,  // 112: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
-	55,  // 113: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
-	57,  // 114: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
-	93,  // 115: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
-	109, // 116: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
-	110, // 117: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
-	111, // 118: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
-	66,  // 119: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
-	68,  // 120: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
-	74,  // 121: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
-	112, // 122: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
-	80,  // 123: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
-	82,  // 124: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
-	84,  // 125: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
-	86,  // 126: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
-	88,  // 127: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
-	91,  // 128: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
-	49,  // 129: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
-	22,  // 130: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
-	24,  // 131: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
-	26,  // 132: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
-	28,  // 133: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
-	30,  // 134: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
-	32,  // 135: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
-	36,  // 136: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
-	44,  // 137: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
-	111, // [111:138] is the sub-list for method output_type
-	84,  // [84:111] is the sub-list for method input_type
-	84,  // [84:84] is the sub-list for extension type_name
-	84,  // [84:84] is the sub-list for extension extendee
-	0,   // [0:84] is the sub-list for field type_name
+	13,  // 7: mortise.placement.v1.AppliedRequest.migration:type_name -> mortise.placement.v1.Migration
+	10,  // 8: mortise.placement.v1.Settings.strict_only:type_name -> mortise.placement.v1.StrictOnly
+	94,  // 9: mortise.placement.v1.Settings.policy:type_name -> mortise.placement.v1.Policy
+	95,  // 10: mortise.placement.v1.Settings.quotas:type_name -> mortise.placement.v1.Quotas
+	14,  // 11: mortise.placement.v1.Settings.balance:type_name -> mortise.placement.v1.Balance
+	9,   // 12: mortise.placement.v1.Settings.display:type_name -> mortise.placement.v1.Display
+	0,   // 13: mortise.placement.v1.Node.state:type_name -> mortise.placement.v1.NodeState
+	1,   // 14: mortise.placement.v1.Operator.kind:type_name -> mortise.placement.v1.OperatorKind
+	2,   // 15: mortise.placement.v1.Migration.kind:type_name -> mortise.placement.v1.MigrationKind
+	17,  // 16: mortise.placement.v1.Migration.names:type_name -> mortise.placement.v1.Selector
+	17,  // 17: mortise.placement.v1.Shard.owns:type_name -> mortise.placement.v1.Selector
+	18,  // 18: mortise.placement.v1.Shard.replicas:type_name -> mortise.placement.v1.Replica
+	16,  // 19: mortise.placement.v1.Shard.assignment:type_name -> mortise.placement.v1.Assignment
+	21,  // 20: mortise.placement.v1.SetPinRequest.fallbacks:type_name -> mortise.placement.v1.Fallbacks
+	34,  // 21: mortise.placement.v1.SetPinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	34,  // 22: mortise.placement.v1.RemovePinResponse.moves:type_name -> mortise.placement.v1.Rehoming
+	33,  // 23: mortise.placement.v1.ExportClusterResponse.export:type_name -> mortise.placement.v1.ClusterExport
+	19,  // 24: mortise.placement.v1.ClusterExport.pins:type_name -> mortise.placement.v1.Pin
+	8,   // 25: mortise.placement.v1.ClusterExport.settings:type_name -> mortise.placement.v1.Settings
+	37,  // 26: mortise.placement.v1.ListPinsResponse.pins:type_name -> mortise.placement.v1.PinStatus
+	38,  // 27: mortise.placement.v1.ListPinsResponse.callers:type_name -> mortise.placement.v1.PrefixCallers
+	40,  // 28: mortise.placement.v1.ListPinsResponse.suggestions:type_name -> mortise.placement.v1.PinSuggestion
+	41,  // 29: mortise.placement.v1.ListPinsResponse.rtts:type_name -> mortise.placement.v1.RegionPairRTT
+	19,  // 30: mortise.placement.v1.PinStatus.pin:type_name -> mortise.placement.v1.Pin
+	39,  // 31: mortise.placement.v1.PrefixCallers.from:type_name -> mortise.placement.v1.RegionCallers
+	43,  // 32: mortise.placement.v1.RecoverShardsRequest.survivors:type_name -> mortise.placement.v1.Survivor
+	46,  // 33: mortise.placement.v1.StartMigrationRequest.split:type_name -> mortise.placement.v1.SplitShard
+	47,  // 34: mortise.placement.v1.StartMigrationRequest.merge:type_name -> mortise.placement.v1.MergeShards
+	48,  // 35: mortise.placement.v1.StartMigrationRequest.isolate:type_name -> mortise.placement.v1.IsolateName
+	13,  // 36: mortise.placement.v1.StartMigrationResponse.migration:type_name -> mortise.placement.v1.Migration
+	33,  // 37: mortise.placement.v1.InitRequest.from:type_name -> mortise.placement.v1.ClusterExport
+	6,   // 38: mortise.placement.v1.InitResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 39: mortise.placement.v1.GetMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 40: mortise.placement.v1.WatchMapResponse.map:type_name -> mortise.placement.v1.Map
+	6,   // 41: mortise.placement.v1.ClusterStatusResponse.map:type_name -> mortise.placement.v1.Map
+	60,  // 42: mortise.placement.v1.ClusterStatusResponse.nodes:type_name -> mortise.placement.v1.NodeStatus
+	58,  // 43: mortise.placement.v1.ClusterStatusResponse.health:type_name -> mortise.placement.v1.Health
+	58,  // 44: mortise.placement.v1.ClusterStatusResponse.regions:type_name -> mortise.placement.v1.Health
+	59,  // 45: mortise.placement.v1.ClusterStatusResponse.shards:type_name -> mortise.placement.v1.ShardHealth
+	96,  // 46: mortise.placement.v1.ClusterStatusResponse.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	3,   // 47: mortise.placement.v1.Health.state:type_name -> mortise.placement.v1.HealthState
+	4,   // 48: mortise.placement.v1.ShardHealth.state:type_name -> mortise.placement.v1.ShardState
+	62,  // 49: mortise.placement.v1.NodeStatus.outdated_gateways:type_name -> mortise.placement.v1.GatewayVersion
+	63,  // 50: mortise.placement.v1.NodeStatus.replicas:type_name -> mortise.placement.v1.ReplicaStatus
+	97,  // 51: mortise.placement.v1.NodeStatus.process:type_name -> mortise.placement.v1.ProcessStatus
+	98,  // 52: mortise.placement.v1.NodeStatus.links:type_name -> mortise.placement.v1.Link
+	99,  // 53: mortise.placement.v1.NodeStatus.strangers:type_name -> mortise.placement.v1.Stranger
+	96,  // 54: mortise.placement.v1.NodeStatus.gateways:type_name -> mortise.placement.v1.GatewayStatus
+	100, // 55: mortise.placement.v1.NodeStatus.slowness:type_name -> mortise.placement.v1.Slowness
+	101, // 56: mortise.placement.v1.NodeStatus.certificates:type_name -> mortise.placement.v1.Certificate
+	102, // 57: mortise.placement.v1.NodeStatus.memory:type_name -> mortise.placement.v1.MemoryStatus
+	103, // 58: mortise.placement.v1.NodeStatus.activity:type_name -> mortise.placement.v1.NodeActivity
+	104, // 59: mortise.placement.v1.NodeStatus.full_resources:type_name -> mortise.placement.v1.FullResource
+	61,  // 60: mortise.placement.v1.NodeStatus.quarantine:type_name -> mortise.placement.v1.Quarantine
+	64,  // 61: mortise.placement.v1.ReplicaStatus.voters:type_name -> mortise.placement.v1.VoterProgress
+	14,  // 62: mortise.placement.v1.PlacementStatusResponse.balance:type_name -> mortise.placement.v1.Balance
+	70,  // 63: mortise.placement.v1.PlacementStatusResponse.operators:type_name -> mortise.placement.v1.OperatorStatus
+	89,  // 64: mortise.placement.v1.PlacementStatusResponse.transfers:type_name -> mortise.placement.v1.PlannedChange
+	71,  // 65: mortise.placement.v1.PlacementStatusResponse.events:type_name -> mortise.placement.v1.PlacementEvent
+	72,  // 66: mortise.placement.v1.PlacementStatusResponse.nodes:type_name -> mortise.placement.v1.NodePlacement
+	69,  // 67: mortise.placement.v1.PlacementStatusResponse.migrations:type_name -> mortise.placement.v1.MigrationStatus
+	13,  // 68: mortise.placement.v1.MigrationStatus.migration:type_name -> mortise.placement.v1.Migration
+	12,  // 69: mortise.placement.v1.OperatorStatus.operator:type_name -> mortise.placement.v1.Operator
+	76,  // 70: mortise.placement.v1.LoadsResponse.nodes:type_name -> mortise.placement.v1.NodeLoad
+	77,  // 71: mortise.placement.v1.LoadsResponse.shards:type_name -> mortise.placement.v1.ShardLoad
+	78,  // 72: mortise.placement.v1.LoadsResponse.names:type_name -> mortise.placement.v1.NameLoad
+	78,  // 73: mortise.placement.v1.LoadsResponse.fast_names:type_name -> mortise.placement.v1.NameLoad
+	75,  // 74: mortise.placement.v1.NodeLoad.recent:type_name -> mortise.placement.v1.Rates
+	75,  // 75: mortise.placement.v1.NodeLoad.minute:type_name -> mortise.placement.v1.Rates
+	75,  // 76: mortise.placement.v1.ShardLoad.recent:type_name -> mortise.placement.v1.Rates
+	75,  // 77: mortise.placement.v1.ShardLoad.minute:type_name -> mortise.placement.v1.Rates
+	0,   // 78: mortise.placement.v1.SetNodeStateRequest.state:type_name -> mortise.placement.v1.NodeState
+	8,   // 79: mortise.placement.v1.UpdateSettingsRequest.settings:type_name -> mortise.placement.v1.Settings
+	8,   // 80: mortise.placement.v1.UpdateSettingsResponse.settings:type_name -> mortise.placement.v1.Settings
+	89,  // 81: mortise.placement.v1.PlanBalanceResponse.changes:type_name -> mortise.placement.v1.PlannedChange
+	5,   // 82: mortise.placement.v1.PlannedChange.kind:type_name -> mortise.placement.v1.PlannedKind
+	105, // 83: mortise.placement.v1.VerifyShardResponse.replicas:type_name -> mortise.placement.v1.ReplicaHash
+	17,  // 84: mortise.placement.v1.VerifyShardResponse.unlisted:type_name -> mortise.placement.v1.Selector
+	17,  // 85: mortise.placement.v1.VerifyShardResponse.missing:type_name -> mortise.placement.v1.Selector
+	50,  // 86: mortise.placement.v1.PlacementService.Init:input_type -> mortise.placement.v1.InitRequest
+	52,  // 87: mortise.placement.v1.PlacementService.GetMap:input_type -> mortise.placement.v1.GetMapRequest
+	54,  // 88: mortise.placement.v1.PlacementService.WatchMap:input_type -> mortise.placement.v1.WatchMapRequest
+	56,  // 89: mortise.placement.v1.PlacementService.ClusterStatus:input_type -> mortise.placement.v1.ClusterStatusRequest
+	92,  // 90: mortise.placement.v1.PlacementService.VerifyShard:input_type -> mortise.placement.v1.VerifyShardRequest
+	106, // 91: mortise.placement.v1.PlacementService.GetDebugFiles:input_type -> mortise.placement.v1.GetDebugFilesRequest
+	107, // 92: mortise.placement.v1.PlacementService.GetHistory:input_type -> mortise.placement.v1.GetHistoryRequest
+	108, // 93: mortise.placement.v1.PlacementService.ListLosses:input_type -> mortise.placement.v1.ListLossesRequest
+	65,  // 94: mortise.placement.v1.PlacementService.TransferLeader:input_type -> mortise.placement.v1.TransferLeaderRequest
+	67,  // 95: mortise.placement.v1.PlacementService.PlacementStatus:input_type -> mortise.placement.v1.PlacementStatusRequest
+	73,  // 96: mortise.placement.v1.PlacementService.Loads:input_type -> mortise.placement.v1.LoadsRequest
+	109, // 97: mortise.placement.v1.PlacementService.GetUsage:input_type -> mortise.placement.v1.GetUsageRequest
+	79,  // 98: mortise.placement.v1.PlacementService.SetNodeState:input_type -> mortise.placement.v1.SetNodeStateRequest
+	81,  // 99: mortise.placement.v1.PlacementService.UpdateSettings:input_type -> mortise.placement.v1.UpdateSettingsRequest
+	83,  // 100: mortise.placement.v1.PlacementService.MoveReplica:input_type -> mortise.placement.v1.MoveReplicaRequest
+	85,  // 101: mortise.placement.v1.PlacementService.CancelOperator:input_type -> mortise.placement.v1.CancelOperatorRequest
+	87,  // 102: mortise.placement.v1.PlacementService.PlanBalance:input_type -> mortise.placement.v1.PlanBalanceRequest
+	90,  // 103: mortise.placement.v1.PlacementService.ApplyPlan:input_type -> mortise.placement.v1.ApplyPlanRequest
+	45,  // 104: mortise.placement.v1.PlacementService.StartMigration:input_type -> mortise.placement.v1.StartMigrationRequest
+	20,  // 105: mortise.placement.v1.PlacementService.SetPin:input_type -> mortise.placement.v1.SetPinRequest
+	23,  // 106: mortise.placement.v1.PlacementService.RemovePin:input_type -> mortise.placement.v1.RemovePinRequest
+	25,  // 107: mortise.placement.v1.PlacementService.PromotePin:input_type -> mortise.placement.v1.PromotePinRequest
+	27,  // 108: mortise.placement.v1.PlacementService.RemoveRegion:input_type -> mortise.placement.v1.RemoveRegionRequest
+	29,  // 109: mortise.placement.v1.PlacementService.FinalizeUpgrade:input_type -> mortise.placement.v1.FinalizeUpgradeRequest
+	31,  // 110: mortise.placement.v1.PlacementService.ExportCluster:input_type -> mortise.placement.v1.ExportClusterRequest
+	35,  // 111: mortise.placement.v1.PlacementService.ListPins:input_type -> mortise.placement.v1.ListPinsRequest
+	42,  // 112: mortise.placement.v1.PlacementService.RecoverShards:input_type -> mortise.placement.v1.RecoverShardsRequest
+	51,  // 113: mortise.placement.v1.PlacementService.Init:output_type -> mortise.placement.v1.InitResponse
+	53,  // 114: mortise.placement.v1.PlacementService.GetMap:output_type -> mortise.placement.v1.GetMapResponse
+	55,  // 115: mortise.placement.v1.PlacementService.WatchMap:output_type -> mortise.placement.v1.WatchMapResponse
+	57,  // 116: mortise.placement.v1.PlacementService.ClusterStatus:output_type -> mortise.placement.v1.ClusterStatusResponse
+	93,  // 117: mortise.placement.v1.PlacementService.VerifyShard:output_type -> mortise.placement.v1.VerifyShardResponse
+	110, // 118: mortise.placement.v1.PlacementService.GetDebugFiles:output_type -> mortise.placement.v1.GetDebugFilesResponse
+	111, // 119: mortise.placement.v1.PlacementService.GetHistory:output_type -> mortise.placement.v1.GetHistoryResponse
+	112, // 120: mortise.placement.v1.PlacementService.ListLosses:output_type -> mortise.placement.v1.ListLossesResponse
+	66,  // 121: mortise.placement.v1.PlacementService.TransferLeader:output_type -> mortise.placement.v1.TransferLeaderResponse
+	68,  // 122: mortise.placement.v1.PlacementService.PlacementStatus:output_type -> mortise.placement.v1.PlacementStatusResponse
+	74,  // 123: mortise.placement.v1.PlacementService.Loads:output_type -> mortise.placement.v1.LoadsResponse
+	113, // 124: mortise.placement.v1.PlacementService.GetUsage:output_type -> mortise.placement.v1.GetUsageResponse
+	80,  // 125: mortise.placement.v1.PlacementService.SetNodeState:output_type -> mortise.placement.v1.SetNodeStateResponse
+	82,  // 126: mortise.placement.v1.PlacementService.UpdateSettings:output_type -> mortise.placement.v1.UpdateSettingsResponse
+	84,  // 127: mortise.placement.v1.PlacementService.MoveReplica:output_type -> mortise.placement.v1.MoveReplicaResponse
+	86,  // 128: mortise.placement.v1.PlacementService.CancelOperator:output_type -> mortise.placement.v1.CancelOperatorResponse
+	88,  // 129: mortise.placement.v1.PlacementService.PlanBalance:output_type -> mortise.placement.v1.PlanBalanceResponse
+	91,  // 130: mortise.placement.v1.PlacementService.ApplyPlan:output_type -> mortise.placement.v1.ApplyPlanResponse
+	49,  // 131: mortise.placement.v1.PlacementService.StartMigration:output_type -> mortise.placement.v1.StartMigrationResponse
+	22,  // 132: mortise.placement.v1.PlacementService.SetPin:output_type -> mortise.placement.v1.SetPinResponse
+	24,  // 133: mortise.placement.v1.PlacementService.RemovePin:output_type -> mortise.placement.v1.RemovePinResponse
+	26,  // 134: mortise.placement.v1.PlacementService.PromotePin:output_type -> mortise.placement.v1.PromotePinResponse
+	28,  // 135: mortise.placement.v1.PlacementService.RemoveRegion:output_type -> mortise.placement.v1.RemoveRegionResponse
+	30,  // 136: mortise.placement.v1.PlacementService.FinalizeUpgrade:output_type -> mortise.placement.v1.FinalizeUpgradeResponse
+	32,  // 137: mortise.placement.v1.PlacementService.ExportCluster:output_type -> mortise.placement.v1.ExportClusterResponse
+	36,  // 138: mortise.placement.v1.PlacementService.ListPins:output_type -> mortise.placement.v1.ListPinsResponse
+	44,  // 139: mortise.placement.v1.PlacementService.RecoverShards:output_type -> mortise.placement.v1.RecoverShardsResponse
+	113, // [113:140] is the sub-list for method output_type
+	86,  // [86:113] is the sub-list for method input_type
+	86,  // [86:86] is the sub-list for extension type_name
+	86,  // [86:86] is the sub-list for extension extendee
+	0,   // [0:86] is the sub-list for field type_name
 }
 
 func init() { file_mortise_placement_v1_placement_proto_init() }
