@@ -17,6 +17,10 @@ const (
 	MaxTicksPerStep = 3
 	// pauseThreshold is the gap between two clock readings above which the process is considered to have been paused.
 	pauseThreshold = 500 * time.Millisecond
+	// longPause is the longest election timeout. A leader outlasts such a pause only if no other voter can replace it.
+	longPause = 2 * time.Second
+	// pauseSpacing is how long the process must have run before another pause below longPause counts.
+	pauseSpacing = 10 * time.Second
 )
 
 // WorkerOf returns the index of the worker that runs a shard.
@@ -83,16 +87,26 @@ func (t *Ticker) Advance(now worker.Time) int {
 
 // PauseDetector measures the time for which the whole process did not run. The ticker calls Observe every
 // TickInterval, so a long worker step does not count as a pause. Workers call it too, since after a pause they may run
-// before the ticker. It is not safe for concurrent use.
+// before the ticker.
+//
+// Leases are extended by the result, so only the first of a series of short pauses counts. Otherwise a process that
+// runs just often enough to keep its leaders would delay every expiry several times over (P4). No SDK loses a hold by
+// that, because its own deadline is never extended.
+//
+// It is not safe for concurrent use.
 type PauseDetector struct {
-	last  worker.Time
-	total time.Duration
+	last    worker.Time
+	resumed worker.Time // the end of the latest pause, or 0
+	total   time.Duration
 }
 
-// Observe records a clock reading and returns the total length of all pauses so far.
+// Observe records a clock reading and returns the total length of the pauses that have counted so far.
 func (p *PauseDetector) Observe(now worker.Time) time.Duration {
 	if gap := now - p.last; p.last != 0 && gap > pauseThreshold {
-		p.total += gap - TickInterval
+		if gap >= longPause || p.resumed == 0 || p.last-p.resumed >= pauseSpacing {
+			p.total += gap - TickInterval
+		}
+		p.resumed = now
 	}
 	p.last = now
 	return p.total

@@ -37,3 +37,28 @@ func TestLongStepIsNoPause(t *testing.T) {
 		t.Errorf("a pause of 3s: the first reader got %v, the second %v", first, second)
 	}
 }
+
+func TestRepeatedPauses(t *testing.T) {
+	var p PauseDetector
+	now := time.Second
+	p.Observe(now)
+	for i, c := range []struct {
+		run, pause time.Duration
+		counts     bool
+	}{
+		{0, 600 * time.Millisecond, true},
+		{TickInterval, 600 * time.Millisecond, false},
+		{pauseSpacing - TickInterval, time.Second, false},
+		{TickInterval, time.Minute, true},
+		{pauseSpacing, time.Second, true},
+	} {
+		for end := now + c.run; now < end; p.Observe(now) {
+			now += TickInterval
+		}
+		before := p.Observe(now)
+		now += c.pause
+		if got := p.Observe(now) - before; (got > 0) != c.counts {
+			t.Errorf("pause %d of %v counted as %v", i, c.pause, got)
+		}
+	}
+}
